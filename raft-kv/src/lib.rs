@@ -4,6 +4,7 @@
 //! * [`BlockLog`] is the log on disk, a [`Storage`](raft_core::Storage).
 //! * [`KvMachine`] is the key-value store, a [`StateMachine`](raft_core::StateMachine). It applies [`KvCommand`](store::KvCommand)s and
 //!   answers [`KvQuery`](store::KvQuery)s.
+//! * [`watch`] finds the watches that a change of the store concerns.
 //! * [`literal`] implements Python literals, the usual form of keys and values.
 //! * [`proof`] shows that a block is in the chain, and that a chain extends an older one.
 //!
@@ -26,6 +27,8 @@ pub mod literal;
 #[cfg(feature = "kv")]
 mod machine;
 pub mod proof;
+#[cfg(feature = "kv")]
+pub mod watch;
 
 pub use block_log::BlockLog;
 #[cfg(feature = "kv")]

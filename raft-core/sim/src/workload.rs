@@ -35,6 +35,12 @@ pub trait Workload {
         io: &mut ClientContext<'_>,
     );
 
+    /// Answers the query of a client on a server, once its read is confirmed. A workload may simulate a service of the server here.
+    fn answer(&mut self, server: NodeId, client: u32, query: &[u8], machine: &impl StateMachine) -> Bytes {
+        let _ = (server, client);
+        machine.query(query)
+    }
+
     /// Reports the time of an entry, and the version that it activates. Called once per entry, before its commands are
     /// [`applied`](Self::applied).
     fn advanced(&mut self, index: LogIndex, time: LogTime, migrated_to: Option<u32>) {

@@ -383,7 +383,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             self.oracle.replied(id, &reply.outcome)?;
             let misfit =
                 || Failure::new("answered once", format!("server {id} sends the reply to another kind of request"));
-            let outcome = process.respond(reply).ok_or_else(misfit)?;
+            let answer = |query: &_, machine: &_| self.workload.answer(id, caller.client, query, machine);
+            let outcome = process.respond(reply, answer).ok_or_else(misfit)?;
             for at in self.network.transmit(self.now, id.0, CLIENTS.saturating_add(caller.client), 100) {
                 self.queue.push(at, WorldEvent::Reply(id, caller, Box::new(outcome.clone())));
             }

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `reference.rs` | A naive store applies the log too. Each command has its reply there. So revisions grow by one, transactions are atomic, and all keys of a lease go in one revision. |
 //! | `reads.rs` | A range equals the state that the events give for its revision. A watcher receives exactly the events of its keys. A revision is reported as compacted only if it may be. |
+//! | `watches.rs` | Each server runs the real dispatcher, which wakes a watch for each of its events. |
 //! | `promises.rs` | No lease expires before its time has passed since the request was sent, nor does a key while the wall clock is steady. Fencing tokens increase, and lock holders do not overlap. |
 //! | `client.rs` | Revisions agree with the order in real time, also across a restore or a forced recovery. A counter loses no increment. At the end, all leases and keys expire without further commands, and each watcher catches up. |
 //!
@@ -17,6 +18,9 @@ mod promises;
 mod reads;
 mod reference;
 mod replies;
+mod watches;
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use raft_core::machine::{LogTime, Position};
@@ -29,11 +33,13 @@ use client::{Coordinator, CoordinatorStep};
 use mix::TaskMix;
 use promises::{FastestClock, Promises};
 use reference::ReferenceStore;
+use watches::ServerWatches;
 
 #[derive(Debug)]
 pub(crate) struct CoordinationWorkload {
     clients: Vec<Coordinator>,
     shared: Observations,
+    watches: BTreeMap<NodeId, ServerWatches>,
     /// The inputs of the reference store, from which it is rebuilt after a forced recovery.
     log: Vec<(LogIndex, LogInput)>,
     /// The last command in `log`.
@@ -74,7 +80,7 @@ impl CoordinationWorkload {
             error: None,
         };
         let clients = (0..plan.shape.clients).map(|_| Coordinator::new()).collect();
-        Self { clients, shared, log: Vec::new(), last_command: None }
+        Self { clients, shared, watches: BTreeMap::new(), log: Vec::new(), last_command: None }
     }
 
     fn follow(&mut self, index: LogIndex, input: LogInput) {
@@ -126,6 +132,13 @@ impl Workload for CoordinationWorkload {
         self.step(client, io, |step| step.receive(server, call, outcome));
     }
 
+    fn answer(&mut self, server: NodeId, client: u32, query: &[u8], machine: &impl StateMachine) -> Bytes {
+        self.watches.entry(server).or_default().answer(client, query, machine).unwrap_or_else(|what| {
+            self.shared.error.get_or_insert(format!("server {server}: {what}"));
+            Bytes::new()
+        })
+    }
+
     fn advanced(&mut self, index: LogIndex, time: LogTime, _: Option<u32>) {
         self.follow(index, LogInput::Time(time));
     }
@@ -148,6 +161,7 @@ impl Workload for CoordinationWorkload {
         self.shared.store = ReferenceStore::new();
         self.shared.promises = Promises::default();
         self.clients.fill_with(Coordinator::new);
+        self.watches.clear();
         self.last_command = Some((snapshot, u32::MAX));
         for (index, input) in std::mem::take(&mut self.log).into_iter().take_while(|(index, _)| *index <= snapshot) {
             self.follow(index, input);

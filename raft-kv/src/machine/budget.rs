@@ -21,6 +21,12 @@ impl Budget {
         Self { spent: 0, limit: CommandNeeds::WORK_MAX / 8 }
     }
 
+    /// For the attempt to avoid this number of visits. If it fails, it has added little to the cost of a page.
+    pub(super) fn of_shortcut(visits: u64) -> Self {
+        let avoided = usize::try_from(visits).unwrap_or(usize::MAX).saturating_mul(VISIT_WORK);
+        Self { spent: 0, limit: avoided.min(Self::of_query().limit) / 8 }
+    }
+
     pub(super) const fn spend(&mut self, work: usize) {
         self.spent = self.spent.saturating_add(work);
     }

@@ -169,8 +169,14 @@ impl History {
         (start..self.end).map_while(|number| self.get(number))
     }
 
+    /// The changes of one key with their numbers, from `last_change` backwards.
+    pub(super) fn of_key(&self, last_change: u64) -> impl Iterator<Item = (u64, &Change)> {
+        let numbered = |number| Some((number, self.get(number)?));
+        iter::successors(numbered(last_change), move |(_, change)| numbered(change.previous))
+    }
+
     /// The number of the first change with this revision or a later one.
-    fn first_since(&self, revision: u64) -> u64 {
+    pub(super) fn first_since(&self, revision: u64) -> u64 {
         let is_older = |change: &Change| change.revision < revision;
         let older = self.chunks.partition_point(|chunk| chunk.back().is_some_and(is_older));
         let Some(chunk) = self.chunks.get(older) else { return self.end };

@@ -11,9 +11,10 @@ use super::store::Store;
 use super::stored::StoredValue;
 use super::{KvMachine, count};
 use crate::command::{
-    InlineList, KvQuery, LeaseId, LeasePage, PAGE_ITEMS_MAX, QUERIES_MAX, QueryReply, READ_BYTES_MAX, StoreStatus,
-    Value,
+    EventPage, InlineList, KvQuery, LeaseId, LeasePage, PAGE_ITEMS_MAX, QUERIES_MAX, QueryReply, READ_BYTES_MAX,
+    StoreError, StoreStatus, Value,
 };
+use crate::watch::{EventQuery, EventSource};
 use raft_typed::codec;
 
 impl KvMachine {
@@ -34,6 +35,16 @@ impl KvMachine {
             return codec::encode(&malformed::<QueryReply>("not a query"));
         };
         codec::encode(&self.store.answer_all(queries, |value| BorrowedReply::Value { value: value.map(Into::into) }))
+    }
+}
+
+impl EventSource for KvMachine {
+    fn revision(&self) -> u64 {
+        self.store.revision()
+    }
+
+    fn events(&self, EventQuery { keys, from, detail }: &EventQuery) -> Result<EventPage, StoreError> {
+        self.store.events(keys, (from.revision, from.skip), *detail, &mut Budget::of_query())
     }
 }
 

@@ -110,8 +110,10 @@ impl Store {
             return Ok(EventPage { events: Vec::new(), next: from, skip, revision });
         }
         let mut page = EventPage { events: Vec::new(), next: revision.saturating_add(1), skip: 0, revision };
-        let changes = self.history.since(from, skip).take_while(|change| change.revision <= revision);
-        for (change, position) in changes.zip(u64::from(skip)..) {
+        let few = if skip == 0 { self.few_changes(keys, from, budget) } else { None };
+        let all = few.is_none().then(|| (u64::from(skip)..).zip(self.history.since(from, skip)));
+        let changes = few.into_iter().flatten().chain(all.into_iter().flatten());
+        for (position, change) in changes.take_while(|(_, change)| change.revision <= revision) {
             let is_later = change.revision > from;
             if budget.is_exceeded() && (is_later || !page.events.is_empty()) || is_later && skip > 0 {
                 mark!(EventsPaged);
@@ -127,6 +129,29 @@ impl Store {
             page.events.extend(keys.contains(&change.canonical).then(|| event(change, detail, budget)).flatten());
         }
         Ok(page)
+    }
+
+    /// The changes of these keys from the revision `from` on, each with its position among the changes of all keys since then. Returns
+    /// `None` unless they are a small part of those. So a watch does not pay for the writes that do not concern it (fault P9).
+    fn few_changes(&self, keys: &KeyRange, from: u64, budget: &mut Budget) -> Option<Vec<(u64, &Change)>> {
+        let first = self.history.first_since(from);
+        let mut attempt = Budget::of_shortcut(self.history.end().saturating_sub(first));
+        let mut visit = |compared: &[u8]| {
+            attempt.visit(compared);
+            budget.visit(compared);
+            attempt.check().ok()
+        };
+        visit(&[])?;
+        let mut changes = Vec::new();
+        for key in self.keys_at(keys, 0) {
+            visit(key.canonical)?;
+            for (number, change) in self.history.of_key(key.last_change).take_while(|(number, _)| *number >= first) {
+                visit(&[])?;
+                changes.push((number - first, change));
+            }
+        }
+        changes.sort_unstable_by_key(|(position, _)| *position);
+        Some(changes)
     }
 }
 

@@ -8,7 +8,7 @@ use raft_net_tcp::{Error, Inbox, Rejection};
 use raft_typed::codec;
 use raft_typed::session::{DIRECT_PREFIX, Sessions};
 
-use watchers::Dispatcher;
+use watchers::DispatchTask;
 
 pub(crate) mod history_limit;
 #[cfg(any(feature = "etcd", feature = "redis"))]
@@ -22,7 +22,7 @@ pub(crate) type StoreMachine = Sessions<KvMachine>;
 #[derive(Clone, Debug)]
 pub(crate) struct LocalStore {
     pub(crate) inbox: Inbox,
-    pub(crate) dispatcher: Arc<Mutex<Weak<Dispatcher>>>,
+    pub(crate) dispatcher: Arc<Mutex<Weak<DispatchTask>>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

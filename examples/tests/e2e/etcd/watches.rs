@@ -200,3 +200,40 @@ async fn watches_on_one_stream_have_their_own_ids_filters_and_notifications() {
     cluster.servers.server(1).signal(Signal::TERM);
     in_time(async { while call.next::<()>().await.is_ok() {} }).await;
 }
+
+#[tokio::test]
+async fn p9_a_large_revision_arrives_in_consecutive_fragments() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let etcd = cluster.connect(1).await;
+    for key in 0..16 {
+        etcd.put(&format!("k{key}"), &"v".repeat(100_000)).await;
+    }
+    let mut call = etcd.0.open(WATCH).await.unwrap();
+    for _ in 0..2 {
+        create_watch(&mut call, WatchCreateRequest { fragment: true, ..watch_of("k", 0) }).await;
+    }
+    let RangeRequest { key, range_end, .. } = prefix("k");
+    etcd.0.call::<()>(DELETE, &DeleteRangeRequest { key, range_end, prev_kv: false }).await.unwrap();
+    for _ in 0..2 {
+        let mut parts = vec![next_response(&mut call).await];
+        while parts.last().unwrap().fragment {
+            parts.push(next_response(&mut call).await);
+        }
+        assert!(parts.len() > 1 && parts.iter().all(|part| part.watch_id == parts[0].watch_id));
+        assert_eq!(parts.iter().flat_map(|part| &part.events).count(), 16);
+    }
+}
+
+#[tokio::test]
+async fn k3_a_server_that_cannot_apply_ends_its_streams_and_fails_its_calls() {
+    let mut cluster = EtcdCluster::start(2, &[]);
+    let etcd = cluster.connect(1).await;
+    let streams = [etcd.watch("k", 0).await, etcd.0.open(KEEP_ALIVE).await.unwrap()];
+    cluster.servers.kill(2);
+    for mut stream in streams {
+        assert_eq!(failure(in_time(stream.next::<()>()).await), "Unavailable: there is no leader: use another server");
+    }
+    assert_eq!(failure(etcd.0.call::<()>(PUT, &put("k", "v")).await), "Unavailable: etcdserver: no leader");
+    etcd.range(RangeRequest { serializable: true, ..prefix("k") }).await;
+    etcd.0.call::<()>(STATUS, &()).await.unwrap();
+}

@@ -237,11 +237,15 @@ impl<S: Storage, M: StateMachine> ServerProcess<S, M> {
     }
 
     /// Runs the query of a confirmed read. Returns `None` if the reply does not fit the call.
-    pub(super) fn respond(&mut self, Reply { request, outcome }: Reply) -> Option<CallOutcome> {
+    pub(super) fn respond(
+        &mut self,
+        Reply { request, outcome }: Reply,
+        answer: impl FnOnce(&[u8], &WatchedMachine<SimMachine<M>>) -> Bytes,
+    ) -> Option<CallOutcome> {
         Some(match (outcome, self.queries.remove(&request)) {
             (Outcome::Applied { position, reply }, None) => CallOutcome::Applied { position, reply },
             (Outcome::Readable { index, .. }, Some(query)) => {
-                CallOutcome::Answered { index, reply: self.machine()?.query(&query) }
+                CallOutcome::Answered { index, reply: answer(&query, self.machine()?) }
             }
             (Outcome::Refused(refusal), _) => CallOutcome::Refused(refusal),
             (Outcome::Unknown | Outcome::ReplyLost, None) => CallOutcome::Unknown,

@@ -38,12 +38,14 @@ impl ReferenceStore {
         let has_progress = match page.skip {
             _ if *from > page.revision => (page.next, page.skip) == (*from, *skip),
             0 => (from + 1..=page.revision + 1).contains(&page.next),
-            _ => page.next == *from && page.skip > *skip,
+            // An idle watch skips the revisions of other keys.
+            _ => (page.next, page.skip) > (*from, *skip),
         };
         let events = self.events.iter().skip(self.events.partition_point(|event| event.revision < *from));
+        let in_whole_revisions = events.clone().take_while(|event| event.revision < page.next).count();
         let expected: Vec<KeyEvent> = events
-            .take_while(|event| event.revision < page.next + u64::from(page.skip > 0))
-            .take(if page.skip > 0 { page.skip as usize } else { usize::MAX })
+            .take_while(|event| event.revision <= page.next)
+            .take(in_whole_revisions + page.skip as usize)
             .skip(*skip as usize)
             .filter(|event| contains(keys, &event.key.canonical))
             .map(|event| KeyEvent {

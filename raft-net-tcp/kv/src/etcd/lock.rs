@@ -8,6 +8,7 @@ use raft_kv::store::{
     Comparison, Condition, EventDetail, Field, KeyRange, KeyRecord, KvQuery, Operation, OperationOutcome, QueryReply,
     RangeQuery, SortBy, StoreError,
 };
+use raft_kv::watch::EventFilter;
 use tokio::task::yield_now;
 use tonic::Status;
 
@@ -91,7 +92,8 @@ impl Handler {
         output.begin_stream()?;
         let store = &self.server.store;
         let start = store.status(Consistency::Linearizable).await?.revision;
-        let (mut watcher, _) = store.watch(keys.clone(), Some(start.saturating_add(1)), EventDetail::Keys).await?;
+        let from = start.saturating_add(1).into();
+        let (mut watcher, _) = store.watch(keys.clone(), Some(from), EventDetail::Keys, EventFilter::default()).await?;
         let (mut revisions, mut sent) = (vec![start], None);
         loop {
             for revision in revisions {
@@ -130,7 +132,8 @@ impl Handler {
             self.memory.release();
             let Some(record) = page.records.pop() else { break };
             let (keys, from) = (KeyRange::key(&record.key.canonical), page.revision.saturating_add(1));
-            let (mut watcher, _) = store.watch(keys, Some(from), EventDetail::Keys).await?;
+            let (mut watcher, _) =
+                store.watch(keys, Some(from.into()), EventDetail::Keys, EventFilter::default()).await?;
             match self.until_stop(async { Ok(watcher.next().await) }).await? {
                 Ok(_) | Err(LocalError::Store(StoreError::Compacted { .. })) => {}
                 Err(error) => return Err(error.into()),

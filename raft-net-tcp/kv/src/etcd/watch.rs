@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures_util::future::{FutureExt as _, LocalBoxFuture};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use prost::Message as _;
-use raft_kv::store::{EventDetail, EventPage, KeyEvent, StoreError, TEXT_BYTES_MAX};
+use raft_kv::store::{EventDetail, EventPage, KeyEvent, StoreError};
+use raft_kv::watch::EventFilter;
 use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
@@ -42,11 +43,9 @@ struct Watch {
     number: u64,
     /// The client has requested no earlier revision, or has received it.
     resumes_at: u64,
-    sends_puts: bool,
-    sends_deletes: bool,
+    /// A revision whose events need more memory is sent in fragments.
+    response_bytes_max: usize,
     notifies_progress: bool,
-    /// The events of a revision are split into responses of this size.
-    fragment_bytes: usize,
     /// The revision of the last events. Older Go clients would receive them twice after a notification with that revision.
     last_sent: Option<u64>,
     /// Whether it has sent events since the last periodic notification.
@@ -116,18 +115,21 @@ impl WatchStream<'_> {
         }
         let from = (request.start_revision != 0).then(|| unsigned(request.start_revision));
         let detail = if request.prev_kv { EventDetail::PreviousValues } else { EventDetail::Values };
-        let (watcher, revision) = self.handler.server.store.watch(keys, from, detail).await?;
+        let has = |filter| request.filters.contains(&(filter as i32));
+        let filter = EventFilter { omits_puts: has(WatchFilter::NoPut), omits_deletes: has(WatchFilter::NoDelete) };
+        let (watcher, revision) = self.handler.server.store.watch(keys, from.map(Into::into), detail, filter).await?;
         let id = if request.watch_id == 0 { self.unused_id() } else { request.watch_id };
-        let sends = |filter| !request.filters.contains(&(filter as i32));
         self.created += 1;
         let watch = Watch {
             watcher,
             number: self.created,
             resumes_at: from.unwrap_or(revision.saturating_add(1)),
-            sends_puts: sends(WatchFilter::NoPut),
-            sends_deletes: sends(WatchFilter::NoDelete),
+            response_bytes_max: if request.fragment {
+                0
+            } else {
+                self.handler.server.limits.client_buffers_bytes_max / 4
+            },
             notifies_progress: request.progress_notify,
-            fragment_bytes: if request.fragment { TEXT_BYTES_MAX } else { usize::MAX },
             last_sent: None,
             has_sent: false,
             _memory: memory,
@@ -167,30 +169,40 @@ impl WatchStream<'_> {
 
     /// Sends the next events up to the revision `last`. Returns whether further ones up to it may exist.
     async fn send_page(&mut self, id: i64, last: u64) -> Result<bool, Status> {
-        let Some(watch) = self.watches.get_mut(&id) else { return Ok(false) };
-        let page = match whole_revisions(&mut watch.watcher, last, &self.handler.memory).await? {
-            Err(LocalError::Store(StoreError::Compacted { oldest })) => {
-                self.watches.remove(&id);
-                let (revision, compact_revision) = (self.revision().await?, signed(oldest));
-                let cancelled = WatchResponse { watch_id: id, canceled: true, compact_revision, ..Default::default() };
-                return self.send(revision, cancelled).await.map(|()| false);
+        let mut follows_fragment = false;
+        while let Some(watch) = self.watches.get_mut(&id) {
+            let page = match watch.read_response(last, &self.handler.memory).await {
+                Err(LocalError::Store(StoreError::Compacted { oldest })) => {
+                    return self.cancel_compacted(id, oldest).await.map(|()| false);
+                }
+                page => page?,
+            };
+            let fragment = page.skip > 0;
+            if !page.events.is_empty() || follows_fragment {
+                let revision = page.revision.min(last).min(page.next.saturating_sub((!fragment).into()));
+                (watch.has_sent, watch.resumes_at, watch.last_sent) =
+                    (true, revision.saturating_add(1), Some(revision));
+                let events = page.events.into_iter().map(event).collect();
+                self.send(revision, WatchResponse { watch_id: id, events, fragment, ..Default::default() }).await?;
+                follows_fragment = fragment;
             }
-            page => page?,
-        };
-        let is_sent = |it: &KeyEvent| if it.new.is_some() { watch.sends_puts } else { watch.sends_deletes };
-        let events: Vec<Event> = page.events.into_iter().filter(is_sent).map(event).collect();
-        if !events.is_empty() {
-            let revision = page.revision.min(last).min(page.next.saturating_sub(1));
-            (watch.has_sent, watch.resumes_at, watch.last_sent) = (true, revision.saturating_add(1), Some(revision));
-            for response in fragments(events, watch.fragment_bytes) {
-                self.send(revision, WatchResponse { watch_id: id, ..response }).await?;
+            self.handler.memory.release();
+            if page.next <= page.revision {
+                yield_now().await;
+            }
+            // A client joins only consecutive fragments.
+            if !fragment {
+                return Ok(page.next <= last.min(page.revision));
             }
         }
-        self.handler.memory.release();
-        if page.next <= page.revision {
-            yield_now().await;
-        }
-        Ok(page.next <= last.min(page.revision))
+        Ok(false)
+    }
+
+    async fn cancel_compacted(&mut self, id: i64, oldest: u64) -> Result<(), Status> {
+        self.watches.remove(&id);
+        let cancelled =
+            WatchResponse { watch_id: id, canceled: true, compact_revision: signed(oldest), ..Default::default() };
+        self.send(self.revision().await?, cancelled).await
     }
 
     /// Sends all events up to `revision`, and no later ones. Returns whether the client may resume the watch after it.
@@ -252,41 +264,25 @@ impl WatchStream<'_> {
     }
 }
 
-/// A response has whole revisions. The outer error is a lack of memory for that.
-async fn whole_revisions(
-    watcher: &mut Watcher,
-    last: u64,
-    memory: &Reservation,
-) -> Result<Result<EventPage, LocalError>, Status> {
-    let mut events = Vec::new();
-    loop {
-        let mut page = match watcher.read_until(last).await {
-            Ok(page) => page,
-            error => return Ok(error),
-        };
-        if page.skip == 0 {
-            page.events.splice(..0, events);
-            return Ok(Ok(page));
+impl Watch {
+    /// Returns whole revisions, unless one needs too much memory.
+    async fn read_response(&mut self, last: u64, memory: &Reservation) -> Result<EventPage, LocalError> {
+        let mut events = Vec::new();
+        let mut bytes = 0;
+        loop {
+            let mut page = self.watcher.read_until(last).await?;
+            let added = page.events.iter().map(event_bytes).sum();
+            bytes += added;
+            events.append(&mut page.events);
+            if page.skip == 0 || bytes > self.response_bytes_max || memory.grow(added).is_err() {
+                return Ok(EventPage { events, ..page });
+            }
         }
-        memory.grow(page.events.iter().flat_map(|it| it.new.iter().chain(&it.previous)).map(record_bytes).sum())?;
-        events.append(&mut page.events);
     }
 }
 
-/// Each response has at least one event.
-fn fragments(events: Vec<Event>, bytes_max: usize) -> impl Iterator<Item = WatchResponse> {
-    let mut rest = events.into_iter();
-    std::iter::from_fn(move || {
-        let mut bytes = rest.as_slice().first()?.encoded_len();
-        let fitting = rest.as_slice().iter().skip(1).take_while(|event| {
-            bytes += event.encoded_len();
-            bytes <= bytes_max
-        });
-        let count = 1 + fitting.count();
-        let fragment = count < rest.len();
-        let events = if fragment { rest.by_ref().take(count).collect() } else { std::mem::take(&mut rest).collect() };
-        Some(WatchResponse { events, fragment, ..Default::default() })
-    })
+fn event_bytes(KeyEvent { key, new, previous, .. }: &KeyEvent) -> usize {
+    size_of::<KeyEvent>() + key.canonical.len() + new.iter().chain(previous).map(record_bytes).sum::<usize>()
 }
 
 fn event(KeyEvent { revision, key, new, previous }: KeyEvent) -> Event {

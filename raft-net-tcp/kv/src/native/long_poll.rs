@@ -8,6 +8,7 @@ use std::time::Duration;
 use raft_core::error::Refusal;
 use raft_core::status::Readiness;
 use raft_kv::store::{EventDetail, EventPage, KeyRange, StoreError};
+use raft_kv::watch::{EventFilter, EventPosition};
 use raft_net_tcp::{Error, Rejection};
 use raft_typed::codec;
 use serde::de::DeserializeOwned;
@@ -61,8 +62,8 @@ impl LongPolls {
 
 async fn poll(store: &LocalStore, request: PollRequest) -> Result<EventPage, LocalError> {
     let PollRequest { keys, detail, from, skip, waits } = request;
-    let (mut watcher, revision) = store.watch(keys, Some(from), detail).await?;
-    watcher.skip = skip;
+    let position = EventPosition { revision: from, skip };
+    let (mut watcher, revision) = store.watch(keys, Some(position), detail, EventFilter::default()).await?;
     // The rest of a revision may be empty.
     if !waits || skip > 0 && from <= revision {
         return watcher.read().await;

@@ -681,6 +681,10 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A write stops counting when its client hangs up: the state grows far beyond its quota.")
             .in_file("raft-core/src/replica/writes/load.rs")
             .replace("let abandoned = self.abandoned.saturating_add(load);", "self.remove(load);\n        let abandoned = 0;"),
+        SeededBug::new("WatchWokenLate", "P9")
+            .effect("An idle watch continues after the change that wakes it: its client misses that event.")
+            .in_file("raft-kv/src/watch.rs")
+            .replace("self.activate(id, event.revision);", "self.activate(id, event.revision + 1);"),
         SeededBug::new("StalledLeaderStays", "A6")
             .effect("A leader whose state machine hangs keeps its leadership: no timer fires, and its clients wait.")
             .in_file("raft-core/src/replica/members/stall.rs")

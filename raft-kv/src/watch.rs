@@ -1,0 +1,213 @@
+//! The watches of one server. A [`Dispatcher`] does no I/O, so the servers and the simulator run the same one.
+//!
+//! A watch is only a position in the history of the store, which is the same on every server. So it has no gaps and no repeats, also
+//! after a snapshot, and a slow one needs no queue. It fails once the history no longer has its position.
+//!
+//! ```text
+//!              `read` reaches the end of the history
+//!   add ──> active ───────────────────────────────────> idle
+//!              ^──────────────────────────────────────────┘
+//!              `dispatch` finds a change that concerns it
+//! ```
+//!
+//! The dispatcher reads the key of each change once, and looks it up in an index of the idle watches. So a write costs nothing for the
+//! watches that it does not concern, and a burst wakes each watch once (fault P9). An idle watch moves with the dispatcher, so a watch of
+//! quiet keys never falls behind.
+
+use std::collections::BTreeMap;
+
+use crate::command::{EventDetail, EventPage, KeyEvent, KeyRange, StoreError};
+
+mod range_index;
+
+use range_index::RangeIndex;
+
+/// The watches of one server. Call [`dispatch`](Self::dispatch) when the store has changed, and [`read`](Self::read) each watch until it
+/// [is idle](Self::is_idle).
+#[derive(Debug, Default)]
+pub struct Dispatcher {
+    watches: BTreeMap<WatchId, Watch>,
+    /// Invariant: contains exactly the idle watches.
+    idle: BTreeMap<EventFilter, RangeIndex<WatchId>>,
+    /// The next change to dispatch. Invariant: no idle watch has an unread event before it.
+    position: EventPosition,
+    /// The watches of the same keys usually read the same page, one after the other.
+    last_page: Option<(EventQuery, EventPage)>,
+    last_id: u64,
+}
+
+/// Identifies a watch of a [`Dispatcher`]. It is never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WatchId(u64);
+
+/// The history that watches read, such as that of a [`KvMachine`](crate::KvMachine).
+pub trait EventSource {
+    /// The current revision.
+    fn revision(&self) -> u64;
+
+    /// The next page of events.
+    ///
+    /// # Errors
+    /// The history no longer has the position.
+    fn events(&self, query: &EventQuery) -> Result<EventPage, StoreError>;
+}
+
+/// The events of a range of keys, from a position on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EventQuery {
+    /// The keys.
+    pub keys: KeyRange,
+    /// The first change.
+    pub from: EventPosition,
+    /// The contents of each event.
+    pub detail: EventDetail,
+}
+
+/// A place in the history.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EventPosition {
+    /// The revision.
+    pub revision: u64,
+    /// See [`EventPage::skip`].
+    pub skip: u32,
+}
+
+/// The kinds of events that a watch omits. By default, it omits none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EventFilter {
+    /// Whether it omits the writes of keys.
+    pub omits_puts: bool,
+    /// Whether it omits their deletions.
+    pub omits_deletes: bool,
+}
+
+#[derive(Debug)]
+struct Watch {
+    unread: EventQuery,
+    filter: EventFilter,
+    is_idle: bool,
+}
+
+impl Dispatcher {
+    /// Adds an active watch.
+    pub fn add(&mut self, unread: EventQuery, filter: EventFilter) -> WatchId {
+        self.last_id = self.last_id.saturating_add(1);
+        let id = WatchId(self.last_id);
+        self.watches.insert(id, Watch { unread, filter, is_idle: false });
+        id
+    }
+
+    /// Removes a watch.
+    pub fn remove(&mut self, id: WatchId) {
+        self.activate(id, self.position.revision);
+        self.watches.remove(&id);
+    }
+
+    /// Whether the watch exists, and has nothing to read until [`dispatch`](Self::dispatch) wakes it.
+    #[must_use]
+    pub fn is_idle(&self, id: WatchId) -> bool {
+        self.watches.get(&id).is_some_and(|watch| watch.is_idle)
+    }
+
+    /// Reads the next page of changes, and calls `wake` for each watch that becomes active. Returns whether to call it again.
+    pub fn dispatch(&mut self, source: &impl EventSource, mut wake: impl FnMut(WatchId)) -> bool {
+        if !self.has_idle_watches() || self.position.revision > source.revision() {
+            return false;
+        }
+        let changes = EventQuery { keys: KeyRange::ALL, from: self.position, detail: EventDetail::Keys };
+        let Ok(page) = source.events(&changes) else {
+            // The changes are lost. Each watch that needs them gets the error from its own read.
+            let idle = self.watches.iter().filter(|(_, watch)| watch.is_idle);
+            for id in idle.map(|(id, _)| *id).collect::<Vec<_>>() {
+                self.activate(id, self.position.revision);
+                wake(id);
+            }
+            return false;
+        };
+        for event in &page.events {
+            for id in self.idle_watches_of(event) {
+                self.activate(id, event.revision);
+                wake(id);
+            }
+        }
+        self.position = EventPosition::after(&page);
+        page.next <= page.revision
+    }
+
+    /// Returns the next page of a watch, which may be empty, and has no event after the revision `last`. All events before
+    /// [`EventPage::next`] have then been returned. Returns `None` if there is no such watch.
+    ///
+    /// # Errors
+    /// The history no longer has the position of the watch.
+    pub fn read(&mut self, id: WatchId, source: &impl EventSource, last: u64) -> Result<Option<EventPage>, StoreError> {
+        self.activate(id, self.position.revision);
+        let Some(watch) = self.watches.get_mut(&id) else { return Ok(None) };
+        let mut page = match &self.last_page {
+            Some((query, page)) if *query == watch.unread && page.revision == source.revision() => page.clone(),
+            _ => self.last_page.insert((watch.unread.clone(), source.events(&watch.unread)?)).1.clone(),
+        };
+        if let Some(later) = page.events.iter().find(|event| event.revision > last) {
+            let next = watch.unread.from.max(later.revision.into());
+            (page.next, page.skip) = (next.revision, next.skip);
+        }
+        page.events.retain(|event| event.revision <= last && watch.filter.admits(event));
+        watch.unread.from = EventPosition::after(&page);
+        if page.next > page.revision {
+            self.make_idle(id, page.revision);
+        }
+        Ok(Some(page))
+    }
+
+    /// An idle watch continues at `revision`, before which it has no unread event.
+    fn activate(&mut self, id: WatchId, revision: u64) {
+        let Some(watch) = self.watches.get_mut(&id).filter(|watch| watch.is_idle) else { return };
+        watch.is_idle = false;
+        watch.unread.from = watch.unread.from.max(revision.into());
+        self.idle.entry(watch.filter).or_default().remove(&watch.unread.keys, id);
+    }
+
+    /// The watch has read all events up to `revision`.
+    fn make_idle(&mut self, id: WatchId, revision: u64) {
+        let next = revision.saturating_add(1).into();
+        self.position = if self.has_idle_watches() { self.position.min(next) } else { next };
+        let Some(watch) = self.watches.get_mut(&id) else { return };
+        watch.is_idle = true;
+        self.idle.entry(watch.filter).or_default().insert(&watch.unread.keys, id);
+    }
+
+    fn has_idle_watches(&self) -> bool {
+        !self.idle.values().all(RangeIndex::is_empty)
+    }
+
+    fn idle_watches_of(&self, event: &KeyEvent) -> Vec<WatchId> {
+        let mut found = Vec::new();
+        for (_, index) in self.idle.iter().filter(|(filter, _)| filter.admits(event)) {
+            index.find(&event.key.canonical, &mut found);
+        }
+        found
+    }
+}
+
+impl EventPosition {
+    /// The position of the page that follows this one.
+    #[must_use]
+    pub const fn after(page: &EventPage) -> Self {
+        Self { revision: page.next, skip: page.skip }
+    }
+}
+
+/// The beginning of a revision.
+impl From<u64> for EventPosition {
+    fn from(revision: u64) -> Self {
+        Self { revision, skip: 0 }
+    }
+}
+
+impl EventFilter {
+    const fn admits(self, event: &KeyEvent) -> bool {
+        if event.new.is_some() { !self.omits_puts } else { !self.omits_deletes }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,189 @@
+//! An interval tree: finds the ranges that contain a key, in logarithmic time per range found.
+//!
+//! It is an AVL tree, ordered by the starts of the ranges. Each node also has the greatest end in its subtree, so a search skips the
+//! subtrees that end before its key (Cormen et al., *Introduction to Algorithms*, "Interval trees").
+
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+use std::mem::take;
+
+use bytes::Bytes;
+
+use crate::command::KeyRange;
+
+/// A set of ids, each with a range.
+#[derive(Debug)]
+pub(super) struct RangeIndex<I>(Option<Box<Node<I>>>);
+
+#[derive(Debug)]
+struct Node<I> {
+    keys: KeyRange,
+    /// Never empty.
+    ids: BTreeSet<I>,
+    /// Invariant: the heights of the two subtrees differ by at most one.
+    left: RangeIndex<I>,
+    right: RangeIndex<I>,
+    height: i16,
+    /// The greatest end in this subtree. `None` if a range has no end.
+    end_max: Option<Bytes>,
+}
+
+impl<I: Copy + Ord> RangeIndex<I> {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Appends the ids whose ranges contain the key.
+    pub(super) fn find(&self, key: &[u8], found: &mut Vec<I>) {
+        let Some(node) = self.0.as_ref().filter(|node| node.end_max.as_deref().is_none_or(|end| key < end)) else {
+            return;
+        };
+        node.left.find(key, found);
+        if *node.keys.start <= *key {
+            if node.keys.ends_after(key) {
+                found.extend(&node.ids);
+            }
+            node.right.find(key, found);
+        }
+    }
+
+    pub(super) fn insert(&mut self, keys: &KeyRange, id: I) {
+        let leaf = || Node {
+            keys: keys.clone(),
+            ids: BTreeSet::new(),
+            left: Self(None),
+            right: Self(None),
+            height: 1,
+            end_max: None,
+        };
+        let node = self.0.get_or_insert_with(|| leaf().into());
+        match keys.cmp(&node.keys) {
+            Ordering::Less => node.left.insert(keys, id),
+            Ordering::Greater => node.right.insert(keys, id),
+            Ordering::Equal => node.ids.extend([id]),
+        }
+        self.rebalance();
+    }
+
+    pub(super) fn remove(&mut self, keys: &KeyRange, id: I) {
+        let Some(node) = &mut self.0 else { return };
+        match keys.cmp(&node.keys) {
+            Ordering::Less => node.left.remove(keys, id),
+            Ordering::Greater => node.right.remove(keys, id),
+            Ordering::Equal => _ = node.ids.remove(&id),
+        }
+        if node.ids.is_empty() {
+            match node.right.pop_first() {
+                Some(successor) => (node.keys, node.ids) = successor,
+                None => *self = take(&mut node.left),
+            }
+        }
+        self.rebalance();
+    }
+
+    fn pop_first(&mut self) -> Option<(KeyRange, BTreeSet<I>)> {
+        if let Some(first) = self.0.as_mut()?.left.pop_first() {
+            self.rebalance();
+            return Some(first);
+        }
+        let Node { keys, ids, right, .. } = *self.0.take()?;
+        *self = right;
+        Some((keys, ids))
+    }
+
+    /// Restores the invariants of the root after a change below it.
+    fn rebalance(&mut self) {
+        let balance = self.balance();
+        let Some(node) = &mut self.0 else { return };
+        if balance > 1 {
+            if node.right.balance() < 0 {
+                node.right.rotate_right();
+            }
+            self.rotate_left();
+        } else if balance < -1 {
+            if node.left.balance() > 0 {
+                node.left.rotate_left();
+            }
+            self.rotate_right();
+        } else {
+            node.update();
+        }
+    }
+
+    fn rotate_left(&mut self) {
+        self.rotate(|node| &mut node.right, |node| &mut node.left);
+    }
+
+    fn rotate_right(&mut self) {
+        self.rotate(|node| &mut node.left, |node| &mut node.right);
+    }
+
+    /// The child on the `rising` side becomes the root, and gets the old root on its `other` side.
+    fn rotate(&mut self, rising: fn(&mut Node<I>) -> &mut Self, other: fn(&mut Node<I>) -> &mut Self) {
+        let Some(root) = &mut self.0 else { return };
+        let Some(mut child) = rising(root).0.take() else { return };
+        *rising(root) = take(other(&mut child));
+        root.update();
+        *other(&mut child) = take(self);
+        child.update();
+        self.0 = Some(child);
+    }
+
+    /// Positive if the right subtree is the higher one.
+    fn balance(&self) -> i16 {
+        self.0.as_ref().map_or(0, |node| node.right.height() - node.left.height())
+    }
+
+    fn height(&self) -> i16 {
+        self.0.as_ref().map_or(0, |node| node.height)
+    }
+}
+
+impl<I> Default for RangeIndex<I> {
+    fn default() -> Self {
+        Self(None)
+    }
+}
+
+impl<I: Copy + Ord> Node<I> {
+    fn update(&mut self) {
+        self.height = self.left.height().max(self.right.height()) + 1;
+        let ends = self.left.0.iter().chain(&self.right.0).map(|child| &child.end_max).chain([&self.keys.end]);
+        self.end_max = ends.max_by_key(|end| (end.is_none(), *end)).cloned().flatten();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn is_balanced(index: &RangeIndex<u8>) -> bool {
+        index.balance().abs() <= 1 && index.0.iter().all(|node| is_balanced(&node.left) && is_balanced(&node.right))
+    }
+
+    proptest! {
+        #[test]
+        fn p9_the_index_stays_balanced_and_finds_the_same_ranges_as_a_scan(
+            steps in prop::collection::vec((0_u8..12, prop::option::of(0_u8..4), 0_u8..2, 0_u8..16), 0..200),
+        ) {
+            let mut index = RangeIndex::default();
+            let mut all = BTreeSet::new();
+            for (start, length, id, key) in steps {
+                let keys = KeyRange { start: vec![start].into(), end: length.map(|length| vec![start + length].into()) };
+                if all.remove(&(keys.clone(), id)) {
+                    index.remove(&keys, id);
+                } else {
+                    index.insert(&keys, id);
+                    all.insert((keys, id));
+                }
+                let mut found = Vec::new();
+                index.find(&[key], &mut found);
+                let expected = all.iter().filter(|(keys, _)| keys.contains(&[key])).map(|(_, id)| *id);
+                prop_assert_eq!(found, Vec::from_iter(expected));
+                prop_assert!(is_balanced(&index));
+            }
+        }
+    }
+}
