@@ -48,6 +48,7 @@ use snapshot::NewSnapshot;
 use snapshot::compaction::Compaction;
 pub use snapshot::task::{SnapshotRequest, SnapshotTask};
 use writes::CatchUp;
+pub use writes::decode_task::DecodeTask;
 use writes::forwarded::ForwardedWrites;
 use writes::own::OwnWrites;
 use writes::timers::LeaderClock;
@@ -269,6 +270,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Handles a message from another server. Drops it if it needs more free space than the disk has.
     pub fn receive(&mut self, message: Message) {
+        if let Some(task) = self.begin_receive(message) {
+            self.finish_receive(task.run());
+        }
+    }
+
+    fn handle_message(&mut self, message: Message) {
         let Some(message) = self.admit(message) else { return };
         if matches!(message.body, Body::Receiving(_)) && self.node.leader() == Some(message.from) {
             self.own_writes.window.data_arrives();

@@ -14,7 +14,6 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::Replica;
-use crate::replica::apply::decoding::check_batch;
 use crate::replica::disk::free_space::length_of;
 use crate::replica::request::{Outcome, RequestId};
 use crate::traits::state_machine::{CommandNeeds, StateMachine};
@@ -22,13 +21,13 @@ use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::action::RoleName;
 use crate::types::entry::batch::{Batch, BatchHeader, Condition, Stamp};
-use crate::types::error::{PeerFault, Refusal};
+use crate::types::error::Refusal;
 use crate::types::event::Event;
-use crate::types::notice::Notice;
 use crate::types::{Entry, NodeId, ReadId, Term};
 use forwarded::ForwardedWrites;
 use own::Cost;
 
+pub(crate) mod decode_task;
 pub(crate) mod forwarded;
 mod load;
 pub(crate) mod own;
@@ -217,9 +216,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     pub(super) fn on_forwarded(&mut self, from: NodeId, payload: Bytes) {
         let Some(batch) = BatchHeader::of(&payload).filter(|batch| batch.origin == from) else { return };
-        if check_batch::<M>(&payload, self.facts.versions).is_err() {
-            self.notice(Notice::MessageDropped { from, reason: PeerFault::Undecodable });
-        } else if let Some(response) = self.forwarded_writes.receive(batch, payload, self.limits.max_queued_bytes) {
+        if let Some(response) = self.forwarded_writes.receive(batch, payload, self.limits.max_queued_bytes) {
             mark!(CopyConfirmed);
             self.events.push_back(Event::ConfirmForward(from, response));
         }

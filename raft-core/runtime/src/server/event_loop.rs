@@ -16,7 +16,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use raft_core::error::Fault;
 use raft_core::recovery::RecoveryPolicy;
-use raft_core::replica::{MachineTask, SnapshotTask};
+use raft_core::replica::{DecodeTask, MachineTask, SnapshotTask};
 use raft_core::status::Status;
 use raft_core::{Config, LogIndex, Message, NodeId, Replica, Storage, Transport as _};
 use tokio::task::yield_now;
@@ -53,6 +53,7 @@ pub(crate) struct EventLoop<A: Replicated, S> {
     pub(crate) has_database: bool,
     machine_thread: Worker<MachineTask<SharedMachine<A::Machine>>>,
     snapshot_thread: Worker<SnapshotTask>,
+    decode_thread: Worker<DecodeTask<SharedMachine<A::Machine>>>,
     /// `Some` while a task runs, with the number of applied commands at the last tick in that time.
     task_progress: Option<Option<u64>>,
     last_task: Instant,
@@ -100,6 +101,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             readers.run_task(task, serve)
         })?;
         let snapshot_thread = Worker::start(name("snapshot"), shared.waker(), SnapshotTask::run)?;
+        let decode_thread = Worker::start(name("decode"), shared.waker(), |task: DecodeTask<_>, _| task.run())?;
         Ok(Self {
             ready_at: Some(replica.node().commit_index().max(replica.replay_end())),
             lease_clock: LeaseClock::new(options),
@@ -110,6 +112,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             has_database,
             machine_thread,
             snapshot_thread,
+            decode_thread,
             task_progress: None,
             last_task: Instant::now(),
             last_reported: (LogIndex(0), 0),
@@ -279,6 +282,10 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             self.task_progress = None;
             self.replica.finish_task(task);
         }
+        while let Some(task) = self.decode_thread.finished()? {
+            self.count_lease_ticks();
+            self.replica.finish_receive(task);
+        }
         while let Some(task) = self.snapshot_thread.finished()? {
             self.replica.finish_snapshot_task(task);
         }
@@ -319,7 +326,9 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         };
         // After the reads have begun: they must not use a lease that ended before.
         self.count_lease_ticks();
-        messages.drain(..).for_each(|message| self.replica.receive(message));
+        for task in messages.drain(..).filter_map(|message| self.replica.begin_receive(message)) {
+            self.decode_thread.run(task);
+        }
         jobs.into_iter().for_each(|job| self.run_job(job));
         if let Some(look) = inspection {
             look(&mut self.replica);

@@ -183,7 +183,13 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 process.replica.cancel(|request| (has_faults && is_overdue(request)) || is_given_up(request));
                 self.continue_backup(id)?;
             }
-            ServerInput::Message(message) => process.replica.receive(*message),
+            ServerInput::Message(message) if !message.body.carries_data() => process.replica.receive(*message),
+            ServerInput::Message(message) => {
+                // The time of this task is like a delay of the network.
+                if let Some(task) = process.replica.begin_receive(*message) {
+                    process.replica.finish_receive(task.run());
+                }
+            }
             ServerInput::Receiving(from) => process.replica.receiving(from),
             ServerInput::Unreachable(peer) => process.replica.unreachable(peer),
             ServerInput::Resign => {

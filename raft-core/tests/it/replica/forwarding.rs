@@ -207,3 +207,17 @@ fn a_leader_drops_batches_of_other_terms_settings_and_senders() {
     servers.deliver_all(&[&good]);
     assert_eq!(servers[1].status().last_index, last_index.next());
 }
+
+#[test]
+fn p9_a_task_decodes_a_forwarded_batch() {
+    let mut servers = cluster();
+    let (_, batch) = servers.forward(1);
+    let leader = &mut servers[1];
+    let last_index = leader.status().last_index;
+    let task = leader.begin_receive(batch).unwrap();
+    leader.poll();
+    assert_eq!(leader.status().last_index, last_index);
+    leader.finish_receive(task.run());
+    leader.poll();
+    assert_eq!(leader.status().last_index, last_index.next());
+}
