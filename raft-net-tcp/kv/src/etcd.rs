@@ -167,7 +167,7 @@ impl Handler {
 }
 
 /// Slow work runs on another thread, so that it delays no other client.
-async fn off_event_loop_if<R: Send + 'static>(
+async fn on_other_thread_if<R: Send + 'static>(
     is_slow: bool,
     work: impl FnOnce() -> R + Send + 'static,
 ) -> Result<R, Status> {

@@ -9,7 +9,7 @@ use super::connection::{Connection, Payload, Reservation};
 use super::gateway::{JsonInput, JsonOutput};
 use super::grpc::{GrpcInput, GrpcOutput};
 use super::json::Json;
-use super::{error, gateway, grpc, off_event_loop_if};
+use super::{error, gateway, grpc, on_other_thread_if};
 
 pub(super) struct Call {
     pub(super) input: Input,
@@ -89,13 +89,13 @@ impl Output {
             responses.as_ref().iter().for_each(|response| append(response, &mut out));
             out
         };
-        let is_large = length > ENCODED_ON_LOOP_BYTES_MAX;
+        let is_large = length > ENCODED_IN_PLACE_BYTES_MAX;
         if is_large {
             // It may have to wait for a thread.
             memory.release();
             memory.grow(length)?;
         }
-        let encoded = off_event_loop_if(is_large, encode).await?;
+        let encoded = on_other_thread_if(is_large, encode).await?;
         memory.release();
         let payload = Payload::new(&memory.connection, encoded)?;
         match self {
@@ -180,7 +180,7 @@ const VARINT_BYTES_MAX: usize = 10;
 const CALL_BYTES: usize = 4 << 10;
 
 /// Takes about a millisecond in JSON (fault P4).
-const ENCODED_ON_LOOP_BYTES_MAX: usize = 256 << 10;
+const ENCODED_IN_PLACE_BYTES_MAX: usize = 256 << 10;
 
 #[cfg(test)]
 mod tests {

@@ -19,7 +19,7 @@ use super::messages::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderResponse, KeyValue, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RequestOp, ResponseHeader, SortOrder, SortTarget,
 };
-use super::{Handler, error, off_event_loop_if};
+use super::{Handler, error, on_other_thread_if};
 use crate::local::{Consistency, LocalError, invalid, unexpected_reply};
 
 impl Handler {
@@ -75,10 +75,10 @@ impl Handler {
             if all_bytes > PAGE_BYTES_MAX && !is_sorted && query.limit < u64::MAX / 2 {
                 query.limit = slice.records.len() as u64;
             }
-            let is_slow = is_sorted && all.records.len() > RECORDS_ON_LOOP_MAX;
+            let is_slow = is_sorted && all.records.len() > RECORDS_IN_PLACE_MAX;
             let is_complete;
             (is_complete, query, all) =
-                off_event_loop_if(is_slow, move || (query.add_slice(slice, &mut all), query, all)).await?;
+                on_other_thread_if(is_slow, move || (query.add_slice(slice, &mut all), query, all)).await?;
             if is_complete {
                 return Ok(all);
             }
@@ -99,8 +99,8 @@ impl Handler {
 
     pub(super) async fn convert_range(&self, request: &RangeRequest, page: RangePage) -> Result<RangeResponse, Status> {
         let (header, keys_only, count_only) = (self.header(page.revision), request.keys_only, request.count_only);
-        let is_large = page.records.len() > RECORDS_ON_LOOP_MAX;
-        off_event_loop_if(is_large, move || range_response(header, page, keys_only, count_only)).await
+        let is_large = page.records.len() > RECORDS_IN_PLACE_MAX;
+        on_other_thread_if(is_large, move || range_response(header, page, keys_only, count_only)).await
     }
 
     pub(super) async fn write(&self, operations: Operations) -> Result<Outcomes, LocalError> {
@@ -260,7 +260,7 @@ pub(super) fn signed(number: u64) -> i64 {
 }
 
 /// Sorting or converting this number of records takes about a millisecond.
-const RECORDS_ON_LOOP_MAX: usize = 4096;
+const RECORDS_IN_PLACE_MAX: usize = 4096;
 
 /// A range with a limit ends after this size.
 const PAGE_BYTES_MAX: usize = 64 << 20;

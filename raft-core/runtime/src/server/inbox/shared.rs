@@ -1,0 +1,202 @@
+//! The state that the threads of a server share: the queues of its inbox, and the values that its event loop publishes.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::task::{Wake, Waker};
+use std::time::Duration;
+
+use raft_core::error::Refusal;
+use raft_core::status::Status;
+use raft_core::{Message, NodeId};
+use tokio::sync::{Notify, mpsc, watch};
+
+use super::{CheckCommand, ConfirmedState, Inspection, Job, StartTask, Waiting, Write, lock};
+use crate::error::{Error, Rejection, ServerError};
+use crate::options::RaftOptions;
+use crate::server::availability::Availability;
+use crate::server::fair_queue::FairQueue;
+use crate::server::machine::MachineLock;
+
+pub(crate) struct Shared {
+    pub(crate) options: RaftOptions,
+    /// The address of this server, once its transport has started.
+    pub(crate) address: OnceLock<String>,
+    pub(super) queues: Mutex<Queues>,
+    pub(crate) woken: Notify,
+    /// Notified when [`Queues::is_collecting`] is set.
+    pub(crate) collecting: Notify,
+    /// Notified periodically while [`Queues::availability`] has a refusal.
+    pub(crate) refusing: Notify,
+    pub(crate) state: watch::Sender<ServerState>,
+    pub(crate) status: watch::Sender<Arc<Option<Status>>>,
+    /// Changes whenever entries were applied, or a snapshot was restored.
+    pub(crate) applied: watch::Sender<()>,
+    /// Whether the server is asked to stop. Each receiver is a [`StopGuard`](crate::StopGuard).
+    pub(crate) draining: watch::Sender<bool>,
+    pub(crate) remarks: Mutex<Vec<String>>,
+    /// See `unread_reply.rs`.
+    pub(crate) unread_reply_bytes: AtomicUsize,
+    pub(super) check_command: CheckCommand,
+    pub(super) tasks: mpsc::UnboundedSender<StartTask>,
+}
+
+#[derive(Clone)]
+pub(crate) enum ServerState {
+    /// The server opens its storage, or applies its log.
+    Starting,
+    /// The same after a fault, and the repair before it.
+    Recovering,
+    Running(Arc<MachineLock>),
+    /// It runs, but its state must not be read (fault A2).
+    Disputed(Refusal),
+    /// It does nothing but report its status.
+    Halted(ServerError),
+    /// Its storage and its transport are closed.
+    Stopped(ServerError),
+}
+
+#[derive(Default)]
+pub(crate) struct Queues {
+    pub(crate) messages: Vec<Message>,
+    /// The servers from which a part of a message has arrived since the last tick.
+    pub(crate) receiving: BTreeSet<NodeId>,
+    /// Ordered by number.
+    pub(crate) writes: VecDeque<Write>,
+    /// The earlier writes, for which the replica has had no room.
+    pub(crate) deferred: FairQueue<Write>,
+    pub(crate) reads: Vec<Waiting<ConfirmedState>>,
+    pub(crate) jobs: Vec<Job>,
+    /// The event loop runs one per iteration, so that their costs do not add up between two heartbeats (fault P9).
+    pub(crate) inspections: VecDeque<Inspection>,
+    /// The client thread still adds to `writes` and `reads`, so the event loop leaves them until its next tick.
+    pub(crate) is_collecting: bool,
+    pub(crate) availability: Availability,
+    pub(super) last_write: u64,
+    pub(crate) is_stopping: bool,
+    /// Whether the server stops without a record of its state, as in a crash.
+    pub(crate) skips_record: bool,
+    /// Is added to the clocks: see [`TestCluster::advance`](crate::TestCluster::advance).
+    pub(crate) clock_offset: Duration,
+    /// The error for new requests, during a shutdown and while no event loop runs.
+    pub(crate) closed: Option<Error>,
+}
+
+impl Shared {
+    pub(crate) fn queues(&self) -> MutexGuard<'_, Queues> {
+        lock(&self.queues)
+    }
+
+    pub(super) fn push<R>(&self, push: impl FnOnce(&mut Queues) -> R) -> R {
+        let result = push(&mut self.queues());
+        self.woken.notify_one();
+        result
+    }
+
+    /// Adds a write or a read. The first one wakes the event loop, or on the client thread, begins to collect a batch.
+    pub(super) fn push_request<R>(&self, is_remote: bool, push: impl FnOnce(&mut Queues) -> R) -> R {
+        let mut queues = self.queues();
+        let was_collecting = queues.is_collecting;
+        let is_collecting = is_remote && (was_collecting || queues.requests() == 0);
+        queues.is_collecting = is_collecting;
+        // Writes stay here while the replica has no room, so a read cannot rely on them.
+        let were_empty = (queues.writes.is_empty(), queues.reads.is_empty());
+        let result = push(&mut queues);
+        let is_first = were_empty != (queues.writes.is_empty(), queues.reads.is_empty());
+        drop(queues);
+        if is_collecting && !was_collecting {
+            self.collecting.notify_one();
+        } else if !is_collecting && (is_first || was_collecting) {
+            self.woken.notify_one();
+        }
+        result
+    }
+
+    /// The closures run in the order of the calls.
+    pub(crate) fn on_client_thread(&self, run: impl FnOnce() + Send + 'static) {
+        // Fails once the server has stopped.
+        drop(self.tasks.send(Box::new(run)));
+    }
+
+    pub(crate) fn waker(self: &Arc<Self>) -> Waker {
+        self.clone().into()
+    }
+
+    pub(crate) fn stop(&self) {
+        self.queues().is_stopping = true;
+        self.woken.notify_one();
+    }
+
+    /// Accepts requests for a new event loop.
+    pub(crate) fn open(&self) {
+        self.queues().closed = None;
+    }
+
+    /// Gives this error to the waiting requests, and to later ones.
+    pub(crate) fn close(&self, error: &Error) {
+        let mut queues = self.queues();
+        queues.closed = Some(error.clone());
+        let deferred = queues.deferred.remove_if(|_| true);
+        let Queues { writes, reads, jobs, .. } = &mut *queues;
+        let (writes, reads, jobs) = (std::mem::take(writes), std::mem::take(reads), std::mem::take(jobs));
+        let _inspections = std::mem::take(&mut queues.inspections);
+        drop(queues);
+        deferred.into_iter().chain(writes).for_each(|write| write.caller.finish(Err(error.clone())));
+        reads.into_iter().for_each(|caller| caller.finish(Err(error.clone())));
+        for job in jobs {
+            if let Job::Change(_, caller) | Job::CheckStoppable(_, caller) | Job::Snapshot(caller) = job {
+                caller.finish(Err(error.clone()));
+            }
+        }
+    }
+
+    /// Waits until the storage and the transport are closed, and returns the reason.
+    pub(crate) async fn stopped(&self) -> ServerError {
+        match self.state.subscribe().wait_for(|state| matches!(state, ServerState::Stopped(_))).await.as_deref() {
+            Ok(ServerState::Stopped(reason)) => reason.clone(),
+            _ => ServerError::Panicked,
+        }
+    }
+}
+
+impl Wake for Shared {
+    fn wake(self: Arc<Self>) {
+        self.woken.notify_one();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.woken.notify_one();
+    }
+}
+
+impl ServerState {
+    /// The state machine, or why it cannot be read. `None` while the server starts.
+    pub(crate) fn machine(&self) -> Option<Result<Arc<MachineLock>, Error>> {
+        match self {
+            Self::Running(machine) => Some(Ok(machine.clone())),
+            Self::Starting => None,
+            Self::Disputed(refusal) => Some(Err((*refusal).into())),
+            Self::Recovering => Some(Err(Rejection::Recovering.into())),
+            Self::Halted(error) | Self::Stopped(error) => Some(Err(error.clone().into())),
+        }
+    }
+}
+
+impl Queues {
+    pub(crate) fn requests(&self) -> usize {
+        self.writes.len().saturating_add(self.reads.len())
+    }
+
+    pub(super) fn admit<T>(&self, caller: &Waiting<T>) -> Result<(), Error> {
+        self.check_open()?;
+        self.availability.refusal().filter(|_| caller.is_remote).map_or(Ok(()), |refusal| Err(refusal.into()))
+    }
+
+    pub(crate) fn has_writes(&self) -> bool {
+        !self.writes.is_empty() || !self.deferred.is_empty()
+    }
+
+    pub(super) fn check_open(&self) -> Result<(), Error> {
+        self.closed.clone().map_or(Ok(()), Err)
+    }
+}
