@@ -206,7 +206,7 @@ async fn p9_a_large_revision_arrives_in_consecutive_fragments() {
     let cluster = EtcdCluster::start(1, &[]);
     let etcd = cluster.connect(1).await;
     for key in 0..16 {
-        etcd.put(&format!("k{key}"), &"v".repeat(100_000)).await;
+        etcd.put(&format!("k{key}"), &"v".repeat(500_000)).await;
     }
     let mut call = etcd.0.open(WATCH).await.unwrap();
     for _ in 0..2 {

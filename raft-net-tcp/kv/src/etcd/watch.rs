@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::{FutureExt as _, LocalBoxFuture};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use prost::Message as _;
-use raft_kv::store::{EventDetail, EventPage, KeyEvent, StoreError};
+use raft_kv::store::{EventDetail, EventPage, KeyEvent, StoreError, TEXT_BYTES_MAX};
 use raft_kv::watch::EventFilter;
 use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
@@ -43,8 +43,8 @@ struct Watch {
     number: u64,
     /// The client has requested no earlier revision, or has received it.
     resumes_at: u64,
-    /// A revision whose events need more memory is sent in fragments.
-    response_bytes_max: usize,
+    /// The events of a revision are split into responses of this size.
+    fragment_bytes: usize,
     notifies_progress: bool,
     /// The revision of the last events. Older Go clients would receive them twice after a notification with that revision.
     last_sent: Option<u64>,
@@ -124,11 +124,7 @@ impl WatchStream<'_> {
             watcher,
             number: self.created,
             resumes_at: from.unwrap_or(revision.saturating_add(1)),
-            response_bytes_max: if request.fragment {
-                0
-            } else {
-                self.handler.server.limits.client_buffers_bytes_max / 4
-            },
+            fragment_bytes: if request.fragment { TEXT_BYTES_MAX } else { usize::MAX },
             notifies_progress: request.progress_notify,
             last_sent: None,
             has_sent: false,
@@ -171,7 +167,7 @@ impl WatchStream<'_> {
     async fn send_page(&mut self, id: i64, last: u64) -> Result<bool, Status> {
         let mut follows_fragment = false;
         while let Some(watch) = self.watches.get_mut(&id) {
-            let page = match watch.read_response(last, &self.handler.memory).await {
+            let page = match watch.read_revisions(last, self.handler).await {
                 Err(LocalError::Store(StoreError::Compacted { oldest })) => {
                     return self.cancel_compacted(id, oldest).await.map(|()| false);
                 }
@@ -183,7 +179,10 @@ impl WatchStream<'_> {
                 (watch.has_sent, watch.resumes_at, watch.last_sent) =
                     (true, revision.saturating_add(1), Some(revision));
                 let events = page.events.into_iter().map(event).collect();
-                self.send(revision, WatchResponse { watch_id: id, events, fragment, ..Default::default() }).await?;
+                for response in fragments(events, watch.fragment_bytes) {
+                    let fragment = fragment || response.fragment;
+                    self.send(revision, WatchResponse { watch_id: id, fragment, ..response }).await?;
+                }
                 follows_fragment = fragment;
             }
             self.handler.memory.release();
@@ -265,8 +264,13 @@ impl WatchStream<'_> {
 }
 
 impl Watch {
-    /// Returns whole revisions, unless one needs too much memory.
-    async fn read_response(&mut self, last: u64, memory: &Reservation) -> Result<EventPage, LocalError> {
+    /// Returns whole revisions, unless one needs the memory of several fragments, or a large part of that for all clients.
+    async fn read_revisions(
+        &mut self,
+        last: u64,
+        Handler { server, memory, .. }: &Handler,
+    ) -> Result<EventPage, LocalError> {
+        let bytes_max = self.fragment_bytes.saturating_mul(4).min(server.limits.client_buffers_bytes_max / 4);
         let mut events = Vec::new();
         let mut bytes = 0;
         loop {
@@ -274,11 +278,27 @@ impl Watch {
             let added = page.events.iter().map(event_bytes).sum();
             bytes += added;
             events.append(&mut page.events);
-            if page.skip == 0 || bytes > self.response_bytes_max || memory.grow(added).is_err() {
+            if page.skip == 0 || bytes > bytes_max || memory.grow(added).is_err() {
                 return Ok(EventPage { events, ..page });
             }
         }
     }
+}
+
+/// Returns at least one response. Only a single event exceeds `bytes_max`.
+fn fragments(events: Vec<Event>, bytes_max: usize) -> impl Iterator<Item = WatchResponse> {
+    let mut unsent = Some(events);
+    std::iter::from_fn(move || {
+        let mut events = unsent.take()?;
+        let mut bytes = 0;
+        let fitting = events.iter().take_while(|event| {
+            bytes += event.encoded_len();
+            bytes <= bytes_max
+        });
+        let count = fitting.count().max(1);
+        unsent = (count < events.len()).then(|| events.split_off(count));
+        Some(WatchResponse { events, fragment: unsent.is_some(), ..Default::default() })
+    })
 }
 
 fn event_bytes(KeyEvent { key, new, previous, .. }: &KeyEvent) -> usize {
