@@ -351,7 +351,7 @@ fn options(args: &ServerArgs) -> Result<Options, String> {
 
     (tcp.tls, tcp.insecure) = (args.tls.load()?, args.insecure);
     (tcp.listen, tcp.delay) = (Some(listen_address(args, &own_address)?), delay);
-    tcp.connections.client_buffers_bytes_max = tcp.connections.client_buffers_bytes_max.min(memory::client_bytes_max());
+    tcp.connections.client_buffers_bytes_max = memory::client_bytes_max(raft.limits.max_state_bytes);
     raise_open_files_max();
     (tcp.connections.clients_max, tcp.connections.port_clients_max) = (CLIENTS_MAX, CLIENTS_MAX);
     Ok(options)

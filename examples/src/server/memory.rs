@@ -20,17 +20,14 @@ pub(super) async fn return_free_memory() {
 /// Less than half of the memory, because a server holds two states while it restores a snapshot. `None` if the system reports no
 /// size.
 pub(super) fn default_quota() -> Option<u64> {
-    Some(total_bytes()? / 5 * 2)
-}
-
-/// The most memory for the requests and replies of all clients. It must fit beside two states (fault P8).
-pub(super) fn client_bytes_max() -> usize {
-    total_bytes().and_then(|total| usize::try_from(total / 10).ok()).unwrap_or(usize::MAX)
-}
-
-fn total_bytes() -> Option<u64> {
     let limits = [Resource::As, Resource::Data].into_iter().filter_map(|resource| getrlimit(resource).current);
-    limits.chain(available_bytes(|path| std::fs::read_to_string(path).ok())).min()
+    let available = limits.chain(available_bytes(|path| std::fs::read_to_string(path).ok())).min()?;
+    Some(available / 5 * 2)
+}
+
+/// The most memory for the requests and replies of all clients. With the default quota, it fits beside two states (fault P8).
+pub(super) fn client_bytes_max(quota: Option<u64>) -> usize {
+    quota.and_then(|quota| usize::try_from(quota / 4).ok()).unwrap_or(usize::MAX).clamp(96 << 20, 256 << 20)
 }
 
 /// The memory of the machine, or the lowest limit of this process's control group and its ancestors.
