@@ -69,7 +69,7 @@ async fn write_and_watch(etcd: &Etcd, _load: Load) -> Result<i64, String> {
     let end = Instant::now() + Duration::from_mins(minutes_to_run(10));
     let mut watch = etcd.watch("polite", 0).await;
     let (mut version, mut refused, mut slowest) = (0, 0, Duration::ZERO);
-    while Instant::now() < end {
+    while version == 0 || Instant::now() < end {
         let start = Instant::now();
         match in_time(etcd.0.call::<PutResponse>(PUT, &put("polite", ""))).await {
             Err(error) if error.message().ends_with("database space exceeded") => refused += 1,
