@@ -84,7 +84,7 @@ async fn a_watch_continues_after_its_server_has_installed_a_snapshot() {
 
 #[tokio::test]
 async fn a_slow_watcher_is_told_that_it_has_fallen_behind_and_a_quiet_one_does_not() {
-    let cluster = EtcdCluster::start(1, &[]);
+    let cluster = EtcdCluster::start(1, &["--history-mib=8"]);
     let (etcd, writer) = (cluster.connect(1).await, cluster.connect(1).await);
     let (mut slow, mut quiet) = (etcd.watch("k", 0).await, etcd.watch("quiet", 0).await);
     for _ in 0..40 {
