@@ -147,3 +147,18 @@ async fn the_demo_has_an_etcd_port_per_server() {
         Etcd(EtcdClient::connect(port).await.unwrap()).put("k", "v").await;
     }
 }
+
+#[tokio::test]
+async fn p9_a_write_with_very_many_costly_reads_is_refused() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let etcd = cluster.connect(1).await;
+    etcd.put(&"k".repeat(60_000), "").await;
+    let count =
+        RequestOp { request_range: Some(RangeRequest { count_only: true, ..prefix("k") }), ..Default::default() };
+    let counts = TxnRequest { success: vec![count; 40], ..Default::default() };
+    let mut success = vec![RequestOp { request_txn: Some(counts), ..Default::default() }; 40];
+    success.push(RequestOp { request_put: Some(put("a", "")), ..Default::default() });
+    let refusal = failure(etcd.0.call::<()>(TXN, &TxnRequest { success, ..Default::default() }).await);
+    assert!(refusal.starts_with("ResourceExhausted"), "{refusal}");
+    assert_eq!(etcd.range(prefix("a")).await.count, 0);
+}

@@ -7,6 +7,7 @@ use raft_kv::store::{KeyRange, KvQuery, Operation, OperationOutcome, QueryReply,
 use tokio::task::coop::consume_budget;
 use tonic::Status;
 
+use super::txn::OPERATIONS_MAX;
 use super::{Handler, error};
 use crate::local::{Consistency, unexpected_reply};
 
@@ -28,7 +29,8 @@ impl Handler {
             reads.extend(defer(&mut operations, index));
             consume_budget().await;
         }
-        if reads.is_empty() {
+        // Only nesting allows more reads than two full branches. A small request could then scan the store thousands of times (fault P9).
+        if reads.is_empty() || reads.len() > 2 * OPERATIONS_MAX {
             return Err(error::of_store(StoreError::TooMuchWork));
         }
         operations.insert(0, Operation::read(KvQuery::Status));

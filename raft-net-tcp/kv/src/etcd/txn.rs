@@ -279,4 +279,4 @@ fn next_page(outcomes: &mut IntoIter<OperationOutcome>) -> Option<RangePage> {
 }
 
 /// The default of etcd.
-const OPERATIONS_MAX: usize = 128;
+pub(super) const OPERATIONS_MAX: usize = 128;
