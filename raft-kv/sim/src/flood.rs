@@ -26,7 +26,7 @@ pub(crate) fn plan(seed: u64) -> RunPlan {
     shape.limits.max_state_bytes = Some(QUOTA_BYTES);
     shape.limits.snapshot_every_bytes = Some(50_000);
     shape.hang_ups = Some(rng.random_range(500..=1500).min(1000));
-    shape.machine_task = Time::millis(1 << rng.random_range(0..10));
+    shape.machine_task = if chance(rng, 500) { Time::millis(500) } else { between(rng, Time::ZERO, Time::millis(30)) };
     shape.think = Time::millis(10);
     for second in 1..=rng.random_range(0..8) {
         let server = FaultTarget::Server(rng.random_range(1..=plan.shape.voters));
