@@ -86,7 +86,8 @@ async fn accept_all(connection: &Rc<Connection>, calls: &mut Calls) {
     while let Some(Ok((request, respond))) = poll_fn(&mut poll_accept).await {
         let output = GrpcOutput { respond, stream: None };
         match reserve_call(connection) {
-            Ok(memory) => drop(spawn_local(handle(request, output, memory))),
+            // Without the box, Tokio would copy the state of the call several times.
+            Ok(memory) => drop(spawn_local(Box::pin(handle(request, output, memory)))),
             Err(error) => output.finish(Err(error)),
         }
         consume_budget().await;

@@ -97,7 +97,8 @@ impl Shared {
     pub(super) fn push_request<R>(&self, is_remote: bool, push: impl FnOnce(&mut Queues) -> R) -> R {
         let mut queues = self.queues();
         let was_collecting = queues.is_collecting;
-        let is_collecting = is_remote && (was_collecting || queues.requests() == 0);
+        let is_collecting =
+            is_remote && (was_collecting || queues.requests() == 0) && queues.reads.len() < COLLECTED_READS_MAX;
         queues.is_collecting = is_collecting;
         // Writes stay here while the replica has no room, so a read cannot rely on them.
         let were_empty = (queues.writes.is_empty(), queues.reads.is_empty());
@@ -200,3 +201,6 @@ impl Queues {
         self.closed.clone().map_or(Ok(()), Err)
     }
 }
+
+/// Reads share no disk sync. So the event loop confirms this many, while the client thread decodes the next ones.
+const COLLECTED_READS_MAX: usize = 32;
