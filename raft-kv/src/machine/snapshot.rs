@@ -52,7 +52,7 @@ type ValueRecord<'a> = (Option<&'a Bytes>, &'a Bytes, LogIndex, RecordMeta);
 type ChangeRecord<'a> = (&'a Bytes, u64, Option<ValueRecord<'a>>);
 
 /// "kvstate" and, in the highest byte, the version of the format.
-pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x05");
+pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x06");
 
 impl StateHeader {
     pub(super) fn of(store: &Store) -> Self {

@@ -123,7 +123,8 @@ impl Store {
         let slot = Slot { stored: stored.clone(), last_change: self.history.end() };
         let added = Share::of(&canonical, &slot);
         let before = fill(entry, slot);
-        self.account(&canonical, before.as_ref().map(|slot| Share::of(&canonical, slot)), Some(added));
+        let removed = before.as_ref().map(|slot| Share::of(&canonical, slot));
+        self.account(&canonical, removed, Some(added));
         self.history.push(canonical, revision, before, Some(stored));
     }
 

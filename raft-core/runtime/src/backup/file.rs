@@ -194,7 +194,7 @@ pub(super) fn damaged(what: impl Into<String>) -> BackupError {
     BackupError::Damaged { what: what.into() }
 }
 
-const FORMAT: u32 = 7;
+const FORMAT: u32 = 8;
 
 #[cfg(test)]
 mod tests {
