@@ -125,7 +125,7 @@ pub struct ServerArgs {
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) history_seconds: Option<u64>,
     /// Limit the history to this size, within a quarter of the quota. The highest value of all members applies [default: that quarter
-    /// with --etcd-port or --history-seconds, otherwise 8]
+    /// with --etcd-port or --history-seconds, otherwise 4]
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) history_mib: Option<u32>,
     /// Move log files to the subdirectory archive instead of deleting them

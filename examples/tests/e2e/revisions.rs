@@ -54,7 +54,7 @@ fn earlier_values_can_be_read_until_they_are_compacted() {
     let ran = replay(&cluster, transcript).code(1).logs("the newest one is 4").logs("compacted: the oldest one is 4");
     ran.logs("the watch has fallen behind the history").logs("the changes before revision 4 have been compacted");
     let summary = cluster.client(1, &["history"]).ok();
-    assert_eq!([&summary["oldest"], &summary["revision"], &summary["limit"]], [4, 4, 8 << 20]);
+    assert_eq!([&summary["oldest"], &summary["revision"], &summary["limit"]], [4, 4, 4 << 20]);
     cluster.server(1).send("print blockchain");
     wait_until("the blocks", || cluster.server(1).output().iter().any(|line| line.ends_with(") compact 4")));
 }

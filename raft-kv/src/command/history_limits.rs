@@ -20,8 +20,8 @@ pub struct HistoryLimits {
 }
 
 impl HistoryLimits {
-    /// The limits of a store until a server sets others: 8 MiB.
-    pub const DEFAULT: Self = Self::of_size(8 << 20);
+    /// The limits of a store until a server sets others: 4 MiB.
+    pub const DEFAULT: Self = Self::of_size(4 << 20);
 
     /// Limits only the size.
     #[must_use]

@@ -29,7 +29,7 @@ pub struct FrontEnds {
     /// The history keeps each change for this time, if it has the space. Default: ten minutes with the etcd port; otherwise only its size
     /// counts.
     pub history_age: Option<Duration>,
-    /// The size of the history, within a quarter of the quota. Default: 8 MiB without an age; otherwise that quarter, or 1 GiB without a quota.
+    /// The size of the history, within a quarter of the quota. Default: 4 MiB without an age; otherwise that quarter, or 1 GiB without a quota.
     pub history_bytes: Option<u64>,
 }
 

@@ -4,7 +4,7 @@ use super::*;
 use crate::support::{http, wait_until};
 
 fn wait_for_limits(cluster: &EtcdCluster) {
-    wait_until("the limits of the server", || cluster.servers.client(1, &["history"]).ok()["limit"] != 8 << 20);
+    wait_until("the limits of the server", || cluster.servers.client(1, &["history"]).ok()["limit"] != 4 << 20);
 }
 
 #[tokio::test]
