@@ -204,6 +204,9 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             if let Some(result) = result(self) {
                 return Ok(result);
             }
+            if let Some(pause) = self.batch.pause() {
+                std::thread::sleep(pause);
+            }
             // Lets the ready tasks read their sockets, so that their requests share one disk write.
             yield_now().await;
         }
@@ -262,9 +265,9 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         }
         self.commit_timer.update(self.replica.node());
         self.handle_notices();
-        // In this order, the other threads and servers work while this one sends.
-        self.start_tasks();
+        // Messages leave first: the other servers work while this one applies entries and sends replies.
         self.replica.transport_mut().flush();
+        self.start_tasks();
         self.send_replies(None);
         if self.ready_at.take_if(|index| *index <= self.replica.node().last_applied()).is_some() {
             self.publish_state();

@@ -121,7 +121,12 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             has_confirmed |= matches!(outcome, Outcome::Readable { .. });
             match (caller, outcome) {
                 (Caller::Write(caller), Outcome::Applied { position, reply }) => {
-                    let reply = if caller.is_remote { self.shared.count_reply(reply) } else { reply };
+                    let reply = if caller.is_remote {
+                        self.shared.count_reply(reply)
+                    } else {
+                        self.batch.count_reply();
+                        reply
+                    };
                     replies.writes.push(caller, (position, reply))
                 }
                 (Caller::Reads(callers), Outcome::Readable { index, .. }) => {
