@@ -36,6 +36,9 @@ pub(crate) fn content(kind: u8, payload: &[u8]) -> String {
         1 => match SkipDecision::from_payload(payload) {
             Some(SkipDecision::Skip(step)) => format!("\n  (no requests: an operator has skipped step {step})"),
             Some(SkipDecision::ResumeTimers) => "\n  (no requests: an operator has resumed the timers)".into(),
+            None if Commands::of(payload).next().is_none() => {
+                "\n  (no requests: a timer, a new version or a recovery)".into()
+            }
             None => Commands::of(payload).map(|command| format!("\n  {}", request(command))).collect(),
         },
         2 => format!("\n  (no requests: members {})", shown(Configuration::from_bytes(payload))),

@@ -29,7 +29,8 @@ struct LocalServer {
 /// Warns at most once per [`WARNING_INTERVAL`].
 #[derive(Default)]
 struct LossWarning {
-    lost: u64,
+    /// The count at the last warning, or at the first check: it is a part of the state, so it survives a restart.
+    lost: Option<u64>,
     warned_at: Option<Instant>,
 }
 
@@ -113,8 +114,8 @@ impl LocalServer {
 impl LossWarning {
     fn update(&mut self, status: &StoreStatus) {
         let StoreStatus { revisions_lost_early: lost, history_bytes_max, .. } = *status;
-        if lost > self.lost && self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-            *self = Self { lost, warned_at: Some(Instant::now()) };
+        if lost > *self.lost.get_or_insert(lost) && self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *self = Self { lost: Some(lost), warned_at: Some(Instant::now()) };
             warn!(
                 "the history gives way: it has room for {history_bytes_max} bytes, and has lost {lost} revisions early so far. Slow lists \
                  and watches may fail: raise the quota or the size of the history"

@@ -25,8 +25,8 @@ pub enum KvError {
     Contended,
     /// A watch has missed changes, because the history no longer has them.
     #[error(
-        "the watch has fallen behind the history: it needs revision {next}, but the oldest one is {oldest}. Read the keys again, \
-         and watch from the next revision"
+        "the watch has fallen behind the history, or the cluster was restored: it needs revision {next}, but the oldest one is \
+         {oldest}. Read the keys again, and watch from the next revision"
     )]
     WatchBehind {
         /// The first revision that the watch has not returned.
