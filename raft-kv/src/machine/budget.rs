@@ -2,6 +2,8 @@
 //!
 //! The count depends only on the replicated state, so every server stops a command at the same point.
 
+use std::time::Duration;
+
 use raft_core::machine::CommandNeeds;
 
 use crate::command::{ITEM_WORK, StoreError};
@@ -35,8 +37,14 @@ impl Budget {
         self.spent
     }
 
-    pub(super) const fn lift_limit(&mut self) {
-        self.limit = usize::MAX;
+    pub(super) const fn raise_limit(&mut self, work: usize) {
+        self.limit = self.limit.saturating_add(work);
+    }
+
+    /// One second for each whole budget by which the limit of a command was raised. That is far longer than this work takes.
+    pub(super) fn backoff(&self) -> Duration {
+        let raised = self.limit.saturating_sub(CommandNeeds::WORK_MAX).min(self.spent);
+        Duration::from_secs(super::count(raised / CommandNeeds::WORK_MAX))
     }
 
     /// A key or a change is looked at. Its key is compared with a few others, which is faster than copying it.

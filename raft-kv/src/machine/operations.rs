@@ -31,6 +31,9 @@ impl Execution<'_> {
         let outcomes = self.apply_all(operations);
         if !outcomes.is_committed() {
             self.store.roll_back();
+            if !self.budget.backoff().is_zero() {
+                self.store.revisions.backoff_end = self.store.time.now.saturating_add(self.budget.backoff());
+            }
         }
         self.store.commit();
         outcomes
@@ -178,14 +181,17 @@ impl Execution<'_> {
         Ok(count(edited.len()))
     }
 
-    /// A key is deleted only once, so the writes have paid for a delete of any size (fault P9). A delete that may be undone stays within the
-    /// budget: a client could repeat it at no cost.
+    /// A key is deleted only once, so the writes have paid for a delete of any size (fault P9). But a client could repeat a
+    /// delete that is undone. After a large one, the deletes that may be undone therefore stay within the budget for a while.
     fn delete_range(&mut self, keys: &KeyRange, will_commit: WillCommit<'_>) -> Result<OperationOutcome, StoreError> {
         let mut selected = Vec::new();
         for (canonical, _) in self.store.pairs.range(keys.start_bound()).take_while(|(key, _)| keys.ends_after(key)) {
-            self.budget.spend(canonical.len().saturating_add(ITEM_WORK));
-            if self.budget.is_exceeded() && will_commit(self.store) {
-                self.budget.lift_limit();
+            let work = canonical.len().saturating_add(ITEM_WORK);
+            self.budget.spend(work);
+            if self.store.revisions.backoff_end <= self.store.time.now {
+                self.budget.raise_limit(work);
+            } else if self.budget.is_exceeded() && will_commit(self.store) {
+                self.budget.raise_limit(usize::MAX);
             }
             self.budget.check()?;
             selected.push(canonical.clone());

@@ -581,16 +581,22 @@ fn p6_a_large_range_is_read_in_slices_from_one_revision() {
 fn p6_a_command_that_touches_too_much_is_undone() {
     let mut run = Run::new();
     run.fill(0..40_000, Expiry::Never);
-    let digest = run.machine.digest();
     let read = Operation::read(KvQuery::Range(RangeQuery::new(KeyRange::ALL).into()));
     let delete = Operation::DeleteRange { keys: KeyRange::ALL };
     let large = write(b"large", &[7; TEXT_BYTES_MAX], Expiry::Never);
     let touch = Operation::Write { key: Key::of_bytes(b"large"), value: None, expiry: Expiry::Keep };
-    for costly in [vec![read], vec![delete, write(b"k", b"", Expiry::Lease(LeaseId(8)))], vec![touch; 6]] {
+    let undone_delete = vec![delete.clone(), write(b"k", b"", Expiry::Lease(LeaseId(8)))];
+    assert_eq!(run.apply(undone_delete.clone()).error(), Some(StoreError::LeaseNotFound(LeaseId(8))));
+    let digest = run.machine.digest();
+    run.machine.restore_from(&run.machine.encoded()).unwrap();
+    for costly in [vec![read.clone()], undone_delete, vec![touch; 6]] {
         let operations = [vec![large.clone()], costly].concat();
         assert_eq!(run.apply(operations).error(), Some(StoreError::TooMuchWork));
         assert_eq!(run.machine.digest(), digest);
     }
+    run.wait(1);
+    let outcomes = run.apply(vec![delete, read]);
+    assert!(outcomes.is_committed() && matches!(outcomes[0], OperationOutcome::DeletedRange { count: 40_000, .. }));
 }
 
 #[test]

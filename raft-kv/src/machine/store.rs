@@ -50,6 +50,8 @@ pub(super) struct Revisions {
     pub(super) removed: u64,
     /// A log time, and the compacted revision whose earlier changes are removed then. Until then, watchers can still read them.
     removal: Option<(Duration, u64)>,
+    /// The log time at which the backoff after the rollback of a large delete ends.
+    pub(super) backoff_end: Duration,
 }
 
 /// The part of a pair in the sum, the size and the timers of the store.
@@ -62,7 +64,7 @@ struct Share {
 
 impl Default for Revisions {
     fn default() -> Self {
-        Self { committed: 1, compacted: 0, removed: 0, removal: None }
+        Self { committed: 1, compacted: 0, removed: 0, removal: None, backoff_end: Duration::ZERO }
     }
 }
 

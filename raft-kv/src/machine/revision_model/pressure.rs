@@ -107,6 +107,7 @@ fn p9_all_keys_of_a_full_store_are_deleted_in_one_revision_that_watchers_can_rea
     let mut run = with_quota(8 * MIB);
     run.fill(0..39_000, Expiry::Never);
     assert!(run.machine.size() >= Some(8 * MIB));
+    run.machine.store.revisions.backoff_end = Duration::MAX;
     let delete = |keys| Operation::DeleteRange { keys };
     let then = vec![delete(KeyRange::ALL), write(b"k", b"", Expiry::Never), delete(KeyRange::ALL)];
     let otherwise = vec![Operation::read(KvQuery::Range(all_at(99).into()))];
