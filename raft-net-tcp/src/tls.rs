@@ -62,7 +62,7 @@ pub enum CertificateOwner {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PeerCertificate {
     pub(crate) owner: CertificateOwner,
-    /// A checksum. It covers the signature, so only the authority can choose it.
+    /// A prefix of its SHA-256. It may be short, because each attempt at a collision needs a signature of the authority.
     pub(crate) fingerprint: u32,
 }
 

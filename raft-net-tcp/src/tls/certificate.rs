@@ -15,6 +15,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
+use sha2::{Digest as _, Sha256};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use webpki::{EndEntityCert, KeyUsage};
@@ -95,8 +96,8 @@ impl Credentials {
             .accept_with(socket, |tls| tls.set_buffer_limit(BUFFER_BYTES_MAX))
             .await?;
         let certificate = socket.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let peer = certificate
-            .and_then(|it| Some(PeerCertificate { owner: owner(it)?, fingerprint: crc_fast::crc32_iscsi(it) }));
+        let peer =
+            certificate.and_then(|it| Some(PeerCertificate { owner: owner(it)?, fingerprint: fingerprint(it)? }));
         let peer = peer.ok_or_else(|| io::Error::other("the certificate names no server, operator or client"))?;
         Ok((Box::new(socket), peer))
     }
@@ -143,6 +144,10 @@ pub(super) fn owner(certificate: &CertificateDer<'_>) -> Option<CertificateOwner
     let certificate = EndEntityCert::try_from(certificate).ok()?;
     let mut owners = certificate.valid_dns_names().filter_map(CertificateOwner::parse);
     owners.next().filter(|_| owners.next().is_none())
+}
+
+fn fingerprint(certificate: &[u8]) -> Option<u32> {
+    Sha256::digest(certificate).first_chunk().copied().map(u32::from_le_bytes)
 }
 
 /// `webpki` reveals this time only in an error. That saves a second parser of certificates.
