@@ -204,9 +204,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         self.record_versions(from, body.versions);
         match &body.content {
-            Content::Address => {}
+            // `finish_receive` responds to a trial.
+            Content::Address | Content::Trial(..) => {}
             Content::AskVersions => self.send_cluster_message(from, None, Content::Address),
-            Content::Trial(token, payload) => self.on_trial(from, *token, payload),
             Content::Tried(token, failed) => self.on_tried(from, *token, failed),
             // The node responds with a greeting.
             _ if !agrees => self.handle(Event::Message(message)),

@@ -8,6 +8,7 @@
 //! halts and keeps its files (`apply/decoding.rs`).
 
 use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 
@@ -17,8 +18,8 @@ use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::NodeId;
-use crate::types::entry::batch::Commands;
 use crate::types::error::Refusal;
+use crate::types::message::Message;
 use crate::types::message::cluster_request::{Content, Token};
 
 /// A batch that awaits the response of an older release.
@@ -49,14 +50,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         receivers.iter().for_each(|to| self.send_cluster_message(*to, None, content.clone()));
     }
 
-    pub(super) fn on_trial(&mut self, from: NodeId, token: Token, payload: &[u8]) {
-        let mut commands = Commands::of(payload);
-        // The log decides about a command that declares a later version, because the activation may precede it.
-        let failed = commands.with_conditions().enumerate().filter(|(_, (condition, command))| {
-            condition.is_none_or(|it| it.version <= self.facts.versions.newest) && M::check_command(command).is_err()
-        });
-        let positions = failed.map(|(position, _)| position).collect();
-        self.send_cluster_message(from, None, Content::Tried(token, positions));
+    pub(in crate::replica) fn respond_to_trial(&mut self, trial: &Message, token: Token, failed: Vec<usize>) {
+        if trial.to == self.node.id() && trial.from != trial.to {
+            self.send_cluster_message(trial.from, None, Content::Tried(token, failed));
+        }
     }
 
     pub(super) fn on_tried(&mut self, from: NodeId, token: Token, failed: &[usize]) {
