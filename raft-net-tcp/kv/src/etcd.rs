@@ -126,6 +126,7 @@ impl Handler {
             "/etcdserverpb.Cluster/MemberList" => self.unary(call, Self::member_list).await,
             "/etcdserverpb.Maintenance/Status" => self.unary(call, Self::status).await,
             "/etcdserverpb.Maintenance/Alarm" => self.unary(call, Self::alarm).await,
+            "/grpc.health.v1.Health/Check" => self.unary(call, async |this, ()| Ok(this.health())).await,
             "/v3lockpb.Lock/Lock" => self.unary(call, Self::lock).await,
             "/v3lockpb.Lock/Unlock" => self.unary(call, Self::unlock).await,
             "/v3electionpb.Election/Campaign" => self.unary(call, Self::campaign).await,

@@ -16,8 +16,8 @@ use tonic::Status;
 
 use super::kv::signed;
 use super::messages::{
-    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Member, MemberListResponse, ResponseHeader,
-    StatusResponse,
+    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, HealthCheckResponse, Member, MemberListResponse,
+    ResponseHeader, StatusResponse,
 };
 use super::{Handler, error};
 use crate::local::{Consistency, LocalError};
@@ -89,6 +89,14 @@ impl Handler {
         let alarm = AlarmMember { member_id: status.id.0.into(), alarm: AlarmType::NoSpace as i32 };
         let is_listed = lacks_space(&status) && request.alarm != AlarmType::Corrupt as i32;
         Ok(AlarmResponse { header: self.header(revision), alarms: Vec::from_iter(is_listed.then_some(alarm)) })
+    }
+
+    /// The standard health check of gRPC, for probes and load balancers.
+    pub(super) fn health(&self) -> HealthCheckResponse {
+        const SERVING: i64 = 1;
+        const NOT_SERVING: i64 = 2;
+        let is_available = self.server.store.inbox.check_available().is_ok();
+        HealthCheckResponse { status: if is_available { SERVING } else { NOT_SERVING } }
     }
 
     /// Also returns the revision. Needs no leader.

@@ -305,6 +305,9 @@ messages! {
         1 member_id as "memberID": u64 = (uint64),
         2 alarm: i32 = (int32) in AlarmType,
     }
+    HealthCheckResponse {
+        1 status: i64 = (int64),
+    }
     AlarmResponse {
         1 header: Option<ResponseHeader> = (message, optional),
         2 alarms: Vec<AlarmMember> = (message, repeated),
