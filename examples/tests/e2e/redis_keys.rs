@@ -110,7 +110,7 @@ fn p9_keys_and_flushdb_work_on_any_number_of_keys() {
     assert_eq!(cmd("DBSIZE").query(&mut redis), Ok(36_001));
     let revision = || cluster.client(1, &["history"]).ok()["revision"].as_u64().unwrap();
     let before = revision();
-    cmd("FLUSHALL").exec(&mut redis).unwrap();
+    assert_eq!(pipe().atomic().cmd("FLUSHALL").ignore().exists("k00000").query(&mut redis), Ok((false,)));
     assert_eq!(revision(), before + 1);
     assert_eq!(cmd("DBSIZE").query(&mut redis), Ok(1), "only the key that is not bytes");
 }

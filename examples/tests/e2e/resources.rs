@@ -1,6 +1,6 @@
 //! Clients that ask for too much work, memory or disk space.
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 
 use redis::{Connection, RedisResult, Value, cmd, pipe};
@@ -111,7 +111,7 @@ fn d17_the_memory_of_deleted_values_returns_to_the_system() {
 }
 
 /// Three servers, each with a disk of its own. Server 3 has the small one.
-fn start_with_disks(mib: u32, small_mib: u32) -> (Cluster, Connection) {
+fn with_disks(mib: u32, small_mib: u32) -> Cluster {
     let mut cluster = Cluster::new(3);
     let (programs, data) = (cluster.dir.path().to_owned(), cluster.data_dir());
     std::fs::create_dir(&data).unwrap();
@@ -122,13 +122,34 @@ fn start_with_disks(mib: u32, small_mib: u32) -> (Cluster, Connection) {
     std::fs::set_permissions(programs.join("server"), std::fs::Permissions::from_mode(0o700)).unwrap();
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_client"), programs.join("client")).unwrap();
     cluster.programs = programs;
-    start(cluster)
+    cluster
+}
+
+#[test]
+#[ignore = "needs user namespaces"]
+fn k1_the_history_gives_way_on_a_nearly_full_disk() {
+    let mut cluster = with_disks(400, 200);
+    cluster.options = vec!["--history-seconds=600"];
+    let (cluster, mut redis) = start(cluster);
+    let history = |field: &str| cluster.client(1, &["history"]).ok()[field].as_u64().unwrap();
+    set(&mut redis, 0, 1).unwrap();
+    wait_until("the limits of the servers", || history("limit") > 8 << 20);
+    (0..28).for_each(|_| set(&mut redis, 0, 500_000).unwrap());
+    assert!(history("bytes") > 12 << 20);
+
+    let filler = format!("/proc/{}/root{}/filler", cluster.server(3).child.id(), cluster.data_dir().display());
+    let mut file = std::fs::File::create(filler).unwrap();
+    let disk = rustix::fs::fstatvfs(&file).unwrap();
+    let all_but_20_mib = disk.f_bavail * disk.f_frsize - (20 << 20);
+    std::io::copy(&mut std::io::repeat(0).take(all_but_20_mib), &mut file).unwrap();
+    cluster.server(3).wait_for_log("the history gives way: the disk is nearly full");
+    wait_until("a smaller history", || history("bytes") <= 8 << 20);
 }
 
 #[test]
 #[ignore = "needs user namespaces"]
 fn d17_a_follower_with_a_small_disk_catches_up_after_deletes() {
-    let (cluster, _) = start_with_disks(400, 48);
+    let (cluster, _) = start(with_disks(400, 48));
     cluster.client(1, &["--timeout=30s", "transfer", "1"]).ok();
     let mut redis = connect(cluster.redis_port(1)).unwrap();
     (0..120).for_each(|key| wait_until("a write", || set(&mut redis, key, 500_000).is_ok()));
@@ -141,7 +162,7 @@ fn d17_a_follower_with_a_small_disk_catches_up_after_deletes() {
 #[test]
 #[ignore = "needs user namespaces"]
 fn d17_deletes_are_the_way_back_from_full_disks() {
-    let (cluster, mut redis) = start_with_disks(64, 64);
+    let (cluster, mut redis) = start(with_disks(64, 64));
     let (keys, error) = fill(&mut redis);
     assert!(keys > 20 && error.contains("disk is full"), "{keys}: {error}");
     delete(&mut redis, 0..keys);

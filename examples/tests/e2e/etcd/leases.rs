@@ -37,6 +37,19 @@ async fn a_lease_survives_a_failover_while_it_is_renewed_and_then_expires_in_one
     assert_eq!(renew().await, 0);
 }
 
+#[tokio::test]
+async fn k4_a_lease_has_its_whole_time_again_after_its_leader_freezes() {
+    let cluster = EtcdCluster::start(3, &[]);
+    let [leader, follower, _] = cluster.roles();
+    let etcd = cluster.connect(follower).await;
+    let request = LeaseTimeToLiveRequest { id: etcd.grant(600).await, keys: false };
+    // This entry uses up a part of the time.
+    etcd.put("k", "v").await;
+    cluster.servers.server(leader).signal(rustix::process::Signal::STOP);
+    let remaining = async || etcd.0.call::<LeaseTimeToLiveResponse>(TIME_TO_LIVE, &request).await;
+    in_time(async { while !remaining().await.is_ok_and(|lease| lease.ttl == 600) {} }).await;
+}
+
 async fn wait_for_keys(etcd: &Etcd, keys: &str, count: i64) {
     in_time(async { while etcd.range(prefix(keys)).await.count != count {} }).await;
 }
