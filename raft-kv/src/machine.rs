@@ -187,7 +187,7 @@ impl StateMachine for KvMachine {
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
-        let store = snapshot::read(snapshot)?;
+        let store = snapshot::read(snapshot, &mut self.store)?;
         raft_core::mark!(StateRestored);
         self.store = store;
         Ok(())

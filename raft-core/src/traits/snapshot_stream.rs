@@ -40,6 +40,7 @@ pub struct SnapshotReader<'a> {
     start: usize,
     source: Box<dyn FnMut() -> Result<Bytes, RestoreError> + 'a>,
     position: &'a [u8],
+    pub(crate) is_state_discarded: bool,
 }
 
 /// Why a snapshot could not be written.
@@ -150,7 +151,7 @@ impl SnapshotWriter<'_> {
 impl<'a> SnapshotReader<'a> {
     /// Reads the chunks that `source` returns, up to the first empty one.
     pub fn new(source: impl FnMut() -> Result<Bytes, RestoreError> + 'a) -> Self {
-        Self { buffer: Vec::new(), start: 0, source: Box::new(source), position: &[] }
+        Self { buffer: Vec::new(), start: 0, source: Box::new(source), position: &[], is_state_discarded: false }
     }
 
     /// Sets the [`position`](Self::position).
@@ -164,6 +165,12 @@ impl<'a> SnapshotReader<'a> {
     #[must_use]
     pub const fn position(&self) -> &'a [u8] {
         self.position
+    }
+
+    /// Drops the previous state, so that the memory need not hold two (fault P8). If the restore then fails, the server halts.
+    pub fn discard_state(&mut self, state: &mut impl Default) {
+        self.is_state_discarded = true;
+        drop(core::mem::take(state));
     }
 
     /// The next `count` bytes.

@@ -87,7 +87,8 @@ pub trait StateMachine {
     /// Replaces the state by one that [`snapshot`](Self::snapshot) returned.
     ///
     /// # Errors
-    /// The bytes are not a snapshot of this state machine, or cannot be read. The state must then be unchanged.
+    /// The bytes are not a snapshot of this state machine, or cannot be read. The state must then be unchanged, unless it was
+    /// [discarded](SnapshotReader::discard_state).
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError>;
 
     /// Digest of the state, which must cover everything that affects replies. Servers compare it to detect replicas

@@ -509,7 +509,7 @@ pub enum Fault {
     /// The database of the state machine has failed (fault S12). The other servers continue.
     #[error("{0}. Correct the cause, and start this server again")]
     Database(DatabaseError),
-    /// This program computes another digest for a received snapshot than its sender (fault V3).
+    /// This program has replaced its state by a received snapshot, but the result is not the state of the sender (fault V3).
     #[error(
         "the snapshot of entry {index} has another digest here than on the leader. This server stops, and keeps its files: \
          start the release that the leader runs"

@@ -54,6 +54,9 @@ type ChangeRecord<'a> = (&'a Bytes, u64, Option<ValueRecord<'a>>);
 /// "kvstate" and, in the highest byte, the version of the format.
 pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x06");
 
+/// A restore first drops a larger store (fault P8). A smaller one stays, so that its server can continue after an invalid snapshot.
+const KEPT_BYTES_MAX: u64 = 8 << 20;
+
 impl StateHeader {
     pub(super) fn of(store: &Store) -> Self {
         let (LogTime { now, unix, .. }, leases, changes) =
@@ -123,13 +126,16 @@ fn value_record(stored: &StoredValue) -> ValueRecord<'_> {
 }
 
 /// Accepts only states that [`freeze`] can write. No memory is reserved for the claimed numbers, which may be wrong (fault N1).
-pub(super) fn read(snapshot: &mut SnapshotReader<'_>) -> Result<Store, RestoreError> {
+pub(super) fn read(snapshot: &mut SnapshotReader<'_>, previous: &mut Store) -> Result<Store, RestoreError> {
     let format: u64 = snapshot.record(|bytes| codec::decode_next(bytes))?;
     if format != FORMAT {
         return Err(RestoreError { what: format_error(format) });
     }
     let StateHeader { pairs, revisions, retention, now, unix, leases, changes, first_change } =
         snapshot.record(|bytes| codec::decode_next(bytes))?;
+    if previous.size().saturating_add(count(previous.history.bytes())) > KEPT_BYTES_MAX {
+        snapshot.discard_state(previous);
+    }
     let mut store = Store::default();
     require((1..u64::MAX / 2).contains(&first_change), "invalid number of the first change")?;
     store.history = History::starting_at(first_change);

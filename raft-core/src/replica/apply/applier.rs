@@ -300,9 +300,16 @@ impl<M: StateMachine> Applier<M> {
         let (index, version) = (meta.last_included_index, meta.apply_state.version());
         check_version(index, version, self.facts.versions)
             .map_err(|error| RestoreFault::Fatal(Fault::Version(error)))?;
-        let restored = read_snapshot(read, position, |snapshot| self.machine.restore(snapshot))
+        let mut is_discarded = false;
+        let restore = |snapshot: &mut SnapshotReader<'_>| {
+            self.machine.restore(snapshot).inspect_err(|_| is_discarded = snapshot.is_state_discarded)
+        };
+        let restored = read_snapshot(read, position, restore)
             .map_err(|error| RestoreFault::Fatal(error.into()))?;
         self.check_database().map_err(RestoreFault::Fatal)?;
+        if is_discarded {
+            return Err(RestoreFault::Fatal(Fault::SnapshotDigest { index }));
+        }
         restored.map_err(RestoreFault::Rejected)?;
         self.state_loaded(index, &meta.apply_state).map_err(RestoreFault::Fatal)?;
         // The storage has verified its checksums, so a difference is no damage. Either the snapshot has the wrong index (fault

@@ -53,6 +53,7 @@ enum TaskWork {
     Applied(Event),
     /// With the position for a database.
     Restore(Box<SnapshotMeta>, Bytes),
+    Restored(Event),
     /// The current state is that after this entry.
     Digest(LogIndex),
     Digested(StateReport),
@@ -79,12 +80,12 @@ impl<M: StateMachine> MachineTask<M> {
             }
         }
         match core::mem::replace(&mut self.work, TaskWork::None) {
-            TaskWork::None | TaskWork::Applied(_) | TaskWork::Digested(_) => {}
+            TaskWork::None | TaskWork::Applied(_) | TaskWork::Restored(_) | TaskWork::Digested(_) => {}
             TaskWork::Digest(index) => self.work = self.digest(index),
             TaskWork::Apply(entries, commit) => self.work = TaskWork::Applied(self.apply(entries, commit)),
             TaskWork::Restore(meta, position) => {
                 let mut read = |offset| serve(SnapshotRequest::read((meta.last_included_index, 0), offset));
-                self.events.push_back(self.applier.restore_received(&meta, &position, &mut read));
+                self.work = TaskWork::Restored(self.applier.restore_received(&meta, &position, &mut read));
             }
         }
         self
@@ -104,6 +105,8 @@ impl<M: StateMachine> MachineTask<M> {
                 matches!(**fault, Fault::ReplayDiffers { .. } | Fault::StateDiverged { .. })
             }
             TaskWork::Apply(..) => self.applier.digests.as_ref().is_some_and(OwnDigests::is_replaying),
+            TaskWork::Restore(..) => true,
+            TaskWork::Restored(Event::MachineFailed(fault)) => !matches!(**fault, Fault::Version(_)),
             _ => false,
         }
     }
@@ -201,6 +204,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             }
             // A fault comes first, so that the node appends no report of a wrong state.
             TaskWork::Applied(fault) => self.events.push_front(fault),
+            TaskWork::Restored(event) => self.events.push_back(event),
             TaskWork::Digested(report) => self.finish_digest(report),
             TaskWork::None | TaskWork::Apply(..) | TaskWork::Restore(..) | TaskWork::Digest(_) => {}
         }

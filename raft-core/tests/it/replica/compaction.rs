@@ -189,6 +189,21 @@ fn s5_an_invalid_snapshot_is_dropped_and_one_with_a_wrong_digest_halts_the_serve
 }
 
 #[test]
+fn p8_a_restore_that_fails_after_discarding_the_state_allows_no_read_and_halts_the_server() {
+    let mut servers = Servers::compacting();
+    servers.increment(1, 3);
+    servers.run(5);
+    let server = &mut servers[3];
+    server.machine().unwrap().discards_state.set(true);
+    server.receive(forged(b"short", Sum::default().digest()));
+    server.poll();
+    let task = server.take_task().unwrap().run(&mut |request| server.serve(request));
+    assert!(task.is_state_doubtful());
+    server.finish_task(task);
+    assert!(server.is_halted());
+}
+
+#[test]
 fn a_server_does_not_start_from_a_snapshot_that_cannot_be_restored() {
     let start = |state: &[u8]| {
         replica(Config::new(NodeId(3)), Limits::default(), with_snapshot(state, Sum::default().digest())).err()

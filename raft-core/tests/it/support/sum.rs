@@ -26,6 +26,8 @@ pub struct Sum {
     pub retained: Cell<u64>,
     /// Whether [`COSTLY`] causes none of the work that it may cause.
     pub overestimates: Cell<bool>,
+    /// Whether a restore begins by dropping the sum.
+    pub discards_state: Cell<bool>,
     pub work_done: u64,
 }
 
@@ -79,6 +81,9 @@ impl StateMachine for Sum {
         FrozenState::from_bytes(self, [&sum[..], &vec![0; self.snapshot_padding.get()]].concat())
     }
     fn restore(&mut self, snapshot: &mut SnapshotReader) -> Result<(), RestoreError> {
+        if self.discards_state.get() {
+            snapshot.discard_state(&mut self.sum);
+        }
         let bytes = snapshot.remaining()?.try_into().map_err(|_| RestoreError { what: "not eight bytes".into() })?;
         self.sum = u64::from_le_bytes(bytes);
         Ok(())

@@ -144,3 +144,15 @@ fn p9_small_commands_report_their_real_work() {
     run.apply(touch);
     assert!(run.machine.work_done() > 100_000);
 }
+
+#[test]
+fn p8_a_restore_drops_a_large_store_before_it_reads_the_pairs() {
+    let mut run = Run::new();
+    put(&mut run, 0, 1);
+    let snapshot = run.machine.encoded();
+    (0..9).for_each(|key| put(&mut run, key, 1_000_000));
+    run.machine.restore_from(b"another format").unwrap_err();
+    assert_eq!(run.machine.len(), 9);
+    run.machine.restore_from(&snapshot[..snapshot.len() - 1]).unwrap_err();
+    assert_eq!(total_size(&run.machine), 0);
+}
