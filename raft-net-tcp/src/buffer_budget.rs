@@ -43,7 +43,13 @@ impl BufferShare {
             return true;
         }
         budget.bytes.fetch_add(bytes - before, Relaxed);
-        budget.bytes.load(Relaxed) <= budget.bytes_max || bytes <= budget.bytes_max / Arc::strong_count(budget)
+        let excess = budget.bytes.load(Relaxed).saturating_sub(budget.bytes_max);
+        if excess == 0 {
+            return true;
+        }
+        let share = budget.bytes_max / Arc::strong_count(budget);
+        // Earlier connections keep their larger shares. So full shares would add up to a multiple of the budget.
+        bytes <= share && (excess <= budget.bytes_max / 4 || bytes <= IDLE_CAPACITY_MAX.max(share / 16))
     }
 }
 
@@ -74,6 +80,19 @@ mod tests {
         drop(input.split_to(input.len() - 1));
         shrink(&mut input);
         assert!(input[..] == [7] && !input.try_reclaim(IDLE_CAPACITY_MAX));
+    }
+
+    #[test]
+    fn p8_connections_that_arrive_one_by_one_do_not_multiply_the_budget() {
+        let budget = BufferBudget::new(100 << 20);
+        let fill = |_| {
+            let mut share = budget.share();
+            while share.resize(share.bytes + 4096) {}
+            share
+        };
+        let _greedy: Vec<_> = (0..500).map(fill).collect();
+        assert!(budget.bytes.load(Relaxed) < 200 << 20);
+        assert!(budget.share().resize(IDLE_CAPACITY_MAX));
     }
 
     #[test]

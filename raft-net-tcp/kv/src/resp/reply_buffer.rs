@@ -64,8 +64,15 @@ impl ReplyBuffer {
         if self.is_version_3 { self.number(b'%', len) } else { self.array(len.saturating_mul(2)) }
     }
 
-    pub(super) fn append(&mut self, other: &Self) {
-        self.bytes.extend_from_slice(other.unwritten());
+    /// Keeps the larger allocation, so that a large reply is not in memory twice (fault P8).
+    pub(super) fn append(&mut self, mut other: Self) {
+        if other.bytes.capacity() <= self.bytes.capacity() {
+            return self.bytes.extend_from_slice(other.unwritten());
+        }
+        other.bytes.reserve_exact(self.unwritten().len());
+        other.bytes.splice(..other.written, self.unwritten().iter().copied());
+        self.bytes = other.bytes;
+        self.written = 0;
     }
 
     fn number(&mut self, kind: u8, number: impl itoa::Integer) {
@@ -101,14 +108,38 @@ impl ReplyBuffer {
             return Poll::Ready(Err(ConnectionClosed));
         }
         let has_written = self.unwritten().len() < before;
+        self.release_written();
+        if has_written { Poll::Ready(Ok(())) } else { Poll::Pending }
+    }
+
+    /// The budget counts only the unwritten bytes, so they must not keep a much larger allocation (fault P8).
+    fn release_written(&mut self) {
         if self.unwritten().is_empty() {
             self.bytes.clear();
             self.bytes.shrink_to(AcceptedSocket::IDLE_CAPACITY_MAX);
             self.written = 0;
         } else if self.written > self.unwritten().len() {
-            self.bytes.drain(..self.written);
+            self.bytes = self.unwritten().to_vec();
             self.written = 0;
         }
-        if has_written { Poll::Ready(Ok(())) } else { Poll::Pending }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn p8_a_large_reply_is_not_copied_and_its_rest_does_not_keep_its_memory() {
+        let mut large = ReplyBuffer::default();
+        large.bulk(&[7; 1000]);
+        let address = large.bytes.as_ptr();
+        let mut replies = ReplyBuffer::default();
+        replies.array(1);
+        replies.append(large);
+        assert!(replies.unwritten().starts_with(b"*1\r\n$1000\r\n") && replies.bytes.as_ptr() == address);
+        replies.written = replies.bytes.len() - 2;
+        replies.release_written();
+        assert!(replies.unwritten() == b"\r\n" && replies.bytes.capacity() < 100);
     }
 }

@@ -96,7 +96,7 @@ impl RedisConnection {
             self.reserve_for(&values)?;
         }
         self.replies.array(read.queries.len());
-        self.replies.append(&values);
+        self.replies.append(values);
         Ok(())
     }
 
@@ -124,7 +124,7 @@ impl RedisConnection {
             self.reserve_for(&names)?;
             if is_complete {
                 self.replies.array(count);
-                self.replies.append(&names);
+                self.replies.append(names);
                 return Ok(());
             }
             yield_now().await;
