@@ -45,6 +45,11 @@ impl LocalStore {
         Self { inbox, dispatcher: Arc::default() }
     }
 
+    /// See [`Inbox::for_client`].
+    pub(crate) fn for_client(&self) -> Self {
+        Self { inbox: self.inbox.for_client(), dispatcher: self.dispatcher.clone() }
+    }
+
     /// For a caller that has one write at a time, such as a Redis connection.
     pub(crate) async fn write(&self, operations: InlineList<&Operation>) -> Result<Outcomes, LocalError> {
         self.write_for(rand::random(), operations).await

@@ -201,7 +201,7 @@ impl Endpoint {
     pub(super) fn serve_client(&self, client: ClientIdentity, mut socket: Socket, mut frames: FrameReader) {
         let (now, usage) = (Instant::now(), Usage::new());
         let place = self.count_client(client, &usage);
-        let endpoint = Self { inbox: self.inbox.failing_without_leader(), ..self.clone() };
+        let endpoint = Self { inbox: self.inbox.failing_without_leader().for_client(), ..self.clone() };
         frames.set_cap(CLIENT_FRAME_BYTES_MAX);
         self.inbox.spawn(move || {
             move_to_this_thread(&mut socket);

@@ -111,3 +111,25 @@ async fn p9_the_event_loop_does_not_wait_for_a_client() {
     begun.await.unwrap();
     tokio::time::timeout(PATIENCE, raft.with_timeout(PATIENCE).write(b"other".into())).await.unwrap().unwrap();
 }
+
+#[tokio::test]
+async fn p8_a_read_overtakes_the_many_slow_reads_of_another_client() {
+    let (raft, _) = faulty_server(&Log::default()).await;
+    let [greedy, polite] = [(); 2].map(|()| raft.inbox().for_client());
+    let (done, mut order) = tokio::sync::mpsc::unbounded_channel();
+    raft.inbox().spawn(async move || {
+        for number in 0..100 {
+            let inbox = if number == 50 { polite.clone() } else { greedy.clone() };
+            let done = done.clone();
+            tokio::task::spawn_local(async move {
+                inbox.read_local(|_: &Faulty| std::thread::sleep(Duration::from_millis(3))).await?;
+                Ok::<_, raft_net_tcp::Error>(done.send(number))
+            });
+        }
+    });
+    let mut earlier = 0;
+    while tokio::time::timeout(PATIENCE, order.recv()).await.unwrap().unwrap() != 50 {
+        earlier += 1;
+    }
+    assert!(earlier < 20, "{earlier}");
+}

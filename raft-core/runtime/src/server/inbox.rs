@@ -40,6 +40,8 @@ pub struct Inbox {
     pub(crate) shared: Arc<Shared>,
     pub(crate) timeout: Option<Duration>,
     needs_leader: bool,
+    /// Orders the waiting reads of [one client](Self::for_client).
+    pub(crate) client_reads: Option<Arc<tokio::sync::Mutex<()>>>,
 }
 
 pub(crate) struct Write {
@@ -146,6 +148,12 @@ impl Inbox {
         Self { needs_leader: true, ..self.clone() }
     }
 
+    /// Returns an inbox for one remote client. Under overload, the reads through it and its clones share one turn (fault P8).
+    #[must_use]
+    pub fn for_client(&self) -> Self {
+        Self { client_reads: Some(Arc::default()), ..self.clone() }
+    }
+
     /// Like [`Raft::write`](crate::Raft::write), for a command of the [`StateMachine`](raft_core::StateMachine). Returns
     /// its position in the log, and its reply.
     pub fn write(&self, command: Vec<u8>) -> impl Future<Output = Result<(Position, Bytes), Error>> + Unpin + use<> {
@@ -175,7 +183,8 @@ impl Inbox {
 
     /// Like [`query`](Self::query), but without an encoding: `read` gets the state machine, which must have the type `M`.
     ///
-    /// `read` runs on the calling thread. After 2 ms of such reads, the other tasks of that thread run first (fault P6).
+    /// `read` runs on the calling thread. After 2 ms of such reads, the other tasks of that thread run first (fault P6). On the
+    /// [client thread](Self::spawn), reads and queries may wait for each other: keep polling the future, or drop it.
     pub async fn read<M: Any, R>(&self, read: impl Fn(&M) -> R) -> Result<R, Error> {
         let machine = self.confirm().await?.machine;
         Ok(machine.read_in_turn(self, |machine| machine.downcast().map(&read)).await??)
@@ -255,7 +264,7 @@ impl Inbox {
             check_command,
             tasks,
         };
-        (Self { shared: Arc::new(shared), timeout: None, needs_leader: false }, started)
+        (Self { shared: Arc::new(shared), timeout: None, needs_leader: false, client_reads: None }, started)
     }
 
     pub(crate) fn write_in(&self, client: Option<u64>, term: Option<Term>, command: Vec<u8>) -> WriteFuture {

@@ -21,10 +21,11 @@ use raft_core::machine::{CommandNeeds, DurableState, FrozenState, LogTime, Posit
 use raft_core::replica::MachineTask;
 use raft_core::{Bytes, Digest, LogIndex, StateMachine};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Mutex, MutexGuard, Notify, Semaphore};
 use tokio::task::{spawn_blocking, yield_now};
 
 use crate::error::{Error, Rejection, ServerError};
+use crate::server::client_thread::ClientThread;
 use crate::server::inbox::{Inbox, STALL_MAX};
 use crate::server::workers::Serve;
 
@@ -48,6 +49,8 @@ pub(crate) struct MachineLock<M: ?Sized = dyn AnyMachine> {
     has_fast_queries: bool,
     /// A query keeps its permit until it ends, even if its client has left.
     query_threads: Arc<Semaphore>,
+    /// Orders the reads of an overloaded client thread.
+    read_queue: Mutex<()>,
     machine: RwLock<M>,
 }
 
@@ -141,7 +144,7 @@ impl MachineLock {
     }
 
     /// Reads for a remote client. Many reads can become ready at once. So they share a time limit, after which the other
-    /// clients on the thread run first (fault P6).
+    /// clients on the thread run first (fault P6). A read that misses two turns joins a queue (fault P8).
     pub(crate) async fn read_in_turn<R>(&self, inbox: &Inbox, read: impl Fn(&dyn AnyMachine) -> R) -> Result<R, Error> {
         thread_local! {
             /// The number of the current turn, and the time that its reads have taken.
@@ -159,6 +162,8 @@ impl MachineLock {
             Ok(result)
         };
         let timeout = inbox.timeout.or(Some(inbox.options().election_timeout));
+        let mut has_missed_turn = false;
+        let mut place = None;
         loop {
             let turn = match self.read(timeout, read_if_in_time).await {
                 Ok(Ok(result)) => return Ok(result),
@@ -170,10 +175,35 @@ impl MachineLock {
                 }
                 Err(error) => return Err(error),
             };
-            yield_now().await;
-            if TURN.get().0 == turn {
-                TURN.set((turn.wrapping_add(1), Duration::ZERO));
+            if replace(&mut has_missed_turn, true) && place.is_none() && ClientThread::is_current(&inbox.shared) {
+                // Boxed, because it is rare and would enlarge the future of each read.
+                place = Box::pin(self.wait_in_queue(inbox)).await;
+                if place.is_some() {
+                    continue;
+                }
             }
+            yield_now().await;
+            let (current, _) = TURN.get();
+            if current == turn || place.is_some() {
+                TURN.set((current.wrapping_add(1), Duration::ZERO));
+            }
+        }
+    }
+
+    /// Returns the first place. Each client has only one read in the queue, so it gains nothing from many concurrent ones. On an
+    /// unavailable server, reads must not wait for the timeouts of each other.
+    async fn wait_in_queue<'a>(&'a self, inbox: &'a Inbox) -> Option<(MutexGuard<'a, ()>, Option<MutexGuard<'a, ()>>)> {
+        let first_place = async {
+            let of_client = match &inbox.client_reads {
+                Some(reads) => Some(reads.lock().await),
+                None => None,
+            };
+            (self.read_queue.lock().await, of_client)
+        };
+        tokio::select! {
+            biased;
+            place = first_place => Some(place),
+            _ = inbox.unavailable() => None,
         }
     }
 }
@@ -226,6 +256,7 @@ impl<M: StateMachine> SharedMachine<M> {
             applied: 0.into(),
             has_fast_queries: machine.has_fast_queries(),
             query_threads: Semaphore::new(QUERY_THREADS_MAX).into(),
+            read_queue: Mutex::default(),
             machine: machine.into(),
         });
         Self { lock, is_durable }

@@ -304,8 +304,7 @@ impl<M: StateMachine> Applier<M> {
         let restore = |snapshot: &mut SnapshotReader<'_>| {
             self.machine.restore(snapshot).inspect_err(|_| is_discarded = snapshot.is_state_discarded)
         };
-        let restored = read_snapshot(read, position, restore)
-            .map_err(|error| RestoreFault::Fatal(error.into()))?;
+        let restored = read_snapshot(read, position, restore).map_err(|error| RestoreFault::Fatal(error.into()))?;
         self.check_database().map_err(RestoreFault::Fatal)?;
         if is_discarded {
             return Err(RestoreFault::Fatal(Fault::SnapshotDigest { index }));

@@ -16,10 +16,13 @@ use tonic::Status;
 
 use super::authority::AuthorityRepair;
 use super::{EtcdServer, Handler, gateway, grpc};
+use crate::local::LocalStore;
 use crate::local::open_connections::ConnectionUsage;
 
 pub(super) struct Connection {
     pub(super) server: Rc<EtcdServer>,
+    /// For the reads of this client.
+    pub(super) store: LocalStore,
     /// A random number.
     pub(super) id: u64,
     socket: RefCell<AcceptedSocket>,
@@ -65,6 +68,7 @@ pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
     let (reserved_bytes, unsent_bytes, has_sent) = Default::default();
     let connection = Connection {
         server: server.clone(),
+        store: server.store.for_client(),
         id,
         socket: socket.into(),
         usage,

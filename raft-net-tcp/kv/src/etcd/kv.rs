@@ -90,7 +90,7 @@ impl Handler {
 
     pub(super) async fn read_slice(&self, query: &RangeQuery, consistency: Consistency) -> Result<RangePage, Status> {
         let QueryReply::Range(slice) =
-            self.server.store.query(&KvQuery::Range(query.clone().into()), consistency).await?
+            self.memory.connection.store.query(&KvQuery::Range(query.clone().into()), consistency).await?
         else {
             return Err(unexpected_reply().into());
         };

@@ -50,7 +50,7 @@ impl Handler {
                     Some(LeaseRef { id }) => renewals.push_back(self.renew(id)),
                     None => has_requests = false,
                 },
-                Some(response) = renewals.next() => output.send([response?], &self.memory).await?,
+                Some(response) = renewals.next() => output.send([self.with_header(response?).await?], &self.memory).await?,
                 // The client must turn to another server before its leases expire there.
                 () = self.server.cluster.leader_lost(), if !renewals.is_empty() => return Err(error::timed_out()),
                 () = stop.requested(), if has_requests => (has_requests, result) = (false, Err(error::stopped())),
@@ -65,18 +65,24 @@ impl Handler {
         memory.grow(RENEWAL_BYTES)?;
         let operation = Operation::RenewLease { id: lease_id(id) };
         match store.write_for(memory.connection.id, (&operation).into()).await {
-            Err(LocalError::Store(StoreError::LeaseNotFound(_))) => {
-                Ok(LeaseResponse { header: self.header(store.status(Consistency::Local).await?.revision), id, ttl: 0 })
-            }
+            Err(LocalError::Store(StoreError::LeaseNotFound(_))) => Ok(LeaseResponse { header: None, id, ttl: 0 }),
             outcome => self.lease_response(outcome?),
         }
+    }
+
+    /// A renewal must not read the revision itself: it is not polled while the client is slow, and would block other reads.
+    async fn with_header(&self, mut response: LeaseResponse) -> Result<LeaseResponse, Status> {
+        if response.header.is_none() {
+            response.header = self.header(self.server.store.status(Consistency::Local).await?.revision);
+        }
+        Ok(response)
     }
 
     pub(super) async fn time_to_live(
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Status> {
-        let (store, visible) = (&self.server.store, key_prefix(b""));
+        let (store, visible) = (&self.memory.connection.store, key_prefix(b""));
         let status = store.status(Consistency::Linearizable).await?;
         let header = self.header(status.revision);
         let mut response = LeaseTimeToLiveResponse { header, id: request.id, ..Default::default() };
@@ -100,7 +106,7 @@ impl Handler {
     }
 
     pub(super) async fn leases(&self, (): ()) -> Result<LeaseLeasesResponse, Status> {
-        let store = &self.server.store;
+        let store = &self.memory.connection.store;
         let header = self.header(store.status(Consistency::Linearizable).await?.revision);
         let (mut leases, mut after) = (Vec::new(), LeaseId(0));
         loop {

@@ -117,7 +117,7 @@ impl WatchStream<'_> {
         let detail = if request.prev_kv { EventDetail::PreviousValues } else { EventDetail::Values };
         let has = |filter| request.filters.contains(&(filter as i32));
         let filter = EventFilter { omits_puts: has(WatchFilter::NoPut), omits_deletes: has(WatchFilter::NoDelete) };
-        let (watcher, revision) = self.handler.server.store.watch(keys, from.map(Into::into), detail, filter).await?;
+        let (watcher, revision) = memory.connection.store.watch(keys, from.map(Into::into), detail, filter).await?;
         let id = if request.watch_id == 0 { self.unused_id() } else { request.watch_id };
         self.created += 1;
         let watch = Watch {

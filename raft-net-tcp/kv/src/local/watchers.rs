@@ -58,7 +58,7 @@ impl LocalStore {
         let mut running = lock(&self.dispatcher);
         running.upgrade().unwrap_or_else(|| {
             let watchers = Arc::default();
-            let task = JoinSet::from_iter([self.clone().dispatch(Arc::clone(&watchers))]);
+            let task = JoinSet::from_iter([self.for_client().dispatch(Arc::clone(&watchers))]);
             let started = Arc::new(DispatchTask { watchers, _task: task });
             *running = Arc::downgrade(&started);
             started
