@@ -17,15 +17,17 @@ pub(super) async fn return_free_memory() {
     }
 }
 
-/// Less than half of the memory, because a server holds two states while it restores a snapshot. `None` if the system reports no
-/// size.
+/// Less than half of the memory, because the clients, a running snapshot and the allocator need the rest. `None` if the system reports
+/// no size.
 pub(super) fn default_quota() -> Option<u64> {
     let limits = [Resource::As, Resource::Data].into_iter().filter_map(|resource| getrlimit(resource).current);
+    // These also count the addresses of memory that the allocator has returned, or has never used (fault P8).
+    let limits = limits.map(|bytes| bytes / 3 * 2);
     let available = limits.chain(available_bytes(|path| std::fs::read_to_string(path).ok())).min()?;
     Some(available / 5 * 2)
 }
 
-/// The most memory for the requests and replies of all clients. With the default quota, it fits beside two states (fault P8).
+/// The most memory for the requests and replies of all clients (fault P8).
 pub(super) fn client_bytes_max(quota: Option<u64>) -> usize {
     quota.and_then(|quota| usize::try_from(quota / 4).ok()).unwrap_or(usize::MAX).clamp(96 << 20, 256 << 20)
 }

@@ -4,7 +4,8 @@
 //! cargo test --release -p raft-examples --test e2e pressure -- --ignored --nocapture    # MINUTES=10, SEED=random
 //! ```
 //!
-//! The test enforces the limit itself, so it needs no root: it fails once the peak of a server's resident memory exceeds it.
+//! A control group would need root. Instead, the kernel limits the address space to the size from which a server derives the same default
+//! quota, and the test fails once the peak of a server's resident memory exceeds 1 GiB.
 
 use std::time::Instant;
 
@@ -19,9 +20,6 @@ use load::{Load, Ports};
 
 const MEMORY_MIB: u64 = 1024;
 
-/// The default for that memory.
-const QUOTA: &str = "--quota-mib=409";
-
 const LEASE_SECONDS: i64 = 10;
 
 #[tokio::test]
@@ -30,7 +28,8 @@ async fn p8_p9_the_store_keeps_its_promises_under_pressure() {
     let seed = std::env::var("SEED").map_or_else(|_| random_below(1 << 32), |seed| seed.parse().unwrap());
     println!("SEED={seed}");
     let mut cluster = EtcdCluster::new(3);
-    (cluster.servers.redis, cluster.servers.options) = (true, vec![QUOTA]);
+    cluster.servers.redis = true;
+    cluster.servers.server_prefix = |_| vec!["prlimit".into(), format!("--data={}", (MEMORY_MIB << 20) / 2 * 3)];
     cluster.servers.start_all();
     let [leader, follower, _] = cluster.roles();
     let etcd = cluster.connect(follower).await;
@@ -83,6 +82,8 @@ async fn write_and_watch(etcd: &Etcd, _load: Load) -> Result<i64, String> {
                 }
             }
         }
+        let read = in_time(etcd.0.call::<RangeResponse>(RANGE, &prefix("polite"))).await;
+        read.map_err(|error| format!("a polite read has failed: {error}"))?;
         slowest = slowest.max(start.elapsed());
         sleep(Duration::from_millis(200)).await;
     }

@@ -119,13 +119,17 @@ impl Burst<'_> {
         let watch =
             WatchRequest { create_request: Some(watch_of("d/", self.random.random_range(0..2))), ..Default::default() };
         let large = put("", &"v".repeat(self.value_bytes()));
-        let (name, method, send): (_, _, &dyn Fn(&mut EtcdCall, String) -> _) = match self.random.random_range(0..16) {
+        let (name, method, send): (_, _, &dyn Fn(&mut EtcdCall, String) -> _) = match self.random.random_range(0..17) {
             0 => ("gRPC: delete of a prefix", DELETE, &|call, _| call.send(&delete)),
             1..4 => ("gRPC: delete that is undone", TXN, &|call, _| call.send(&undone)),
             4..6 => ("gRPC: many ranges", TXN, &|call, _| call.send(&reads)),
             6..8 => ("gRPC: sorted range", RANGE, &|call, _| call.send(&sorted)),
             8..11 => ("gRPC: 8 watches", WATCH, &|call, _| (0..8).try_for_each(|_| call.send(&watch))),
             11 => ("gRPC: short lease", GRANT, &|call, _| call.send(&LeaseGrantRequest { ttl: 2, id: 0 })),
+            12 => {
+                self.size *= 16;
+                ("gRPC: count", RANGE, &|call, _| call.send(&RangeRequest { count_only: true, ..prefix("d/") }))
+            }
             _ => ("gRPC: large put", PUT, &|call, key| call.send(&PutRequest { key: key.into(), ..large.clone() })),
         };
         let mut calls = Vec::new();
