@@ -24,7 +24,7 @@ pub(super) struct Retention {
     pub(super) lost_early: u64,
     /// The size of the changes in the current [`BURST_INTERVAL`], and the log time at which that ends.
     burst: (u64, Duration),
-    /// Its size, and the log time at which it ends.
+    /// The size of the allowance, and the log time at which it ends.
     allowance: Option<(u64, Duration)>,
 }
 
