@@ -80,8 +80,10 @@ impl Tally<'_> {
         !all_agree(self.states())
     }
 
-    pub(crate) fn is_complete(&self) -> bool {
-        self.members.voters().iter().chain(self.members.voters_outgoing()).all(|voter| self.reports.contains_key(voter))
+    /// The voters without a report.
+    pub(crate) fn missing(&self) -> impl Iterator<Item = NodeId> {
+        let voters = self.members.voters().iter().chain(self.members.voters_outgoing());
+        voters.copied().filter(|voter| !self.reports.contains_key(voter))
     }
 
     fn is_majority(&self, is_meant: impl Fn(Digest) -> bool, is_final: bool) -> bool {
@@ -89,7 +91,7 @@ impl Tally<'_> {
         let is_quorum = self.members.is_quorum(|voter| self.reports.get(&voter).is_some_and(supports));
         let mut live = self.reports.values().filter(|report| report.source == StateSource::Live).peekable();
         let keeps_past = if live.peek().is_some() { live.any(supports) } else { is_final };
-        (is_quorum && keeps_past) || (self.is_complete() && self.states().all(&is_meant))
+        (is_quorum && keeps_past) || (self.missing().next().is_none() && self.states().all(&is_meant))
     }
 
     fn states(&self) -> impl Iterator<Item = Digest> + Clone {

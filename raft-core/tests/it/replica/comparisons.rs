@@ -171,6 +171,21 @@ fn a2_a_dispute_lasts_until_the_third_voter_returns() {
 }
 
 #[test]
+fn a2_a_dispute_does_not_wait_for_a_voter_that_has_lost_its_disk() {
+    let mut servers = Servers::new();
+    servers.run(SOON);
+    servers.stop(3);
+    change_apply(&servers, 2);
+    servers.increment(1, 1);
+    assert_none_serves(&mut servers);
+    (1..=2).for_each(|id| servers.restart(id));
+    assert_none_serves(&mut servers);
+    servers.start(3, None, |_| ());
+    servers.run_until(|servers| servers[1].dispute().is_none());
+    assert_eq!(servers.increment(1, 1), 2);
+}
+
+#[test]
 fn a2_a_dispute_survives_snapshots_and_restarts_and_ends_with_a_forced_recovery() {
     let mut servers = Servers::plain(2);
     change_apply(&servers, 2);
