@@ -24,7 +24,6 @@ use tokio::time::sleep;
 
 use crate::server::availability::check_periodically;
 use crate::server::inbox::{ConfirmedState, Shared, StartTask, Waiting};
-use crate::server::open_batch::OpenBatch;
 use crate::server::supervisor::{LINGER, new_runtime, spawn_thread};
 
 /// Dropping it ends the tasks, and waits until their sockets are closed.
@@ -70,6 +69,7 @@ impl Drop for ClientThread {
 impl ReplyBatch {
     pub(crate) fn send(self, shared: &Shared) {
         if !(self.writes.0.is_empty() && self.reads.0.is_empty()) {
+            shared.queues().collected.count_replies(self.writes.0.len());
             shared.on_client_thread(move || {
                 self.writes.finish();
                 self.reads.finish();
@@ -124,11 +124,18 @@ fn run(
 
 /// Hands the requests to the event loop once a pass over the sockets has added none.
 async fn collect_requests(shared: Arc<Shared>) {
-    let mut batch = OpenBatch::default();
-    let requests = || shared.queues().requests();
+    let stays_open = || {
+        let mut queues = shared.queues();
+        let requests = queues.requests();
+        queues.collected.stays_open(requests, Instant::now())
+    };
+    let pause = || shared.queues().collected.pause();
     loop {
         shared.collecting.notified().await;
-        while batch.stays_open(requests(), Instant::now()) {
+        while stays_open() {
+            if let Some(pause) = pause() {
+                std::thread::sleep(pause);
+            }
             yield_now().await;
         }
         shared.queues().is_collecting = false;

@@ -265,9 +265,9 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         }
         self.commit_timer.update(self.replica.node());
         self.handle_notices();
-        // Messages leave first: the other servers work while this one applies entries and sends replies.
-        self.replica.transport_mut().flush();
+        // In this order, the other threads and servers work while this one sends.
         self.start_tasks();
+        self.replica.transport_mut().flush();
         self.send_replies(None);
         if self.ready_at.take_if(|index| *index <= self.replica.node().last_applied()).is_some() {
             self.publish_state();

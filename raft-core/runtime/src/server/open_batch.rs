@@ -4,10 +4,10 @@
 //! first sends its replies and reads the sockets again. It repeats this while more commands arrive, so a single client waits for one
 //! more iteration, not for a timer.
 //!
-//! Callers in this process often write again after a reply, but need a moment for that. If the first of them got a sync of its own, the
+//! Callers often write again after a reply, but need a moment for that. If the first of them got a sync of its own, the
 //! others would wait for two. So while several are still expected, the event loop pauses between these iterations.
 //!
-//! The client thread collects its requests for the event loop by the same rule.
+//! The client thread collects its requests for the event loop by the same rules, so the event loop does not expect those.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ pub(crate) struct OpenBatch {
     /// Size of the batch in the previous iteration.
     size: usize,
     since: Option<Instant>,
-    /// The replies to callers in this process since the last batch, minus their new writes.
+    /// The replies to writes since the last batch, minus the new requests.
     expected_writes: usize,
 }
 
@@ -30,11 +30,11 @@ impl OpenBatch {
         stays_open
     }
 
-    pub(crate) const fn count_reply(&mut self) {
-        self.expected_writes = self.expected_writes.saturating_add(1);
+    pub(crate) const fn count_replies(&mut self, count: usize) {
+        self.expected_writes = self.expected_writes.saturating_add(count);
     }
 
-    pub(crate) const fn count_write(&mut self) {
+    pub(crate) const fn count_request(&mut self) {
         self.expected_writes = self.expected_writes.saturating_sub(1);
     }
 
@@ -65,8 +65,8 @@ mod tests {
         for (replies, pause) in [(1, None), (9, Some(PAUSE))] {
             let mut batch = OpenBatch::default();
             let now = Instant::now();
-            (0..replies).for_each(|_| batch.count_reply());
-            batch.count_write();
+            batch.count_replies(replies);
+            batch.count_request();
             let steps = [0, 10, 10, 10].map(|size| (batch.stays_open(size, now), batch.pause()));
             assert_eq!(steps, [(false, None), (true, pause), (false, None), (true, None)]);
         }

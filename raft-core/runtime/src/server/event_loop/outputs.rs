@@ -124,7 +124,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
                     let reply = if caller.is_remote {
                         self.shared.count_reply(reply)
                     } else {
-                        self.batch.count_reply();
+                        self.batch.count_replies(1);
                         reply
                     };
                     replies.writes.push(caller, (position, reply))

@@ -44,7 +44,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     }
 
     fn submit_one(&mut self, Write { command, needs, term, caller, .. }: Write) {
-        self.batch.count_write();
+        self.batch.count_request();
         if !caller.sender.is_closed() {
             let request = self.callers.insert(Caller::Write(caller));
             self.replica.submit_checked(request, &command, needs, term);

@@ -17,6 +17,7 @@ use crate::options::RaftOptions;
 use crate::server::availability::Availability;
 use crate::server::fair_queue::FairQueue;
 use crate::server::machine::MachineLock;
+use crate::server::open_batch::OpenBatch;
 
 pub(crate) struct Shared {
     pub(crate) options: RaftOptions,
@@ -71,6 +72,8 @@ pub(crate) struct Queues {
     pub(crate) inspections: VecDeque<Inspection>,
     /// The client thread still adds to `writes` and `reads`, so the event loop leaves them until its next tick.
     pub(crate) is_collecting: bool,
+    /// Decides when that ends.
+    pub(crate) collected: OpenBatch,
     pub(crate) availability: Availability,
     pub(super) last_write: u64,
     pub(crate) is_stopping: bool,
@@ -100,6 +103,7 @@ impl Shared {
         let is_collecting =
             is_remote && (was_collecting || queues.requests() == 0) && queues.reads.len() < COLLECTED_READS_MAX;
         queues.is_collecting = is_collecting;
+        queues.collected.count_request();
         // Writes stay here while the replica has no room, so a read cannot rely on them.
         let were_empty = (queues.writes.is_empty(), queues.reads.is_empty());
         let result = push(&mut queues);
