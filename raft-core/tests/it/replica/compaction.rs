@@ -195,7 +195,7 @@ fn p8_a_restore_that_fails_after_discarding_the_state_allows_no_read_and_halts_t
     servers.run(5);
     let server = &mut servers[3];
     server.machine().unwrap().discards_state.set(true);
-    server.receive(forged(b"short", Sum::default().digest()));
+    receive(server, forged(b"short", Sum::default().digest()));
     server.poll();
     let task = server.take_task().unwrap().run(&mut |request| server.serve(request));
     assert!(task.is_state_doubtful());
