@@ -79,10 +79,10 @@ impl<S: Storage> Node<S> {
         let Some(own) = digests.of(index, id).filter(|_| index > digests.last_decided) else { return Ok(()) };
         let members = self.configurations.current();
         let counts = |voter| members.is_voter(voter) && (voter == id || leader.recognized(voter).is_some());
-        let tally = Tally { members, reports: digests.at(index).filter(|(voter, _)| counts(*voter)).collect() };
+        let tally = Tally::new(members, digests.at(index), counts);
         let is_overdue = digests.age(index, self.now) >= u64::from(self.config.election_timeout_ticks);
-        // A missing voter may be the other party of a dispute, unless it has lost its disk.
-        let is_final = !tally.missing().any(counts) || (is_overdue && !own.is_disputed && digests.disputed.is_none());
+        // A missing voter may be the other party of a dispute.
+        let is_final = tally.is_complete || (is_overdue && !own.is_disputed && digests.disputed.is_none());
         let record = match tally.majority(is_final) {
             Some(state) if state.agrees_with(own.digest.state) => StateDigest { index, state },
             Some(_) if own.source == StateSource::Replayed => return Err(Fault::ReplayDiffers { index }),

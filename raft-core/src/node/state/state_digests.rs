@@ -19,8 +19,10 @@ pub(crate) struct StateDigests {
 
 /// The reports of the voters for one entry.
 pub(crate) struct Tally<'a> {
-    pub(crate) members: &'a Configuration,
-    pub(crate) reports: BTreeMap<NodeId, StateReport>,
+    members: &'a Configuration,
+    reports: BTreeMap<NodeId, StateReport>,
+    /// Whether a quorum has reported, and no further report would count.
+    pub(crate) is_complete: bool,
 }
 
 impl StateDigests {
@@ -62,7 +64,20 @@ impl StateDigests {
     }
 }
 
-impl Tally<'_> {
+impl<'a> Tally<'a> {
+    /// A report `counts` if it comes from a voter that has not lost its disk.
+    pub(crate) fn new(
+        members: &'a Configuration,
+        reports: impl Iterator<Item = (NodeId, StateReport)>,
+        counts: impl Fn(NodeId) -> bool,
+    ) -> Self {
+        let reports: BTreeMap<_, _> = reports.filter(|(voter, _)| counts(*voter)).collect();
+        let has_reported = |voter| reports.contains_key(&voter);
+        let mut awaited = members.members().into_iter().filter(|voter| counts(*voter));
+        let is_complete = members.is_quorum(has_reported) && awaited.all(has_reported);
+        Self { members, reports, is_complete }
+    }
+
     /// The digest of a majority. `is_final` is whether the leader waits for no further reports.
     pub(crate) fn majority(&self, is_final: bool) -> Option<Digest> {
         let exact = self.states().find(|state| self.is_majority(|other| other == *state, is_final));
@@ -80,18 +95,12 @@ impl Tally<'_> {
         !all_agree(self.states())
     }
 
-    /// The voters without a report.
-    pub(crate) fn missing(&self) -> impl Iterator<Item = NodeId> {
-        let voters = self.members.voters().iter().chain(self.members.voters_outgoing());
-        voters.copied().filter(|voter| !self.reports.contains_key(voter))
-    }
-
     fn is_majority(&self, is_meant: impl Fn(Digest) -> bool, is_final: bool) -> bool {
         let supports = |report: &StateReport| is_meant(report.digest.state) && report.source != StateSource::Restored;
         let is_quorum = self.members.is_quorum(|voter| self.reports.get(&voter).is_some_and(supports));
         let mut live = self.reports.values().filter(|report| report.source == StateSource::Live).peekable();
         let keeps_past = if live.peek().is_some() { live.any(supports) } else { is_final };
-        (is_quorum && keeps_past) || (self.missing().next().is_none() && self.states().all(&is_meant))
+        (is_quorum && keeps_past) || (self.is_complete && self.states().all(&is_meant))
     }
 
     fn states(&self) -> impl Iterator<Item = Digest> + Clone {
@@ -126,11 +135,20 @@ mod tests {
     }
 
     #[test]
+    fn a2_a_restored_state_counts_if_all_voters_with_their_disks_agree() {
+        let members = Configuration::new([1, 2, 3].map(NodeId));
+        let restored = StateReport { source: StateSource::Restored, ..report(8, 1) };
+        let reports = [(NodeId(1), report(8, 1)), (NodeId(2), restored)];
+        let majority = |disks| Tally::new(&members, reports.into_iter(), |voter| voter.0 <= disks).majority(true);
+        assert_eq!([1, 2, 3].map(majority), [None, Some(Digest([1; 32])), None]);
+    }
+
+    #[test]
     fn a2_an_upgraded_server_confirms_the_history_but_no_state() {
         let majority = |states: &[Digest]| {
             let of = |state| StateReport { digest: StateDigest { index: LogIndex(8), state }, ..report(8, 0) };
-            let reports = (1..).map(NodeId).zip(states.iter().copied().map(of)).collect();
-            Tally { members: &Configuration::new([1, 2, 3].map(NodeId)), reports }.majority(true)
+            let reports = (1..).map(NodeId).zip(states.iter().copied().map(of));
+            Tally::new(&Configuration::new([1, 2, 3].map(NodeId)), reports, |_| true).majority(true)
         };
         let [old, mut altered] = [Digest([1; 32]); 2];
         altered.0[31] = 2;
