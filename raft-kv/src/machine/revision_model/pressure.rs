@@ -36,7 +36,7 @@ fn k1_the_history_lasts_for_its_age_and_then_shrinks_to_its_default_size() {
     assert_eq!(run.machine.next_deadline(), Some(Duration::from_secs(660)));
     run.wait(1);
     let status = run.machine.status();
-    assert_eq!((status.history_bytes / 1_000_000, status.revisions_lost_early), (8, 0));
+    assert_eq!((status.history_bytes / 1_000_000, status.revisions_lost_early), (4, 0));
     assert_eq!(run.machine.next_deadline(), None);
 }
 
