@@ -197,7 +197,8 @@ impl Oracle {
                 first_seen = Some((index, mark));
             }
         }
-        if before.leads() && now.leads() && before.term == now.term {
+        // A restarted leader may find in its database, or in a record, that an entry was committed before.
+        if before.leads() && now.leads() && before.term == now.term && now.commit > known {
             let is_own = log.get(now.commit).is_none_or(|mark| mark.term == now.term);
             let what = || {
                 format!("server {} is leader in term {} and commits {} by counting", tap.server, now.term, now.commit)
