@@ -4,6 +4,7 @@
 //! * [`BlockLog`] is the log on disk, a [`Storage`](raft_core::Storage).
 //! * [`KvMachine`] is the key-value store, a [`StateMachine`](raft_core::StateMachine). It applies [`KvCommand`](store::KvCommand)s and
 //!   answers [`KvQuery`](store::KvQuery)s.
+//! * [`users`] has the users of the store, and their permissions.
 //! * [`watch`] finds the watches that a change of the store concerns.
 //! * [`literal`] implements Python literals, the usual form of keys and values.
 //! * [`proof`] shows that a block is in the chain, and that a chain extends an older one.
@@ -27,6 +28,8 @@ pub mod literal;
 #[cfg(feature = "kv")]
 mod machine;
 pub mod proof;
+#[cfg(feature = "kv")]
+pub mod users;
 #[cfg(feature = "kv")]
 pub mod watch;
 

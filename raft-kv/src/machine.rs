@@ -6,6 +6,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `store.rs` | the changes of single keys, revisions, commit and rollback |
+//! | `access.rs` | the permissions that each operation and each query needs |
 //! | `operations.rs` | operations, conditions and transactions |
 //! | `queries.rs`, `ranges.rs` | reads, also of earlier revisions and of events |
 //! | `pair_map.rs`, `history.rs`, `timers.rs` | the data structures |
@@ -13,6 +14,7 @@
 //! | `snapshot.rs` | the format of snapshots |
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,8 +23,10 @@ use raft_core::machine::{CommandNeeds, FrozenState, LogTime, Position, SnapshotR
 use raft_core::{Digest, LogIndex, NodeId, StateMachine};
 
 use crate::command::{HistoryLimits, OperationOutcome, Operations, Outcomes, Pair, StoreStatus};
+use crate::users::{Caller, Users};
 use raft_typed::codec;
 
+mod access;
 mod budget;
 mod canonical_key;
 mod hash_sum;
@@ -117,6 +121,12 @@ impl KvMachine {
         &self.store.retention.servers
     }
 
+    /// The users and the roles.
+    #[must_use]
+    pub const fn users(&self) -> &Arc<Users> {
+        &self.store.users
+    }
+
     /// The revision, the size of the history, and the time.
     #[must_use]
     pub fn status(&self) -> StoreStatus {
@@ -125,11 +135,15 @@ impl KvMachine {
 }
 
 impl StateMachine for KvMachine {
-    fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
+    fn apply(&mut self, at: &Position, mut command: &[u8]) -> Bytes {
+        let caller = Caller::take_prefix(&mut command);
         // The decoder's message may differ between versions of this program.
         let Ok(operations) = codec::decode::<Operations<&[u8]>>(command) else { return malformed("not a command") };
         if let Some(what) = operations.size_error() {
             return malformed(what);
+        }
+        if let Err(denial) = self.check_operations(&caller, &operations) {
+            return codec::encode(&Outcomes::from(OperationOutcome::Failed(denial.into()))).into();
         }
         let mut execution = Execution { store: &mut self.store, at, budget: Budget::of_command() };
         let outcomes = execution.run(&operations);
@@ -137,7 +151,8 @@ impl StateMachine for KvMachine {
         codec::encode(&outcomes).into()
     }
 
-    fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
+    fn check_command(mut command: &[u8]) -> Result<CommandNeeds, DecodeError> {
+        Caller::take_prefix(&mut command);
         Ok(codec::decode::<Operations<&[u8]>>(command)?.needs())
     }
 

@@ -117,11 +117,7 @@ impl Dispatcher {
         let changes = EventQuery { keys: KeyRange::ALL, from: self.position, detail: EventDetail::Keys };
         let Ok(page) = source.events(&changes) else {
             // The changes are lost. Each watch that needs them gets the error from its own read.
-            let idle = self.watches.iter().filter(|(_, watch)| watch.is_idle);
-            for id in idle.map(|(id, _)| *id).collect::<Vec<_>>() {
-                self.activate(id, self.position.revision);
-                wake(id);
-            }
+            self.wake_all(wake);
             return false;
         };
         for event in &page.events {
@@ -132,6 +128,15 @@ impl Dispatcher {
         }
         self.position = EventPosition::after(&page);
         page.next <= page.revision
+    }
+
+    /// Makes all idle watches active, and calls `wake` for each.
+    pub fn wake_all(&mut self, mut wake: impl FnMut(WatchId)) {
+        let idle = self.watches.iter().filter(|(_, watch)| watch.is_idle);
+        for id in idle.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.activate(id, self.position.revision);
+            wake(id);
+        }
     }
 
     /// Returns the next page of a watch, which may be empty, and has no event after the revision `last`. All events before

@@ -6,6 +6,7 @@ use raft_core::{Configuration, LogIndex};
 use raft_kv::log::inspect::FoundBlock;
 use raft_kv::log::{GENESIS_KIND, Genesis};
 use raft_kv::store::{Expiry, KvCommand, Operation, Pair};
+use raft_kv::users::Caller;
 use raft_typed::session::client_id;
 use serde_json::{Value as Json, json};
 
@@ -62,7 +63,7 @@ fn content(block: &FoundBlock) -> Option<Json> {
 /// Returns `None` unless all bytes are valid requests.
 fn transactions(payload: &[u8]) -> Option<Vec<Json>> {
     let mut commands = Commands::of(payload);
-    let transactions = commands.by_ref().map(|command| Some(transaction(&KvCommand::decode(command).ok()?)));
+    let transactions = commands.by_ref().map(|command| Some(transaction(&Caller::decode_command(command).ok()?.1)));
     transactions.collect::<Option<_>>().filter(|_| commands.remainder().is_empty())
 }
 
@@ -113,6 +114,7 @@ fn operation_json(operation: &Operation) -> Json {
         Operation::RenewLease { id } => described("renew_lease", json!({ "lease": id.to_string() })),
         Operation::RevokeLease { id } => described("revoke_lease", json!({ "lease": id.to_string() })),
         Operation::Compact { revision } => described("compact", json!({ "revision": revision })),
+        Operation::ChangeUsers(_) => described("change_users", json!({})),
         Operation::LimitHistory { server, limits } => {
             described("limit_history", json!({ "server": server.0, "limits": limits }))
         }

@@ -6,6 +6,7 @@ use raft_core::{Configuration, Digest, Entry, LogIndex};
 use raft_kv::literal::Literal;
 use raft_kv::log::{GENESIS_KIND, Genesis};
 use raft_kv::store::{Key, KvCommand, Pair};
+use raft_kv::users::Caller;
 use raft_typed::session::client_id;
 
 mod operations;
@@ -51,7 +52,7 @@ pub(crate) fn content(kind: u8, payload: &[u8]) -> String {
 /// A client request: `(client, number) operation`. A request without a session is `(server) operation`.
 #[must_use]
 pub fn request(command: &[u8]) -> String {
-    match KvCommand::decode(command) {
+    match Caller::decode_command(command).map(|(_, command)| command) {
         Ok(KvCommand::OpenSession { client, .. }) => format!("({}, 0) open a session", client_id(client)),
         Ok(KvCommand::Write { request, operation, .. }) => {
             format!("({}, {}) {}", client_id(request.client), request.number, command_text(&operation))

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::LeaseId;
+use crate::users::UserError;
 
 /// Why an operation or a query has failed. Nothing was changed, also by the rest of its transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -33,4 +34,7 @@ pub enum StoreError {
         "the command touches too much data: the limit is about 25,000 keys, or 2.5 MiB of results; split it; a delete at its end has no limit"
     )]
     TooMuchWork,
+    /// The request is denied, or a request about users has failed.
+    #[error(transparent)]
+    User(#[from] UserError),
 }

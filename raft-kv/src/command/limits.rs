@@ -42,7 +42,7 @@ impl<B: AsRef<[u8]>> Operations<B> {
             return Some("the transaction is too large: the limit is 2 MiB");
         }
         if !self.iter().all(Operation::can_be_undone) {
-            return Some("a transaction cannot change leases or the history");
+            return Some("a transaction cannot change leases, users or the history");
         }
         self.iter().find_map(Operation::size_error)
     }
@@ -93,10 +93,15 @@ impl<B: AsRef<[u8]>> Operation<B> {
     }
 
     const fn can_be_undone(&self) -> bool {
-        use Operation::{Compact, GrantLease, LimitHistory, RenewLease, RevokeLease};
+        use Operation::{ChangeUsers, Compact, GrantLease, LimitHistory, RenewLease, RevokeLease};
         !matches!(
             self,
-            GrantLease { .. } | RenewLease { .. } | RevokeLease { .. } | Compact { .. } | LimitHistory { .. }
+            GrantLease { .. }
+                | RenewLease { .. }
+                | RevokeLease { .. }
+                | Compact { .. }
+                | LimitHistory { .. }
+                | ChangeUsers(_)
         )
     }
 
@@ -126,7 +131,7 @@ impl KvQuery {
             Self::Range(range) => range.keys.bytes(),
             Self::Events { keys, .. } => keys.bytes(),
             Self::Lease { keys_from, .. } => keys_from.as_ref().map_or(0, Bytes::len),
-            Self::Leases { .. } | Self::Status => 0,
+            Self::Leases { .. } | Self::Status | Self::Users(_) => 0,
         }
     }
 }

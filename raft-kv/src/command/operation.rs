@@ -11,6 +11,7 @@ use super::{
     Condition, Edit, EditError, Expiry, HistoryLimits, InlineList, Key, KeyRange, KvQuery, Lease, LeaseId, QueryReply,
     StoreError, Value,
 };
+use crate::users::UserChange;
 use raft_typed::codec::ByteField;
 
 /// The operations of one command. They are a transaction: all their changes have one revision, and if one of them
@@ -126,6 +127,8 @@ pub enum Operation<B = Bytes> {
         /// `None` if it has left the cluster.
         limits: Option<HistoryLimits>,
     },
+    /// Changes users or roles: [`OperationOutcome::Applied`].
+    ChangeUsers(Box<UserChange>),
 }
 
 /// The result of an [`Operation`].

@@ -9,6 +9,7 @@ use super::{
     EventDetail, EventPage, InlineList, KeyRange, Lease, LeaseId, LeasePage, RangePage, RangeQuery, StoreError,
     StoreStatus, Value,
 };
+use crate::users::{UserQuery, UserReply};
 use raft_typed::codec::{self, ByteField, CodecError};
 
 /// A read of the store. A request is an [`InlineList`] of them, see [`KvMachine::read`](crate::KvMachine::read).
@@ -53,6 +54,8 @@ pub enum KvQuery {
     },
     /// Returns the revision, the number of keys, the size of the history, and the time.
     Status,
+    /// Returns users or roles.
+    Users(Box<UserQuery>),
 }
 
 /// The reply to a [`KvQuery`].
@@ -88,6 +91,8 @@ pub enum QueryReply {
     Status(Box<StoreStatus>),
     /// The query cannot be answered.
     Failed(StoreError),
+    /// The reply to [`KvQuery::Users`].
+    Users(Box<UserReply>),
 }
 
 impl KvQuery {

@@ -45,7 +45,7 @@ impl<B> Operation<B> {
     /// Whether the operation can add data. A server that is short of space refuses it. The history does not count, because it has a
     /// limit of its own.
     #[must_use]
-    pub const fn may_grow(&self) -> bool {
+    pub fn may_grow(&self) -> bool {
         use Operation::{Add, CompareAndSwap, Copy, Edit, GrantLease, Write};
         matches!(
             self,
@@ -55,7 +55,7 @@ impl<B> Operation<B> {
                 | Edit { .. }
                 | Copy { .. }
                 | GrantLease { .. }
-        )
+        ) || matches!(self, Self::ChangeUsers(change) if change.growth() > 0)
     }
 }
 
@@ -78,7 +78,9 @@ impl Estimate {
                 (key_work(key), VALUE_BYTES_MAX)
             }
             Op::DeleteRange { keys } => (0, if keys.single().is_some() { ITEM_WORK } else { usize::MAX }),
-            Op::RevokeLease { .. } | Op::Compact { .. } | Op::LimitHistory { .. } => (0, usize::MAX),
+            Op::RevokeLease { .. } | Op::Compact { .. } | Op::LimitHistory { .. } | Op::ChangeUsers(_) => {
+                (0, usize::MAX)
+            }
         };
         self.work = self.work.saturating_add(work);
         self.counted_work = self.counted_work.saturating_add(counted);
@@ -103,7 +105,11 @@ fn counted_work_of(query: &KvQuery) -> usize {
         KvQuery::Range(range) if range.keys.single().is_some() && range.revision.is_none() => {
             if range.returns_values() { VALUE_BYTES_MAX } else { 0 }
         }
-        KvQuery::Range(_) | KvQuery::Events { .. } | KvQuery::Lease { .. } | KvQuery::Leases { .. } => usize::MAX,
+        KvQuery::Range(_)
+        | KvQuery::Events { .. }
+        | KvQuery::Lease { .. }
+        | KvQuery::Leases { .. }
+        | KvQuery::Users(_) => usize::MAX,
     }
 }
 

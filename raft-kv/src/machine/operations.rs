@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::machine::Position;
@@ -103,6 +104,11 @@ impl Execution<'_> {
             &Operation::Compact { revision } => self.store.compact(revision).map(|()| self.applied())?,
             &Operation::LimitHistory { server, limits } => {
                 self.store.retention.set_limits(server, limits);
+                self.applied()
+            }
+            Operation::ChangeUsers(change) => {
+                self.budget.spend(self.store.users.bytes());
+                Arc::make_mut(&mut self.store.users).apply(change)?;
                 self.applied()
             }
         };

@@ -14,11 +14,13 @@ use crate::command::{
     EventPage, InlineList, KvQuery, LeaseId, LeasePage, PAGE_ITEMS_MAX, QUERIES_MAX, QueryReply, READ_BYTES_MAX,
     StoreError, StoreStatus, Value,
 };
+use crate::users::{Caller, UserQuery};
 use crate::watch::{EventQuery, EventSource};
 use raft_typed::codec;
 
 impl KvMachine {
-    /// Answers queries from one state without encoding them, for the closure of `Raft::read` or `Raft::watch`.
+    /// Answers queries from one state without encoding them, for the closure of `Raft::read` or `Raft::watch`. It does not
+    /// [check permissions](Self::check_queries).
     ///
     /// Returns the first replies, and at least one: up to [`READ_BYTES_MAX`] of values, and about a millisecond of other work (fault P6). More
     /// than [`QUERIES_MAX`] queries get one [`QueryReply::Malformed`].
@@ -29,11 +31,15 @@ impl KvMachine {
         })
     }
 
-    /// Like [`read`](Self::read), but with encoded lists. It copies each value only into the response.
-    pub(super) fn answer_encoded(&self, request: &[u8]) -> Vec<u8> {
+    /// Like [`read`](Self::read), but with encoded lists, and for their caller. It copies each value only into the response.
+    pub(super) fn answer_encoded(&self, mut request: &[u8]) -> Vec<u8> {
+        let caller = Caller::take_prefix(&mut request);
         let Ok(queries) = &codec::decode::<InlineList<KvQuery>>(request) else {
             return codec::encode(&malformed::<QueryReply>("not a query"));
         };
+        if let Err(denial) = self.check_queries(&caller, queries) {
+            return codec::encode(&InlineList::from(QueryReply::Failed(denial.into())));
+        }
         codec::encode(&self.store.answer_all(queries, |value| BorrowedReply::Value { value: value.map(Into::into) }))
     }
 }
@@ -77,7 +83,11 @@ impl Store {
                     value_bytes = value_bytes.saturating_add(bytes);
                     found(value)
                 }
-                KvQuery::Range(_) | KvQuery::Events { .. } | KvQuery::Lease { .. } | KvQuery::Leases { .. }
+                KvQuery::Range(_)
+                | KvQuery::Events { .. }
+                | KvQuery::Lease { .. }
+                | KvQuery::Leases { .. }
+                | KvQuery::Users(_)
                     if budget.is_exceeded() =>
                 {
                     break;
@@ -111,6 +121,12 @@ impl Store {
                 QueryReply::Leases(leases.map(|(lease, _)| lease).inspect(|_| budget.reply_with(0)).collect())
             }
             KvQuery::Status => QueryReply::Status(self.status().into()),
+            KvQuery::Users(query) => {
+                budget.reply_with(if **query == UserQuery::Status { 0 } else { self.users.bytes() });
+                self.users
+                    .answer(query)
+                    .map_or_else(|error| QueryReply::Failed(error.into()), |reply| QueryReply::Users(reply.into()))
+            }
         }
     }
 

@@ -292,7 +292,7 @@ impl Model {
                 self.leases.remove(id).ok_or(StoreError::LeaseNotFound(*id))?;
                 self.remove_all(|it| it.meta.lifetime == Lifetime::Lease(*id));
             }
-            Operation::Compact { .. } | Operation::LimitHistory { .. } => {}
+            Operation::Compact { .. } | Operation::LimitHistory { .. } | Operation::ChangeUsers(_) => {}
             other => panic!("{other:?}"),
         }
         Ok(OperationOutcome::Applied { revision: self.revision() })

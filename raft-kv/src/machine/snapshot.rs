@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!     FORMAT
-//!     StateHeader
+//!     StateHeader        with the users and the roles
 //!     leases             in the order of their ids
 //!     pairs              in the order of their canonical keys, each with its revisions and lifetime
 //!     changes            the newest first, each with the record that it has replaced
@@ -31,6 +31,7 @@ use super::stored::{Slot, StoredValue};
 use super::timers::hash_lease;
 use super::{KvMachine, count};
 use crate::command::{Lease, RecordMeta};
+use crate::users::Users;
 use raft_typed::codec::{self, CodecError};
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -43,6 +44,7 @@ pub(super) struct StateHeader {
     leases: u64,
     changes: u64,
     first_change: u64,
+    users: Arc<Users>,
 }
 
 /// The literal of a key, the value, the height of the block that wrote the value, and the revisions.
@@ -52,7 +54,7 @@ type ValueRecord<'a> = (Option<&'a Bytes>, &'a Bytes, LogIndex, RecordMeta);
 type ChangeRecord<'a> = (&'a Bytes, u64, Option<ValueRecord<'a>>);
 
 /// "kvstate" and, in the highest byte, the version of the format.
-pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x06");
+pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x07");
 
 /// A restore first drops a larger store (fault P8). A smaller one stays, so that its server can continue after an invalid snapshot.
 const KEPT_BYTES_MAX: u64 = 8 << 20;
@@ -70,6 +72,7 @@ impl StateHeader {
             leases,
             changes,
             first_change: store.history.first(),
+            users: store.users.clone(),
         }
     }
 
@@ -131,7 +134,7 @@ pub(super) fn read(snapshot: &mut SnapshotReader<'_>, previous: &mut Store) -> R
     if format != FORMAT {
         return Err(RestoreError { what: format_error(format) });
     }
-    let StateHeader { pairs, revisions, retention, now, unix, leases, changes, first_change } =
+    let StateHeader { pairs, revisions, retention, now, unix, leases, changes, first_change, users } =
         snapshot.record(|bytes| codec::decode_next(bytes))?;
     if previous.size().saturating_add(count(previous.history.bytes())) > KEPT_BYTES_MAX {
         snapshot.discard_state(previous);
@@ -140,6 +143,7 @@ pub(super) fn read(snapshot: &mut SnapshotReader<'_>, previous: &mut Store) -> R
     require((1..u64::MAX / 2).contains(&first_change), "invalid number of the first change")?;
     store.history = History::starting_at(first_change);
     store.retention = retention;
+    store.users = users;
     store.revisions = revisions;
     store.time = LogTime { now, unix, gap: None };
     require(

@@ -20,6 +20,7 @@ use super::retention::{GRACE_PERIOD, NewRevision, Retention};
 use super::stored::{STORED_OVERHEAD_BYTES, Slot, StoredValue};
 use super::timers::{Timers, weight};
 use crate::command::{Key, Lease, LeaseId, Lifetime, RecordMeta, StoreError};
+use crate::users::Users;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Store {
@@ -37,6 +38,7 @@ pub(super) struct Store {
     pub(super) timers: Timers,
     pub(super) revisions: Revisions,
     pub(super) time: LogTime,
+    pub(super) users: Arc<Users>,
 }
 
 /// Invariant: `removed <= compacted <= committed`.
@@ -93,7 +95,7 @@ impl Store {
     /// An estimate of the memory without the history, which is also more than a snapshot needs.
     pub(super) fn size(&self) -> u64 {
         let leases = self.timers.lease_count().saturating_mul(TIMER_BYTES * 2);
-        count(self.bytes.saturating_add(leases))
+        count(self.bytes.saturating_add(leases).saturating_add(self.users.bytes()))
     }
 
     /// Includes the changes of the current command.

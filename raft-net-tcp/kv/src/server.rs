@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use raft_kv::KvMachine;
+use raft_kv::users::Caller;
 use raft_net_tcp::{ClientOptions, Inbox, Options, Raft, Raw, ServerError, Tcp};
 use raft_typed::session::Sessions;
 
@@ -50,7 +51,7 @@ pub fn spawn(
         let transport = opened.open(inbox.clone())?;
         let store = LocalStore::new(inbox.clone());
         extension::extend(&opened, &store, etcd_port);
-        let limited = store.clone();
+        let limited = store.with_caller(Caller::Operator);
         inbox.spawn(move || limit_history(limited, history));
         let address = |port: Option<u16>| Some(SocketAddr::new(opened.local_address()?.ip(), port?));
         if let Some(address) = address(redis_port) {

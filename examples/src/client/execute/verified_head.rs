@@ -5,6 +5,7 @@ use raft_kv::literal::Literal;
 use raft_kv::log::Block;
 use raft_kv::proof::{ChainHead, Proof};
 use raft_kv::store::KvCommand;
+use raft_kv::users::Caller;
 use raft_net_kv::{KvClient, VerifiedHead};
 use serde_json::json;
 
@@ -55,7 +56,7 @@ pub(super) async fn prove(client: &mut KvClient, key: &Literal) -> CommandResult
 }
 
 fn writes(block: &Block, canonical: &[u8]) -> bool {
-    Commands::of(&block.payload).any(|command| match KvCommand::decode(command) {
+    Commands::of(&block.payload).any(|command| match Caller::decode_command(command).map(|(_, command)| command) {
         Ok(KvCommand::Write { operation, .. } | KvCommand::Direct { operation }) => {
             operation.keys().any(|key| key.canonical == canonical)
         }

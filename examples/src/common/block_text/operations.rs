@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use humantime::format_duration;
 use raft_kv::literal::Literal;
 use raft_kv::store::{Comparison, Condition, Edit, Expiry, Field, KeyRange, KvQuery, Operation};
+use raft_kv::users::{Access, Permission, UserChange};
 
 use super::{key_text, literal};
 
@@ -46,7 +47,35 @@ pub(crate) fn operation_text(operation: &Operation) -> String {
         Operation::RevokeLease { id } => format!("lease revoke {id}"),
         Operation::Compact { revision } => format!("compact {revision}"),
         Operation::LimitHistory { server, .. } => format!("update the history limits of server {server}"),
+        Operation::ChangeUsers(change) => user_change_text(change),
     }
+}
+
+fn user_change_text(change: &UserChange) -> String {
+    match change {
+        UserChange::Enable => "auth enable".into(),
+        UserChange::Disable => "auth disable".into(),
+        UserChange::AddUser { user, .. } => format!("user add {user:?}"),
+        UserChange::DeleteUser { user } => format!("user delete {user:?}"),
+        UserChange::SetPassword { user, .. } => format!("user password {user:?}"),
+        UserChange::GrantRole { user, role } => format!("user grant {user:?} {role:?}"),
+        UserChange::RevokeRole { user, role } => format!("user revoke {user:?} {role:?}"),
+        UserChange::AddRole { role } => format!("role add {role:?}"),
+        UserChange::DeleteRole { role } => format!("role delete {role:?}"),
+        UserChange::GrantPermission { role, permission } => {
+            format!("role grant {role:?} {}", permission_text(permission))
+        }
+        UserChange::RevokePermission { role, keys } => format!("role revoke {role:?} {}", range_text(keys)),
+    }
+}
+
+pub(crate) fn permission_text(Permission { keys, access }: &Permission) -> String {
+    let access = match access {
+        Access::Read => "read",
+        Access::Write => "write",
+        Access::ReadWrite => "readwrite",
+    };
+    format!("{access} {}", range_text(keys))
 }
 
 /// The branches of an `If` follow it in the list. Beyond `levels` of them, they are shown without brackets.
@@ -79,6 +108,7 @@ pub(crate) fn query_text(query: &KvQuery) -> String {
         KvQuery::Events { keys, from, .. } => format!("changes of {} from revision {from}", range_text(keys)),
         KvQuery::Lease { id, .. } => format!("lease show {id}"),
         KvQuery::Leases { .. } => "lease list".into(),
+        KvQuery::Users(_) => "read users or roles".into(),
         KvQuery::Status => "get the revision".into(),
     }
 }

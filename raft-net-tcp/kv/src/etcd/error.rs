@@ -28,6 +28,7 @@ pub(super) fn of_store(error: StoreError) -> Status {
         StoreError::KeyNotFound => invalid("key not found"),
         StoreError::LeaseNotFound(_) => etcd(Code::NotFound, "requested lease not found"),
         StoreError::LeaseExists(_) => etcd(Code::FailedPrecondition, "lease already exists"),
+        StoreError::User(error) => Status::permission_denied(error.to_string()),
         StoreError::TooMuchWork => Status::resource_exhausted(error.to_string()),
     }
 }

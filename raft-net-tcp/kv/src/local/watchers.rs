@@ -1,22 +1,24 @@
 //! Connects the [`Dispatcher`] of watches with the server: a task dispatches the applied changes, and wakes the tasks of the watchers.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use raft_kv::KvMachine;
 use raft_kv::store::{EventDetail, EventPage, KeyRange, StoreError, StoreStatus};
+use raft_kv::users::{Access, Right, UserError};
 use raft_kv::watch::{Dispatcher, EventFilter, EventPosition, EventQuery, EventSource as _, WatchId};
 use tokio::sync::Notify;
 use tokio::task::{JoinSet, yield_now};
 
-use crate::local::{Consistency, LocalError, LocalStore, unexpected_reply};
+use crate::local::{Consistency, LocalError, LocalStore, lock, unexpected_reply};
 
-/// Follows the changes of a range of keys on this server.
+/// Follows the changes of a range of keys on this server, as long as its caller may read them.
 #[derive(Debug)]
 pub(crate) struct Watcher {
     store: LocalStore,
     task: Arc<DispatchTask>,
     id: WatchId,
+    keys: KeyRange,
     woken: Arc<Notify>,
     /// The result of each read, if the watch began at a compacted revision.
     failure: Option<StoreError>,
@@ -33,6 +35,8 @@ pub(crate) struct DispatchTask {
 struct Watchers {
     dispatcher: Dispatcher,
     woken: BTreeMap<WatchId, Arc<Notify>>,
+    /// The revision of the users, if they were on, when the watchers were last woken to check their permissions.
+    checked_users: Option<u64>,
 }
 
 impl LocalStore {
@@ -45,13 +49,20 @@ impl LocalStore {
         filter: EventFilter,
     ) -> Result<(Watcher, u64), LocalError> {
         self.inbox.check_available()?;
-        let begin = |store: &KvMachine| (store.revision(), from.and_then(|from| compaction_error(store, from)));
-        let (revision, failure) = self.read(Consistency::Local, begin).await?;
+        let begin = |store: &KvMachine| {
+            self.check_watch(store, &keys)?;
+            Ok((store.revision(), from.and_then(|from| compaction_error(store, from))))
+        };
+        let (revision, failure) = self.read_checked(Consistency::Local, begin).await?;
         let from = from.unwrap_or(revision.saturating_add(1).into());
         let task = self.dispatch_task();
-        let id = lock(&task.watchers).dispatcher.add(EventQuery { keys, from, detail }, filter);
+        let id = lock(&task.watchers).dispatcher.add(EventQuery { keys: keys.clone(), from, detail }, filter);
         let woken = lock(&task.watchers).woken.entry(id).or_default().clone();
-        Ok((Watcher { store: self.clone(), task, id, woken, failure }, revision))
+        Ok((Watcher { store: self.clone(), task, id, keys, woken, failure }, revision))
+    }
+
+    fn check_watch(&self, store: &KvMachine, keys: &KeyRange) -> Result<(), UserError> {
+        store.users().authorize(&self.caller, Right::Keys(keys, Access::Read))
     }
 
     fn dispatch_task(&self) -> Arc<DispatchTask> {
@@ -67,8 +78,13 @@ impl LocalStore {
 
     async fn dispatch(self, watchers: Arc<Mutex<Watchers>>) {
         let dispatch_page = |store: &KvMachine| {
-            let Watchers { dispatcher, woken } = &mut *lock(&watchers);
-            dispatcher.dispatch(store, |id| woken.get(&id).into_iter().for_each(|watcher| watcher.notify_one()))
+            let Watchers { dispatcher, woken, checked_users } = &mut *lock(&watchers);
+            let wake = |id| woken.get(&id).into_iter().for_each(|watcher| watcher.notify_one());
+            let users = store.users().is_enabled().then(|| store.users().revision());
+            if std::mem::replace(checked_users, users) != users {
+                dispatcher.wake_all(wake);
+            }
+            dispatcher.dispatch(store, wake)
         };
         loop {
             let applied = self.inbox.applied();
@@ -117,7 +133,10 @@ impl Watcher {
     /// Like [`read`](Self::read), but leaves the events after the revision `last` for a later call.
     pub(crate) async fn read_until(&mut self, last: u64) -> Result<EventPage, LocalError> {
         self.failure.map_or(Ok(()), Err)?;
-        let read = |store: &KvMachine| lock(&self.task.watchers).dispatcher.read(self.id, store, last);
+        let read = |store: &KvMachine| {
+            self.store.check_watch(store, &self.keys)?;
+            lock(&self.task.watchers).dispatcher.read(self.id, store, last)
+        };
         let page = self.store.read(Consistency::Local, read).await??.ok_or_else(unexpected_reply)?;
         if page.next <= page.revision {
             // The watch may have been idle before this read.
@@ -142,8 +161,4 @@ fn compaction_error(store: &KvMachine, from: EventPosition) -> Option<StoreError
     // This query fails with a later revision if the history has lost that one too.
     let query = EventQuery { keys: KeyRange::ALL, from: oldest.into(), detail: EventDetail::Keys };
     (from.revision.max(1) < oldest).then(|| store.events(&query).err().unwrap_or(StoreError::Compacted { oldest }))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -36,10 +36,11 @@ impl RedisServer {
             let replies = store.read(&queries);
             (replies, store.status().next_expiry.is_some_and(is_overdue) && may_read_overdue_key(store, &queries))
         };
-        let (mut replies, may_be_overdue) = self.store.read(Consistency::Linearizable, read).await?;
+        let (mut replies, may_be_overdue) =
+            self.store.read_permitted(&queries, Consistency::Linearizable, read).await?;
         if may_be_overdue {
             Box::pin(self.store.write(InlineList::default())).await?;
-            replies = self.store.read(Consistency::Local, |store| store.read(&queries)).await?;
+            replies = self.store.read_permitted(&queries, Consistency::Local, |store| store.read(&queries)).await?;
         }
         match &replies[..] {
             [] => Err(unexpected_reply()),

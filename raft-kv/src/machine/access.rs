@@ -1,0 +1,88 @@
+//! The permissions that each operation and each query needs. This is the check for all ports.
+//!
+//! A request is checked as a whole before it begins, with both branches of its conditions. So a denial reveals no value.
+
+#![deny(clippy::wildcard_enum_match_arm, reason = "each new operation and query must be classified")]
+
+use std::borrow::Borrow;
+use std::ops::Bound;
+
+use super::KvMachine;
+use super::store::Store;
+use crate::command::{Expiry, KvQuery, LeaseId, Operation};
+use crate::users::Access::{self, Read, ReadWrite, Write};
+use crate::users::{Caller, Rights, UserError, UserQuery};
+
+impl KvMachine {
+    /// Checks that the caller may send all of these queries.
+    #[inline]
+    pub fn check_queries(&self, caller: &Caller<'_>, queries: &[impl Borrow<KvQuery>]) -> Result<(), UserError> {
+        let store = &self.store;
+        let queries = || queries.iter().map(Borrow::borrow);
+        match store.users.check(caller, |rights| queries().all(|query| store.permits_query(rights, query))) {
+            // A client asks this to learn whether it must log in.
+            Err(_) if queries().eq([&KvQuery::from(UserQuery::Status)]) => Ok(()),
+            result => result,
+        }
+    }
+
+    #[inline]
+    pub(super) fn check_operations(
+        &self,
+        caller: &Caller<'_>,
+        operations: &[Operation<&[u8]>],
+    ) -> Result<(), UserError> {
+        let store = &self.store;
+        store.users.check(caller, |rights| operations.iter().all(|operation| store.permits(rights, operation)))
+    }
+}
+
+impl Store {
+    fn permits(&self, rights: &Rights<'_>, operation: &Operation<&[u8]>) -> bool {
+        match operation {
+            // A foreign key on a lease would keep its holder from renewing it.
+            Operation::Write { key, expiry: Expiry::Lease(id), .. } => {
+                rights.cover_key(key.canonical, Write) && self.permits_lease(rights, *id, Write)
+            }
+            Operation::Write { key, .. } | Operation::Delete { key } => rights.cover_key(key.canonical, Write),
+            // Their outcomes reveal the value.
+            Operation::CompareAndSwap { key, .. } | Operation::Add { key, .. } | Operation::Edit { key, .. } => {
+                rights.cover_key(key.canonical, ReadWrite)
+            }
+            Operation::Copy { key, source } => {
+                let lease = self.get(source).and_then(|stored| stored.meta.lifetime.lease());
+                rights.cover_key(key.canonical, Write)
+                    && rights.cover_key(source, Read)
+                    && lease.is_none_or(|id| self.permits_lease(rights, id, Write))
+            }
+            Operation::DeleteRange { keys } => rights.cover_range(keys, Write),
+            Operation::Read { query, .. } => self.permits_query(rights, query),
+            Operation::If { conditions, .. } => {
+                conditions.iter().all(|condition| rights.cover_range(&condition.keys, Read))
+            }
+            Operation::GrantLease { .. } => true,
+            Operation::RenewLease { id } | Operation::RevokeLease { id } => self.permits_lease(rights, *id, Write),
+            Operation::Compact { .. } | Operation::LimitHistory { .. } | Operation::ChangeUsers(_) => false,
+        }
+    }
+
+    fn permits_query(&self, rights: &Rights<'_>, query: &KvQuery) -> bool {
+        match query {
+            KvQuery::Get { key } | KvQuery::Written { key } => rights.cover_key(key, Read),
+            KvQuery::Range(range) => rights.cover_range(&range.keys, Read),
+            KvQuery::Events { keys, .. } => rights.cover_range(keys, Read),
+            KvQuery::Lease { id, keys_from: Some(_) } => self.permits_lease(rights, *id, Read),
+            KvQuery::Lease { keys_from: None, .. } | KvQuery::Leases { .. } | KvQuery::Status => true,
+            KvQuery::Users(query) => rights.permit_query(query),
+        }
+    }
+
+    /// Whether all keys of a lease are permitted.
+    fn permits_lease(&self, rights: &Rights<'_>, id: LeaseId, access: Access) -> bool {
+        let next = |start: &[u8]| {
+            let mut later = self.timers.keys_of(id)?.range::<[u8], _>((Bound::Included(start), Bound::Unbounded));
+            later.next().map(|key| &**key)
+        };
+        next(&[]).is_none_or(|first| rights.cover(first, next, access))
+    }
+}
