@@ -15,7 +15,8 @@ use raft_kv::log::OpenError;
 use raft_kv::log::inspect::Inspection;
 use raft_net_kv::FrontEnds;
 use raft_net_tcp::{
-    BackupError, ClientOptions, Options, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, Tls, port_of,
+    BackupError, ClientOptions, Options, PortSecurity, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, TcpOptions,
+    Tls, port_of,
 };
 use raft_typed::session::Sessions;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -31,6 +32,7 @@ use crate::common::options::{SharedArgs, TlsArgs, etcd_port, host_and_port};
 use crate::common::terminal::print_line;
 
 pub mod certs;
+mod client_ports;
 mod commands;
 mod memory;
 pub mod monitoring;
@@ -93,6 +95,8 @@ pub struct ServerArgs {
     /// Accept etcd clients on this port, with gRPC and JSON. Their keys and values are bytes. Needs a build with --features etcd
     #[arg(long, value_name = "PORT", value_parser = etcd_port)]
     pub(crate) etcd_port: Option<u16>,
+    #[command(flatten)]
+    pub(crate) client_ports: client_ports::ClientPortArgs,
     /// Serve a read-only page of the cluster, /livez, /readyz, /stoppable, /status and /metrics (for Prometheus) on this
     /// address, for example 127.0.0.1:9001
     #[arg(long, value_name = "IP:PORT")]
@@ -200,7 +204,7 @@ fn run(args: &ServerArgs) -> Result<(), String> {
         options.tcp.check_exposure(address).map_err(|error| explain_tcp(&error))?;
     }
     crate::runtime()?.block_on(async {
-        tokio::spawn(reload_on_hangup(options.tcp.tls.clone()));
+        tokio::spawn(reload_on_hangup(options.tcp.clone()));
         let assume_stopped: Vec<NodeId> = args.assume_stopped.iter().copied().map(NodeId).collect();
         if args.force_new_cluster {
             force_new_cluster(args, options, &assume_stopped).await
@@ -239,6 +243,8 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
         redis_port: args.resp_port,
         redis_password: args.resp_password.clone(),
         etcd_port: args.etcd_port,
+        etcd_urls: args.client_ports.etcd_advertise.clone(),
+        listen: args.client_ports.client_listen,
         history_age: args.history_seconds.map(Duration::from_secs),
         history_bytes: args.history_mib.map(|mib| u64::from(mib) << 20),
     };
@@ -300,6 +306,10 @@ async fn name_options(server: &Server) {
 /// Adds the names of the options that help.
 fn explain(args: &ServerArgs, error: &ServerError) -> String {
     match error {
+        // `run` has checked the other ports.
+        ServerError::Transport(cause) if matches!(cause.downcast_ref(), Some(TcpError::Exposed { .. })) => {
+            format!("{cause} (use --client-tls, or add --insecure)")
+        }
         ServerError::Transport(cause) => cause.downcast_ref().map_or_else(|| cause.to_string(), explain_tcp),
         ServerError::Start(StartError::NoMember { .. }) => no_member(args),
         ServerError::Storage(cause) if matches!(cause.downcast_ref(), Some(StartError::NoMember { .. })) => {
@@ -350,6 +360,7 @@ fn options(args: &ServerArgs) -> Result<Options, String> {
     (files.log.archive, files.scrub_mib_per_second) = (args.archive, args.scrub_mib_s);
 
     (tcp.tls, tcp.insecure) = (args.tls.load()?, args.insecure);
+    tcp.port_security = args.client_ports.security()?;
     (tcp.listen, tcp.delay) = (Some(listen_address(args, &own_address)?), delay);
     tcp.connections.client_buffers_bytes_max = memory::client_bytes_max(raft.limits.max_state_bytes);
     raise_open_files_max();
@@ -384,15 +395,19 @@ fn stop_signal() -> impl Future<Output = ()> {
     }
 }
 
-/// SIGHUP reloads the certificate, and never ends a server (fault N15).
-fn reload_on_hangup(tls: Option<Tls>) -> impl Future<Output = ()> {
+/// SIGHUP reloads the certificates, and never ends a server (fault N15).
+fn reload_on_hangup(options: TcpOptions) -> impl Future<Output = ()> {
     let hangups = signal(SignalKind::hangup());
     async move {
-        let (Ok(mut hangups), Some(tls)) = (hangups, tls) else { return };
+        let Ok(mut hangups) = hangups else { return };
         while hangups.recv().await.is_some() {
-            match tls.reload() {
-                Ok(()) => info!("SIGHUP: the current certificate files are in use"),
-                Err(error) => warn!("SIGHUP: the previous certificate files stay in use: {error}"),
+            let separate =
+                if let PortSecurity::Separate(tls) = &options.port_security { Some(tls.reload()) } else { None };
+            for result in options.tls.iter().map(Tls::reload).chain(separate) {
+                match result {
+                    Ok(()) => info!("SIGHUP: the current certificate files are in use"),
+                    Err(error) => warn!("SIGHUP: the previous certificate files stay in use: {error}"),
+                }
             }
         }
     }

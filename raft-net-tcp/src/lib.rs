@@ -48,6 +48,6 @@ pub use raft_core::status::{Readiness, Status};
 pub use raft_runtime::*;
 pub use raft_typed::codec;
 pub use server::{AcceptedSocket, AnonymousConnections, ConnectionLimits, Link, Tcp, TcpError, TcpOptions};
-pub use tls::{CertificateOwner, Tls};
+pub use tls::{CertificateOwner, PortSecurity, PortTls, Tls};
 pub use wire::handshake::HandshakeRefusal;
 pub use wire::status::ServerStatus;

@@ -15,22 +15,23 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::rc::Rc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use futures_util::FutureExt as _;
 use raft_core::{Message, NodeId, Transport};
 use raft_kv::log::ClusterId;
 use raft_runtime::{Cause, Error, Inbox, StatusWatch};
+use tokio::net::TcpStream;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 use tracing::info;
 
 use crate::buffer_budget::BufferBudget;
-use crate::tls::{PeerCertificate, Socket};
+use crate::tls::{self, PeerCertificate};
 use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 use crate::wire::handshake::{
     self, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, Lane, PeerIdentity, Role, ServerConnection,
@@ -131,13 +132,13 @@ impl Tcp {
     /// A [`TcpError`].
     pub fn open(&self, inbox: Inbox) -> Result<impl Transport + use<>, Cause> {
         let options = inbox.options();
-        let listener = self.bind(self.0.options.listen_address(options)?)?;
+        let listener = Listener::bind(self.0.options.listen_address(options)?, self.limits())?;
         let address = *self.0.address.get_or_init(|| listener.address);
         let policy = HandshakePolicy { cluster: ClusterId::from_name(&options.cluster).0, this: options.id };
         let endpoint = Endpoint { tcp: self.0.clone(), status: inbox.status(), inbox, policy };
         spawn_local(endpoint.clone().maintain_peers());
         let accepted = endpoint.clone();
-        let accepting = listener.accept(move |socket, certificate| accepted.clone().identify(socket, certificate));
+        let accepting = listener.accept(move |socket| accepted.clone().identify(socket));
         // The task first runs after the storage is open, so a start that fails logs only its error.
         let accepting = spawn_local(async move {
             info!("listens on {address}");
@@ -158,8 +159,8 @@ impl Tcp {
         self.0.options.connections
     }
 
-    /// Opens a further port, for another protocol. It has the certificate and the budgets of this server, and closes when
-    /// the server is asked to stop. Call it in [`Builder::transport`](crate::Builder::transport).
+    /// Opens a further port, for another protocol. It has the [protection](TcpOptions::port_security) and the budgets of this server, and
+    /// closes when the server is asked to stop. Call it in [`Builder::transport`](crate::Builder::transport).
     ///
     /// `start` runs once, on the [client thread](Inbox::spawn). It returns a function that authenticates a connection, and then spawns
     /// a task to serve it. Until that function returns, the connection is [anonymous](AnonymousConnections), and has the
@@ -168,7 +169,7 @@ impl Tcp {
     /// With TLS, the port selects the first of `protocols` that the client offers (ALPN). Only some protocols need this, such as `h2`.
     ///
     /// # Errors
-    /// The address is in use, or [exposed](TcpOptions::check_exposure).
+    /// The address is in use, or [exposed](TcpError::Exposed).
     pub fn listen<A: Fn(AcceptedSocket) -> F + 'static, F: Future<Output = ()> + 'static>(
         &self,
         inbox: &Inbox,
@@ -176,14 +177,25 @@ impl Tcp {
         protocols: &'static [&'static str],
         start: impl FnOnce() -> A + Send + 'static,
     ) -> Result<(), TcpError> {
-        let (mut listener, buffers) = (self.bind(address)?, self.0.buffers.clone());
-        listener.protocols = protocols;
-        listener.limits.handshakes_max = listener.limits.handshakes_max.saturating_mul(options::FURTHER_PORT_SHARES);
+        let needs_password = self.0.options.port_needs_password(address)?;
+        let mut limits = self.limits();
+        limits.handshakes_max = limits.handshakes_max.saturating_mul(options::FURTHER_PORT_SHARES);
+        let listener = Listener::bind(address, limits)?;
+        if needs_password {
+            info!("{address} asks for no certificates, so it serves only users with a password");
+        }
+        let tcp = self.0.clone();
         let mut stop = inbox.stop_guard();
         inbox.spawn(async move || {
-            let authenticate = start();
-            let accepting = listener
-                .accept(move |socket, _| authenticate(AcceptedSocket { socket, buffers: buffers.share() }).map(Ok));
+            let authenticate = Rc::new(start());
+            let accepting = listener.accept(move |socket| {
+                let (tcp, authenticate) = (tcp.clone(), authenticate.clone());
+                async move {
+                    let (socket, name) = tls::accept_on_port(&tcp.options, socket, protocols).await?;
+                    authenticate(AcceptedSocket { socket, name, needs_password, buffers: tcp.buffers.share() }).await;
+                    Ok(())
+                }
+            });
             tokio::select! {
                 () = accepting => {}
                 () = stop.requested() => {}
@@ -217,16 +229,12 @@ impl Tcp {
     pub async fn status(&self, inbox: &Inbox) -> Result<ServerStatus, Error> {
         self.0.status(inbox).await
     }
-
-    fn bind(&self, address: SocketAddr) -> Result<Listener, TcpError> {
-        self.0.options.check_exposure(address)?;
-        Listener::bind(address, self.0.options.tls.clone(), self.limits())
-    }
 }
 
 impl Endpoint {
     /// Receives the hello of a new connection, and starts the task that serves it.
-    async fn identify(self, mut socket: Socket, certificate: Option<PeerCertificate>) -> Result<(), HandshakeError> {
+    async fn identify(self, socket: TcpStream) -> Result<(), HandshakeError> {
+        let (mut socket, certificate) = tls::accept(self.tcp.options.tls.as_ref(), socket).await?;
         let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
         let hello = handshake::receive_hello(&mut socket, &mut frames).await?;
         let peer = match self.admit(&hello, certificate) {

@@ -9,9 +9,11 @@
 //! | `client-7` | client 7 |
 //!
 //! The dialer of server 3 requires a certificate for `server-3`, wherever the server runs. A client that has no id accepts
-//! every server, because a load balancer may choose any of them. Other names in a certificate are for Redis clients.
+//! every server, because a load balancer may choose any of them. Other names in a certificate are for Redis and etcd clients.
 //!
 //! One authority signs all certificates of a cluster. It must sign none for another cluster.
+//!
+//! Further ports have other rules: see [`PortSecurity`].
 //!
 //! The cryptography is from `ring`. `aws-lc-rs` has a post-quantum key exchange, but its C code makes the first build
 //! much longer.
@@ -24,6 +26,7 @@ use raft_core::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
+use crate::server::TcpOptions;
 use crate::wire::handshake::{Hello, Role};
 
 #[cfg(feature = "tls")]
@@ -31,17 +34,42 @@ mod certificate;
 #[cfg(feature = "tls")]
 mod files;
 #[cfg(feature = "tls")]
+mod pem;
+#[cfg(feature = "tls")]
+mod port;
+#[cfg(feature = "tls")]
 mod verifier;
 
 #[cfg(feature = "tls")]
-pub use files::Tls;
+pub use {certificate::Tls, port::PortTls};
 
 /// A certificate. It needs the feature `tls`.
 #[cfg(not(feature = "tls"))]
 #[derive(Clone, Debug)]
 pub enum Tls {}
 
+/// A certificate for further ports. It needs the feature `tls`.
+#[cfg(not(feature = "tls"))]
+#[derive(Clone, Debug)]
+pub enum PortTls {}
+
+/// The protection of [further ports](crate::Tcp::listen). With TLS, they accept versions 1.2 and 1.3, and every certificate of their
+/// authority.
+#[derive(Clone, Debug, Default)]
+pub enum PortSecurity {
+    /// The certificate and the authority of [the server](crate::TcpOptions::tls), if it has them.
+    #[default]
+    Inherited,
+    /// Files that the server's own port does not use, so their authority certifies no server and no operator.
+    Separate(PortTls),
+    /// No TLS.
+    Plain,
+}
+
 pub(crate) type Socket = Box<dyn Stream>;
+
+/// A socket, and the common name in the verified certificate of the other side.
+type NamedSocket = (Socket, Option<String>);
 
 pub(crate) trait Stream: Any + AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin {}
 
@@ -67,15 +95,22 @@ pub(crate) struct PeerCertificate {
 }
 
 /// With TLS, also returns the other side's certificate.
-pub(crate) async fn accept(
-    tls: Option<&Tls>,
-    socket: TcpStream,
-    protocols: &[&str],
-) -> io::Result<(Socket, Option<PeerCertificate>)> {
-    socket.set_nodelay(true)?;
+pub(crate) async fn accept(tls: Option<&Tls>, socket: TcpStream) -> io::Result<(Socket, Option<PeerCertificate>)> {
     match tls {
         None => Ok((Box::new(socket), None)),
-        Some(tls) => tls.accept(socket, protocols).await.map(|(socket, peer)| (socket, Some(peer))),
+        Some(tls) => tls.accept(socket).await.map(|(socket, peer)| (socket, Some(peer))),
+    }
+}
+
+pub(crate) async fn accept_on_port(
+    options: &TcpOptions,
+    socket: TcpStream,
+    protocols: &[&str],
+) -> io::Result<NamedSocket> {
+    match (&options.port_security, &options.tls) {
+        (PortSecurity::Separate(tls), _) => tls.accept(socket, protocols).await,
+        (PortSecurity::Inherited, Some(tls)) => tls.accept_on_port(socket, protocols).await,
+        (PortSecurity::Inherited, None) | (PortSecurity::Plain, _) => Ok((Box::new(socket), None)),
     }
 }
 
@@ -141,12 +176,27 @@ impl fmt::Display for CertificateOwner {
 }
 
 #[cfg(not(feature = "tls"))]
+impl PortTls {
+    pub(crate) const fn needs_certificates(&self) -> bool {
+        match *self {}
+    }
+
+    async fn accept(&self, _: TcpStream, _: &[&str]) -> io::Result<NamedSocket> {
+        match *self {}
+    }
+}
+
+#[cfg(not(feature = "tls"))]
 impl Tls {
     pub(crate) const fn owner(&self) -> CertificateOwner {
         match *self {}
     }
 
-    async fn accept(&self, _: TcpStream, _: &[&str]) -> io::Result<(Socket, PeerCertificate)> {
+    async fn accept_on_port(&self, _: TcpStream, _: &[&str]) -> io::Result<NamedSocket> {
+        match *self {}
+    }
+
+    async fn accept(&self, _: TcpStream) -> io::Result<(Socket, PeerCertificate)> {
         match *self {}
     }
 

@@ -12,6 +12,7 @@ mod backups;
 mod certificates;
 mod chain;
 mod chaos;
+mod client_ports;
 mod commands;
 mod conditions;
 mod damage;

@@ -62,17 +62,18 @@ struct Handler {
     may_have_written: Cell<bool>,
 }
 
-/// Serves etcd's clients on `address`. `peers` are the options with which this server asks the other members for their ports.
+/// Serves etcd's clients on `address`. `peers` are the options with which this server asks the other members for their `urls`.
 pub(crate) fn serve_etcd(
     tcp: &Tcp,
     store: &LocalStore,
     address: SocketAddr,
+    urls: Vec<String>,
     peers: ClientOptions,
 ) -> Result<(), TcpError> {
     let (limits, own_store) = (tcp.limits(), store.clone());
     // A client that offers both protocols, such as curl, wants the gateway.
     tcp.listen(&store.inbox, address, &["http/1.1", "h2"], move || {
-        let cluster = ClusterView::start(&own_store.inbox, address.port(), peers);
+        let cluster = ClusterView::start(&own_store.inbox, urls, peers);
         let open = OpenConnections::new("raft_network_etcd_connections");
         let server = Rc::new(EtcdServer { store: own_store, cluster, limits, open });
         move |socket| connection::admit(server.clone(), socket)

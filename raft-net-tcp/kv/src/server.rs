@@ -1,6 +1,6 @@
 //! A server of the key-value store.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use raft_kv::KvMachine;
@@ -16,10 +16,12 @@ use crate::native::extension;
 #[cfg(feature = "redis")]
 use crate::serve_redis;
 
-/// The ports for foreign protocols, on the IP address of the server. By default there are none. Their clients also decide how long
-/// the [history](raft_kv::store::HistoryLimits) must be.
+/// The ports for foreign protocols, with [these certificates](raft_net_tcp::TcpOptions::port_security). By default there are none.
+/// Their clients also decide how long the [history](raft_kv::store::HistoryLimits) must be.
 #[derive(Clone, Default)]
 pub struct FrontEnds {
+    /// The address of the ports. Default: the one on which the server listens.
+    pub listen: Option<IpAddr>,
     /// The port for Redis clients. It needs the feature `redis`.
     pub redis_port: Option<u16>,
     /// Redis clients must send this with `AUTH`.
@@ -27,6 +29,9 @@ pub struct FrontEnds {
     /// The port for the clients of etcd v3, with gRPC and JSON. It needs the feature `etcd`. Open it on all servers: a leader without
     /// it does not [announce commits](raft_net_tcp::RaftOptions::announce_commits), which delays the watches on its followers.
     pub etcd_port: Option<u16>,
+    /// The `clientURLs` of this server in the list of members. Default: the etcd port at [`listen`](Self::listen) if that is one
+    /// address, and otherwise at the host of this server.
+    pub etcd_urls: Vec<String>,
     /// The history keeps each change for this time, if it has the space. Default: ten minutes with the etcd port; otherwise only its size
     /// counts.
     pub history_age: Option<Duration>,
@@ -41,8 +46,9 @@ pub fn spawn(
     mut options: Options,
     front_ends: FrontEnds,
 ) -> Result<(Raft<Raw<Sessions<KvMachine>>>, Tcp), ServerError> {
+    let etcd_urls = etcd_urls(&options, &front_ends);
     let history = requested_limits(&front_ends, options.raft.limits.max_state_bytes);
-    let FrontEnds { redis_port, redis_password, etcd_port, .. } = front_ends;
+    let FrontEnds { listen, redis_port, redis_password, etcd_port, .. } = front_ends;
     options.raft.announce_commits |= etcd_port.is_some();
     let (cluster, tls) = (options.raft.cluster.clone(), options.tcp.tls.clone());
     let tcp = Tcp::new(options.tcp);
@@ -50,15 +56,21 @@ pub fn spawn(
     let transport = move |inbox: Inbox| {
         let transport = opened.open(inbox.clone())?;
         let store = LocalStore::new(inbox.clone());
-        extension::extend(&opened, &store, etcd_port);
+        extension::extend(&opened, &store, &etcd_urls);
         let limited = store.with_caller(Caller::Operator);
         inbox.spawn(move || limit_history(limited, history));
-        let address = |port: Option<u16>| Some(SocketAddr::new(opened.local_address()?.ip(), port?));
+        let address = |port: Option<u16>| Some(SocketAddr::new(listen.unwrap_or(opened.local_address()?.ip()), port?));
         if let Some(address) = address(redis_port) {
             serve_redis(&opened, &inbox, address, redis_password.as_deref())?;
         }
         if let Some(address) = address(etcd_port) {
-            serve_etcd(&opened, &store, address, ClientOptions { cluster, tls, ..ClientOptions::default() })?;
+            serve_etcd(
+                &opened,
+                &store,
+                address,
+                etcd_urls,
+                ClientOptions { cluster, tls, ..ClientOptions::default() },
+            )?;
         }
         Ok(transport)
     };
@@ -68,12 +80,24 @@ pub fn spawn(
     ))
 }
 
+fn etcd_urls(options: &Options, front_ends: &FrontEnds) -> Vec<String> {
+    let Some(port) = front_ends.etcd_port else { return Vec::new() };
+    if !front_ends.etcd_urls.is_empty() {
+        return front_ends.etcd_urls.clone();
+    }
+    let scheme = if options.tcp.ports_use_tls() { "https" } else { "http" };
+    let at_ip = |ip| format!("{scheme}://{}", SocketAddr::new(ip, port));
+    let separate = front_ends.listen.filter(|ip| !ip.is_unspecified()).map(at_ip);
+    let own = options.raft.own_address().and_then(|own| Some(format!("{scheme}://{}:{port}", own.rsplit_once(':')?.0)));
+    Vec::from_iter(separate.or(own).or(options.tcp.listen.map(|address| at_ip(address.ip()))))
+}
+
 #[cfg(not(feature = "redis"))]
 fn serve_redis(_: &Tcp, _: &Inbox, _: SocketAddr, _: Option<&str>) -> Result<(), &'static str> {
     Err("this server was built without a port for Redis clients: enable the feature `redis` of raft-net-kv")
 }
 
 #[cfg(not(feature = "etcd"))]
-fn serve_etcd(_: &Tcp, _: &LocalStore, _: SocketAddr, _: ClientOptions) -> Result<(), &'static str> {
+fn serve_etcd(_: &Tcp, _: &LocalStore, _: SocketAddr, _: Vec<String>, _: ClientOptions) -> Result<(), &'static str> {
     Err("this server was built without a port for etcd clients: enable the feature `etcd` of raft-net-kv")
 }

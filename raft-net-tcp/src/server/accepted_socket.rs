@@ -16,12 +16,27 @@ use crate::tls::Socket;
 #[derive(Debug)]
 pub struct AcceptedSocket {
     pub(super) socket: Socket,
+    pub(super) name: Option<String>,
+    pub(super) needs_password: bool,
     pub(super) buffers: BufferShare,
 }
 
 impl AcceptedSocket {
     /// An empty buffer may keep this capacity without [counting](Self::count_buffers) it.
     pub const IDLE_CAPACITY_MAX: usize = buffer_budget::IDLE_CAPACITY_MAX;
+
+    /// The common name in the verified certificate of the client.
+    #[must_use]
+    pub fn certificate_name(&self) -> Option<&str> {
+        self.name.as_deref()
+    }
+
+    /// Whether your protocol must authenticate the client: other machines can reach the port, it asks for no certificate, and the
+    /// server is not [insecure](crate::TcpOptions::insecure).
+    #[must_use]
+    pub const fn needs_password(&self) -> bool {
+        self.needs_password
+    }
 
     /// Records the size of this connection's buffers in [the budget](crate::ConnectionLimits::client_buffers_bytes_max) of
     /// all clients. Returns `false` if they have grown too large: close the connection then.

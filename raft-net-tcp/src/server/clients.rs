@@ -395,7 +395,7 @@ impl ClientTask {
         if let Some(reason) = self.output.timed_out(now, idle_max, limits.client_stall_max) {
             return Err(Some(reason));
         }
-        if self.timer.is_elapsed() || due < self.timer.deadline().into() {
+        if self.timer.is_elapsed() || due < self.timer.deadline().into_std() {
             self.timer.as_mut().reset(due.into());
         }
         if self.timer.as_mut().poll(context).is_ready() {

@@ -9,14 +9,13 @@ use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::{spawn_local, yield_now};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::log_limit::LogLimit;
 use super::{AnonymousConnections, ConnectionLimits, TcpError};
-use crate::tls::{self, PeerCertificate, Socket, Tls};
 use crate::wire::handshake::HandshakeError;
 
 #[derive(Debug)]
@@ -24,14 +23,11 @@ pub(super) struct Listener {
     pub(super) address: SocketAddr,
     /// The thread that accepts registers it with its own runtime.
     socket: std::net::TcpListener,
-    tls: Option<Tls>,
-    /// For ALPN.
-    pub(super) protocols: &'static [&'static str],
-    pub(super) limits: ConnectionLimits,
+    limits: ConnectionLimits,
 }
 
 impl Listener {
-    pub(super) fn bind(address: SocketAddr, tls: Option<Tls>, limits: ConnectionLimits) -> Result<Self, TcpError> {
+    pub(super) fn bind(address: SocketAddr, limits: ConnectionLimits) -> Result<Self, TcpError> {
         let bind = || {
             let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
             socket.set_reuseaddr(true)?;
@@ -40,7 +36,7 @@ impl Listener {
                 .set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))?;
             socket.bind(address)?;
             let socket = socket.listen(BACKLOG)?.into_std()?;
-            Ok(Self { address: socket.local_addr()?, socket, tls, protocols: &[], limits })
+            Ok(Self { address: socket.local_addr()?, socket, limits })
         };
         bind().map_err(|source: io::Error| match source.kind() {
             io::ErrorKind::AddrInUse => TcpError::AddressInUse { address },
@@ -48,19 +44,19 @@ impl Listener {
         })
     }
 
-    /// Runs the TLS handshake and then `handshake` for each connection, in a task of its own. The task is aborted after its
+    /// Runs `handshake` for each connection, in a task of its own. The task is aborted after its
     /// deadline, or to make room for a new one.
     pub(super) async fn accept<H: Future<Output = Result<(), HandshakeError>>>(
         self,
-        handshake: impl Fn(Socket, Option<PeerCertificate>) -> H + 'static,
+        handshake: impl Fn(TcpStream) -> H + 'static,
     ) {
-        let Self { address, socket, tls, protocols, limits } = self;
+        let Self { address, socket, limits } = self;
         let listener = match TcpListener::from_std(socket) {
             Ok(listener) => listener,
             Err(source) => return warn!("{}", TcpError::Listen { address, source }),
         };
         let ConnectionLimits { handshakes_max, handshake_deadline, .. } = limits;
-        let shared = Rc::new((tls, handshake, RefCell::new(LogLimit::default())));
+        let shared = Rc::new((handshake, RefCell::new(LogLimit::default())));
         let mut handshakes = AnonymousConnections::new(handshakes_max);
         loop {
             let (socket, from) = match listener.accept().await {
@@ -68,17 +64,17 @@ impl Listener {
                 Err(error) => {
                     // Usually the process has too many open files. Pause instead of using a whole CPU.
                     let advice = "If this persists, raise the limit of open files";
-                    log(&shared.2, format_args!("cannot accept connections, will retry: {error}. {advice}"));
+                    log(&shared.1, format_args!("cannot accept connections, will retry: {error}. {advice}"));
                     sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
             };
             let shared = shared.clone();
             let task = spawn_local(async move {
-                let (tls, handshake, log_limit) = &*shared;
+                let (handshake, log_limit) = &*shared;
                 let identified = timeout(handshake_deadline, async {
-                    let (socket, certificate) = tls::accept(tls.as_ref(), socket, protocols).await?;
-                    handshake(socket, certificate).await
+                    socket.set_nodelay(true)?;
+                    handshake(socket).await
                 });
                 match identified.await.unwrap_or(Err(HandshakeError::Deadline)) {
                     Ok(()) => {}
@@ -124,7 +120,7 @@ mod tests {
 
     #[tokio::test]
     async fn n16_a_quiet_connection_is_probed() {
-        let listener = Listener::bind(([127, 0, 0, 1], 0).into(), None, ConnectionLimits::default()).unwrap();
+        let listener = Listener::bind(([127, 0, 0, 1], 0).into(), ConnectionLimits::default()).unwrap();
         let _client = std::net::TcpStream::connect(listener.address).unwrap();
         let (socket, _) = TcpListener::from_std(listener.socket).unwrap().accept().await.unwrap();
         assert!(SockRef::from(&socket).keepalive().unwrap());

@@ -9,7 +9,7 @@ use rustix::process::{Resource, getrlimit};
 
 use super::TcpError;
 use crate::address::port_of;
-use crate::tls::{CertificateOwner, Tls};
+use crate::tls::{CertificateOwner, PortSecurity, Tls};
 use crate::wire::frame::PEER_FRAME_BYTES_MAX;
 
 /// Options of [`Tcp`](crate::Tcp).
@@ -21,6 +21,9 @@ pub struct TcpOptions {
     pub listen: Option<SocketAddr>,
     /// Encrypts and authenticates all connections. The certificate must belong to this server.
     pub tls: Option<Tls>,
+    /// The certificates of further ports. Other than on a loopback address, these ports need client certificates, or TLS and
+    /// [passwords](crate::AcceptedSocket::needs_password), or [`insecure`](Self::insecure).
+    pub port_security: PortSecurity,
     /// Accept connections from other machines without [`tls`](Self::tls). Everybody who reaches the port can then read and
     /// erase all data.
     pub insecure: bool,
@@ -98,13 +101,33 @@ impl TcpOptions {
         self.check_exposure(address).map(|()| address)
     }
 
-    /// Checks whether this server may open a port on `address`. Use it for further ports of your application.
+    /// Checks whether this server may open a port on `address`. Use it for ports that your application opens itself.
     ///
     /// # Errors
     /// Other machines can reach the address, and there is neither [`tls`](Self::tls) nor [`insecure`](Self::insecure).
     pub fn check_exposure(&self, address: SocketAddr) -> Result<(), TcpError> {
-        let is_allowed = address.ip().to_canonical().is_loopback() || self.tls.is_some() || self.insecure;
-        if is_allowed { Ok(()) } else { Err(TcpError::Exposed { address }) }
+        if self.needs_protection(address) && self.tls.is_none() { Err(TcpError::Exposed { address }) } else { Ok(()) }
+    }
+
+    /// Whether [further ports](crate::Tcp::listen) use TLS.
+    #[must_use]
+    pub const fn ports_use_tls(&self) -> bool {
+        matches!((&self.port_security, &self.tls), (PortSecurity::Separate(_), _) | (PortSecurity::Inherited, Some(_)))
+    }
+
+    /// Fails if even passwords cannot protect a further port on this address.
+    pub(super) fn port_needs_password(&self, address: SocketAddr) -> Result<bool, TcpError> {
+        if !self.needs_protection(address) {
+            Ok(false)
+        } else if self.ports_use_tls() {
+            Ok(matches!(&self.port_security, PortSecurity::Separate(tls) if !tls.needs_certificates()))
+        } else {
+            Err(TcpError::Exposed { address })
+        }
+    }
+
+    const fn needs_protection(&self, address: SocketAddr) -> bool {
+        !address.ip().to_canonical().is_loopback() && !self.insecure
     }
 }
 
@@ -113,6 +136,7 @@ impl Default for TcpOptions {
         Self {
             listen: None,
             tls: None,
+            port_security: PortSecurity::default(),
             insecure: false,
             claim_command: claim_session,
             delay: Duration::ZERO,

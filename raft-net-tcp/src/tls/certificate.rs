@@ -1,100 +1,80 @@
-//! One version of a certificate, its key and its authority, and connections with them.
+//! The certificate of a server, an operator or a client of our own protocol, and connections with it.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_runtime::Cause;
-use rustls::RootCertStore;
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::client::{ClientConnection, WebPkiServerVerifier};
-use rustls::crypto::ring;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::version::TLS13;
 use sha2::{Digest as _, Sha256};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
-use webpki::{EndEntityCert, KeyUsage};
+use webpki::EndEntityCert;
 
+use super::files::{Credentials, WatchedFiles};
+use super::pem::{BUFFER_BYTES_MAX, KeyMaterial, provider};
+use super::port::PortCredentials;
 use super::verifier::AnyServerVerifier;
-use super::{CertificateOwner, PeerCertificate, Socket, Stream};
+use super::{CertificateOwner, NamedSocket, PeerCertificate, Socket, Stream};
 use crate::server::TcpError;
 
-pub(super) struct Credentials {
-    pub(super) owner: CertificateOwner,
-    /// Why the authority does not accept the certificate, at the time when it was read.
-    pub(super) rejection: Option<rustls::Error>,
-    /// The first expiry in the chain, in seconds since 1970.
-    pub(super) expiry: Option<u64>,
-    /// The last expiry of an authority, because the file may still contain a replaced one.
-    pub(super) authority_expiry: Option<u64>,
+/// The certificate of a server or client, and the authorities that it accepts.
+///
+/// If the files change, new connections use them within a second. Open connections continue. While the files are invalid or do
+/// not match, the previous ones stay in use, and a warning is logged once.
+#[derive(Clone, Debug)]
+pub struct Tls(Arc<WatchedFiles<OwnerCredentials>>);
+
+struct OwnerCredentials {
+    owner: CertificateOwner,
+    rejection: Option<String>,
     acceptor: TlsAcceptor,
     connector: TlsConnector,
+    /// For further ports without a separate certificate.
+    port: PortCredentials,
 }
 
-/// A file in PEM format.
-#[derive(PartialEq, Eq)]
-pub(super) struct PemFile {
-    path: PathBuf,
-    bytes: Vec<u8>,
-}
-
-impl Credentials {
-    /// The files are the certificate, the key and the authority.
-    pub(super) fn parse([certificate, key, authority]: &[PemFile; 3]) -> Result<Self, TcpError> {
-        let chain = certificate.certificates()?;
-        let private_key = PrivateKeyDer::from_pem_slice(&key.bytes).map_err(invalid(&key.path))?;
-        let (authorities, mut roots) = (authority.certificates()?, RootCertStore::empty());
-        let authority_expiry = authorities.iter().filter_map(expiry).max();
-        authorities.into_iter().try_for_each(|root| roots.add(root)).map_err(invalid(&authority.path))?;
-        Self::new(chain, private_key, roots.into(), authority_expiry).map_err(invalid(&certificate.path))
+impl Tls {
+    /// Reads a certificate, the private key beside it, in the file with the extension `.key`, and the authority `ca.pem` in
+    /// the same directory.
+    pub fn from_files(certificate: &Path) -> Result<Self, TcpError> {
+        Self::from_paths(certificate, None, None)
     }
 
-    fn new(
-        chain: Vec<CertificateDer<'static>>,
-        key: PrivateKeyDer<'static>,
-        roots: Arc<RootCertStore>,
-        authority_expiry: Option<u64>,
-    ) -> Result<Self, Cause> {
-        let no_owner = "this is not a certificate with one of the DNS names server-N, operator and client-N";
-        let (own, intermediates) = chain.split_first().ok_or(no_owner)?;
-        let (owner, expiry) = (owner(own).ok_or(no_owner)?, chain.iter().filter_map(expiry).min());
-        #[allow(deprecated, reason = "`ring` has no post-quantum key exchange: see docs/SECURITY.md")]
-        let provider = Arc::new(ring::default_provider());
-        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?;
-        let servers = WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build()?;
-        let (servers, now) = (AnyServerVerifier(servers), UnixTime::now());
-        let mut rejection = clients.verify_client_cert(own, intermediates, now).err();
-        if let CertificateOwner::Server(id) = owner {
-            let name = ServerName::try_from(format!("server-{id}"))?;
-            rejection = rejection.or(servers.verify_server_cert(own, intermediates, &name, &[], now).err());
-        }
-        let mut server = rustls::ServerConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(clients)
-            .with_single_cert(chain.clone(), key.clone_key())
-            .map_err(|error| format!("the key file does not belong to this certificate, or is unusable ({error})"))?;
-        // A resumed session is not verified again, so it would outlive its certificate.
-        server.send_tls13_tickets = 0;
-        let client = rustls::ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&TLS13])?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(servers))
-            .with_client_auth_cert(chain, key)?;
-        let (acceptor, connector) = (Arc::new(server).into(), Arc::new(client).into());
-        Ok(Self { owner, rejection, expiry, authority_expiry, acceptor, connector })
+    /// Like [`from_files`](Self::from_files), with other paths for the key or the authority.
+    ///
+    /// All files have the PEM format. Intermediate certificates follow the owner's. The key is PKCS #1, PKCS #8 or SEC1, and is not
+    /// encrypted. The file of the authority may contain several of them.
+    pub fn from_paths(certificate: &Path, key: Option<&Path>, authority: Option<&Path>) -> Result<Self, TcpError> {
+        let authority = authority.map_or_else(|| certificate.with_file_name("ca.pem"), PathBuf::from);
+        WatchedFiles::open(certificate, key, Some(&authority)).map(Self)
     }
 
-    pub(super) async fn accept(&self, socket: TcpStream, protocols: &[&str]) -> io::Result<(Socket, PeerCertificate)> {
-        let mut config = rustls::ServerConfig::clone(self.acceptor.config());
-        config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().into()).collect();
-        let socket = TlsAcceptor::from(Arc::new(config))
-            .accept_with(socket, |tls| tls.set_buffer_limit(BUFFER_BYTES_MAX))
-            .await?;
+    /// The owner of the certificate.
+    #[must_use]
+    pub fn owner(&self) -> CertificateOwner {
+        self.0.credentials().owner
+    }
+
+    /// Reads the files now, for example after a signal. This blocks.
+    ///
+    /// # Errors
+    /// The files are invalid, or belong to another owner. The previous ones stay in use.
+    pub fn reload(&self) -> Result<(), TcpError> {
+        self.0.reload()
+    }
+
+    pub(super) async fn accept_on_port(&self, socket: TcpStream, protocols: &[&str]) -> io::Result<NamedSocket> {
+        self.0.credentials().port.accept(socket, protocols).await
+    }
+
+    pub(super) async fn accept(&self, socket: TcpStream) -> io::Result<(Socket, PeerCertificate)> {
+        let acceptor = &self.0.credentials().acceptor;
+        let socket = acceptor.accept_with(socket, |tls| tls.set_buffer_limit(BUFFER_BYTES_MAX)).await?;
         let certificate = socket.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let peer =
             certificate.and_then(|it| Some(PeerCertificate { owner: owner(it)?, fingerprint: fingerprint(it)? }));
@@ -113,7 +93,8 @@ impl Credentials {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(server.map_or_else(|| host.into(), |id| format!("server-{id}")));
         let limited = |tls: &mut ClientConnection| tls.set_buffer_limit(BUFFER_BYTES_MAX);
-        let socket = self.connector.connect_with(name.map_err(io::Error::other)?, socket, limited).await?;
+        let connector = &self.0.credentials().connector;
+        let socket = connector.connect_with(name.map_err(io::Error::other)?, socket, limited).await?;
         match socket.get_ref().1.peer_certificates().and_then(<[_]>::first).and_then(owner) {
             Some(CertificateOwner::Server(id)) if server.is_none_or(|server| server == id) => Ok(Box::new(socket)),
             Some(owner) => {
@@ -124,20 +105,40 @@ impl Credentials {
     }
 }
 
-impl PemFile {
-    pub(super) fn read(path: &Path) -> Result<Self, TcpError> {
-        Ok(Self { path: path.into(), bytes: std::fs::read(path).map_err(invalid(path))? })
+impl Credentials for OwnerCredentials {
+    fn new(material: &KeyMaterial) -> Result<Self, Cause> {
+        let no_owner = "this is not a certificate with one of the DNS names server-N, operator and client-N";
+        let (own, intermediates) = material.chain.split_first().ok_or(no_owner)?;
+        let owner = owner(own).ok_or(no_owner)?;
+        let servers = WebPkiServerVerifier::builder_with_provider(material.roots.clone(), provider()).build()?;
+        let (servers, now) = (AnyServerVerifier(servers), UnixTime::now());
+        let mut rejection = material.clients.verify_client_cert(own, intermediates, now).err();
+        if let CertificateOwner::Server(id) = owner {
+            let name = ServerName::try_from(format!("server-{id}"))?;
+            rejection = rejection.or(servers.verify_server_cert(own, intermediates, &name, &[], now).err());
+        }
+        let server = material.server_config(&[&TLS13])?;
+        let client = rustls::ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&TLS13])?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(servers))
+            .with_client_auth_cert(material.chain.clone(), material.key.clone_key())?;
+        Ok(Self {
+            owner,
+            rejection: rejection.map(|error| format!("the authority does not accept the certificate ({error})")),
+            acceptor: Arc::new(server).into(),
+            connector: Arc::new(client).into(),
+            port: PortCredentials::new(material)?,
+        })
     }
 
-    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TcpError> {
-        let all: Vec<_> =
-            CertificateDer::pem_slice_iter(&self.bytes).collect::<Result<_, _>>().map_err(invalid(&self.path))?;
-        if all.is_empty() { Err(invalid(&self.path)("the file has no certificate in PEM format")) } else { Ok(all) }
+    fn owner(&self) -> String {
+        self.owner.to_string()
     }
-}
 
-pub(super) fn invalid<E: Into<Cause>>(path: &Path) -> impl FnOnce(E) -> TcpError {
-    move |source| TcpError::Certificate { path: path.into(), source: source.into() }
+    fn rejection(&self) -> Option<&str> {
+        self.rejection.as_deref()
+    }
 }
 
 pub(super) fn owner(certificate: &CertificateDer<'_>) -> Option<CertificateOwner> {
@@ -149,16 +150,3 @@ pub(super) fn owner(certificate: &CertificateDer<'_>) -> Option<CertificateOwner
 fn fingerprint(certificate: &[u8]) -> Option<u32> {
     Sha256::digest(certificate).first_chunk().copied().map(u32::from_le_bytes)
 }
-
-/// `webpki` reveals this time only in an error. That saves a second parser of certificates.
-fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
-    let (certificate, end_of_time) =
-        (EndEntityCert::try_from(certificate).ok()?, UnixTime::since_unix_epoch(Duration::MAX));
-    match certificate.verify_for_usage(&[], &[], &[], end_of_time, KeyUsage::client_auth(), None, None) {
-        Err(webpki::Error::CertExpired { not_after, .. }) => Some(not_after.as_secs()),
-        _ => None,
-    }
-}
-
-/// Encrypted data that the socket does not accept. The budgets of connections do not include it.
-const BUFFER_BYTES_MAX: Option<usize> = Some(16 << 10);

@@ -21,7 +21,7 @@ use super::messages::{
 };
 use super::{Handler, error};
 use crate::local::{Consistency, LocalError};
-use crate::native::extension::ETCD_PORT;
+use crate::native::extension::ETCD_URLS;
 
 pub(super) struct ClusterView {
     id: NodeId,
@@ -33,31 +33,26 @@ pub(super) struct ClusterView {
     was_ready: Cell<bool>,
     peers: ClientOptions,
     /// The lock lets only one call ask the members.
-    ports: Mutex<MemberPorts>,
+    urls: Mutex<MemberUrls>,
 }
 
-struct MemberPorts {
-    /// A member that does not respond keeps its last port.
-    by_member: BTreeMap<NodeId, u16>,
+struct MemberUrls {
+    /// A member that does not respond keeps its last URLs.
+    by_member: BTreeMap<NodeId, Vec<String>>,
     asked: Option<Instant>,
 }
 
 impl Handler {
     pub(super) async fn member_list(&self, (): ()) -> Result<MemberListResponse, Status> {
         let (cluster, (status, revision)) = (&self.server.cluster, self.own_status().await?);
-        let ports = cluster.ports_of(&status.members).await;
+        let urls = cluster.urls_of(&status.members).await;
         let scheme = if cluster.peers.tls.is_some() { "https" } else { "http" };
-        let member = |MemberStatus { id, role, address }: &MemberStatus| {
-            let host = address.as_ref().and_then(|address| Some(address.rsplit_once(':')?.0));
-            Member {
-                id: id.0.into(),
-                name: format!("server-{id}"),
-                peer_urls: address.iter().map(|address| format!("{scheme}://{address}")).collect(),
-                client_urls: Vec::from_iter(
-                    host.zip(ports.get(id)).map(|(host, port)| format!("{scheme}://{host}:{port}")),
-                ),
-                is_learner: is_learner(*role),
-            }
+        let member = |MemberStatus { id, role, address }: &MemberStatus| Member {
+            id: id.0.into(),
+            name: format!("server-{id}"),
+            peer_urls: address.iter().map(|address| format!("{scheme}://{address}")).collect(),
+            client_urls: urls.get(id).cloned().unwrap_or_default(),
+            is_learner: is_learner(*role),
         };
         Ok(MemberListResponse { header: self.header(revision), members: status.members.iter().map(member).collect() })
     }
@@ -108,10 +103,10 @@ impl Handler {
 }
 
 impl ClusterView {
-    pub(super) fn start(inbox: &Inbox, port: u16, peers: ClientOptions) -> Self {
+    pub(super) fn start(inbox: &Inbox, urls: Vec<String>, peers: ClientOptions) -> Self {
         let (id, (sender, is_leaderless)) = (inbox.options().id, watch::channel(false));
         spawn_local(follow_leader(inbox.status(), inbox.options().election_timeout * LEADERLESS_TIMEOUTS, sender));
-        let ports = Mutex::new(MemberPorts { by_member: [(id, port)].into(), asked: None });
+        let urls = Mutex::new(MemberUrls { by_member: [(id, urls)].into(), asked: None });
         Self {
             id,
             inbox: inbox.clone(),
@@ -119,7 +114,7 @@ impl ClusterView {
             is_leaderless,
             was_ready: false.into(),
             peers: ClientOptions { deadline: ASK_TIME_MAX, ..peers },
-            ports,
+            urls,
         }
     }
 
@@ -148,22 +143,23 @@ impl ClusterView {
         drop(self.is_leaderless.clone().wait_for(|is_leaderless| *is_leaderless).await);
     }
 
-    /// The configuration has only the addresses for servers, so each member is asked for its etcd port.
-    async fn ports_of(&self, members: &[MemberStatus]) -> BTreeMap<NodeId, u16> {
-        let mut ports = self.ports.lock().await;
-        if ports.asked.is_none_or(|asked| asked.elapsed() >= ASK_INTERVAL) {
+    /// The configuration has only the addresses for servers, so each member is asked for its URLs.
+    async fn urls_of(&self, members: &[MemberStatus]) -> BTreeMap<NodeId, Vec<String>> {
+        let mut urls = self.urls.lock().await;
+        if urls.asked.is_none_or(|asked| asked.elapsed() >= ASK_INTERVAL) {
             let others = members.iter().filter(|member| member.id != self.id);
-            let answers = join_all(others.map(|member| self.ask_for_port(member))).await;
-            ports.by_member.extend(answers.into_iter().flatten());
-            ports.asked = Some(Instant::now());
+            let answers = join_all(others.map(|member| self.ask_for_urls(member))).await;
+            urls.by_member.extend(answers.into_iter().flatten());
+            urls.asked = Some(Instant::now());
         }
-        ports.by_member.clone()
+        urls.by_member.clone()
     }
 
-    async fn ask_for_port(&self, member: &MemberStatus) -> Option<(NodeId, u16)> {
+    async fn ask_for_urls(&self, member: &MemberStatus) -> Option<(NodeId, Vec<String>)> {
         let mut client = Client::new([(member.id, member.address.as_ref()?)], self.peers.clone());
-        let response = client.ask(member.id, ETCD_PORT.as_bytes()).await.ok()?;
-        Some((member.id, str::from_utf8(&response).ok()?.strip_prefix(ETCD_PORT)?.parse().ok()?))
+        let response = client.ask(member.id, ETCD_URLS.as_bytes()).await.ok()?;
+        let urls = str::from_utf8(&response).ok()?.strip_prefix(ETCD_URLS)?;
+        Some((member.id, urls.split_whitespace().map(String::from).collect()))
     }
 }
 

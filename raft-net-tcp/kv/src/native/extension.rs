@@ -12,23 +12,24 @@ use crate::native::proofs::Proofs;
 /// For proofs, its storage must be [`BlockFiles`](raft_net_tcp::BlockFiles), and must have every block since the first: log compaction
 /// must keep them in the archive.
 pub fn serve_watches_and_proofs(tcp: &Tcp, inbox: &Inbox) {
-    extend(tcp, &LocalStore::new(inbox.clone()), None);
+    extend(tcp, &LocalStore::new(inbox.clone()), &[]);
 }
 
-pub(crate) fn extend(tcp: &Tcp, store: &LocalStore, etcd_port: Option<u16>) {
+pub(crate) fn extend(tcp: &Tcp, store: &LocalStore, etcd_urls: &[String]) {
+    let etcd_urls = format!("{ETCD_URLS}{}", etcd_urls.join(" "));
     let (polls, proofs) = (LongPolls::new(store.clone()), Proofs::start(&store.inbox));
     tcp.extend(move |request| {
         let (poll, proofs, proof_request) = (polls.respond(request), proofs.clone(), codec::decode(request).ok());
-        let port = etcd_port.filter(|_| request == ETCD_PORT.as_bytes());
+        let urls = (request == ETCD_URLS.as_bytes()).then(|| etcd_urls.clone());
         async move {
-            match (poll, port) {
+            match (poll, urls) {
                 (Some(poll), _) => poll.await,
-                (_, Some(port)) => Ok(format!("{ETCD_PORT}{port}").into()),
+                (_, Some(urls)) => Ok(urls.into()),
                 _ => proofs.respond(proof_request).await,
             }
         }
     });
 }
 
-/// Another server sends this to learn the port for etcd clients. The response repeats it, followed by the port in decimal.
-pub(crate) const ETCD_PORT: &str = "etcd port ";
+/// Another server sends this to learn the URLs for etcd clients. The response repeats it, followed by the URLs with spaces between them.
+pub(crate) const ETCD_URLS: &str = "etcd urls ";

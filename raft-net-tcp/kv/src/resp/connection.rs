@@ -148,7 +148,7 @@ impl RedisConnection {
         let now = Instant::now();
         let deadline = now.checked_add(time_max).ok_or(ConnectionClosed)?;
         self.usage.idle_since.set(self.replies.unwritten().is_empty().then_some(now));
-        if deadline < self.timer.deadline().into() {
+        if deadline < self.timer.deadline().into_std() {
             self.timer.as_mut().reset(deadline.into());
         }
         loop {

@@ -1,0 +1,136 @@
+//! One version of a certificate, its key and its authority.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_runtime::Cause;
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::{RootCertStore, ServerConfig, SupportedProtocolVersion};
+use webpki::{EndEntityCert, KeyUsage};
+
+use crate::server::TcpError;
+
+#[derive(PartialEq, Eq)]
+pub(super) struct PemFiles {
+    certificate: PemFile,
+    key: PemFile,
+    authority: Option<PemFile>,
+}
+
+#[derive(PartialEq, Eq)]
+struct PemFile {
+    path: PathBuf,
+    bytes: Vec<u8>,
+}
+
+/// The decoded files.
+pub(super) struct KeyMaterial {
+    pub(super) chain: Vec<CertificateDer<'static>>,
+    pub(super) key: PrivateKeyDer<'static>,
+    pub(super) roots: Arc<RootCertStore>,
+    /// Without an authority, it asks for no certificate.
+    pub(super) clients: Arc<dyn ClientCertVerifier>,
+    /// The first expiry in the chain, in seconds since 1970.
+    pub(super) expiry: Option<u64>,
+    /// The last expiry of an authority, because the file may still contain a replaced one.
+    pub(super) authority_expiry: Option<u64>,
+}
+
+impl PemFiles {
+    pub(super) fn read(certificate: &Path, key: &Path, authority: Option<&Path>) -> Result<Self, TcpError> {
+        Ok(Self {
+            certificate: PemFile::read(certificate)?,
+            key: PemFile::read(key)?,
+            authority: authority.map(PemFile::read).transpose()?,
+        })
+    }
+
+    pub(super) fn read_again(&self) -> Result<Self, TcpError> {
+        Self::read(&self.certificate.path, &self.key.path, self.authority.as_ref().map(|file| file.path.as_path()))
+    }
+
+    pub(super) fn certificate_path(&self) -> &Path {
+        &self.certificate.path
+    }
+
+    pub(super) fn parse(&self) -> Result<KeyMaterial, TcpError> {
+        let chain = self.certificate.certificates()?;
+        let mut material = KeyMaterial {
+            expiry: chain.iter().filter_map(expiry).min(),
+            chain,
+            key: PrivateKeyDer::from_pem_slice(&self.key.bytes).map_err(invalid(&self.key.path))?,
+            roots: RootCertStore::empty().into(),
+            clients: WebPkiClientVerifier::no_client_auth(),
+            authority_expiry: None,
+        };
+        if let Some(file) = &self.authority {
+            material.add_authorities(file.certificates()?).map_err(invalid(&file.path))?;
+        }
+        Ok(material)
+    }
+}
+
+impl PemFile {
+    fn read(path: &Path) -> Result<Self, TcpError> {
+        Ok(Self { path: path.into(), bytes: std::fs::read(path).map_err(invalid(path))? })
+    }
+
+    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TcpError> {
+        let all: Vec<_> =
+            CertificateDer::pem_slice_iter(&self.bytes).collect::<Result<_, _>>().map_err(invalid(&self.path))?;
+        if all.is_empty() { Err(invalid(&self.path)("the file has no certificate in PEM format")) } else { Ok(all) }
+    }
+}
+
+impl KeyMaterial {
+    pub(super) fn server_config(&self, versions: &[&'static SupportedProtocolVersion]) -> Result<ServerConfig, Cause> {
+        let mut config = ServerConfig::builder_with_provider(provider())
+            .with_protocol_versions(versions)?
+            .with_client_cert_verifier(self.clients.clone())
+            .with_single_cert(self.chain.clone(), self.key.clone_key())
+            .map_err(|error| format!("the key file does not belong to this certificate, or is unusable ({error})"))?;
+        // A resumed session is not verified again, so it would outlive its certificate.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(config)
+    }
+
+    fn add_authorities(&mut self, authorities: Vec<CertificateDer<'static>>) -> Result<(), Cause> {
+        self.authority_expiry = authorities.iter().filter_map(expiry).max();
+        authorities.into_iter().try_for_each(|root| Arc::make_mut(&mut self.roots).add(root))?;
+        self.clients = WebPkiClientVerifier::builder_with_provider(self.roots.clone(), provider()).build()?;
+        Ok(())
+    }
+}
+
+#[allow(deprecated, reason = "`ring` has no post-quantum key exchange: see docs/SECURITY.md")]
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
+pub(super) fn invalid<E: Into<Cause>>(path: &Path) -> impl FnOnce(E) -> TcpError {
+    move |source| TcpError::Certificate { path: path.into(), source: source.into() }
+}
+
+/// Returns an error only if `time` is outside the period of validity. `webpki` checks that first, so it needs no authority.
+pub(super) fn validity_error(certificate: &CertificateDer<'_>, time: UnixTime) -> Option<webpki::Error> {
+    let certificate = EndEntityCert::try_from(certificate).ok()?;
+    let error = certificate.verify_for_usage(&[], &[], &[], time, KeyUsage::client_auth(), None, None).err();
+    error.filter(|error| matches!(error, webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. }))
+}
+
+/// `webpki` reveals this time only in an error. That saves a second parser of certificates.
+fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
+    match validity_error(certificate, UnixTime::since_unix_epoch(Duration::MAX))? {
+        webpki::Error::CertExpired { not_after, .. } => Some(not_after.as_secs()),
+        _ => None,
+    }
+}
+
+/// Encrypted data that the socket does not accept. The budgets of connections do not include it.
+pub(super) const BUFFER_BYTES_MAX: Option<usize> = Some(16 << 10);
