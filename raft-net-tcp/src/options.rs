@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::{Configuration, LogIndex, NodeId, Storage as _};
+use raft_core::{Configuration, LogIndex, NodeId, StateMachine, Storage as _};
 use raft_kv::BlockLog;
 use raft_kv::log::{ClusterId, FileDisk, OpenError};
 use raft_runtime::{BackupError, Raft, RaftOptions, Replicated, ServerError, configuration_in_backup};
@@ -75,12 +75,29 @@ impl Options {
         assume_stopped: &[NodeId],
     ) -> Result<LogIndex, BackupError> {
         self.check()?;
-        // `restore` refuses other servers, whether the members run or not.
-        if self.raft.members.iter().all(|(id, _)| *id >= self.raft.id) {
+        if self.is_first() {
             let newest = configuration_in_backup(backup)?;
             self.check_stopped(newest.as_ref(), assume_stopped).await.map_err(transport_error)?;
         }
         Raft::builder(self.raft).storage(self.files).restore(backup, initial).await
+    }
+
+    /// Like [`restore`](Self::restore), but with the state of `machine`. See [`Builder::import`](crate::Builder::import).
+    pub async fn import(
+        self,
+        machine: impl StateMachine + Send + 'static,
+        assume_stopped: &[NodeId],
+    ) -> Result<(), BackupError> {
+        self.check()?;
+        if self.is_first() {
+            self.check_stopped(None, assume_stopped).await.map_err(transport_error)?;
+        }
+        Raft::<()>::builder(self.raft).storage(self.files).import(machine).await
+    }
+
+    /// The builder refuses to restore other servers, whether the members run or not.
+    fn is_first(&self) -> bool {
+        self.raft.members.iter().all(|(id, _)| *id >= self.raft.id)
     }
 
     /// Refuses invalid and unsafe options before a file is touched (fault N11).

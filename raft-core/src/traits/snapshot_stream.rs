@@ -105,6 +105,14 @@ impl FrozenState {
         Self::verified_stream(write, move |stored| verify_parts(stored).and_then(|()| verify(stored)))
     }
 
+    /// Passes the snapshot to `sink` in chunks, without its verification.
+    ///
+    /// # Errors
+    /// The state cannot be encoded, or `sink` has failed.
+    pub fn write_to(self, mut sink: impl FnMut(Bytes) -> Result<(), SnapshotError>) -> Result<(), SnapshotError> {
+        SnapshotWriter::run(self.write, &mut sink)
+    }
+
     /// Encodes and verifies the whole snapshot in memory, for tests and tools.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! The two ways to begin a new cluster of one server with old data: a restore, and a forced recovery.
+//! The ways to begin a new cluster of one server with old data: a restore, an import, and a forced recovery.
 //!
 //! A server must never start with a part of a backup (fault D16). So the first write of a restore is a vote in term 0, which
 //! no server casts, and the last write replaces it. A crash keeps a prefix of the writes, in every storage.
@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::{Duration, SystemTime};
 
-use raft_core::error::{RestoreError, StorageError};
+use raft_core::error::{RestoreError, SnapshotError, StorageError};
 use raft_core::recovery::force_new_cluster;
-use raft_core::replica::check_entry;
-use raft_core::storage::{HardState, SnapshotChunk, Write, WriteId, WriteOp};
-use raft_core::{Configuration, Entry, LogIndex, Payload, StateMachine, Storage, Term};
+use raft_core::replica::{ApplyState, check_entry};
+use raft_core::storage::{HardState, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::{Bytes, Configuration, Entry, LogIndex, Payload, StateMachine, Storage, Term};
 
 use super::file::{BackupRecord, EndMark, damaged, has_known_chain, read, read_snapshot};
 use super::{BackupError, on_thread};
@@ -37,19 +37,13 @@ impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {
     /// id. Nothing was changed then. If a write fails, no server starts with the storage.
     pub async fn restore(self, path: impl AsRef<Path>, initial: A) -> Result<LogIndex, BackupError> {
         let (Self { options, mut storage, .. }, path) = (self, path.as_ref().to_owned());
-        options.check()?;
-        if let Some(first) = options.members.iter().map(|(id, _)| *id).min().filter(|first| *first != options.id) {
-            return Err(BackupError::NotFirst { first });
-        }
+        check_first(&options)?;
         wait_for_dropped(options.id, None).await;
         on_thread(move || async move {
             let mut file = File::open(path)?;
             let end = verify(&file, initial.machine())?;
             file.rewind()?;
-            let context = StorageContext::new(&options, Waker::noop().clone());
-            let mut opened = storage.begin_restore(&context).map_err(storage_error)?;
-            restore_into(&mut opened, &options, &file, end)?;
-            storage.finish_restore(opened).map_err(storage_error)?;
+            create_storage(&mut storage, &options, |opened| write_backup(opened, &file, end))?;
             Ok(end.last)
         })
         .await
@@ -57,6 +51,23 @@ impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {
 }
 
 impl<A, S: OpenStorage, T> Builder<A, S, T> {
+    /// Like [`restore`](Self::restore), but for data from another system. The state of `machine` becomes a snapshot of entry 1,
+    /// with its newest version and a log time of 0. The server must then start with the same type of state machine.
+    ///
+    /// # Errors
+    /// As for a restore.
+    pub async fn import(self, machine: impl StateMachine + Send + 'static) -> Result<(), BackupError> {
+        let Self { options, mut storage, .. } = self;
+        check_first(&options)?;
+        wait_for_dropped(options.id, None).await;
+        on_thread(move || async move {
+            create_storage(&mut storage, &options, |opened| {
+                Ok(write_state(opened, &options, &machine).map_err(storage_error)?)
+            })
+        })
+        .await
+    }
+
     /// Makes this server, which must be stopped, the only member of its cluster, after a majority of the servers is lost for
     /// good. Returns its last entry, or `None` if it is already the only member. Later writes of the old cluster are lost.
     ///
@@ -147,17 +158,30 @@ fn verify<M: StateMachine>(mut file: &File, mut machine: M) -> Result<EndMark, B
     Ok(end)
 }
 
-fn restore_into(
-    storage: &mut impl Storage,
+fn check_first(options: &RaftOptions) -> Result<(), BackupError> {
+    options.check()?;
+    let other = options.members.iter().map(|(id, _)| *id).min().filter(|first| *first != options.id);
+    other.map_or(Ok(()), |first| Err(BackupError::NotFirst { first }))
+}
+
+fn create_storage<S: OpenStorage>(
+    open: &mut S,
     options: &RaftOptions,
-    file: &File,
-    verified: EndMark,
+    fill: impl FnOnce(&mut S::Storage) -> Result<(), BackupError>,
 ) -> Result<(), BackupError> {
+    let context = StorageContext::new(options, Waker::noop().clone());
+    let mut storage = open.begin_restore(&context).map_err(storage_error)?;
     if storage.last_index() > LogIndex(0) || storage.hard_state().map_err(storage_error)?.current_term > Term(0) {
         return Err(BackupError::NotEmpty);
     }
     let marker = HardState { voted_for: Some(options.id), ..HardState::default() };
-    write(storage, WriteOp::HardState(marker)).map_err(storage_error)?;
+    write(&mut storage, WriteOp::HardState(marker)).map_err(storage_error)?;
+    fill(&mut storage)?;
+    finish(&mut storage, options).map_err(storage_error)?;
+    Ok(open.finish_restore(storage).map_err(storage_error)?)
+}
+
+fn write_backup(storage: &mut impl Storage, file: &File, verified: EndMark) -> Result<(), BackupError> {
     let is_same_chain = verified.hash.is_some() && has_known_chain(storage);
     let end = read(file, |record| {
         let written = match record {
@@ -167,10 +191,29 @@ fn restore_into(
         };
         Ok(written.map_err(storage_error)?)
     })?;
-    if end != verified {
-        return Err(damaged("it has changed during the restore"));
-    }
-    Ok(finish(storage, options).map_err(storage_error)?)
+    if end == verified { Ok(()) } else { Err(damaged("it has changed during the restore")) }
+}
+
+fn write_state(storage: &mut impl Storage, options: &RaftOptions, machine: &impl StateMachine) -> Result<(), Cause> {
+    let state = Some(machine.digest());
+    let meta = SnapshotMeta {
+        last_included_index: LogIndex(1),
+        last_included_term: Term(1),
+        // So the hashes of all later entries depend on the imported data.
+        digest: state,
+        configuration: alone(storage, options),
+        state,
+        apply_state: ApplyState::of_version(machine.versions().newest),
+    };
+    let mut offset = 0_u64;
+    let mut append = |data: Bytes, done| {
+        let chunk = SnapshotChunk { meta: meta.clone(), offset, data, done };
+        offset = offset.saturating_add(chunk.data.len() as u64);
+        write_chunk(storage, chunk.into())
+    };
+    let failed = |error: StorageError| SnapshotError::Failed { what: error.to_string() };
+    machine.snapshot().write_to(|data| append(data, false).map_err(failed))?;
+    Ok(append(Bytes::new(), true)?)
 }
 
 fn write_chunk(storage: &mut impl Storage, mut chunk: Box<SnapshotChunk>) -> Result<(), StorageError> {
@@ -201,15 +244,19 @@ fn write_entries(storage: &mut impl Storage, mut entries: Vec<Entry>, is_same_ch
 
 /// Appends a configuration with the address of this server. The write of the new lineage then completes the restore.
 fn finish(storage: &mut impl Storage, options: &RaftOptions) -> Result<(), StorageError> {
-    let (id, last) = (options.id, storage.last_index());
-    let mut alone = Configuration::new([id]).with_incarnation(id, storage.incarnation());
-    if let Some(address) = options.own_address() {
-        alone = alone.with_address(id, address);
-    }
-    let payload = Payload::Configuration(alone.to_bytes().into());
+    let last = storage.last_index();
+    let payload = Payload::Configuration(alone(storage, options).to_bytes().into());
     let entry = Entry { index: last.next(), term: storage.term(last)?.next(), payload };
     write_entries(storage, vec![entry], false)?;
     begin_lineage(storage, options).map(drop)
+}
+
+fn alone(storage: &impl Storage, options: &RaftOptions) -> Configuration {
+    let alone = Configuration::new([options.id]).with_incarnation(options.id, storage.incarnation());
+    match options.own_address() {
+        Some(address) => alone.with_address(options.id, address),
+        None => alone,
+    }
 }
 
 fn begin_lineage(storage: &mut impl Storage, options: &RaftOptions) -> Result<Option<LogIndex>, StorageError> {

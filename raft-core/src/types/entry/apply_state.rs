@@ -73,6 +73,12 @@ impl ApplyState {
         }
     }
 
+    /// The value for a state of this version that no log has produced.
+    #[must_use]
+    pub fn of_version(version: u32) -> Self {
+        Self { version, ..Self::new() }
+    }
+
     /// The active version of the state machine. It is 0 until the first batch of the cluster sets it.
     #[must_use]
     pub const fn version(&self) -> u32 {
