@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -15,8 +15,7 @@ use raft_kv::log::OpenError;
 use raft_kv::log::inspect::Inspection;
 use raft_net_kv::FrontEnds;
 use raft_net_tcp::{
-    BackupError, ClientOptions, Options, PortSecurity, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, TcpOptions,
-    Tls, port_of,
+    ClientOptions, Options, PortSecurity, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, TcpOptions, Tls, port_of,
 };
 use raft_typed::session::Sessions;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -36,6 +35,7 @@ mod client_ports;
 mod commands;
 mod memory;
 pub mod monitoring;
+mod restore;
 
 /// Run one server of a cluster. It reads commands from standard input: type help.
 #[derive(Clone, Debug, clap::Parser)]
@@ -72,8 +72,8 @@ pub struct ServerArgs {
     /// received are lost. The other servers can only join it with empty directories
     #[arg(long)]
     pub(crate) force_new_cluster: bool,
-    /// Create the files of this server from FILE, which `client backup` has written, and exit. The server is then the only
-    /// member of a new cluster: start it again without this option, and add the others. Only for the lowest id
+    /// Create the files of this server from FILE, which `client backup` or `etcdctl snapshot save` has written, and exit. The server
+    /// is then the only member of a new cluster: start it again without this option, and add the others. Only for the lowest id
     #[arg(long, value_name = "FILE")]
     pub(crate) restore: Option<PathBuf>,
     /// For --force-new-cluster and --restore: these servers cannot be reached, and you have made sure that they do not run
@@ -209,7 +209,7 @@ fn run(args: &ServerArgs) -> Result<(), String> {
         if args.force_new_cluster {
             force_new_cluster(args, options, &assume_stopped).await
         } else if let Some(path) = &args.restore {
-            restore(args, options, path, &assume_stopped).await
+            restore::run(args, options, path, &assume_stopped).await
         } else {
             serve(args, options).await
         }
@@ -222,16 +222,6 @@ async fn force_new_cluster(args: &ServerArgs, options: Options, assume_stopped: 
         None => "was already the only member".into(),
     };
     print_line(&format!("server {} {message}. Start it again without --force-new-cluster. {ADD_OTHERS}", args.id));
-    Ok(())
-}
-
-async fn restore(args: &ServerArgs, options: Options, path: &Path, assume_stopped: &[NodeId]) -> Result<(), String> {
-    let last = options.restore(path, KvStore::default(), assume_stopped).await.map_err(|error| match error {
-        BackupError::Server(error) => format!("--restore: {}", explain(args, &error)),
-        error => format!("--restore {}: {error}", path.display()),
-    })?;
-    let id = args.id;
-    print_line(&format!("server {id} has all data up to block {last}. Start it again without --restore. {ADD_OTHERS}"));
     Ok(())
 }
 

@@ -10,6 +10,7 @@ pub mod checksums;
 pub mod directory;
 pub mod frames;
 pub mod handshake;
+pub mod import;
 mod input;
 pub mod literals;
 pub mod log;

@@ -8,8 +8,8 @@ use raft_core::{Bytes, Digest, LogIndex, NodeId, StateMachine as _, Term};
 use raft_kv::KvMachine;
 use raft_kv::literal::Literal;
 use raft_kv::store::{
-    Comparison, Condition, Edit, EventDetail, Expiry, Field, HistoryLimits, InlineList, Key, KeyRange, KvCommand, KvQuery, KvReply,
-    LeaseId, Operation, Operations, QueryReply, RangeQuery, SortBy, Value,
+    Comparison, Condition, Edit, EventDetail, Expiry, Field, HistoryLimits, InlineList, Key, KeyRange, KvCommand,
+    KvQuery, KvReply, LeaseId, Operation, Operations, QueryReply, RangeQuery, SortBy, Value,
 };
 use raft_typed::codec;
 use raft_typed::session::{DIRECT_PREFIX, OperationId, SessionLimits, Sessions};

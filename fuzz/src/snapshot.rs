@@ -50,7 +50,7 @@ fn open(bytes: Vec<u8>) {
 }
 
 /// A state that can be restored must equal the next snapshot, and must be usable.
-fn restore(bytes: &[u8]) {
+pub(crate) fn restore(bytes: &[u8]) {
     let mut machine = Sessions::<KvMachine>::default();
     // Short chunks, so that records span several of them.
     let mut chunks = bytes.chunks(61).map(Bytes::copy_from_slice);

@@ -54,4 +54,5 @@ pub mod store {
         READ_BYTES_MAX, RangePage, RangeQuery, RecordMeta, SortBy, StoreError, StoreStatus, TEXT_BYTES_MAX,
         TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX, Value,
     };
+    pub use crate::machine::import::ImportError;
 }

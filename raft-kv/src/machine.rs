@@ -12,6 +12,7 @@
 //! | `pair_map.rs`, `history.rs`, `timers.rs` | the data structures |
 //! | `retention.rs` | the age and the size of the history |
 //! | `snapshot.rs` | the format of snapshots |
+//! | `import.rs` | the state in a snapshot of etcd |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,6 +32,7 @@ mod budget;
 mod canonical_key;
 mod hash_sum;
 mod history;
+pub(crate) mod import;
 mod operations;
 mod pair_map;
 mod pair_sum;

@@ -11,6 +11,7 @@ mod differential;
 mod gateway;
 mod grpc;
 mod history;
+mod import;
 mod keys;
 mod leases;
 mod pressure;

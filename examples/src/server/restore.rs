@@ -1,0 +1,56 @@
+//! `server <id> --restore <file>`: creates the files of a server from a backup, or from a snapshot of etcd.
+
+use std::fs::File;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use raft_core::NodeId;
+use raft_kv::KvMachine;
+use raft_kv::store::{ImportError, StoreStatus};
+use raft_net_tcp::{BackupError, Options};
+use raft_typed::session::{SessionLimits, Sessions};
+
+use super::{ADD_OTHERS, KvStore, ServerArgs, explain};
+use crate::common::terminal::print_line;
+
+pub(super) async fn run(
+    args: &ServerArgs,
+    options: Options,
+    path: &Path,
+    assume_stopped: &[NodeId],
+) -> Result<(), String> {
+    let context = format!("--restore {}", path.display());
+    let restored = match read_etcd_snapshot(path, options.raft.limits.max_state_bytes) {
+        Ok(machine) => {
+            let StoreStatus { keys, revision, .. } = machine.status();
+            print_line(&format!("the checksum is correct; writing {keys} keys"));
+            let imported = options.import(Sessions::new(machine, SessionLimits::default()), assume_stopped).await;
+            imported.map(|()| format!("revision {revision} of etcd"))
+        }
+        Err(ImportError::OtherFormat) => {
+            options.restore(path, KvStore::default(), assume_stopped).await.map(|last| format!("block {last}"))
+        }
+        Err(error @ ImportError::AboveQuota { .. }) => return Err(format!("{context}: {error} (--quota-mib)")),
+        Err(error) => return Err(format!("{context}: {error}")),
+    };
+    let last = restored.map_err(|error| match error {
+        BackupError::Server(error) => format!("--restore: {}", explain(args, &error)),
+        error => format!("{context}: {error}"),
+    })?;
+    print_line(&format!(
+        "server {} has all data up to {last}. Start it again without --restore. {ADD_OTHERS}",
+        args.id
+    ));
+    Ok(())
+}
+
+/// Shows the progress in lines, because a restore often runs without a terminal.
+fn read_etcd_snapshot(path: &Path, quota: Option<u64>) -> Result<KvMachine, ImportError> {
+    let mut next_line = Instant::now();
+    KvMachine::from_etcd_snapshot(File::open(path)?, quota, |percent| {
+        if percent == 100 || Instant::now() >= next_line {
+            print_line(&format!("reading the snapshot of etcd: {percent} %"));
+            next_line = Instant::now() + Duration::from_secs(1);
+        }
+    })
+}

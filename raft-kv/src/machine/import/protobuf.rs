@@ -1,0 +1,70 @@
+//! Reads the fields of a protobuf message. The records of etcd have only numbers and bytes, so no code generator is needed.
+
+use std::iter;
+
+use super::ImportError;
+
+/// Invariant: the bytes are a sequence of complete fields.
+#[derive(Clone, Copy)]
+pub(super) struct Fields<'a>(&'a [u8]);
+
+/// Has either a number or bytes.
+struct TaggedValue<'a> {
+    tag: u64,
+    number: u64,
+    bytes: &'a [u8],
+}
+
+impl<'a> Fields<'a> {
+    pub(super) fn of(message: &'a [u8]) -> Result<Self, ImportError> {
+        let mut rest = message;
+        while !rest.is_empty() {
+            next_field(&mut rest).ok_or(ImportError::Damaged("a record cannot be decoded"))?;
+        }
+        Ok(Self(message))
+    }
+
+    /// A missing field is 0, and a negative number is in two's complement.
+    pub(super) fn number(self, tag: u64) -> u64 {
+        self.with_tag(tag).last().map_or(0, |field| field.number)
+    }
+
+    /// A missing field is empty.
+    pub(super) fn bytes(self, tag: u64) -> &'a [u8] {
+        self.repeated(tag).last().unwrap_or_default()
+    }
+
+    pub(super) fn repeated(self, tag: u64) -> impl Iterator<Item = &'a [u8]> {
+        self.with_tag(tag).map(|field| field.bytes)
+    }
+
+    fn with_tag(mut self, tag: u64) -> impl Iterator<Item = TaggedValue<'a>> {
+        iter::from_fn(move || next_field(&mut self.0)).filter(move |field| field.tag == tag)
+    }
+}
+
+fn next_field<'a>(rest: &mut &'a [u8]) -> Option<TaggedValue<'a>> {
+    let header = next_varint(rest)?;
+    let number = next_varint(rest)?;
+    match (header >> 3, header & 7) {
+        (tag, VARINT) => Some(TaggedValue { tag, number, bytes: &[] }),
+        (tag, LENGTH) => Some(TaggedValue { tag, number: 0, bytes: rest.split_off(..usize::try_from(number).ok()?)? }),
+        _ => None,
+    }
+}
+
+fn next_varint(rest: &mut &[u8]) -> Option<u64> {
+    let mut number = 0;
+    for shift in (0..u64::BITS).step_by(7) {
+        let byte = *rest.split_off_first()?;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(number);
+        }
+    }
+    None
+}
+
+/// The wire types.
+const VARINT: u64 = 0;
+const LENGTH: u64 = 2;
