@@ -133,7 +133,9 @@ async fn copy_with_retries(source: &mut impl BackupSource, mut file: &File) -> R
     let mut attempts = 1;
     loop {
         let (index, hash) = source.begin().await?;
-        match copy_state(source, file, index, hash).await {
+        let mut out = BackupWriter::begin(BufWriter::new(file))?;
+        let copied = copy_state(source, index, hash, async |record| out.write(&record)).await;
+        match copied.and_then(|(last, hash)| out.finish(last, hash)) {
             // A new snapshot may have replaced the old one meanwhile.
             Err(BackupError::Interrupted | BackupError::Unreadable { .. } | BackupError::Request(_))
                 if attempts < ATTEMPTS_MAX =>
@@ -148,30 +150,29 @@ async fn copy_with_retries(source: &mut impl BackupSource, mut file: &File) -> R
     }
 }
 
-/// Copies at least up to the entry at `index`, which has this `hash`.
+/// Copies at least up to the entry at `index`, which has this `hash`. Returns the last entry, and its hash.
 async fn copy_state(
     source: &mut impl BackupSource,
-    file: &File,
     index: LogIndex,
     hash: Option<Digest>,
-) -> Result<(), BackupError> {
-    let mut out = BackupWriter::begin(BufWriter::new(file))?;
-    let mut last = match copy_snapshot(source, &mut out).await? {
-        Some(meta) if meta.last_included_index > index => return out.finish(meta.last_included_index, meta.digest),
+    mut write: impl AsyncFnMut(BackupRecord) -> Result<(), BackupError>,
+) -> Result<(LogIndex, Option<Digest>), BackupError> {
+    let mut last = match copy_snapshot(source, &mut write).await? {
+        Some(meta) if meta.last_included_index > index => return Ok((meta.last_included_index, meta.digest)),
         meta => meta.map_or(LogIndex(0), |meta| meta.last_included_index),
     };
     while last < index {
         let (previous, entries) = source.entries(last.next(), index).await?;
         last = entries.last().ok_or(BackupError::Interrupted)?.index;
-        out.write(&BackupRecord::Entries { previous, entries })?;
+        write(BackupRecord::Entries { previous, entries }).await?;
     }
-    out.finish(index, hash)
+    Ok((index, hash))
 }
 
 /// Returns `None` if the server has no snapshot.
 async fn copy_snapshot(
     source: &mut impl BackupSource,
-    out: &mut BackupWriter<BufWriter<&File>>,
+    write: &mut impl AsyncFnMut(BackupRecord) -> Result<(), BackupError>,
 ) -> Result<Option<SnapshotMeta>, BackupError> {
     let mut chunk = loop {
         match source.snapshot_chunk(0).await? {
@@ -183,7 +184,7 @@ async fn copy_snapshot(
     let meta = chunk.meta.clone();
     loop {
         let (end, done) = (chunk.offset.saturating_add(chunk.data.len() as u64), chunk.done);
-        out.write(&BackupRecord::Snapshot(chunk.into()))?;
+        write(BackupRecord::Snapshot(chunk.into())).await?;
         if done {
             return Ok(Some(meta));
         }

@@ -5,6 +5,9 @@
 //!   Begin, Snapshot (a chunk) ..., Entries ..., End
 //! ```
 //!
+//! A backup that was sent as a stream also has a *trailer*, as `etcdctl snapshot save` requires: zeros up to a multiple of 512 bytes,
+//! and then the SHA-256 of all earlier bytes.
+//!
 //! There are three checks (fault D16):
 //!
 //! * The checksum of a frame detects damage within it.
@@ -44,13 +47,26 @@ pub(super) struct EndMark {
     pub(super) last: LogIndex,
     /// Hash of the last block, if the blocks form a chain by [`link`].
     pub(super) hash: Option<Digest>,
-    /// SHA-256 of all earlier records.
+    /// SHA-256 of all earlier frames.
     checksum: Digest,
 }
 
 pub(super) struct BackupWriter<W> {
     out: W,
-    checksum: Sha256,
+    checksum: Checksum,
+}
+
+/// Encodes a backup with a trailer. A stream cannot be read back, so this checks each record.
+pub(super) struct StreamEncoder {
+    writer: BackupWriter<Vec<u8>>,
+    position: ReadPosition,
+}
+
+/// Covers all bytes of a file up to some point.
+#[derive(Default)]
+struct Checksum {
+    hasher: Sha256,
+    length: usize,
 }
 
 /// How far the records of a file have continued the chain.
@@ -64,7 +80,7 @@ enum ReadPosition {
 
 impl<W: Write> BackupWriter<W> {
     pub(super) fn begin(out: W) -> Result<Self, BackupError> {
-        let mut writer = Self { out, checksum: Sha256::new() };
+        let mut writer = Self { out, checksum: Checksum::default() };
         writer.write(&BackupRecord::Begin { format: FORMAT })?;
         Ok(writer)
     }
@@ -72,15 +88,54 @@ impl<W: Write> BackupWriter<W> {
     pub(super) fn write(&mut self, record: &BackupRecord) -> Result<(), BackupError> {
         let body = codec::encode(record);
         let length = u32::try_from(body.len()).map_err(|_| damaged("a block is too large for a frame"))?;
-        self.checksum.update(&body);
-        self.out.write_all([length, crc_fast::crc32_iscsi(&body)].map(u32::to_le_bytes).as_flattened())?;
+        let header = [length, crc_fast::crc32_iscsi(&body)].map(u32::to_le_bytes);
+        self.checksum.add_frame(header.as_flattened(), &body);
+        self.out.write_all(header.as_flattened())?;
         Ok(self.out.write_all(&body)?)
     }
 
     pub(super) fn finish(mut self, last: LogIndex, hash: Option<Digest>) -> Result<(), BackupError> {
-        let checksum = Digest(self.checksum.clone().finalize().into());
+        let checksum = self.checksum.digest();
         self.write(&BackupRecord::End(EndMark { last, hash, checksum }))?;
         Ok(self.out.flush()?)
+    }
+}
+
+impl StreamEncoder {
+    pub(super) fn new() -> Result<Self, BackupError> {
+        Ok(Self { writer: BackupWriter::begin(Vec::new())?, position: ReadPosition::AfterBegin })
+    }
+
+    /// Returns the next bytes of the file.
+    pub(super) fn encode(&mut self, record: &BackupRecord) -> Result<Vec<u8>, BackupError> {
+        self.position = self.position.after(record)?;
+        self.writer.write(record)?;
+        Ok(std::mem::take(&mut self.writer.out))
+    }
+
+    /// Returns the end mark with the zeros of the trailer, and the checksum that follows them.
+    pub(super) fn finish(mut self, last: LogIndex, hash: Option<Digest>) -> Result<(Vec<u8>, Digest), BackupError> {
+        let end = self.encode(&BackupRecord::End(EndMark { last, hash, checksum: self.writer.checksum.digest() }))?;
+        let (zeros, checksum) = self.writer.checksum.trailer();
+        Ok(([end, zeros].concat(), checksum))
+    }
+}
+
+impl Checksum {
+    fn add_frame(&mut self, header: &[u8], body: &[u8]) {
+        self.hasher.update(header);
+        self.hasher.update(body);
+        self.length = self.length.wrapping_add(header.len()).wrapping_add(body.len());
+    }
+
+    fn digest(&self) -> Digest {
+        Digest(self.hasher.clone().finalize().into())
+    }
+
+    fn trailer(mut self) -> (Vec<u8>, Digest) {
+        let zeros = vec![0; self.length.wrapping_neg() % TRAILER_ALIGNMENT];
+        self.hasher.update(&zeros);
+        (zeros, self.digest())
     }
 }
 
@@ -89,18 +144,19 @@ pub(super) fn read(
     file: impl Read,
     mut handle: impl FnMut(BackupRecord) -> Result<(), BackupError>,
 ) -> Result<EndMark, BackupError> {
-    let (mut file, mut position, mut checksum) = (BufReader::new(file), ReadPosition::BeforeBegin, Sha256::new());
+    let (mut file, mut position, mut checksum) = (BufReader::new(file), ReadPosition::BeforeBegin, Checksum::default());
     loop {
-        let body = read_frame(&mut file)?;
+        let (header, body) = read_frame(&mut file)?;
         let record = codec::decode(&body).map_err(|error| damaged(error.to_string()))?;
         position = position.after(&record)?;
         if let BackupRecord::End(end) = record {
-            if end.checksum != Digest(checksum.finalize().into()) {
+            if end.checksum != checksum.digest() {
                 return Err(damaged("its content does not have the checksum in its end mark"));
             }
-            return if file.read(&mut [0])? > 0 { Err(damaged("there is data after its end mark")) } else { Ok(end) };
+            checksum.add_frame(&header, &body);
+            return check_trailer(file, checksum).map(|()| end);
         }
-        checksum.update(&body);
+        checksum.add_frame(&header, &body);
         handle(record)?;
     }
 }
@@ -110,7 +166,7 @@ pub(super) fn read_snapshot<'a>(file: impl Read + 'a) -> SnapshotReader<'a> {
     let (mut file, mut is_done) = (BufReader::new(file), false);
     SnapshotReader::new(move || {
         while !is_done {
-            let body = read_frame(&mut file).map_err(|error| RestoreError { what: error.to_string() })?;
+            let (_, body) = read_frame(&mut file).map_err(|error| RestoreError { what: error.to_string() })?;
             if let Ok(BackupRecord::Snapshot(chunk)) = codec::decode(&body) {
                 is_done = chunk.done;
                 if !chunk.data.is_empty() {
@@ -122,12 +178,21 @@ pub(super) fn read_snapshot<'a>(file: impl Read + 'a) -> SnapshotReader<'a> {
     })
 }
 
-fn read_frame(file: &mut impl Read) -> Result<Vec<u8>, BackupError> {
+fn check_trailer(file: impl Read, checksum: Checksum) -> Result<(), BackupError> {
+    let (mut trailer, checksum) = checksum.trailer();
+    trailer.extend(checksum.0);
+    let mut rest = Vec::new();
+    file.take(trailer.len() as u64 + 1).read_to_end(&mut rest)?;
+    if rest.is_empty() || rest == trailer { Ok(()) } else { Err(damaged("there is data after its end mark")) }
+}
+
+/// Returns the header and the body.
+fn read_frame(file: &mut impl Read) -> Result<(Vec<u8>, Vec<u8>), BackupError> {
     let header = read_bytes(file, 8)?;
     let ([length, checksum], _) = header.as_chunks() else { return Err(damaged("its end is missing")) };
     let body = read_bytes(file, u32::from_le_bytes(*length))?;
     let is_intact = crc_fast::crc32_iscsi(&body) == u32::from_le_bytes(*checksum);
-    if is_intact { Ok(body) } else { Err(damaged("a frame has a wrong checksum")) }
+    if is_intact { Ok((header, body)) } else { Err(damaged("a frame has a wrong checksum")) }
 }
 
 /// Memory grows with the bytes in the file, not with a length that may be damaged.
@@ -195,6 +260,8 @@ pub(super) fn damaged(what: impl Into<String>) -> BackupError {
 }
 
 const FORMAT: u32 = 8;
+
+const TRAILER_ALIGNMENT: usize = 512;
 
 #[cfg(test)]
 mod tests {
@@ -283,9 +350,32 @@ mod tests {
     }
 
     #[test]
+    fn d16_a_stream_has_the_trailer_of_etcd_and_is_checked_like_a_file() {
+        let (records, last, hash) = records(7, 1);
+        let encode = |records: &[BackupRecord]| {
+            let mut encoder = StreamEncoder::new().unwrap();
+            let bytes: Vec<u8> = records.iter().flat_map(|record| encoder.encode(record).unwrap()).collect();
+            encoder.finish(last, hash).map(|(end, checksum)| [[bytes, end].concat(), checksum.0.into()])
+        };
+        assert!(encode(&records[..5]).is_err());
+        let parts = encode(&records).unwrap();
+        assert_eq!((parts[0].len() % 512, &Sha256::digest(&parts[0])[..]), (0, &parts[1][..]));
+        assert_eq!(verify(&parts).unwrap(), last);
+        let good = parts.concat();
+        assert!(verify(&[good.clone(), vec![0]]).is_err() && verify(&[good[..good.len() - 1].into()]).is_err());
+        for at in 0..good.len() {
+            let mut changed = good.clone();
+            changed[at] ^= 0x10;
+            assert!(verify(&[changed]).is_err(), "byte {at}");
+        }
+    }
+
+    #[test]
     fn a_backup_of_an_older_format_is_refused() {
         let mut bytes = Vec::new();
-        BackupWriter { out: &mut bytes, checksum: Sha256::new() }.write(&BackupRecord::Begin { format: 1 }).unwrap();
+        BackupWriter { out: &mut bytes, checksum: Checksum::default() }
+            .write(&BackupRecord::Begin { format: 1 })
+            .unwrap();
         assert!(matches!(verify(&[bytes]), Err(BackupError::Format { format: 1 })));
     }
 }

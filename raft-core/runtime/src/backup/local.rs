@@ -1,13 +1,16 @@
 //! The backup of a server in this process. Its event loop reads the storage, one piece at a time.
 
+use std::io;
 use std::path::Path;
 
 use raft_core::error::StorageError;
 use raft_core::storage::SnapshotChunk;
 use raft_core::{Digest, Entry, LogIndex};
+use tokio::sync::mpsc;
+use tokio::time::sleep;
 
-use super::file::has_known_chain;
-use super::{BackupError, BackupSource};
+use super::file::{StreamEncoder, has_known_chain};
+use super::{BackupError, BackupSource, SNAPSHOT_PAUSE, copy_state, on_thread};
 use crate::error::Error;
 use crate::handle::raft::Raft;
 use crate::server::inbox::Inbox;
@@ -28,12 +31,43 @@ impl<A> Raft<A> {
     }
 }
 
+impl Inbox {
+    /// Like [`Raft::backup`], but sends the file in parts of a few MiB at most. Together they have a multiple of 512 bytes. Returns their
+    /// SHA-256, with which the file must end.
+    ///
+    /// # Errors
+    /// No majority responds in time. Or the server has compacted its log, after the receiver had paused for 16 election timeouts.
+    pub async fn stream_backup(&self, parts: mpsc::Sender<Vec<u8>>) -> Result<Digest, BackupError> {
+        let source = LocalSource(self.clone());
+        on_thread(move || source.stream(parts)).await
+    }
+}
+
 impl LocalSource {
+    async fn stream(mut self, parts: mpsc::Sender<Vec<u8>>) -> Result<Digest, BackupError> {
+        let send = async |part| parts.send(part).await.map_err(|_| BackupError::Io(io::ErrorKind::BrokenPipe.into()));
+        let (index, hash) = self.begin().await?;
+        // A stream cannot start again, so it waits for a snapshot that would replace the installed one.
+        while self.read(|server| Ok(server.status().snapshot_progress.is_some())).await? {
+            sleep(SNAPSHOT_PAUSE).await;
+        }
+        let mut encoder = StreamEncoder::new()?;
+        let (last, hash) =
+            copy_state(&mut self, index, hash, async |record| send(encoder.encode(&record)?).await).await?;
+        let (end, checksum) = encoder.finish(last, hash)?;
+        send(end).await.map(|()| checksum)
+    }
+
+    /// Also delays compaction.
     async fn read<R: Send + 'static>(
         &self,
         read: impl FnOnce(&mut dyn ServerView) -> Result<R, StorageError> + Send + 'static,
     ) -> Result<R, BackupError> {
-        self.0.inspect(|server| read(server)).await.map_err(failed)?.map_err(|error| match error {
+        let inspected = self.0.inspect(|server| {
+            server.delay_compaction();
+            read(server)
+        });
+        inspected.await.map_err(failed)?.map_err(|error| match error {
             StorageError::Compacted { .. } | StorageError::NoSnapshot { .. } => BackupError::Interrupted,
             _ => BackupError::Unreadable { server: self.0.options().id },
         })

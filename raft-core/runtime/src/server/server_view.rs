@@ -23,6 +23,9 @@ pub trait ServerView {
     /// A chunk of at most 1 MiB for a backup: see [`Replica::snapshot_chunk`].
     fn snapshot_chunk(&mut self, offset: u64) -> Result<Option<SnapshotChunk>, StorageError>;
 
+    /// Keeps the snapshot and the log for a backup, as [`snapshot_chunk`](Self::snapshot_chunk) does.
+    fn delay_compaction(&mut self);
+
     /// The storage.
     fn storage(&self) -> &dyn Storage;
 
@@ -61,6 +64,10 @@ impl<S: Storage + 'static, T: Transport, M: StateMachine> ServerView for Replica
 
     fn snapshot_chunk(&mut self, offset: u64) -> Result<Option<SnapshotChunk>, StorageError> {
         self.snapshot_chunk(offset, 1 << 20)
+    }
+
+    fn delay_compaction(&mut self) {
+        drop(self.snapshot_chunk(0, 1));
     }
 
     fn storage(&self) -> &dyn Storage {
