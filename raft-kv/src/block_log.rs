@@ -88,6 +88,7 @@ use frame::{BlockHeader, SEGMENT_HEADER_LEN};
 use free_space::FreeSpace;
 use reclaim::PendingReclaim;
 use seal::{LogEnd, SEAL, Seal, StoredSeal};
+pub(crate) use segments::RECEIVING;
 use segments::{Segment, Segments, is_snapshot, segment_name, segment_number};
 use write::PendingWrite;
 

@@ -15,7 +15,9 @@
 //! Servers record these metrics through the crate `metrics`. Without a recorder, they are discarded. Several servers in
 //! one process share them.
 //!
-//! * `raft_server_commit_duration_seconds` and `raft_disk_wal_fsync_duration_seconds`: histograms
+//! * `raft_server_commit_duration_seconds`, `raft_disk_wal_fsync_duration_seconds` and `raft_disk_snapshot_fsync_duration_seconds`: histograms
+//! * `raft_server_leader_changes_seen_total` and `raft_server_proposals_failed_total`: counters
+//! * `raft_network_peer_round_trip_time_seconds` and `raft_network_peer_sent_failures_total`: a histogram and a counter per peer
 //! * `raft_network_client_connections`: a gauge
 //! * `raft_tls_expiry_timestamp_seconds`: a gauge per certificate and per authority, also for clients
 //!

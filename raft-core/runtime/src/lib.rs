@@ -49,7 +49,8 @@
 //! To follow a write, read `raft.rs`, `inbox.rs` and `event_loop.rs`. `supervisor.rs` owns the server's thread, and
 //! starts the event loop again after a repair. The callers for remote clients share another thread (`client_thread.rs`).
 //!
-//! The server logs with `tracing`, and records the histogram `raft_server_commit_duration_seconds` with `metrics`.
+//! The server logs with `tracing`. With `metrics`, it records the histogram `raft_server_commit_duration_seconds`, and the counters
+//! `raft_server_leader_changes_seen_total` and `raft_server_proposals_failed_total`.
 //! `docs/FAULTS.md` in the repository explains ids such as "fault P4".
 
 mod backup;

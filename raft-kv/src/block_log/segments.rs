@@ -13,7 +13,7 @@ pub(crate) mod reader;
 /// A preallocated file that will become the next segment: zeros, or an old segment that is reused.
 pub(super) const SPARE: &str = "spare";
 
-pub(super) const RECEIVING: &str = "receiving-";
+pub(crate) const RECEIVING: &str = "receiving-";
 
 pub(super) const ARCHIVE: &str = "archive";
 

@@ -22,9 +22,6 @@ pub(super) struct OpenConnection {
     /// Since this time, the socket has refused waiting bytes.
     stalled_since: Option<Instant>,
     last_received: Instant,
-    /// When the queue last became empty after a new frame.
-    last_sent: Instant,
-    has_new_frames: bool,
     /// Once this is set, no more frames are queued.
     closing: Option<CloseReason>,
 }
@@ -40,15 +37,7 @@ pub(super) enum AfterFlush {
 
 impl OpenConnection {
     pub(super) const fn new(socket: WriteHalf<Socket>, queue: SendQueue, now: Instant) -> Self {
-        Self {
-            socket,
-            queue,
-            stalled_since: None,
-            last_received: now,
-            last_sent: now,
-            has_new_frames: false,
-            closing: None,
-        }
+        Self { socket, queue, stalled_since: None, last_received: now, closing: None }
     }
 
     pub(super) const fn mark_received(&mut self, now: Instant) {
@@ -62,17 +51,11 @@ impl OpenConnection {
 
     /// Returns `false` if the queue is full or the connection is closing.
     pub(super) fn push<T: Serialize + ?Sized>(&mut self, kind: FrameKind, value: &T) -> bool {
-        self.push_with(|queue| queue.push(kind, value))
+        self.closing.is_none() && self.queue.push(kind, value)
     }
 
     pub(super) fn push_message(&mut self, message: &Message) -> bool {
-        self.push_with(|queue| queue.push_message(message))
-    }
-
-    fn push_with(&mut self, push: impl FnOnce(&mut SendQueue) -> bool) -> bool {
-        let is_queued = self.closing.is_none() && push(&mut self.queue);
-        self.has_new_frames |= is_queued;
-        is_queued
+        self.closing.is_none() && self.queue.push_message(message)
     }
 
     /// Drops the frames that are not sent yet, except one that is partly sent.
@@ -94,9 +77,6 @@ impl OpenConnection {
         }
         if self.stalled_since.is_some() || self.queue.next_due().is_some() {
             return AfterFlush::Continue(self.queue.next_due());
-        }
-        if core::mem::take(&mut self.has_new_frames) {
-            self.last_sent = now;
         }
         let Some(reason) = self.closing.take() else { return AfterFlush::Done };
         // The connection ends in any case.
@@ -133,9 +113,5 @@ impl OpenConnection {
 
     pub(super) fn idle_for(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.last_received)
-    }
-
-    pub(super) fn needs_ping(&self, now: Instant, interval: Duration) -> bool {
-        now.saturating_duration_since(self.last_sent) >= interval
     }
 }

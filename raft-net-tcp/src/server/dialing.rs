@@ -120,7 +120,10 @@ impl Endpoint {
                     }
                     self.inbox.receive(message);
                 }
-                FrameKind::Message | FrameKind::Ping => {}
+                FrameKind::Message => {}
+                FrameKind::Ping => {
+                    lock(&self.tcp.peers).receive_ping(peer, lane, codec::decode(frame.body).map_err(malformed)?)
+                }
                 FrameKind::Goodbye => return Err(codec::decode(frame.body).map_err(malformed)?),
                 _ => return Err(CloseReason::NotAllowed),
             }

@@ -17,7 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
+use metrics::{Counter, counter, histogram};
 use raft_core::{Message, NodeId};
+use serde::{Deserialize, Serialize};
 use tokio::task::AbortHandle;
 use tracing::info;
 
@@ -38,7 +40,16 @@ pub(super) struct Peers {
     peers: BTreeMap<NodeId, Peer>,
     wanted: BTreeSet<NodeId>,
     limits: ConnectionLimits,
+    start: Instant,
     last_check: Instant,
+    last_ping: Instant,
+}
+
+/// The response repeats the time of the request, which counts from the start of its sender.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum Ping {
+    Request(Duration),
+    Response(Duration),
 }
 
 /// Invariant: there is no control connection without a main one.
@@ -63,20 +74,32 @@ pub(super) struct PeerConnection {
 impl Peers {
     pub(super) fn new(limits: ConnectionLimits) -> Self {
         let (cut_links, peers, wanted) = Default::default();
-        Self { cut_links, waker: Waker::noop().clone(), peers, wanted, limits, last_check: Instant::now() }
+        let start = Instant::now();
+        Self {
+            cut_links,
+            waker: Waker::noop().clone(),
+            peers,
+            wanted,
+            limits,
+            start,
+            last_check: start,
+            last_ping: start,
+        }
     }
 
     pub(super) fn send(&mut self, message: &Message) {
         let Some(peer) = self.peers.get_mut(&message.to) else { return };
         count_sent(&mut peer.sent, &message.body);
-        if !self.cut_links.contains(&Link::Server(message.to)) {
-            peer.has_lost_messages |= !peer.send(message);
+        if !self.cut_links.contains(&Link::Server(message.to)) && !peer.send(message) {
+            peer.has_lost_messages = true;
+            sent_failures(message.to).increment(1);
         }
     }
 
     pub(super) fn set_wanted(&mut self, wanted: BTreeSet<NodeId>) {
         for id in &wanted {
             self.peers.entry(*id).or_default();
+            sent_failures(*id).increment(0);
         }
         self.wanted = wanted;
     }
@@ -135,6 +158,22 @@ impl Peers {
         }
     }
 
+    pub(super) fn receive_ping(&mut self, id: NodeId, lane: Lane, ping: Ping) {
+        let Some(connection) = self.peers.get_mut(&id).and_then(|peer| peer.open(lane)) else { return };
+        match ping {
+            Ping::Request(sent) => {
+                connection.push(FrameKind::Ping, &Ping::Response(sent));
+                self.waker.wake_by_ref();
+            }
+            // On the main connection, the time would include the backlog.
+            Ping::Response(sent) if lane == Lane::Control && self.wanted.contains(&id) => {
+                let round_trip = self.start.elapsed().saturating_sub(sent);
+                histogram!("raft_network_peer_round_trip_time_seconds", "peer" => id.to_string()).record(round_trip);
+            }
+            Ping::Response(_) => {}
+        }
+    }
+
     pub(super) fn next_lost(&mut self) -> Option<NodeId> {
         self.peers.iter_mut().find_map(|(id, peer)| core::mem::take(&mut peer.has_lost_messages).then_some(*id))
     }
@@ -173,6 +212,10 @@ impl Peers {
     pub(super) fn keep_alive(&mut self, now: Instant) {
         // If this process was stopped, messages of the peers may be waiting in the sockets.
         let was_stopped = now.saturating_duration_since(std::mem::replace(&mut self.last_check, now)) > PING_INTERVAL;
+        let is_ping_due = now.saturating_duration_since(self.last_ping) >= PING_INTERVAL;
+        if is_ping_due {
+            self.last_ping = now;
+        }
         for (id, peer) in &mut self.peers {
             peer.busy_checks = peer.busy_checks.saturating_sub(1);
             for lane in LANES {
@@ -182,8 +225,8 @@ impl Peers {
                 }
                 if let Some(reason) = connection.timed_out(now, self.limits.peer_idle_max, self.limits.stall_max) {
                     peer.disconnect(*id, lane, &reason);
-                } else if connection.needs_ping(now, PING_INTERVAL) {
-                    connection.push(FrameKind::Ping, &());
+                } else if is_ping_due {
+                    connection.push(FrameKind::Ping, &Ping::Request(now.saturating_duration_since(self.start)));
                 }
             }
         }
@@ -258,6 +301,10 @@ impl Drop for PeerConnection {
     }
 }
 
+fn sent_failures(peer: NodeId) -> Counter {
+    counter!("raft_network_peer_sent_failures_total", "peer" => peer.to_string())
+}
+
 /// The control connection is first, because its messages are urgent.
 const LANES: [Lane; 2] = [Lane::Control, Lane::Main];
 
@@ -267,7 +314,6 @@ const BUSY_BYTES_MIN: usize = 4 << 10;
 /// About a second. The reports of the receiver prolong it.
 const BUSY_CHECKS: u8 = 10;
 
-/// A ping is sent to a server after this time without other messages.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
 
 const NON_MEMBERS_MAX: usize = 16;

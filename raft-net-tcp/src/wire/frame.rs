@@ -54,7 +54,7 @@ pub enum FrameKind {
     Request = 4,
     /// A [`Response`](crate::wire::protocol::Response).
     Response = 5,
-    /// Keeps an idle connection alive.
+    /// Keeps an idle connection alive. Between servers, it also measures the round trip.
     Ping = 6,
     /// [`CloseReason`](crate::wire::protocol::CloseReason): sent before the connection closes.
     Goodbye = 7,

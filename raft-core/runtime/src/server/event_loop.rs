@@ -18,7 +18,7 @@ use raft_core::error::Fault;
 use raft_core::recovery::RecoveryPolicy;
 use raft_core::replica::{DecodeTask, MachineTask, SnapshotTask};
 use raft_core::status::Status;
-use raft_core::{Config, LogIndex, Message, NodeId, Replica, Storage, Transport as _};
+use raft_core::{Config, LogIndex, Message, NodeId, Replica, Storage, Term, Transport as _};
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -79,6 +79,8 @@ pub(crate) struct EventLoop<A: Replicated, S> {
     batch: OpenBatch,
     lease_clock: Option<LeaseClock>,
     commit_timer: CommitTimer,
+    /// The last term in which this server has had a leader.
+    led_term: Term,
     notices: NoticeLog,
 }
 
@@ -128,6 +130,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             has_deferred: false,
             batch: OpenBatch::default(),
             commit_timer: CommitTimer::default(),
+            led_term: Term(0),
             notices: NoticeLog::default(),
         })
     }

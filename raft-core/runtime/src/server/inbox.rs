@@ -13,7 +13,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use raft_core::error::DecodeError;
+use metrics::counter;
+use raft_core::error::{DecodeError, Refusal};
 use raft_core::machine::{CommandNeeds, Position};
 use raft_core::replica::ClusterRequest;
 use raft_core::{Bytes, Digest, LogIndex, Message, NodeId, Term};
@@ -346,7 +347,15 @@ impl Future for WriteFuture {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         Pin::new(&mut self.result).poll(context).map(|result| {
             self.shared = None;
-            result.unwrap_or(Err(Error::OutcomeUnknown))
+            let result = result.unwrap_or(Err(Error::OutcomeUnknown));
+            if let Err(
+                Error::OutcomeUnknown
+                | Error::NotApplied(Rejection::Timeout | Rejection::Refused(Refusal::Unavailable(_))),
+            ) = result
+            {
+                count_failed_write();
+            }
+            result
         })
     }
 }
@@ -354,6 +363,7 @@ impl Future for WriteFuture {
 impl Drop for WriteFuture {
     fn drop(&mut self) {
         let Some(shared) = &self.shared else { return };
+        count_failed_write();
         // The event loop skips the empty command, because its channel is closed.
         self.result.close();
         let Queues { writes, deferred, .. } = &mut *shared.queues();
@@ -363,6 +373,11 @@ impl Drop for WriteFuture {
             write.command = Vec::new();
         }
     }
+}
+
+/// The cluster has not applied a write in time, or its caller has given up.
+fn count_failed_write() {
+    counter!("raft_server_proposals_failed_total").increment(1);
 }
 
 /// No code panics while it holds one of these locks.

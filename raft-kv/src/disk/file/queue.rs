@@ -9,6 +9,7 @@ use metrics::histogram;
 
 use super::directory::{Directory, FileSystem};
 use super::{DiskError, PREPARING_SUFFIX};
+use crate::block_log::RECEIVING;
 
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
 
@@ -180,7 +181,12 @@ pub(super) fn perform(
         std::mem::take(written).into_iter().try_for_each(|(file, name)| {
             let start = Instant::now();
             let synced = repeat(&|| file_system.sync(file, name));
-            histogram!("raft_disk_wal_fsync_duration_seconds").record(start.elapsed());
+            let durations = if name.starts_with(RECEIVING) {
+                histogram!("raft_disk_snapshot_fsync_duration_seconds")
+            } else {
+                histogram!("raft_disk_wal_fsync_duration_seconds")
+            };
+            durations.record(start.elapsed());
             synced
         })
     };

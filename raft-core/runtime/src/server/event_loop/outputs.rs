@@ -4,6 +4,7 @@ use std::mem::replace;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
+use metrics::counter;
 use raft_core::error::{Fault, MachinePanic, Refusal};
 use raft_core::replica::{ClusterRequest, Outcome, Reply};
 use raft_core::status::{Notice, SnapshotProgress};
@@ -27,6 +28,10 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             has_changed = true;
             self.notices.push(&notice);
             match notice {
+                Notice::RoleChanged { term, leader: Some(_), .. } if term > self.led_term => {
+                    self.led_term = term;
+                    counter!("raft_server_leader_changes_seen_total").increment(1);
+                }
                 Notice::Halted(fault) => self.halt(fault),
                 Notice::Dispute { .. } | Notice::DisputeEnded => self.publish_state(),
                 Notice::Blocked(panic) => self.block(*panic),
