@@ -97,7 +97,7 @@ pub struct ServerArgs {
     pub(crate) etcd_port: Option<u16>,
     #[command(flatten)]
     pub(crate) client_ports: client_ports::ClientPortArgs,
-    /// Serve a read-only page of the cluster, /livez, /readyz, /stoppable, /status and /metrics (for Prometheus) on this
+    /// Serve a read-only page of the cluster, /livez, /readyz, /health, /stoppable, /status and /metrics (for Prometheus) on this
     /// address, for example 127.0.0.1:9001
     #[arg(long, value_name = "IP:PORT")]
     pub(crate) http: Option<SocketAddr>,
@@ -229,6 +229,9 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     // Registered first, so that a signal during the start stops the server cleanly.
     let stop = stop_signal();
     let (cluster, tls) = (args.shared.cluster.clone(), options.tcp.tls.clone());
+    let recorded = (args.http.is_some() || args.etcd_port.is_some()).then(monitoring::record_metrics).transpose()?;
+    // Records the expiry for the first scrape. An error is logged by the next check of the files.
+    drop(tls.as_ref().map(Tls::reload));
     let front_ends = FrontEnds {
         redis_port: args.resp_port,
         redis_password: args.resp_password.clone(),
@@ -237,6 +240,7 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
         listen: args.client_ports.client_listen,
         history_age: args.history_seconds.map(Duration::from_secs),
         history_bytes: args.history_mib.map(|mib| u64::from(mib) << 20),
+        recorded_metrics: recorded.clone(),
     };
     let spawned = raft_net_kv::spawn(options, front_ends);
     let server = spawned.map(|(raft, tcp)| Server { raft, tcp }).map_err(|error| explain(args, &error))?;
@@ -245,11 +249,9 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
         // It creates a runtime of its own, which must not happen within this one.
         let (monitored, client) =
             (server.clone(), ClientOptions { cluster, tls: tls.clone(), ..ClientOptions::default() });
-        spawn_blocking(move || monitoring::start(address, monitored, client))
+        spawn_blocking(move || monitoring::start(address, monitored, client, recorded))
             .await
             .map_err(|error| error.to_string())??;
-        // Records the expiry for the first scrape. An error is logged by the next check of the files.
-        drop(tls.as_ref().map(Tls::reload));
         info!("monitoring on http://{address}/metrics, and for a browser on http://{address}");
     }
     let (console_args, console, span) = (args.clone(), server.clone(), info_span!("server", message = args.id));

@@ -402,7 +402,7 @@ fn remarks(status: &ServerStatus) -> Vec<String> {
 }
 
 /// A leader reports all lost disks, any other server only its own.
-pub(crate) fn lost_disks(status: &ServerStatus) -> impl Iterator<Item = NodeId> {
+fn lost_disks(status: &ServerStatus) -> impl Iterator<Item = NodeId> {
     status.members.iter().filter(|member| member.role == MemberRole::Replaced).map(|member| member.id)
 }
 

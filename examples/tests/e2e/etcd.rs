@@ -14,6 +14,8 @@ mod history;
 mod import;
 mod keys;
 mod leases;
+mod maintenance;
+mod monitoring;
 mod pressure;
 mod programs;
 mod recoveries;

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | connections | `connection.rs`, `grpc.rs`, `authority.rs`, `gateway.rs` | admission, the memory budget, HTTP/2 and HTTP/1.1 |
 //! | calls | `call.rs`, `call_options.rs`, `messages.rs`, `json.rs`, `error.rs` | the messages of a call, in either format |
-//! | services | `kv.rs`, `txn.rs`, `large_results.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `cluster.rs` | translation to operations and queries |
+//! | services | `kv.rs`, `txn.rs`, `large_results.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `cluster.rs`, `maintenance.rs` | translation to operations and queries |
 //!
 //! This file routes a call to its service. Everything runs on the client thread, except the work on large responses.
 //!
@@ -13,11 +13,12 @@
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::time::Instant;
 
 use raft_net_tcp::{ClientOptions, ConnectionLimits, Tcp, TcpError};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
-use tonic::Status;
+use tonic::{Code, Status};
 use tracing::info;
 
 mod authority;
@@ -33,6 +34,7 @@ mod kv;
 mod large_results;
 mod lease;
 mod lock;
+mod maintenance;
 #[allow(missing_docs, reason = "etcd's rpc.proto documents them, and they are private without the feature `internals`")]
 pub(crate) mod messages;
 mod txn;
@@ -45,10 +47,12 @@ use connection::Reservation;
 
 use crate::local::LocalStore;
 use crate::local::open_connections::OpenConnections;
+use crate::monitor::{Monitor, calls};
 
 struct EtcdServer {
     store: LocalStore,
     cluster: ClusterView,
+    monitor: Monitor,
     limits: ConnectionLimits,
     open: OpenConnections,
 }
@@ -66,6 +70,7 @@ struct Handler {
 pub(crate) fn serve_etcd(
     tcp: &Tcp,
     store: &LocalStore,
+    monitor: Monitor,
     address: SocketAddr,
     urls: Vec<String>,
     peers: ClientOptions,
@@ -75,7 +80,7 @@ pub(crate) fn serve_etcd(
     tcp.listen(&store.inbox, address, &["http/1.1", "h2"], move || {
         let cluster = ClusterView::start(&own_store.inbox, urls, peers);
         let open = OpenConnections::new("raft_network_etcd_connections");
-        let server = Rc::new(EtcdServer { store: own_store, cluster, limits, open });
+        let server = Rc::new(EtcdServer { store: own_store, cluster, monitor, limits, open });
         move |socket| connection::admit(server.clone(), socket)
     })?;
     info!("listens on {address} for etcd clients");
@@ -85,13 +90,19 @@ pub(crate) fn serve_etcd(
 impl Handler {
     /// `method` is the path of gRPC.
     async fn handle(&self, method: &str, options: CallOptions, mut call: Call) {
+        let start = Instant::now();
         let result = tokio::select! {
             biased;
             () = self.server.cluster.leader_lost(), if options.needs_leader => Err(error::no_leader()),
             result = self.route(method, &mut call) => result,
             expired = options.expired() => Err(expired),
         };
-        call.output.finish(if self.may_have_written.get() { result.map_err(error::after_write) } else { result }).await;
+        let result = if self.may_have_written.get() { result.map_err(error::after_write) } else { result };
+        let code = result.as_ref().map_or_else(Status::code, |()| Code::Ok);
+        if code != Code::Unimplemented {
+            calls::count(method, code, start.elapsed());
+        }
+        call.output.finish(result).await;
     }
 
     /// For a wait that has no end of its own. The client continues it on another server (fault K3).
@@ -125,9 +136,18 @@ impl Handler {
             "/etcdserverpb.Lease/LeaseTimeToLive" => self.unary(call, Self::time_to_live).await,
             "/etcdserverpb.Lease/LeaseLeases" => self.unary(call, Self::leases).await,
             "/etcdserverpb.Cluster/MemberList" => self.unary(call, Self::member_list).await,
+            "/etcdserverpb.Cluster/MemberAdd" => self.unary(call, Self::member_add).await,
+            "/etcdserverpb.Cluster/MemberUpdate" => Err(error::needs_our_client()),
+            "/etcdserverpb.Cluster/MemberPromote" => self.unary(call, Self::member_promote).await,
+            "/etcdserverpb.Cluster/MemberRemove" => self.unary(call, Self::member_remove).await,
+            "/etcdserverpb.Maintenance/MoveLeader" => self.unary(call, Self::move_leader).await,
+            "/etcdserverpb.Maintenance/Defragment" => self.unary(call, Self::defragment).await,
+            "/etcdserverpb.Maintenance/Hash" | "/etcdserverpb.Maintenance/HashKV" => self.unary(call, Self::hash).await,
+            "/etcdserverpb.Maintenance/Snapshot" => self.until_stop(self.snapshot(call)).await,
             "/etcdserverpb.Maintenance/Status" => self.unary(call, Self::status).await,
             "/etcdserverpb.Maintenance/Alarm" => self.unary(call, Self::alarm).await,
-            "/grpc.health.v1.Health/Check" => self.unary(call, async |this, ()| Ok(this.health())).await,
+            "/grpc.health.v1.Health/Check" => self.unary(call, Self::check_health).await,
+            "/grpc.health.v1.Health/Watch" => self.until_stop(self.watch_health(call)).await,
             "/v3lockpb.Lock/Lock" => self.unary(call, Self::lock).await,
             "/v3lockpb.Lock/Unlock" => self.unary(call, Self::unlock).await,
             "/v3electionpb.Election/Campaign" => self.unary(call, Self::campaign).await,

@@ -4,6 +4,7 @@
 //! * [`spawn`] starts a server with all of them.
 //! * [`KvClient`] reads, writes and [watches](KeyWatch) keys, holds [locks](Lock), and verifies the chain of the cluster.
 //! * [`serve_watches_and_proofs`] lets a server answer these watches and verifications.
+//! * [`Monitor`] answers health probes, and requests for the metrics.
 //! * `serve_redis` (feature `redis`) opens a port for Redis clients. It records the gauge `raft_network_redis_connections` with `metrics`.
 //! * [`FrontEnds::etcd_port`] (feature `etcd`) is a port for etcd clients. Its gauge is `raft_network_etcd_connections`.
 //!
@@ -18,11 +19,13 @@ mod etcd;
 #[doc(hidden)]
 pub mod internals;
 mod local;
+mod monitor;
 mod native;
 #[cfg(feature = "redis")]
 mod resp;
 mod server;
 
+pub use monitor::{Monitor, MonitorResponse, RecordedMetrics};
 pub use native::client::{KeptLease, KeyHistory, KeyWatch, KvClient, Lock, TransactionOutcome, VerifiedHead};
 pub use native::error::{KvError, RewrittenChain, VerifyError};
 pub use native::extension::serve_watches_and_proofs;

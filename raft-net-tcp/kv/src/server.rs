@@ -12,6 +12,7 @@ use raft_typed::session::Sessions;
 use crate::etcd::serve_etcd;
 use crate::local::history_limit::{limit_history, requested_limits};
 use crate::local::{LocalStore, StoreMachine};
+use crate::monitor::{Monitor, RecordedMetrics};
 use crate::native::extension;
 #[cfg(feature = "redis")]
 use crate::serve_redis;
@@ -37,6 +38,8 @@ pub struct FrontEnds {
     pub history_age: Option<Duration>,
     /// The size of the history, within a quarter of the quota. Default: 4 MiB without an age; otherwise that quarter, or 1 GiB without a quota.
     pub history_bytes: Option<u64>,
+    /// For the [`Monitor`] of the etcd port.
+    pub recorded_metrics: Option<RecordedMetrics>,
 }
 
 /// Starts a server with the block log that [serves watches and proofs](crate::serve_watches_and_proofs), and returns at once, as
@@ -48,7 +51,7 @@ pub fn spawn(
 ) -> Result<(Raft<Raw<Sessions<KvMachine>>>, Tcp), ServerError> {
     let etcd_urls = etcd_urls(&options, &front_ends);
     let history = requested_limits(&front_ends, options.raft.limits.max_state_bytes);
-    let FrontEnds { listen, redis_port, redis_password, etcd_port, .. } = front_ends;
+    let FrontEnds { listen, redis_port, redis_password, etcd_port, recorded_metrics, .. } = front_ends;
     options.raft.announce_commits |= etcd_port.is_some();
     let (cluster, tls) = (options.raft.cluster.clone(), options.tcp.tls.clone());
     let tcp = Tcp::new(options.tcp);
@@ -67,6 +70,7 @@ pub fn spawn(
             serve_etcd(
                 &opened,
                 &store,
+                Monitor::new(inbox.clone(), opened.clone(), recorded_metrics),
                 address,
                 etcd_urls,
                 ClientOptions { cluster, tls, ..ClientOptions::default() },
@@ -98,6 +102,13 @@ fn serve_redis(_: &Tcp, _: &Inbox, _: SocketAddr, _: Option<&str>) -> Result<(),
 }
 
 #[cfg(not(feature = "etcd"))]
-fn serve_etcd(_: &Tcp, _: &LocalStore, _: SocketAddr, _: Vec<String>, _: ClientOptions) -> Result<(), &'static str> {
+fn serve_etcd(
+    _: &Tcp,
+    _: &LocalStore,
+    _: Monitor,
+    _: SocketAddr,
+    _: Vec<String>,
+    _: ClientOptions,
+) -> Result<(), &'static str> {
     Err("this server was built without a port for etcd clients: enable the feature `etcd` of raft-net-kv")
 }

@@ -52,7 +52,7 @@ fn the_gateway_speaks_the_json_of_etcd() {
         (404, json!({"error": text, "code": 5, "message": text}))
     );
     assert_eq!(post("kv/put", json!({"key": "?"})).1["message"], "key: expected a string in base64");
-    assert_eq!(post("auth/authenticate", json!({})).0, 501);
+    assert_eq!(post("kv/unknown", json!({})).0, 404);
 }
 
 /// Each Txn deletes all keys, and is then undone.

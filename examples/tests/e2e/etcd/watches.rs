@@ -231,11 +231,15 @@ async fn k3_a_server_that_cannot_apply_ends_its_streams_and_fails_its_calls() {
     let streams = [etcd.watch("k", 0).await, etcd.0.open(KEEP_ALIVE).await.unwrap()];
     let health = async || etcd.0.call::<HealthCheckResponse>("/grpc.health.v1.Health/Check", &()).await.unwrap().status;
     assert_eq!(health().await, 1);
+    let mut changes = etcd.0.open("/grpc.health.v1.Health/Watch").await.unwrap();
+    changes.send(&()).unwrap();
+    assert_eq!(in_time(changes.next()).await.unwrap(), Some(HealthCheckResponse { status: 1 }));
     cluster.servers.kill(2);
     for mut stream in streams {
         assert_eq!(failure(in_time(stream.next::<()>()).await), "Unavailable: there is no leader: use another server");
     }
     assert_eq!(health().await, 2);
+    assert_eq!(in_time(changes.next()).await.unwrap(), Some(HealthCheckResponse { status: 2 }));
     assert_eq!(failure(etcd.0.call::<()>(PUT, &put("k", "v")).await), "Unavailable: etcdserver: no leader");
     etcd.range(RangeRequest { serializable: true, ..prefix("k") }).await;
     etcd.0.call::<()>(STATUS, &()).await.unwrap();

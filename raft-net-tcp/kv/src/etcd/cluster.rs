@@ -1,4 +1,4 @@
-//! MemberList, Status and Alarm, and the view of the cluster that all calls share.
+//! MemberList and Status, and the view of the cluster that all calls share.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -15,13 +15,13 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::kv::signed;
-use super::messages::{
-    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, HealthCheckResponse, Member, MemberListResponse,
-    ResponseHeader, StatusResponse,
-};
+use super::messages::{Member, MemberListResponse, ResponseHeader, StatusResponse};
 use super::{Handler, error};
 use crate::local::{Consistency, LocalError};
+use crate::monitor::Alarm;
 use crate::native::extension::ETCD_URLS;
+
+mod changes;
 
 pub(super) struct ClusterView {
     id: NodeId,
@@ -60,7 +60,7 @@ impl Handler {
     pub(super) async fn status(&self, (): ()) -> Result<StatusResponse, Status> {
         let (status, revision) = self.own_status().await?;
         let no_leader = status.leader.is_none().then(|| error::no_leader().message().to_owned());
-        let no_space = lacks_space(&status).then(|| format!("memberID:{} alarm:NOSPACE ", status.id));
+        let alarms = Alarm::all_of(&status).map(|alarm| format!("memberID:{} alarm:{} ", status.id, alarm.name()));
         let size = signed(status.state_bytes.unwrap_or(0));
         Ok(StatusResponse {
             header: self.header(revision),
@@ -70,32 +70,14 @@ impl Handler {
             raft_index: status.commit_index.0,
             raft_term: status.term.0,
             raft_applied_index: status.last_applied.0,
-            errors: no_leader.into_iter().chain(no_space).collect(),
+            errors: no_leader.into_iter().chain(alarms).collect(),
             db_size_in_use: size,
             is_learner: status.members.iter().any(|member| member.id == status.id && is_learner(member.role)),
         })
     }
 
-    pub(super) async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
-        if request.action != AlarmAction::Get as i32 {
-            return Err(error::unimplemented("changing alarms: NOSPACE ends by itself once there is space"));
-        }
-        let (status, revision) = self.own_status().await?;
-        let alarm = AlarmMember { member_id: status.id.0.into(), alarm: AlarmType::NoSpace as i32 };
-        let is_listed = lacks_space(&status) && request.alarm != AlarmType::Corrupt as i32;
-        Ok(AlarmResponse { header: self.header(revision), alarms: Vec::from_iter(is_listed.then_some(alarm)) })
-    }
-
-    /// The standard health check of gRPC, for probes and load balancers.
-    pub(super) fn health(&self) -> HealthCheckResponse {
-        const SERVING: i64 = 1;
-        const NOT_SERVING: i64 = 2;
-        let is_available = self.server.store.inbox.check_available().is_ok();
-        HealthCheckResponse { status: if is_available { SERVING } else { NOT_SERVING } }
-    }
-
     /// Also returns the revision. Needs no leader.
-    async fn own_status(&self) -> Result<(raft_core::status::Status, u64), LocalError> {
+    pub(super) async fn own_status(&self) -> Result<(raft_core::status::Status, u64), LocalError> {
         let revision = self.server.store.status(Consistency::Local).await?.revision;
         let status = self.server.cluster.status.borrow().clone();
         Ok((status.ok_or(Error::NotApplied(Rejection::Recovering))?, revision))
@@ -175,10 +157,6 @@ async fn follow_leader(mut status: StatusWatch, grace_period: Duration, is_leade
             is_leaderless.send_replace(false);
         }
     }
-}
-
-fn lacks_space(status: &raft_core::status::Status) -> bool {
-    !status.has_free_space || status.growth_refusal.as_ref().is_some_and(error::lacks_space)
 }
 
 const fn is_learner(role: MemberRole) -> bool {

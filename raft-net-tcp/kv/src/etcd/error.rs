@@ -7,6 +7,7 @@ use raft_net_tcp::{Error, Rejection};
 use tonic::{Code, Status};
 
 use crate::local::LocalError;
+use crate::monitor::lacks_space;
 
 impl From<LocalError> for Status {
     fn from(error: LocalError) -> Self {
@@ -45,10 +46,6 @@ fn of_refusal(refusal: &Refusal) -> Status {
     }
 }
 
-pub(super) const fn lacks_space(refusal: &Refusal) -> bool {
-    matches!(refusal, Refusal::DiskFull | Refusal::QuotaExceeded { .. })
-}
-
 /// Clients take most errors to mean that nothing was done (fault C9). The code Unknown reports the result of a lock or an election.
 pub(super) fn after_write(error: Status) -> Status {
     if matches!(error.code(), Code::Unknown | Code::DeadlineExceeded | Code::DataLoss) { error } else { timed_out() }
@@ -84,13 +81,14 @@ pub(super) fn cancelled() -> Status {
 }
 
 pub(super) fn unimplemented(what: &str) -> Status {
-    let hint = match what {
-        "/etcdserverpb.Maintenance/Snapshot" => ": use `client 1 backup FILE`",
-        "GET /health" => ": use /readyz at the address of --http",
-        _ if what.contains("/Member") || what.ends_with("/MoveLeader") => ": see `client 1 help`",
-        _ => "",
-    };
-    Status::unimplemented(format!("this server does not implement {what}{hint}"))
+    Status::unimplemented(format!("this server does not implement {what}"))
+}
+
+/// In etcd, the cluster chooses the id of a new member. Our servers get it at their start.
+pub(super) fn needs_our_client() -> Status {
+    unimplemented(
+        "this call: to add a member or change its address, run `client 1 add ID HOST:PORT`. A new server needs --join",
+    )
 }
 
 pub(super) fn invalid(text: &str) -> Status {

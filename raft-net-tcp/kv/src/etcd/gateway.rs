@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 
 use bytes::{Buf as _, Bytes};
 use http::header::CONTENT_TYPE;
-use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use hyper::body::{Body, Frame, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -26,6 +26,7 @@ use super::cluster::{CLUSTER_VERSION, SERVER_VERSION};
 use super::connection::{Connection, HEAD_BYTES_MAX, Payload, Reservation, SharedSocket};
 use super::error;
 use super::grpc::MESSAGE_BYTES_MAX;
+use crate::monitor::MonitorResponse;
 
 pub(super) struct JsonInput {
     /// The rest of the body.
@@ -63,23 +64,43 @@ pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket, sto
 
 async fn respond(connection: Rc<Connection>, request: Request<Incoming>) -> Result<Response<Lines>, Infallible> {
     let (lines, mut rest) = mpsc::channel(1);
-    spawn_local(handle(request, JsonOutput { connection, lines, is_stream: false }));
-    let (status, first) = rest.recv().await.unzip();
+    let mut content_type = "application/json";
+    let first = if matches!(*request.method(), Method::GET | Method::HEAD)
+        && let Some(probed) = probe(&connection, request.uri()).await
+    {
+        let status = if probed.is_ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        content_type = probed.content_type;
+        match Payload::new(&connection, probed.body.into()) {
+            Ok(body) => Some((status, body)),
+            Err(error) => Some((http_status(error.code()), Payload::uncounted(&connection, error.message().into()))),
+        }
+    } else {
+        spawn_local(handle(request, JsonOutput { connection, lines, is_stream: false }));
+        rest.recv().await
+    };
+    let (status, first) = first.unzip();
     let mut response = Response::new(Lines { first, rest });
     *response.status_mut() = status.unwrap_or(StatusCode::OK);
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     Ok(response)
+}
+
+async fn probe(connection: &Connection, uri: &Uri) -> Option<MonitorResponse> {
+    if uri.path() == "/version" {
+        let body = json!({"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION}).to_string();
+        return Some(MonitorResponse { is_ok: true, content_type: "application/json", body });
+    }
+    // Without the box, each request would have room for this state.
+    Box::pin(connection.server.monitor.respond(uri.path(), uri.query().unwrap_or_default())).await
 }
 
 async fn handle(request: Request<Incoming>, output: JsonOutput) {
     let ((head, body), connection) = (request.into_parts(), output.connection.clone());
-    if head.method == Method::GET && head.uri.path() == "/version" {
-        let version = json!({"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION});
-        return output.send_last(StatusCode::OK, &version).await;
-    }
     let options = CallOptions::new(&head.headers, const { HeaderName::from_static("grpc-metadata-hasleader") });
     let method = grpc_method(head.uri.path()).filter(|_| head.method == Method::POST);
-    let method = method.ok_or_else(|| error::unimplemented(&format!("{} {}", head.method, head.uri.path())));
+    let method = method.ok_or_else(|| {
+        Status::not_found(format!("this server does not implement {} {}", head.method, head.uri.path()))
+    });
     match JsonInput::read(&connection, body).await.and_then(|input| Ok((method?, input))) {
         Ok((method, input)) => {
             let call = Call { input: Input::Json(input), output: Output::Json(output) };
@@ -103,6 +124,15 @@ fn grpc_method(path: &str) -> Option<&'static str> {
         "lease/timetolive" | "kv/lease/timetolive" => "/etcdserverpb.Lease/LeaseTimeToLive",
         "lease/leases" | "kv/lease/leases" => "/etcdserverpb.Lease/LeaseLeases",
         "cluster/member/list" => "/etcdserverpb.Cluster/MemberList",
+        "cluster/member/add" => "/etcdserverpb.Cluster/MemberAdd",
+        "cluster/member/update" => "/etcdserverpb.Cluster/MemberUpdate",
+        "cluster/member/promote" => "/etcdserverpb.Cluster/MemberPromote",
+        "cluster/member/remove" => "/etcdserverpb.Cluster/MemberRemove",
+        "maintenance/transfer-leadership" => "/etcdserverpb.Maintenance/MoveLeader",
+        "maintenance/defragment" => "/etcdserverpb.Maintenance/Defragment",
+        "maintenance/hash" => "/etcdserverpb.Maintenance/Hash",
+        "maintenance/hashkv" => "/etcdserverpb.Maintenance/HashKV",
+        "maintenance/snapshot" => "/etcdserverpb.Maintenance/Snapshot",
         "maintenance/status" => "/etcdserverpb.Maintenance/Status",
         "maintenance/alarm" => "/etcdserverpb.Maintenance/Alarm",
         "lock/lock" => "/v3lockpb.Lock/Lock",

@@ -115,6 +115,16 @@ impl Json for i32 {
     }
 }
 
+impl Json for u32 {
+    fn write(&self, _: Names, out: &mut Vec<u8>) {
+        append(out, format_args!("{self}"));
+    }
+
+    fn read(value: Value, names: Names) -> Result<Self, String> {
+        Self::try_from(u64::read(value, names)?).map_err(|error| error.to_string())
+    }
+}
+
 impl Json for String {
     fn write(&self, _: Names, out: &mut Vec<u8>) {
         append(out, format_args!("{}", Value::from(self.as_str())));

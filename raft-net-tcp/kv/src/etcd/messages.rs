@@ -285,6 +285,28 @@ messages! {
         1 header: Option<ResponseHeader> = (message, optional),
         2 members: Vec<Member> = (message, repeated),
     }
+    MemberAddRequest {
+        1 peer_urls as "peerURLs": Vec<String> = (string, repeated),
+    }
+    MemberRef {
+        1 id as "ID": u64 = (uint64),
+    }
+    MoveLeaderRequest {
+        1 target_id as "targetID": u64 = (uint64),
+    }
+    HashRequest {
+        1 revision: i64 = (int64),
+    }
+    HashResponse {
+        1 header: Option<ResponseHeader> = (message, optional),
+        2 hash: u32 = (uint32),
+        3 compact_revision: i64 = (int64),
+        4 hash_revision: i64 = (int64),
+    }
+    SnapshotResponse {
+        2 remaining_bytes: u64 = (uint64),
+        3 blob: Bytes = (bytes = "bytes"),
+    }
     StatusResponse {
         1 header: Option<ResponseHeader> = (message, optional),
         2 version: String = (string),
@@ -304,6 +326,9 @@ messages! {
     AlarmMember {
         1 member_id as "memberID": u64 = (uint64),
         2 alarm: i32 = (int32) in AlarmType,
+    }
+    HealthCheckRequest {
+        1 service: String = (string),
     }
     HealthCheckResponse {
         1 status: i64 = (int64),

@@ -1,0 +1,76 @@
+//! The probes and the metrics, on the etcd port and on that of `--http`.
+
+use std::io::{Write as _, read_to_string};
+use std::net::TcpStream;
+
+use super::*;
+use crate::support::wait_until;
+
+/// Returns the status and the body. HTTP/1.0 has no chunks.
+pub(super) fn get(port: u16, path: &str) -> String {
+    let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)) else { return String::new() };
+    write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
+    let response = read_to_string(stream).unwrap();
+    format!("{} {}", &response[9..12], response.split_once("\r\n\r\n").unwrap().1)
+}
+
+pub(super) fn metric(port: u16, name: &str) -> Option<f64> {
+    get(port, "/metrics").lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+}
+
+pub(super) const HEALTHY: &str = r#"200 {"health":"true","reason":""}"#;
+
+#[tokio::test]
+async fn the_probes_and_the_metrics_of_etcd_follow_the_cluster_on_both_ports() {
+    let mut cluster = EtcdCluster::new(2);
+    let ports = [cluster.port(1), free_ports(1) + 1];
+    cluster.servers.options = vec!["--quota-mib=64", "--delay-ms=2"];
+    cluster.servers.own_options.get_mut(&1).unwrap().push(format!("--http=127.0.0.1:{}", ports[1]));
+    cluster.servers.start_all();
+    let responds = |path: &str, expected: &str| {
+        wait_until(path, || ports.iter().all(|port| get(*port, path).starts_with(expected)));
+    };
+    let is = |name: &str, is_expected: fn(f64) -> bool| {
+        wait_until(name, || ports.iter().all(|port| metric(*port, name).is_some_and(is_expected)));
+    };
+    responds("/health", HEALTHY);
+    responds("/readyz?verbose", "200 ok\n");
+    responds("/unknown", "404");
+
+    let etcd = cluster.connect(1).await;
+    etcd.put("k", &"v".repeat(10_000)).await;
+    etcd.0.call::<()>(PUT, &put("", "v")).await.unwrap_err();
+    etcd.0.call::<()>("/etcdserverpb.KV/Invented", &()).await.unwrap_err();
+    let labels = r#"grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary""#;
+    for code in ["OK", "InvalidArgument"] {
+        is(&format!(r#"grpc_server_handled_total{{grpc_code="{code}",{labels}}}"#), |calls| calls == 1.0);
+    }
+    is(&format!(r#"grpc_server_handling_seconds_bucket{{{labels},le="+Inf"}}"#), |calls| calls == 2.0);
+    is(&format!(r#"grpc_server_handling_seconds_bucket{{{labels},le="0.002"}}"#), |calls| calls < 2.0);
+    assert!(!get(ports[0], "/metrics").contains("Invented"));
+    is("etcd_server_has_leader", |has| has == 1.0);
+    is("etcd_server_leader_changes_seen_total", |changes| changes >= 1.0);
+    is("etcd_server_quota_backend_bytes", |bytes| bytes == f64::from(64 << 20));
+    is("etcd_mvcc_db_total_size_in_bytes", |bytes| bytes > 10_000.0);
+    is("etcd_mvcc_db_total_size_in_use_in_bytes", |bytes| bytes > 10_000.0);
+    is("etcd_disk_wal_fsync_duration_seconds_count", |syncs| syncs > 0.0);
+    is("etcd_disk_backend_commit_duration_seconds_count", |syncs| syncs == 0.0);
+    is(r#"etcd_network_peer_round_trip_time_seconds_sum{To="2"}"#, |seconds| seconds >= 0.004);
+
+    let failures = ["etcd_server_proposals_failed_total", r#"etcd_network_peer_sent_failures_total{To="2"}"#];
+    let before = failures.map(|name| metric(ports[0], name).unwrap());
+    cluster.servers.kill(2);
+    responds("/health", r#"503 {"health":"false","reason":"RAFT NO LEADER"}"#);
+    responds("/health?exclude=NOSPACE&serializable=true", HEALTHY);
+    responds("/readyz", "503");
+    responds("/livez", "200 ok\n");
+    is("etcd_server_has_leader", |has| has == 0.0);
+    let mut impatient = etcd.0.clone();
+    impatient.metadata.insert("grpc-timeout", "50m".parse().unwrap());
+    in_time(async {
+        while failures.iter().zip(before).any(|(name, before)| metric(ports[0], name) <= Some(before)) {
+            impatient.call::<()>(PUT, &put("k", "v")).await.unwrap_err();
+        }
+    })
+    .await;
+}

@@ -1,0 +1,93 @@
+//! The calls that change the members or the leader.
+
+use std::time::Duration;
+
+use raft_core::NodeId;
+use raft_core::error::Refusal;
+use raft_core::replica::ClusterRequest;
+use raft_core::status::{MemberStatus, Readiness};
+use raft_net_tcp::{Client, Error, Rejection};
+use tonic::{Code, Status};
+
+use super::is_learner;
+use crate::etcd::messages::{HeaderResponse, MemberAddRequest, MemberListResponse, MemberRef, MoveLeaderRequest};
+use crate::etcd::{Handler, error};
+use crate::local::{Consistency, LocalError};
+
+impl Handler {
+    /// Always fails. Tools take the error of etcd to mean that the member was added before.
+    pub(in crate::etcd) async fn member_add(&self, request: MemberAddRequest) -> Result<(), Status> {
+        let members = self.member_list(()).await?.members;
+        let exists = members.iter().flat_map(|member| &member.peer_urls).any(|url| request.peer_urls.contains(url));
+        Err(if exists { precondition("Peer URLs already exists") } else { error::needs_our_client() })
+    }
+
+    pub(in crate::etcd) async fn member_promote(&self, request: MemberRef) -> Result<MemberListResponse, Status> {
+        let MemberStatus { id, role, address } = self.member(request.id).await?;
+        if !is_learner(role) {
+            return Err(precondition("can only promote a learner member"));
+        }
+        // The leader would wait for the learner, and promote it long after this call has failed.
+        let mut client = Client::new(address.iter().map(|address| (id, address)), self.server.cluster.peers.clone());
+        if !client.status(id).await.is_ok_and(|status| status.readiness == Readiness::Ready) {
+            return Err(precondition("can only promote a learner member which is in sync with leader"));
+        }
+        self.change(ClusterRequest::Promote { id }).await?;
+        self.member_list(()).await
+    }
+
+    pub(in crate::etcd) async fn member_remove(&self, request: MemberRef) -> Result<MemberListResponse, Status> {
+        let id = self.member(request.id).await?.id;
+        // A server that removes itself may not receive the new members.
+        let mut response = self.member_list(()).await?;
+        response.members.retain(|member| member.id != request.id);
+        self.change(ClusterRequest::Remove { id }).await.map(|()| response)
+    }
+
+    pub(in crate::etcd) async fn move_leader(&self, request: MoveLeaderRequest) -> Result<HeaderResponse, Status> {
+        let (status, revision) = self.own_status().await?;
+        if status.leader != Some(status.id) {
+            return Err(precondition("not leader"));
+        }
+        let target = u32::try_from(request.target_id).map_err(|_| bad_transferee())?;
+        self.change(ClusterRequest::TransferLeadership { target: Some(NodeId(target)) }).await?;
+        Ok(HeaderResponse { header: self.header(revision) })
+    }
+
+    /// Also finds a member that was just added through another server.
+    async fn member(&self, id: u64) -> Result<MemberStatus, Status> {
+        self.server.store.status(Consistency::Linearizable).await?;
+        let (status, _) = self.own_status().await?;
+        status.members.into_iter().find(|member| u64::from(member.id.0) == id).ok_or_else(member_not_found)
+    }
+
+    async fn change(&self, request: ClusterRequest) -> Result<(), Status> {
+        let refusal = match self.server.cluster.inbox.change(request, CHANGE_TIME_MAX).await {
+            Err(Error::NotApplied(Rejection::Refused(refusal))) => refusal,
+            result => return Ok(result.map_err(LocalError::Server)?),
+        };
+        Err(match refusal {
+            Refusal::Unchanged => return Ok(()),
+            Refusal::NoMember { .. } => member_not_found(),
+            Refusal::NotVoter { .. } => bad_transferee(),
+            Refusal::VoterUnreachable { .. } => error::etcd(Code::Unavailable, "unhealthy cluster"),
+            Refusal::EmptyVoters => precondition("re-configuration failed due to not enough started members"),
+            refusal => LocalError::Server(refusal.into()).into(),
+        })
+    }
+}
+
+fn member_not_found() -> Status {
+    error::etcd(Code::NotFound, "member not found")
+}
+
+fn bad_transferee() -> Status {
+    precondition("bad leader transferee")
+}
+
+fn precondition(text: &str) -> Status {
+    error::etcd(Code::FailedPrecondition, text)
+}
+
+/// For a client without a deadline.
+const CHANGE_TIME_MAX: Duration = Duration::from_secs(60);

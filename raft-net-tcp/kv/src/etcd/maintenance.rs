@@ -1,0 +1,141 @@
+//! The calls of routine jobs: Snapshot, Defragment, HashKV, Alarm, and the health service of gRPC.
+
+use bytes::Bytes;
+use futures_util::TryFutureExt as _;
+use raft_kv::store::{KeyRange, RangeQuery};
+use raft_net_tcp::{Error, Rejection};
+use raft_typed::codec;
+use tokio::sync::mpsc;
+use tokio::task::yield_now;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::call::Call;
+use super::kv::{signed, unsigned};
+use super::messages::{
+    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, HashRequest, HashResponse, HeaderResponse,
+    HealthCheckRequest, HealthCheckResponse, SnapshotResponse,
+};
+use super::{Handler, error};
+use crate::local::{Consistency, LocalError};
+use crate::monitor::Alarm;
+
+impl Handler {
+    /// Sends a backup in our format. Its size is not known in advance, so `remaining_bytes` is only a lower bound.
+    pub(super) async fn snapshot(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
+        input.only::<()>(&self.memory).await?;
+        let memory = self.memory.connection.reservation();
+        memory.grow(BACKUP_BYTES)?;
+        output.begin_stream()?;
+        let (sender, mut parts) = mpsc::channel(1);
+        let read =
+            self.server.store.inbox.stream_backup(sender).map_err(|error| Status::unavailable(error.to_string()));
+        let send = async {
+            while let Some(mut part) = parts.recv().await.map(Bytes::from) {
+                while !part.is_empty() {
+                    let blob = part.split_to(part.len().min(BLOB_BYTES));
+                    let remaining_bytes = (part.len() + size_of::<raft_core::Digest>()) as u64;
+                    let sent = output.send([SnapshotResponse { remaining_bytes, blob }], &self.memory);
+                    timeout(self.server.limits.client_stall_max, sent).await.map_err(|_| error::timed_out())??;
+                }
+            }
+            Ok(())
+        };
+        let (checksum, ()) = tokio::try_join!(read, send)?;
+        output.send([SnapshotResponse { remaining_bytes: 0, blob: checksum.0.to_vec().into() }], &self.memory).await
+    }
+
+    /// Begins a snapshot, which frees the disk space of deleted data. The call does not wait for it: it must also succeed on a full disk.
+    pub(super) async fn defragment(&self, (): ()) -> Result<HeaderResponse, Status> {
+        let (_, revision) = self.own_status().await?;
+        self.server.store.inbox.inspect(|server| server.start_snapshot()).await.map_err(LocalError::Server)?;
+        Ok(HeaderResponse { header: self.header(revision) })
+    }
+
+    /// Hashes the records that this server has for one revision. Other tasks run between the slices (fault P4).
+    pub(super) async fn hash(&self, request: HashRequest) -> Result<HashResponse, Status> {
+        // Otherwise a follower could differ only because it has not applied the last write yet.
+        let has_leader = self.own_status().await?.0.leader.is_some();
+        let store =
+            self.server.store.status(if has_leader { Consistency::Linearizable } else { Consistency::Local }).await?;
+        let revision = if request.revision > 0 { unsigned(request.revision) } else { store.revision };
+        let mut query = RangeQuery { revision: Some(revision), ..RangeQuery::new(KeyRange::ALL) };
+        let mut checksum = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
+        loop {
+            let slice = self.read_slice(&query, Consistency::Local).await?;
+            slice.records.into_iter().for_each(|record| checksum.update(&codec::encode(&record)));
+            let Some(start) = slice.next_slice else { break };
+            query.keys.start = start;
+            yield_now().await;
+        }
+        Ok(HashResponse {
+            header: self.header(store.revision),
+            hash: checksum.finalize() as u32,
+            compact_revision: if store.compact_revision == 0 { -1 } else { signed(store.compact_revision) },
+            hash_revision: signed(revision),
+        })
+    }
+
+    /// An alarm ends with its cause. So a request to disarm it succeeds, but lists no alarm as disarmed.
+    pub(super) async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
+        if request.action == AlarmAction::Activate as i32 {
+            return Err(error::unimplemented("raising alarms: they begin and end with their causes"));
+        }
+        // The state cannot be read during the alarm CORRUPT.
+        let revision = self.server.store.status(Consistency::Local).await.map_or(0, |store| store.revision);
+        let status = self.server.store.inbox.status().borrow();
+        let status = status.as_ref().ok_or(LocalError::Server(Error::NotApplied(Rejection::Recovering)))?;
+        let alarms = Alarm::all_of(status)
+            .map(|alarm| match alarm {
+                Alarm::NoSpace => AlarmType::NoSpace as i32,
+                Alarm::Corrupt => AlarmType::Corrupt as i32,
+            })
+            .filter(|alarm| {
+                request.action == AlarmAction::Get as i32 && [AlarmType::Any as i32, *alarm].contains(&request.alarm)
+            })
+            .map(|alarm| AlarmMember { member_id: status.id.0.into(), alarm });
+        Ok(AlarmResponse { header: self.header(revision), alarms: alarms.collect() })
+    }
+
+    pub(super) async fn check_health(&self, request: HealthCheckRequest) -> Result<HealthCheckResponse, Status> {
+        match self.serving_status(&request) {
+            SERVICE_UNKNOWN => Err(Status::not_found("unknown service")),
+            status => Ok(HealthCheckResponse { status }),
+        }
+    }
+
+    /// Sends the current status, and then each change.
+    pub(super) async fn watch_health(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
+        let request = input.only(&self.memory).await?;
+        let mut sent = None;
+        loop {
+            let status = self.serving_status(&request);
+            if sent.replace(status) != Some(status) {
+                output.send([HealthCheckResponse { status }], &self.memory).await?;
+            }
+            if let Ok(cancelled) = timeout(self.server.store.inbox.options().election_timeout, output.cancelled()).await
+            {
+                return Err(cancelled);
+            }
+        }
+    }
+
+    /// Clients leave a server that is not serving, so an election does not count. As in etcd, only the whole server has a status.
+    fn serving_status(&self, request: &HealthCheckRequest) -> i64 {
+        match self.server.store.inbox.check_available() {
+            _ if !request.service.is_empty() => SERVICE_UNKNOWN,
+            Ok(()) => SERVING,
+            Err(_) => NOT_SERVING,
+        }
+    }
+}
+
+const SERVING: i64 = 1;
+const NOT_SERVING: i64 = 2;
+const SERVICE_UNKNOWN: i64 = 3;
+
+/// As in etcd.
+const BLOB_BYTES: usize = 32 << 10;
+
+/// The memory of a running backup: its thread, and the parts that are read, queued and sent.
+const BACKUP_BYTES: usize = 8 << 20;

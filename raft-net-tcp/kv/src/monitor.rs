@@ -1,0 +1,193 @@
+//! The probes and the metrics of a server, for all ports that speak HTTP.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_core::error::Refusal;
+use raft_core::status::{Readiness, Status};
+use raft_net_tcp::{Error, Inbox, Rejection, ServerError, Tcp};
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use crate::local::StoreMachine;
+
+#[cfg(feature = "etcd")]
+pub(crate) mod calls;
+mod metrics;
+
+/// Answers the requests of monitoring systems, as etcd does. The etcd port has one; create another for an HTTP server of your own.
+///
+/// | path | response |
+/// |---|---|
+/// | `/livez` | 200 while the server runs or repairs its files |
+/// | `/readyz` | 200 while it has a leader and has caught up, else 503 with the reason |
+/// | `/health` | the same in JSON, but an alarm also gives 503, unless `exclude` names it. `serializable=true` needs no leader |
+/// | `/metrics` | numbers for Prometheus |
+#[derive(Clone)]
+pub struct Monitor {
+    inbox: Inbox,
+    tcp: Tcp,
+    recorded: Option<RecordedMetrics>,
+}
+
+/// Returns what the program's recorder for the crate `metrics` has collected, in the text format of Prometheus.
+pub type RecordedMetrics = Arc<dyn Fn() -> String + Send + Sync>;
+
+/// An HTTP response of a [`Monitor`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MonitorResponse {
+    /// Whether the status is 200. Otherwise it is 503.
+    pub is_ok: bool,
+    /// The header `Content-Type`.
+    pub content_type: &'static str,
+    /// It contains no keys or values.
+    pub body: String,
+}
+
+/// A condition that etcd reports as an alarm. Here it lasts exactly as long as its cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Alarm {
+    NoSpace,
+    Corrupt,
+}
+
+impl Monitor {
+    /// The upper bounds of the buckets for durations, in seconds, as in etcd.
+    pub const DURATION_BUCKETS: [f64; 14] =
+        [0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048, 4.096, 8.192];
+
+    /// For a server from [`spawn`](crate::spawn). Without `recorded`, the metrics lack those of [`raft_net_tcp`](raft_net_tcp#metrics).
+    #[must_use]
+    pub fn new(inbox: Inbox, tcp: Tcp, recorded: Option<RecordedMetrics>) -> Self {
+        metrics::register_rare_events();
+        Self { inbox, tcp, recorded }
+    }
+
+    /// Answers a GET request, or returns `None` for another path. `query` is the part of the URL after `?`.
+    pub async fn respond(&self, path: &str, query: &str) -> Option<MonitorResponse> {
+        let text = match path {
+            "/livez" => in_time(self.check_live()).await.map(|()| "ok\n".into()),
+            "/readyz" => in_time(self.check_ready()).await.map(|()| "ok\n".into()),
+            "/metrics" => in_time(self.metrics()).await,
+            "/health" => {
+                let checked = in_time(self.check_health(query)).await;
+                let is_ok = checked.is_ok();
+                let reason =
+                    checked.err().unwrap_or_default().replace(|c: char| c.is_control() || "\"\\".contains(c), " ");
+                let body = format!(r#"{{"health":"{is_ok}","reason":"{reason}"}}"#);
+                return Some(MonitorResponse { is_ok, content_type: "application/json", body });
+            }
+            _ => return None,
+        };
+        let content_type = "text/plain; version=0.0.4; charset=utf-8";
+        Some(MonitorResponse { is_ok: text.is_ok(), content_type, body: text.unwrap_or_else(|reason| reason + "\n") })
+    }
+
+    /// A server that opens or repairs its files must not be killed.
+    async fn check_live(&self) -> Result<(), Error> {
+        if self.is_recovering() { Ok(()) } else { self.status().await.map(drop) }
+    }
+
+    async fn check_ready(&self) -> Result<(), String> {
+        readiness(&self.settled_status().await?)
+    }
+
+    async fn check_health(&self, query: &str) -> Result<(), String> {
+        let has = |name, value| query.split('&').any(|pair| pair.split_once('=') == Some((name, value)));
+        let is_excluded = |alarm: &Alarm| has("exclude", alarm.name());
+        if let Some(alarm) = self.inbox.status().borrow().iter().flat_map(Alarm::all_of).find(|it| !is_excluded(it)) {
+            return Err(format!("ALARM {}", alarm.name()));
+        }
+        // Older releases of kubeadm use this as the liveness probe.
+        if has("serializable", "true") {
+            return self.check_live().await.map_err(|error| error.to_string());
+        }
+        match self.settled_status().await? {
+            Status { readiness: Readiness::NoLeader, .. } => Err("RAFT NO LEADER".into()),
+            status => readiness(&status),
+        }
+    }
+
+    async fn metrics(&self) -> Result<String, Error> {
+        /// Strangers may ask for the metrics.
+        static THREAD: Semaphore = Semaphore::const_new(1);
+        let raft = self.status().await?;
+        let status = self.tcp.status(&self.inbox).await?;
+        let store = timeout(SHORT_WAIT, self.inbox.read_local(|store: &StoreMachine| store.machine().status())).await;
+        let quota = self.inbox.options().limits.max_state_bytes;
+        let text = metrics::of_status(&status, &raft, store.ok().and_then(Result::ok), quota);
+        #[cfg(feature = "etcd")]
+        let text = text + &calls::text(&self.inbox).await;
+        let recorded = self.recorded.clone();
+        let thread = THREAD.acquire().await;
+        let rendered = spawn_blocking(move || {
+            let _thread = thread;
+            metrics::with_names_of_etcd(&(text + &recorded.map(|render| render()).unwrap_or_default()))
+        });
+        rendered.await.map_err(|_| ServerError::ShutDown.into())
+    }
+
+    /// After an election, a server needs a few ticks to confirm that it has caught up. That must not fail a probe.
+    async fn settled_status(&self) -> Result<Status, String> {
+        let is_settled = |it: &Option<Status>| it.as_ref().is_none_or(|it| it.readiness != Readiness::CatchingUp);
+        drop(timeout(SHORT_WAIT, self.inbox.status().wait_for(is_settled)).await);
+        self.status().await.map_err(|error| error.to_string())
+    }
+
+    /// Asks the event loop, because the published status of a blocked server is out of date.
+    async fn status(&self) -> Result<Status, Error> {
+        if self.is_recovering() {
+            return Err(Rejection::Recovering.into());
+        }
+        self.inbox.inspect(|server| server.status()).await
+    }
+
+    fn is_recovering(&self) -> bool {
+        self.inbox.status().borrow().is_none()
+    }
+}
+
+impl fmt::Debug for Monitor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Monitor").field("inbox", &self.inbox).finish_non_exhaustive()
+    }
+}
+
+impl Alarm {
+    pub(crate) fn all_of(status: &Status) -> impl Iterator<Item = Self> + use<> {
+        let is_full = !status.has_free_space || status.growth_refusal.as_ref().is_some_and(lacks_space);
+        let is_corrupt = status.readiness == Readiness::StatesDiffer;
+        is_full.then_some(Self::NoSpace).into_iter().chain(is_corrupt.then_some(Self::Corrupt))
+    }
+
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::NoSpace => "NOSPACE",
+            Self::Corrupt => "CORRUPT",
+        }
+    }
+}
+
+pub(crate) const fn lacks_space(refusal: &Refusal) -> bool {
+    matches!(refusal, Refusal::DiskFull | Refusal::QuotaExceeded { .. })
+}
+
+fn readiness(status: &Status) -> Result<(), String> {
+    match status {
+        Status { fault: Some(fault), .. } => Err(fault.to_string()),
+        Status { readiness: Readiness::Ready, .. } => Ok(()),
+        Status { readiness, .. } => Err(readiness.to_string()),
+    }
+}
+
+async fn in_time<T>(check: impl Future<Output = Result<T, impl fmt::Display>>) -> Result<T, String> {
+    let checked = timeout(RESPONSE_TIME_MAX, check).await.map_err(|_| "the server does not respond")?;
+    checked.map_err(|reason| reason.to_string())
+}
+
+/// A probe of Kubernetes waits for one second by default.
+const SHORT_WAIT: Duration = Duration::from_millis(500);
+
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(10);
