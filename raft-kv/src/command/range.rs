@@ -22,6 +22,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{KeyRecord, RecordMeta, Value};
+use crate::literal::Literal;
 
 /// The canonical keys from `start` up to, but without, `end`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -103,6 +104,17 @@ impl KeyRange {
         let last = std::iter::from_fn(|| end.pop()).find_map(|byte| byte.checked_add(1));
         end.extend(last);
         Self { start: Bytes::copy_from_slice(prefix), end: last.map(|_| end.into()) }
+    }
+
+    /// The keys of type bytes in a range of etcd. An empty `range_end` means one key, and a zero byte means no end.
+    #[must_use]
+    pub fn of_etcd(key: &[u8], range_end: &[u8]) -> Self {
+        let start = Literal::key_of_bytes(key);
+        match range_end {
+            [] => Self::key(&start),
+            [0] => Self { start: start.into(), ..Self::prefix(&Literal::key_of_bytes(b"")) },
+            end => Self { start: start.into(), end: Some(Literal::key_of_bytes(end).into()) },
+        }
     }
 
     /// The keys of this range that are greater than a key.

@@ -1,4 +1,4 @@
-//! Reads a file of `etcdctl snapshot save`. `bolt.rs` and `protobuf.rs` have its encodings.
+//! Reads a file of `etcdctl snapshot save`. `bolt.rs` and `protobuf.rs` have its encodings, and `users.rs` its users.
 //!
 //! | bucket | key | value |
 //! |---|---|---|
@@ -23,9 +23,11 @@ use super::store::Store;
 use super::stored::{Slot, StoredValue};
 use crate::command::{KEY_BYTES_MAX, Lease, LeaseId, Lifetime, RecordMeta, TEXT_BYTES_MAX, Value};
 use crate::literal::Literal;
+use crate::users::UserError;
 
 mod bolt;
 mod protobuf;
+mod users;
 
 use bolt::BoltFile;
 use protobuf::Fields;
@@ -57,6 +59,14 @@ pub enum ImportError {
         /// The length of the value.
         value_bytes: usize,
     },
+    /// A user or role exceeds a limit of the store.
+    #[error("the user or role \"{name}\" cannot be imported ({cause}). Change this in etcd, and save another snapshot")]
+    User {
+        /// The beginning of the name, with escapes.
+        name: String,
+        /// The reason.
+        cause: UserError,
+    },
     /// The data needs more memory than the quota allows.
     #[error("the first {keys} keys already exceed the quota of {} MiB: raise it on all servers", .quota >> 20)]
     AboveQuota {
@@ -78,12 +88,13 @@ struct Importer {
 
 impl KvMachine {
     /// Reads the newest revision in a file of `etcdctl snapshot save`. Keys and values become bytes literals, and keep their
-    /// revisions, versions and leases. Each lease starts again with its whole TTL. The result depends only on the file.
+    /// revisions, versions and leases. Each lease starts again with its whole TTL. Users keep their passwords and roles.
+    /// The result depends only on the file.
     ///
     /// The file is read twice, first for its checksum, and is never in memory as a whole. `progress` receives rising percentages.
     ///
     /// # Errors
-    /// The file is no complete snapshot, a pair is too large, or the state needs more than `quota` bytes.
+    /// The file is no complete snapshot, a pair or user exceeds a limit, or the state needs more than `quota` bytes.
     pub fn from_etcd_snapshot(
         file: impl Read + Seek,
         quota: Option<u64>,
@@ -94,6 +105,7 @@ impl KvMachine {
             return Err(ImportError::Damaged("it has no bucket of keys"));
         }
         let mut importer = Importer::new(quota);
+        importer.store.users = users::read(&mut file)?.into();
         file.visit_backwards("lease", |_, lease| importer.add_lease(lease))?;
         file.visit_backwards("key", |revision, pair| importer.add_change(revision, pair))?;
         // A compaction may have removed the newest change, if that was a deletion.
@@ -152,8 +164,7 @@ impl Importer {
             return Err(ImportError::Damaged("a key has invalid revisions"));
         }
         if canonical.len() > KEY_BYTES_MAX || value.len() > TEXT_BYTES_MAX {
-            let shown = key.get(..SHOWN_KEY_BYTES).unwrap_or(key).escape_ascii().to_string();
-            return Err(ImportError::TooLarge { key: shown, key_bytes: key.len(), value_bytes: value.len() });
+            return Err(ImportError::TooLarge { key: shown(key), key_bytes: key.len(), value_bytes: value.len() });
         }
         // etcd, too, keeps a key whose lease is missing.
         let lifetime = self.store.timers.lease(LeaseId(lease)).map_or(Lifetime::Permanent, |it| Lifetime::Lease(it.id));
@@ -186,6 +197,10 @@ impl Importer {
     }
 }
 
+fn shown(name: &[u8]) -> String {
+    name.get(..SHOWN_BYTES_MAX).unwrap_or(name).escape_ascii().to_string()
+}
+
 /// An imported state takes the place of the first block.
 const IMPORTED_AT: LogIndex = LogIndex(1);
 
@@ -194,7 +209,7 @@ const REVISION_BYTES: usize = 17;
 /// The limit of etcd.
 const TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
 
-const SHOWN_KEY_BYTES: usize = 200;
+const SHOWN_BYTES_MAX: usize = 200;
 
 #[cfg(test)]
 mod tests;

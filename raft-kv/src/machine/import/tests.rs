@@ -5,6 +5,8 @@ use raft_core::{StateMachine as _, Term};
 use sha2::{Digest as _, Sha256};
 
 use super::*;
+use crate::command::KeyRange;
+use crate::users::{Access, Permission, UserQuery, UserReply};
 
 /// The script beside it lists its contents.
 const SNAPSHOT: &[u8] = include_bytes!("../../../tests/etcd/snapshot.db");
@@ -19,6 +21,10 @@ fn changed(at: usize, bytes: &[u8]) -> Vec<u8> {
     let mut file = SNAPSHOT[..SNAPSHOT.len() - 32].to_vec();
     file[at..at + bytes.len()].copy_from_slice(bytes);
     [&file[..], &Sha256::digest(&file)[..]].concat()
+}
+
+fn value_offset(key: &str) -> usize {
+    SNAPSHOT.windows(key.len()).position(|it| it == key.as_bytes()).unwrap() + key.len()
 }
 
 fn revision(number: u8, mark: &str) -> Vec<u8> {
@@ -60,6 +66,21 @@ fn the_newest_pairs_keep_their_revisions_versions_and_leases() {
 }
 
 #[test]
+fn users_keep_their_passwords_and_roles_and_stay_on_or_off() {
+    let users = import(SNAPSHOT).unwrap().store.users;
+    let names = |names: &[&str]| Ok(UserReply::Names(names.iter().map(ToString::to_string).collect()));
+    assert_eq!(users.answer(&UserQuery::Users), names(&["alice", "certificate", "root"]));
+    assert_eq!(users.answer(&UserQuery::User { user: "alice".into() }), names(&["app"]));
+    let granted = [("changed", "", Access::Read), ("leased", "leasee", Access::Write), ("x", "\0", Access::ReadWrite)]
+        .map(|(key, end, access)| Permission { keys: KeyRange::of_etcd(key.as_bytes(), end.as_bytes()), access });
+    assert_eq!(users.answer(&UserQuery::Role { role: "app".into() }), Ok(UserReply::Permissions(granted.into())));
+    let hash = users.password("alice").unwrap();
+    assert!(hash.log_in("alice", b"secret").is_some() && hash.log_in("alice", b"root").is_none());
+    assert!(users.is_enabled() && users.password("certificate").is_none());
+    assert!(!import(&changed(value_offset("authEnabled"), &[0])).unwrap().users().is_enabled());
+}
+
+#[test]
 fn an_imported_lease_expires_after_its_whole_ttl() {
     let mut machine = import(SNAPSHOT).unwrap();
     for (seconds, gap, keys) in [(0, Some(TimeGap::Election), 7), (599, None, 7), (600, None, 5)] {
@@ -72,8 +93,7 @@ fn an_imported_lease_expires_after_its_whole_ttl() {
 fn k2_an_import_continues_above_a_revision_that_only_a_compaction_records() {
     let high = 1_u64 << 60;
     for name in ["finishedCompactRev", "scheduledCompactRev"] {
-        let at = SNAPSHOT.windows(name.len()).position(|it| it == name.as_bytes()).unwrap() + name.len();
-        let mut machine = import(&changed(at, &high.to_be_bytes())).unwrap();
+        let mut machine = import(&changed(value_offset(name), &high.to_be_bytes())).unwrap();
         machine.advance(LogIndex(2), LogTime { gap: Some(TimeGap::Recovery(Term(7))), ..LogTime::default() });
         assert!(machine.status().compact_revision > high + 1);
     }

@@ -216,12 +216,7 @@ pub(super) fn key_bytes(canonical: &Bytes) -> Bytes {
 
 /// Contains only keys of type bytes.
 pub(super) fn key_range(key: &[u8], range_end: &[u8]) -> KeyRange {
-    let start = Literal::key_of_bytes(key);
-    match range_end {
-        [] => KeyRange::key(&start),
-        [0] => KeyRange { start: start.into(), ..key_prefix(b"") },
-        end => KeyRange { start: start.into(), end: Some(Literal::key_of_bytes(end).into()) },
-    }
+    KeyRange::of_etcd(key, range_end)
 }
 
 pub(super) fn key_prefix(prefix: &[u8]) -> KeyRange {
