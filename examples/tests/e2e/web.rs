@@ -104,7 +104,7 @@ fn a_server_reports_its_health_and_metrics() {
     cluster.start_server(1);
     wait_for("the port", || std::net::TcpStream::connect(("127.0.0.1", port)).ok());
     assert!(get("/livez").starts_with("HTTP/1.1 200"));
-    let response = get("/readyz");
+    let response = wait_for("the files to open", || Some(get("/readyz")).filter(|it| !it.contains("restoring")));
     assert!(response.starts_with("HTTP/1.1 503") && response.ends_with("there is no leader\n"), "{response}");
     cluster.options.clear();
     cluster.start_server(2);
