@@ -283,6 +283,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let has_space = self.has_space_for(&message);
         match &message.body {
             Body::AppendEntries(append) if append.entries.is_empty() => {}
+            // It follows a gap, so it does not replace the dropped entries.
+            Body::AppendEntries(append) if has_space && append.prev_log_index > self.node.log().last().index => {}
             body if body.carries_data() => self.is_dropping_data = !has_space,
             _ => {}
         }

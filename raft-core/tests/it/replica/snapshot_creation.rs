@@ -299,6 +299,25 @@ fn d6_a_full_disk_accepts_only_commands_that_it_already_has() {
     assert_eq!(send(&mut servers, 2), (last + 1, 2, 1));
 }
 
+/// After a response, the leader would send the dropped entry again at once.
+#[test]
+fn d6_a_full_disk_ignores_probes_although_a_later_entry_needs_no_space() {
+    let mut servers = Servers::plain_with(3, |_, _| ());
+    let last = servers[2].status().last_index.0;
+    let responses = |servers: &mut Servers, previous: u64, payload: Option<Payload>| {
+        let entry = payload.map(|payload| Entry { index: LogIndex(previous + 1), term: Term(1), payload });
+        receive(&mut servers[2], message(1, 2, 1, append_entries((1, previous), Vec::from_iter(entry), last)));
+        servers[2].poll();
+        servers[2].transport_mut().drain(..).count()
+    };
+    servers[2].storage_mut().is_full = true;
+    assert_eq!(responses(&mut servers, last, Some(Payload::Command(Bytes::from_static(b"one")))), 0);
+    assert_eq!(responses(&mut servers, last + 1, Some(Payload::Noop)), 1);
+    assert_eq!(responses(&mut servers, last, None), 0);
+    servers[2].storage_mut().is_full = false;
+    assert_eq!(responses(&mut servers, last, None), 1);
+}
+
 /// The part of the snapshot that the storage has.
 fn snapshot_content(servers: &mut Servers, index: u64) -> Result<Bytes, StorageError> {
     servers[1].storage_mut().snapshot_chunk(LogIndex(index), 0, 100)
