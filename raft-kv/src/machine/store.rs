@@ -263,7 +263,7 @@ impl Store {
             expired = expired.saturating_add(self.revoke_lease(id).unwrap_or(0).max(1));
             self.commit();
         }
-        while let Some(canonical) = self.timers.due_key(time.unix) {
+        while let Some(canonical) = self.timers.pop_due_key(time.unix) {
             mark!(KeyExpired);
             self.remove(canonical);
         }

@@ -116,8 +116,9 @@ impl Timers {
         self.lease_deadlines.first().filter(|(deadline, _)| *deadline <= now).map(|(_, id)| *id)
     }
 
-    pub(super) fn due_key(&self, unix: Duration) -> Option<CanonicalKey> {
-        self.key_dates.first().filter(|(date, _)| *date <= unix).map(|(_, canonical)| canonical.clone())
+    pub(super) fn pop_due_key(&mut self, unix: Duration) -> Option<CanonicalKey> {
+        self.next_date().filter(|date| *date <= unix)?;
+        self.key_dates.pop_first().map(|(_, canonical)| canonical)
     }
 }
 
