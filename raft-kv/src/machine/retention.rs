@@ -22,7 +22,7 @@ pub(super) struct Retention {
     aged: u64,
     /// The number of revisions that were lost before that age, or that gave way to the keys and values.
     pub(super) lost_early: u64,
-    /// The size of the changes in the current [`BURST_INTERVAL`], and the log time at which that ends.
+    /// The size of the changes in the current [`GRACE_PERIOD`], and the log time at which that ends.
     burst: (u64, Duration),
     /// The size of the allowance, and the log time at which it ends.
     allowance: Option<(u64, Duration)>,
@@ -58,7 +58,7 @@ impl Retention {
             (_, None) => {}
         }
         if self.burst.1 <= now {
-            self.burst = (0, now.saturating_add(BURST_INTERVAL));
+            self.burst = (0, now.saturating_add(GRACE_PERIOD));
         }
         self.burst.0 = self.burst.0.saturating_add(new.bytes);
         let limit = self.limits.bytes_beside(data_bytes);
@@ -66,9 +66,12 @@ impl Retention {
         // A single revision is allowed in any case: its old records were in memory before.
         let needed = self.burst.0.min(burst_max).max(new.bytes);
         let (allowed, until) = self.allowance.unwrap_or_default();
-        if needed > limit / 2 && needed >= allowed {
+        // New data can lower the limit before the watchers have read this revision.
+        let is_burst = needed > self.limits.bytes_beside(u64::MAX) / 2;
+        // Smaller bursts must not prolong the allowance of a huge revision forever.
+        if is_burst && allowed <= needed.max(burst_max) {
             let grace = GRACE_PERIOD.saturating_add(Duration::from_secs(new.changes / WATCHED_PER_SECOND));
-            self.allowance = Some((needed, until.max(now.saturating_add(grace))));
+            self.allowance = Some((needed.max(allowed), until.max(now.saturating_add(grace))));
         }
     }
 
@@ -115,8 +118,6 @@ pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// A large revision gets one more second for this number of changes.
 const WATCHED_PER_SECOND: u64 = 16_000;
-
-const BURST_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The allowance for a burst is at most this multiple of the limit.
 const BURST_LIMITS_MAX: u64 = 3;

@@ -43,13 +43,16 @@ async fn p8_p9_the_store_keeps_its_promises_under_pressure() {
         redis: cluster.servers.redis_port(id),
         etcd: cluster.port(id),
     });
+    let load = Load::start(seed, ports);
     let result = tokio::select! {
-        result = write_and_watch(&etcd, Load::start(seed, ports)) => result,
+        result = write_and_watch(&etcd) => result,
         error = keep_lease(&etcd, lease, term) => Err(error),
         error = watch_memory(&cluster) => Err(error),
     };
+    let has_sent_each_kind = load.finish();
     println!("peak memory in MiB: {:?}", peak_memory(&cluster));
     let version = result.inspect_err(|_| cluster.servers.print_logs(20)).unwrap();
+    assert!(has_sent_each_kind);
     assert_eq!(etcd.range(prefix("held")).await.count, 1);
     assert_eq!(cluster.servers.converged()["term"], term);
 
@@ -64,7 +67,7 @@ async fn p8_p9_the_store_keeps_its_promises_under_pressure() {
 }
 
 /// Writes one key again and again, and expects each version in a watch. Returns the last one.
-async fn write_and_watch(etcd: &Etcd, _load: Load) -> Result<i64, String> {
+async fn write_and_watch(etcd: &Etcd) -> Result<i64, String> {
     let end = Instant::now() + Duration::from_mins(minutes_to_run(10));
     let mut watch = etcd.watch("polite", 0).await;
     let (mut version, mut refused, mut slowest) = (0, 0, Duration::ZERO);

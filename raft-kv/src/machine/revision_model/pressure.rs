@@ -57,6 +57,20 @@ fn k1_the_history_stays_within_its_space_and_gives_way_to_the_data() {
 }
 
 #[test]
+fn p8_a_full_store_keeps_the_last_second_of_steady_overwrites_for_watchers() {
+    let mut run = with_quota(MIB);
+    (0..105).for_each(|key| put(&mut run, key, 10_000));
+    for round in 0..50 {
+        run.time.now += Duration::from_millis(100);
+        run.wait(0);
+        put(&mut run, 0, 10_000);
+        let status = run.machine.status();
+        assert!(status.compact_revision <= status.revision - 10, "{round}: {status:?}");
+        assert!(status.history_bytes <= MIB / 4);
+    }
+}
+
+#[test]
 fn k1_each_value_is_held_once_in_memory_and_in_a_snapshot() {
     let mut run = Run::new();
     (0..3).for_each(|_| put(&mut run, 0, 1000));

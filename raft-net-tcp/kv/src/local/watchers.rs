@@ -76,23 +76,23 @@ impl LocalStore {
         })
     }
 
+    /// Each turn dispatches all new changes, which is faster than applying them. With a page per turn, costly reads of other clients
+    /// would leave the dispatcher behind the history, and end all watches (fault P8).
     async fn dispatch(self, watchers: Arc<Mutex<Watchers>>) {
-        let dispatch_page = |store: &KvMachine| {
+        let dispatch_all = |store: &KvMachine| {
             let Watchers { dispatcher, woken, checked_users } = &mut *lock(&watchers);
             let wake = |id| woken.get(&id).into_iter().for_each(|watcher| watcher.notify_one());
             let users = store.users().is_enabled().then(|| store.users().revision());
             if std::mem::replace(checked_users, users) != users {
                 dispatcher.wake_all(wake);
             }
-            dispatcher.dispatch(store, wake)
+            while dispatcher.dispatch(store, wake) {}
         };
         loop {
             let applied = self.inbox.applied();
-            match self.read(Consistency::Local, dispatch_page).await {
-                Ok(true) => yield_now().await,
-                // After an error, the server is unavailable until it applies entries again.
-                Ok(false) | Err(_) => applied.await,
-            }
+            // After an error, the server is unavailable until it applies entries again.
+            drop(self.read(Consistency::Local, dispatch_all).await);
+            applied.await;
         }
     }
 }

@@ -23,8 +23,11 @@ use tokio::sync::oneshot;
 
 use super::*;
 
-/// Runs on a thread of its own. Dropping it ends the clients, and prints the numbers of their requests.
-pub(super) struct Load(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
+/// Runs on a thread of its own.
+pub(super) struct Load {
+    stop: oneshot::Sender<()>,
+    thread: JoinHandle<usize>,
+}
 
 #[derive(Clone, Copy)]
 pub(super) struct Ports {
@@ -59,16 +62,15 @@ impl Load {
                 }
             });
             println!("requests begun: {:#?}", counts.borrow());
+            counts.take().len()
         });
-        Self(Some((stop, thread)))
+        Self { stop, thread }
     }
-}
 
-impl Drop for Load {
-    fn drop(&mut self) {
-        let (stop, thread) = self.0.take().unwrap();
-        drop(stop);
-        thread.join().unwrap();
+    /// Ends the clients, and prints the numbers of their requests. Returns whether each kind was among them.
+    pub(super) fn finish(self) -> bool {
+        drop(self.stop);
+        self.thread.join().unwrap() == KINDS
     }
 }
 
@@ -237,6 +239,9 @@ impl Burst<'_> {
         *self.counts.borrow_mut().entry(name).or_default() += requests;
     }
 }
+
+/// The kinds of requests, and hang-ups.
+const KINDS: usize = 22;
 
 const CLIENTS: u64 = 6;
 
