@@ -88,10 +88,6 @@ pub struct ServerArgs {
     /// Accept Redis clients on this port. Their keys and values are bytes: SET k v is the same as put b'k' b'v'
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) resp_port: Option<u16>,
-    /// Redis clients must send this password with AUTH. Set it in the environment or in the file of --config: other users of
-    /// this machine can read the command line
-    #[arg(long, value_name = "PASSWORD")]
-    pub(crate) resp_password: Option<String>,
     /// Accept etcd clients on this port, with gRPC and JSON. Their keys and values are bytes. Needs a build with --features etcd
     #[arg(long, value_name = "PORT", value_parser = etcd_port)]
     pub(crate) etcd_port: Option<u16>,
@@ -234,7 +230,6 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     drop(tls.as_ref().map(Tls::reload));
     let front_ends = FrontEnds {
         redis_port: args.resp_port,
-        redis_password: args.resp_password.clone(),
         etcd_port: args.etcd_port,
         etcd_urls: args.client_ports.etcd_advertise.clone(),
         listen: args.client_ports.client_listen,

@@ -191,8 +191,10 @@ impl Tcp {
             let accepting = listener.accept(move |socket| {
                 let (tcp, authenticate) = (tcp.clone(), authenticate.clone());
                 async move {
+                    let host = anonymous::host(socket.peer_addr()?.ip());
                     let (socket, name) = tls::accept_on_port(&tcp.options, socket, protocols).await?;
-                    authenticate(AcceptedSocket { socket, name, needs_password, buffers: tcp.buffers.share() }).await;
+                    authenticate(AcceptedSocket { socket, host, name, needs_password, buffers: tcp.buffers.share() })
+                        .await;
                     Ok(())
                 }
             });

@@ -106,9 +106,6 @@ fn describe(command: &Command, matches: &ArgMatches) -> Vec<String> {
             _ if default == Some(arg.get_default_values()) => "default",
             _ => "file",
         };
-        if id == "resp_password" {
-            return Some(format!("# resp-password is set  # {source}"));
-        }
         Some(format!("{} = {:?}  # {source}", id.replace('_', "-"), values.join(",")))
     };
     let mut lines: Vec<String> =

@@ -35,8 +35,9 @@ fn c7_exec_fails_after_a_watch_without_a_leader() {
 #[test]
 fn c7_exec_fails_after_a_refused_watch() {
     let mut cluster = Cluster::new(1);
-    (cluster.redis, cluster.options) = (true, vec!["--resp-password=secret"]);
+    cluster.redis = true;
     cluster.start_all();
+    cluster.enable_users(&[("default", raft_kv::users::Access::ReadWrite, "")]);
     let connection = &mut connect(cluster.redis_port(1)).unwrap();
     let watch = |keys: u32, connection: &mut Connection| cmd("WATCH").arg(Vec::from_iter(0..keys)).exec(connection);
     assert!(watch(1, connection).is_err());

@@ -32,6 +32,7 @@ mod redis_clients;
 mod redis_differential;
 mod redis_keys;
 mod redis_tools;
+mod redis_users;
 mod resources;
 mod revisions;
 mod routes;

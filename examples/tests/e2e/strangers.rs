@@ -27,12 +27,13 @@ fn first_line(mut socket: &TcpStream, request: &str) -> String {
 /// Returns the HTTP port too.
 fn start() -> (Cluster, Process, u16) {
     let (mut cluster, http_port) = (Cluster::new(1), free_ports(1) + 1);
-    (cluster.redis, cluster.options) = (true, vec!["--resp-password=secret"]);
+    cluster.redis = true;
     let (server, mut limited) = (cluster.server_command(1), Command::new("sh"));
     limited.arg("-c").arg(format!("ulimit -n {FILES_MAX} && exec \"$0\" \"$@\"")).arg(server.get_program());
     let server = Process::start(limited.args(server.get_args()).arg(format!("--http=127.0.0.1:{http_port}")));
     server.wait_for_log("monitoring on");
     cluster.client(1, &["put", "0", "0"]).ok();
+    cluster.enable_users(&[("default", raft_kv::users::Access::ReadWrite, "")]);
     (cluster, server, http_port)
 }
 
@@ -46,7 +47,7 @@ fn n14_idle_strangers_on_all_ports_lock_out_nobody() {
 
     let ports = [cluster.base_port + 1, cluster.redis_port(1), http_port];
     let strangers = ports.map(|port| (0..FILES_MAX).map(|_| connect(port)).collect::<Vec<_>>());
-    cluster.client(1, &["put", "1", "1"]).ok();
+    cluster.client(1, &["--user=root:secret", "put", "1", "1"]).ok();
     assert_eq!(first_line(&known, "PING\r\n"), "+PONG\r\n");
     assert_eq!(first_line(&connect(cluster.redis_port(1)), "AUTH secret\r\n"), "+OK\r\n");
     assert_eq!(first_line(&http(http_port, "GET /livez", "", "").unwrap(), ""), "HTTP/1.1 200 OK\r\n");
@@ -54,7 +55,7 @@ fn n14_idle_strangers_on_all_ports_lock_out_nobody() {
 
     strangers.into_iter().flatten().for_each(|mut stranger| drop(stranger.write_all(&[0xff; 64])));
     server.wait_for_log("refused a connection");
-    cluster.client(1, &["put", "2", "2"]).ok();
+    cluster.client(1, &["--user=root:secret", "put", "2", "2"]).ok();
     assert!(server.log_line_count("refused a connection") < 20);
 }
 

@@ -15,9 +15,11 @@ use serde_json::Value;
 
 mod proxy;
 mod registers;
+mod users;
 
 pub use proxy::Proxy;
 pub use registers::{CheckingClients, KeyLoad};
+pub use users::PASSWORD;
 
 /// Long enough for a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);

@@ -6,19 +6,18 @@ use std::time::Duration;
 use raft_core::{LogIndex, NodeId};
 use raft_kv::log::ClusterId;
 use raft_kv::store::{Key, KvCommand, Operation, Outcomes};
+use raft_kv::users::Access;
 use raft_net_tcp::internals::handshake::Role;
 use raft_net_tcp::internals::{ClientConnection, Identity};
 use raft_net_tcp::{Client, ClientError, ClientOptions, Tls};
 use raft_typed::session::{OperationId, SessionReply};
 
-use crate::support::{Cluster, program, run_program};
-
-const SECRET: &str = "a long password";
+use crate::support::{Cluster, PASSWORD, program, run_program};
 
 fn cluster() -> Cluster {
     let mut cluster = Cluster::new(3);
     cluster.create_certificates(2);
-    (cluster.redis, cluster.options) = (true, vec!["--resp-password", SECRET]);
+    cluster.redis = true;
     cluster.start_all();
     cluster
 }
@@ -111,8 +110,10 @@ async fn c6_a_session_belongs_to_the_certificate_that_opened_it() {
 
 #[test]
 #[ignore = "needs redis-cli"]
-fn redis_clients_need_a_certificate_and_the_password() {
+fn redis_clients_need_a_certificate_and_a_user() {
     let cluster = cluster();
+    cluster.enable_users(&[("default", Access::ReadWrite, ""), ("client-2", Access::Read, "k")]);
+    cluster.converged();
     let file = |name: &str| cluster.certificates().join(name).display().to_string();
     let (ca, cert, key) = (file("ca.pem"), file("client-1.pem"), file("client-1.key"));
     let port = cluster.redis_port(2).to_string();
@@ -123,10 +124,13 @@ fn redis_clients_need_a_certificate_and_the_password() {
     };
     let certified = ["--cert", &cert, "--key", &key];
     assert!(cli(&certified, "get k").stdout.contains("NOAUTH"));
-    let authenticated = [&certified[..], &["--no-auth-warning", "-a", SECRET]].concat();
+    let authenticated = [&certified[..], &["--no-auth-warning", "-a", PASSWORD]].concat();
     assert_eq!(cli(&authenticated, "set k v").stdout, "OK\n");
     assert_eq!(cli(&authenticated, "get k").stdout, "v\n");
-    let without = cli(&["--no-auth-warning", "-a", SECRET], "get k");
+    let reader = ["--cert", &file("client-2.pem"), "--key", &file("client-2.key")];
+    assert_eq!(cli(&reader, "get k").stdout, "v\n");
+    assert!(cli(&reader, "set k w").stdout.starts_with("NOPERM"));
+    let without = cli(&["--no-auth-warning", "-a", PASSWORD], "get k");
     assert!(!without.stdout.contains('v') && !without.status.success(), "{}{}", without.stdout, without.stderr);
 }
 

@@ -18,6 +18,8 @@ pub(crate) mod history_limit;
 pub(crate) mod login;
 #[cfg(any(feature = "etcd", feature = "redis"))]
 pub(crate) mod open_connections;
+#[cfg(any(feature = "etcd", feature = "redis"))]
+mod port_callers;
 mod strangers;
 pub(crate) mod watchers;
 

@@ -12,10 +12,9 @@
 //!
 //! Clients can connect to any server, and reads are linearizable on all of them. `docs/REDIS.md` lists the differences from Redis.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use raft_net_tcp::{ConnectionLimits, Inbox, Tcp, TcpError};
 use tracing::info;
@@ -43,24 +42,29 @@ use crate::local::open_connections::OpenConnections;
 struct RedisServer {
     limits: ConnectionLimits,
     store: LocalStore,
-    password: Option<Arc<str>>,
-    cursors: RefCell<ScanCursors>,
+    cursors: ScanCursors,
     open: OpenConnections,
 }
 
 /// Serves Redis clients on `address`, for the server with this inbox, whose state machine must be a
 /// [`KvMachine`](raft_kv::KvMachine) in [`Sessions`](raft_typed::session::Sessions).
-/// The port has the protections of [`Tcp::listen`]. Clients must send
-/// `password` with `AUTH`, and can then read and write all keys.
+/// The port has the protections of [`Tcp::listen`]. While [users](raft_kv::users) are on, a client is the user of its `AUTH`, or else
+/// the one that its certificate names.
 ///
 /// # Errors
 /// The address is in use, or [exposed](raft_net_tcp::TcpOptions::check_exposure). A password does not replace TLS.
-pub fn serve_redis(tcp: &Tcp, inbox: &Inbox, address: SocketAddr, password: Option<&str>) -> Result<(), TcpError> {
-    let (limits, store, password) = (tcp.limits(), LocalStore::new(inbox.clone()), password.map(Arc::from));
-    tcp.listen(inbox, address, &[], move || {
-        let (cursors, open) =
-            (RefCell::new(ScanCursors::new(rand::random())), OpenConnections::new("raft_network_redis_connections"));
-        let (server, last_id) = (Rc::new(RedisServer { limits, store, password, cursors, open }), Cell::new(0));
+pub fn serve_redis(tcp: &Tcp, inbox: &Inbox, address: SocketAddr) -> Result<(), TcpError> {
+    listen_for_redis(tcp, &LocalStore::new(inbox.clone()), address)
+}
+
+pub(crate) fn listen_for_redis(tcp: &Tcp, store: &LocalStore, address: SocketAddr) -> Result<(), TcpError> {
+    let limits = tcp.limits();
+    let own_store = store.clone();
+    tcp.listen(&store.inbox, address, &[], move || {
+        let cursors = ScanCursors::new(rand::random());
+        let open = OpenConnections::new("raft_network_redis_connections");
+        let server = Rc::new(RedisServer { limits, store: own_store, cursors, open });
+        let last_id = Cell::new(0);
         move |socket| {
             last_id.update(|id| id + 1);
             RedisConnection::new(server.clone(), socket, last_id.get()).admit()

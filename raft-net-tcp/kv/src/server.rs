@@ -15,7 +15,7 @@ use crate::local::{LocalStore, StoreMachine};
 use crate::monitor::{Monitor, RecordedMetrics};
 use crate::native::extension;
 #[cfg(feature = "redis")]
-use crate::serve_redis;
+use crate::resp::listen_for_redis;
 
 /// The ports for foreign protocols, with [these certificates](raft_net_tcp::TcpOptions::port_security). By default there are none.
 /// Their clients also decide how long the [history](raft_kv::store::HistoryLimits) must be.
@@ -25,8 +25,6 @@ pub struct FrontEnds {
     pub listen: Option<IpAddr>,
     /// The port for Redis clients. It needs the feature `redis`.
     pub redis_port: Option<u16>,
-    /// Redis clients must send this with `AUTH`.
-    pub redis_password: Option<String>,
     /// The port for the clients of etcd v3, with gRPC and JSON. It needs the feature `etcd`. Open it on all servers: a leader without
     /// it does not [announce commits](raft_net_tcp::RaftOptions::announce_commits), which delays the watches on its followers.
     pub etcd_port: Option<u16>,
@@ -51,7 +49,7 @@ pub fn spawn(
 ) -> Result<(Raft<Raw<Sessions<KvMachine>>>, Tcp), ServerError> {
     let etcd_urls = etcd_urls(&options, &front_ends);
     let history = requested_limits(&front_ends, options.raft.limits.max_state_bytes);
-    let FrontEnds { listen, redis_port, redis_password, etcd_port, recorded_metrics, .. } = front_ends;
+    let FrontEnds { listen, redis_port, etcd_port, recorded_metrics, .. } = front_ends;
     options.raft.announce_commits |= etcd_port.is_some();
     let (cluster, tls) = (options.raft.cluster.clone(), options.tcp.tls.clone());
     let tcp = Tcp::new(options.tcp);
@@ -64,7 +62,7 @@ pub fn spawn(
         inbox.spawn(move || limit_history(limited, history));
         let address = |port: Option<u16>| Some(SocketAddr::new(listen.unwrap_or(opened.local_address()?.ip()), port?));
         if let Some(address) = address(redis_port) {
-            serve_redis(&opened, &inbox, address, redis_password.as_deref())?;
+            listen_for_redis(&opened, &store, address)?;
         }
         if let Some(address) = address(etcd_port) {
             serve_etcd(
@@ -97,7 +95,7 @@ fn etcd_urls(options: &Options, front_ends: &FrontEnds) -> Vec<String> {
 }
 
 #[cfg(not(feature = "redis"))]
-fn serve_redis(_: &Tcp, _: &Inbox, _: SocketAddr, _: Option<&str>) -> Result<(), &'static str> {
+fn listen_for_redis(_: &Tcp, _: &LocalStore, _: SocketAddr) -> Result<(), &'static str> {
     Err("this server was built without a port for Redis clients: enable the feature `redis` of raft-net-kv")
 }
 

@@ -1,6 +1,7 @@
 //! A connection on a further port of a server.
 
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -16,6 +17,7 @@ use crate::tls::Socket;
 #[derive(Debug)]
 pub struct AcceptedSocket {
     pub(super) socket: Socket,
+    pub(super) host: IpAddr,
     pub(super) name: Option<String>,
     pub(super) needs_password: bool,
     pub(super) buffers: BufferShare,
@@ -24,6 +26,12 @@ pub struct AcceptedSocket {
 impl AcceptedSocket {
     /// An empty buffer may keep this capacity without [counting](Self::count_buffers) it.
     pub const IDLE_CAPACITY_MAX: usize = buffer_budget::IDLE_CAPACITY_MAX;
+
+    /// The address of the client, or its /64 network in IPv6. Use it to share a resource between hosts.
+    #[must_use]
+    pub const fn host(&self) -> IpAddr {
+        self.host
+    }
 
     /// The common name in the verified certificate of the client.
     #[must_use]

@@ -41,7 +41,7 @@ impl AnonymousConnections {
 }
 
 /// One IPv6 host can use all addresses of a /64 network.
-fn host(address: IpAddr) -> IpAddr {
+pub(super) fn host(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         address => address,

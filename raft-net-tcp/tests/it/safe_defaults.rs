@@ -76,7 +76,7 @@ async fn n11_every_port_needs_tls_or_the_permission_to_be_insecure() {
         let with_redis = move |inbox: raft_net_tcp::Inbox| {
             let tcp = Tcp::new(tcp);
             let transport = tcp.open(inbox.clone())?;
-            serve_redis(&tcp, &inbox, EVERYWHERE.parse().unwrap(), Some("secret"))?;
+            serve_redis(&tcp, &inbox, EVERYWHERE.parse().unwrap())?;
             Ok(transport)
         };
         Raft::builder(raft).storage(files).transport(with_redis).start(Nothing).await.map(drop)

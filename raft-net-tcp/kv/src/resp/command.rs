@@ -176,7 +176,7 @@ mod tests {
     fn reply(line: &str, replies: &[QueryReply]) -> String {
         let RedisCommand::Read(read) = parse(line) else { panic!("{line}") };
         let mut out = ReplyBuffer::default();
-        read.reply(replies, &mut ScanCursors::new(0), &mut out);
+        read.reply(replies, &ScanCursors::new(0), &mut out);
         String::from_utf8(out.unwritten().to_vec()).unwrap()
     }
 
@@ -245,24 +245,24 @@ mod tests {
 
     #[test]
     fn p4_a_page_ends_early_if_the_comparisons_take_long() {
-        let mut cursors = ScanCursors::new(0);
+        let cursors = ScanCursors::new(0);
         let RedisCommand::Read(read) = parse(&format!("scan 0 match *[{}]", "b".repeat(250))) else { panic!() };
         let key = |last: u8| Key::of_bytes(&[&[b'a'; 60_000][..], &[last]].concat());
         let mut out = ReplyBuffer::default();
-        read.reply(&[page((0..16).map(key), false)], &mut cursors, &mut out);
+        read.reply(&[page((0..16).map(key), false)], &cursors, &mut out);
         assert_eq!(std::str::from_utf8(out.unwritten()).unwrap(), "*2\r\n$1\r\n1\r\n*0\r\n");
         assert_eq!(cursors.get(1), Some(key(0).canonical));
     }
 
     #[test]
     fn a_scan_continues_after_the_last_key_of_a_page() {
-        let mut cursors = ScanCursors::new(0);
+        let cursors = ScanCursors::new(0);
         let RedisCommand::Read(read) = parse("scan 0 match a[xy]* count 2") else { panic!() };
         let Some(KvQuery::Range(range)) = read.queries.first() else { panic!("{read:?}") };
         assert_eq!((&range.keys, range.limit), (&KeyRange::prefix(b"\x21a"), 2));
         let mut out = ReplyBuffer::default();
         let page = page([Key::of_bytes(b"ax"), Key::of_bytes(b"az")], true);
-        read.reply(&[page], &mut cursors, &mut out);
+        read.reply(&[page], &cursors, &mut out);
         assert_eq!(std::str::from_utf8(out.unwritten()).unwrap(), "*2\r\n$1\r\n1\r\n*1\r\n$2\r\nax\r\n");
         let next = RedisCommand::parse(&[b"scan", b"1"], &cursors);
         let RedisCommand::Read(next) = next else { panic!() };

@@ -16,26 +16,31 @@ use raft_kv::store::Operation;
 use raft_net_tcp::{AcceptedSocket, ConnectionLimits, Error, StopGuard};
 use tokio::io::AsyncReadExt as _;
 use tokio::task::coop::consume_budget;
-use tokio::task::{spawn_local, yield_now};
+use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep, timeout};
 
 use super::RedisServer;
 use super::command::RedisCommand;
 use super::command_table::CommandSpec;
+use super::cursors::ScanCursors;
 use super::parser::{ProtocolError, READ_BYTES, RespParser};
 use super::read_ahead::ReadAhead;
 use super::reply_buffer::ReplyBuffer;
 use super::server_commands::ServerCommands;
 use super::store::error_reply;
 use super::transaction::RedisTransaction;
-use crate::local::LocalError;
 use crate::local::open_connections::ConnectionUsage;
+use crate::local::{LocalError, LocalStore};
 
 mod batches;
+mod login;
 mod transactions;
 
 pub(super) struct RedisConnection {
     server: Rc<RedisServer>,
+    /// For the user of this connection, like the cursors.
+    store: LocalStore,
+    cursors: ScanCursors,
     id: u64,
     usage: Rc<ConnectionUsage>,
     socket: AcceptedSocket,
@@ -61,9 +66,11 @@ pub(super) struct ConnectionClosed;
 impl RedisConnection {
     pub(super) fn new(server: Rc<RedisServer>, socket: AcceptedSocket, id: u64) -> Self {
         let limits = server.limits;
-        let password = server.password.clone();
+        let store = server.store.for_socket(&socket, None);
         Self {
             stop: server.store.inbox.stop_guard(),
+            cursors: server.cursors.of_user(store.caller.name()),
+            store,
             server,
             id,
             usage: Rc::default(),
@@ -75,50 +82,10 @@ impl RedisConnection {
             batch_bytes: 0,
             replies: ReplyBuffer::default(),
             transaction: RedisTransaction::default(),
-            server_commands: ServerCommands::new(id, password),
+            server_commands: ServerCommands::new(id),
             limits,
             timer: Box::pin(sleep(limits.client_idle_max)),
         }
-    }
-
-    /// Waits for the password, and then starts the task of the connection. Only then does it count as a client (fault N14).
-    pub(super) async fn admit(mut self) {
-        if self.authenticate().await.is_err() {
-            return;
-        }
-        let (server, id) = (self.server.clone(), self.id);
-        if server.open.make_room(self.limits.port_clients_max, Instant::now()) {
-            self.usage = server.open.insert(id);
-            server.open.set_task(id, spawn_local(async move { self.run().await }).abort_handle());
-        } else {
-            self.replies = ReplyBuffer::default();
-            self.replies.error("ERR max number of clients reached");
-            let _ = self.close().await;
-        }
-    }
-
-    /// The buffers are small, so they do not count towards the budget of the clients.
-    async fn authenticate(&mut self) -> Result<(), ConnectionClosed> {
-        let (mut commands, mut received_bytes) = (0, 0);
-        while !self.server_commands.is_authenticated() {
-            if let Some(command) = self.next_command().transpose() {
-                commands += 1;
-                self.execute(command).await?;
-            } else if received_bytes < ANONYMOUS_BYTES_MAX {
-                // Empty commands count too.
-                let before = self.parser.unparsed_bytes();
-                self.receive().await?;
-                received_bytes += self.parser.unparsed_bytes().saturating_sub(before);
-                yield_now().await;
-            } else {
-                self.replies.error("NOAUTH the command is too long: send the password first");
-                return self.close().await;
-            }
-            if commands > ANONYMOUS_COMMANDS_MAX {
-                return self.close().await;
-            }
-        }
-        Ok(())
     }
 
     async fn run(&mut self) -> Result<(), ConnectionClosed> {
@@ -258,7 +225,7 @@ impl RedisConnection {
                 Ok(words) => {
                     // The parser, the operations and the encoded command each have a copy.
                     bytes.set(words.iter().map(|word| 3 * word.len() + size_of::<Operation>()).sum());
-                    RedisCommand::parse(words, &self.server.cursors.borrow())
+                    RedisCommand::parse(words, &self.cursors)
                 }
                 Err(skipped) => RedisCommand::skipped(skipped),
             })
@@ -291,10 +258,12 @@ impl RedisConnection {
     }
 
     async fn execute_on_server(&mut self, spec: &CommandSpec, words: &[Bytes]) {
-        if spec.name != "info" {
+        if let Err(error) = self.log_in(spec, words).await {
+            return self.replies.error(&error);
+        } else if spec.name != "info" {
             return self.server_commands.execute(spec, words, &mut self.replies);
         }
-        match self.server.info().await {
+        match self.store.info(self.server.open.len()).await {
             Ok(info) => self.replies.bulk(info.text().as_bytes()),
             Err(error) => self.replies.error(&error_reply(&error)),
         }
@@ -306,9 +275,3 @@ impl Drop for RedisConnection {
         self.server.open.remove(self.id);
     }
 }
-
-/// Limits the size of a command before the password.
-const ANONYMOUS_BYTES_MAX: usize = 16 << 10;
-
-/// Limits the guesses of the password per connection, and the unread replies.
-const ANONYMOUS_COMMANDS_MAX: usize = 128;

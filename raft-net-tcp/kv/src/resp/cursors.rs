@@ -1,18 +1,28 @@
 //! In Redis a `SCAN` cursor is a number, but here a scan continues after a key. The server stores that key, and returns
 //! a number for it.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
+use std::rc::Rc;
 
 use bytes::Bytes;
 
-/// A cursor becomes invalid when the server restarts, or after [`CURSORS_MAX`] newer ones.
+/// The cursors of one user. Another user could learn their keys from the pages that follow them.
+///
+/// A cursor becomes invalid when the server restarts, or after [`CURSORS_MAX`] newer ones of any user.
 #[derive(Debug)]
 pub(super) struct ScanCursors {
+    table: Rc<RefCell<CursorTable>>,
+    user: Option<Rc<str>>,
+}
+
+#[derive(Debug, Default)]
+struct CursorTable {
     first: u64,
-    keys: VecDeque<Bytes>,
+    /// Each key with its user.
+    keys: VecDeque<(Bytes, Option<Rc<str>>)>,
     bytes: usize,
-    /// The canonical key at which the next `RANDOMKEY` begins.
-    pub(super) after_random_key: Option<Bytes>,
+    after_random_key: Option<Bytes>,
 }
 
 impl ScanCursors {
@@ -20,23 +30,38 @@ impl ScanCursors {
     pub(super) fn new(run: u32) -> Self {
         // Numbers stay below 2^53, which every client can represent. 0 is reserved for the start of a scan.
         let first = (u64::from(run >> 12) << 32).saturating_add(1);
-        Self { first, keys: VecDeque::new(), bytes: 0, after_random_key: None }
+        Self { table: Rc::new(CursorTable { first, ..CursorTable::default() }.into()), user: None }
     }
 
-    pub(super) fn insert(&mut self, canonical: Bytes) -> u64 {
-        self.bytes = self.bytes.saturating_add(canonical.len());
-        self.keys.push_back(canonical);
-        while self.keys.len() > CURSORS_MAX || self.bytes > BYTES_MAX {
-            let Some(oldest) = self.keys.pop_front() else { break };
-            self.bytes = self.bytes.saturating_sub(oldest.len());
-            self.first = self.first.saturating_add(1);
+    pub(super) fn of_user(&self, user: Option<&str>) -> Self {
+        Self { table: self.table.clone(), user: user.map(Rc::from) }
+    }
+
+    pub(super) fn insert(&self, canonical: Bytes) -> u64 {
+        let CursorTable { first, keys, bytes, .. } = &mut *self.table.borrow_mut();
+        *bytes = bytes.saturating_add(canonical.len());
+        keys.push_back((canonical, self.user.clone()));
+        while keys.len() > CURSORS_MAX || *bytes > BYTES_MAX {
+            let Some((oldest, _)) = keys.pop_front() else { break };
+            *bytes = bytes.saturating_sub(oldest.len());
+            *first = first.saturating_add(1);
         }
-        let newest = u64::try_from(self.keys.len().saturating_sub(1)).unwrap_or(0);
-        self.first.saturating_add(newest)
+        first.saturating_add(u64::try_from(keys.len().saturating_sub(1)).unwrap_or(0))
     }
 
     pub(super) fn get(&self, cursor: u64) -> Option<Bytes> {
-        self.keys.get(usize::try_from(cursor.checked_sub(self.first)?).ok()?).cloned()
+        let table = self.table.borrow();
+        let (key, user) = table.keys.get(usize::try_from(cursor.checked_sub(table.first)?).ok()?)?;
+        (*user == self.user).then(|| key.clone())
+    }
+
+    /// The canonical key at which the next `RANDOMKEY` begins. All users share it, because that command needs the permission for all keys.
+    pub(super) fn after_random_key(&self) -> Option<Bytes> {
+        self.table.borrow().after_random_key.clone()
+    }
+
+    pub(super) fn set_after_random_key(&self, canonical: Option<Bytes>) {
+        self.table.borrow_mut().after_random_key = canonical;
     }
 }
 
@@ -51,7 +76,7 @@ mod tests {
 
     #[test]
     fn n5_the_oldest_cursors_expire() {
-        let mut cursors = ScanCursors::new(u32::MAX);
+        let cursors = ScanCursors::new(u32::MAX);
         let first = cursors.insert(Bytes::from("a"));
         assert_eq!(cursors.get(first), Some(Bytes::from("a")));
         assert_eq!([0, first - 1, first + 1].map(|cursor| cursors.get(cursor)), [None, None, None]);
@@ -68,7 +93,7 @@ mod tests {
     #[test]
     fn cursors_are_invalid_after_a_restart() {
         let cursor = ScanCursors::new(1 << 12).insert(Bytes::from("a"));
-        let mut restarted = ScanCursors::new(2 << 12);
+        let restarted = ScanCursors::new(2 << 12);
         restarted.insert(Bytes::from("b"));
         assert_eq!(restarted.get(cursor), None);
     }

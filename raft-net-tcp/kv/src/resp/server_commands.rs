@@ -1,10 +1,7 @@
 //! Commands that do not use the state machine, such as `PING` and `INFO`.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use raft_core::status::{Readiness, RoleName, Status};
-use subtle::ConstantTimeEq as _;
 
 use super::command::expiry::wall_clock;
 use super::command::{RedisCommand, check_database};
@@ -16,8 +13,16 @@ use super::transaction::TransactionCommand;
 pub(super) struct ServerCommands {
     connection_id: u64,
     client_name: Bytes,
-    password: Option<Arc<str>>,
-    is_authenticated: bool,
+    pub(super) is_authenticated: bool,
+}
+
+/// The arguments of `HELLO`.
+#[derive(Default)]
+pub(super) struct Hello<'a> {
+    is_version_3: Option<bool>,
+    client_name: Option<&'a Bytes>,
+    /// The user and the password.
+    pub(super) credentials: Option<(&'a [u8], &'a [u8])>,
 }
 
 #[derive(Debug)]
@@ -28,13 +33,8 @@ pub(super) struct ServerInfo {
 }
 
 impl ServerCommands {
-    pub(super) const fn new(connection_id: u64, password: Option<Arc<str>>) -> Self {
-        let is_authenticated = password.is_none();
-        Self { connection_id, client_name: Bytes::new(), password, is_authenticated }
-    }
-
-    pub(super) const fn is_authenticated(&self) -> bool {
-        self.is_authenticated
+    pub(super) const fn new(connection_id: u64) -> Self {
+        Self { connection_id, client_name: Bytes::new(), is_authenticated: false }
     }
 
     /// Before the client has sent the password, it may only use commands that can contain it.
@@ -50,19 +50,17 @@ impl ServerCommands {
         }
     }
 
+    /// The connection has checked the password of `AUTH` or `HELLO` before.
     pub(super) fn execute(&mut self, spec: &CommandSpec, words: &[Bytes], out: &mut ReplyBuffer) {
         let arguments = words.get(1..).unwrap_or_default();
         match (spec.name, arguments) {
             ("ping", []) => out.simple("PONG"),
             ("ping" | "echo", [text]) => out.bulk(text),
-            ("quit", _) => out.simple("OK"),
-            ("auth", [_]) if self.password.is_none() => out.error("ERR this server has no password: send none"),
-            ("auth", [password]) => confirm(self.authenticate(b"default", password), out),
-            ("auth", [user, password]) => confirm(self.authenticate(user, password), out),
+            ("quit", _) | ("auth", [_] | [_, _]) => out.simple("OK"),
             ("command", _) => command(arguments, out),
             ("config", _) => config(arguments, out),
             ("client", _) => self.client(arguments, out),
-            ("hello", _) => self.hello(arguments, out),
+            ("hello", _) => self.hello(arguments, out).unwrap_or_else(|error| out.error(error)),
             ("select", [database]) => confirm(check_database(database), out),
             ("time", _) => {
                 let now = wall_clock();
@@ -71,16 +69,6 @@ impl ServerCommands {
             }
             _ => out.error(&spec.length_error()),
         }
-    }
-
-    fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Result<(), &'static str> {
-        // The comparison takes the same time wherever they differ. Like Redis, a server without a password accepts any.
-        let is_right = self.password.as_ref().is_none_or(|expected| expected.as_bytes().ct_eq(password).into());
-        if user != b"default" || !is_right {
-            return Err("WRONGPASS invalid username-password pair");
-        }
-        self.is_authenticated = true;
-        Ok(())
     }
 
     fn client(&mut self, arguments: &[Bytes], out: &mut ReplyBuffer) {
@@ -102,36 +90,20 @@ impl ServerCommands {
         Ok(())
     }
 
-    fn hello(&mut self, arguments: &[Bytes], out: &mut ReplyBuffer) {
-        let is_version_3 = match arguments.first().map(|version| &version[..]) {
-            None => out.is_version_3,
-            Some(b"2") => false,
-            Some(b"3") => true,
-            Some(_) => return out.error("NOPROTO unsupported protocol version: use HELLO 2 or HELLO 3"),
-        };
-        let mut options = arguments.get(1..).unwrap_or_default();
-        while let [option, rest @ ..] = options {
-            let (result, rest) = match (&option.to_ascii_lowercase()[..], rest) {
-                (b"setname", [name, rest @ ..]) => (self.set_name(name), rest),
-                (b"auth", [user, password, rest @ ..]) => (self.authenticate(user, password), rest),
-                _ => return out.error("ERR syntax error: the options are AUTH user password and SETNAME name"),
-            };
-            if let Err(error) = result {
-                return out.error(error);
-            }
-            options = rest;
-        }
+    fn hello(&mut self, arguments: &[Bytes], out: &mut ReplyBuffer) -> Result<(), &'static str> {
+        let hello = Hello::parse(arguments)?;
         if !self.is_authenticated {
-            return out.error("NOAUTH Authentication required: use HELLO 3 AUTH default password");
+            return Err("NOAUTH Authentication required: use HELLO 3 AUTH user password");
         }
-        out.is_version_3 = is_version_3;
+        hello.client_name.map_or(Ok(()), |name| self.set_name(name))?;
+        out.is_version_3 = hello.is_version_3.unwrap_or(out.is_version_3);
         out.map(7);
         for (name, value) in [("server", "raft-kv"), ("version", REDIS_VERSION)] {
             out.bulk(name.as_bytes());
             out.bulk(value.as_bytes());
         }
         out.bulk(b"proto");
-        out.integer(if is_version_3 { 3 } else { 2 });
+        out.integer(if out.is_version_3 { 3 } else { 2 });
         out.bulk(b"id");
         out.integer(self.connection_id);
         for (name, value) in [("mode", "standalone"), ("role", "master")] {
@@ -140,6 +112,33 @@ impl ServerCommands {
         }
         out.bulk(b"modules");
         out.array(0);
+        Ok(())
+    }
+}
+
+impl<'a> Hello<'a> {
+    pub(super) fn parse(mut arguments: &'a [Bytes]) -> Result<Self, &'static str> {
+        let is_version_3 = match arguments.split_off_first().map(|version| &version[..]) {
+            None => None,
+            Some(b"2") => Some(false),
+            Some(b"3") => Some(true),
+            Some(_) => return Err("NOPROTO unsupported protocol version: use HELLO 2 or HELLO 3"),
+        };
+        let mut hello = Self { is_version_3, ..Self::default() };
+        while let [option, rest @ ..] = arguments {
+            arguments = match (&option.to_ascii_lowercase()[..], rest) {
+                (b"setname", [name, rest @ ..]) => {
+                    hello.client_name = Some(name);
+                    rest
+                }
+                (b"auth", [user, password, rest @ ..]) => {
+                    hello.credentials = Some((user, password));
+                    rest
+                }
+                _ => return Err("ERR syntax error: the options are AUTH user password and SETNAME name"),
+            };
+        }
+        Ok(hello)
     }
 }
 
@@ -236,7 +235,7 @@ fn first_lowercase(words: &[Bytes]) -> Vec<u8> {
 /// Client libraries choose their commands by this version.
 const REDIS_VERSION: &str = "7.0.0";
 
-const NO_AUTH: &str = "NOAUTH Authentication required.";
+pub(super) const NO_AUTH: &str = "NOAUTH Authentication required.";
 
 const NAME_BYTES_MAX: usize = 256;
 
@@ -264,7 +263,8 @@ mod tests {
 
     #[test]
     fn commands_of_client_libraries_are_supported() {
-        let mut commands = ServerCommands::new(7, None);
+        let mut commands = ServerCommands::new(7);
+        commands.is_authenticated = true;
         for (line, expected) in [
             ("PING", "+PONG\r\n"),
             ("ping x", "$1\r\nx\r\n"),
@@ -281,8 +281,6 @@ mod tests {
             ("config set save x", "-ERR unsupported CONFIG command: use CONFIG GET pattern\r\n"),
             ("command docs get", "*0\r\n"),
             ("command info nope", "*1\r\n$-1\r\n"),
-            ("auth x", "-ERR this server has no password: send none\r\n"),
-            ("auth default x", "+OK\r\n"),
             ("hello 4", "-NOPROTO unsupported protocol version: use HELLO 2 or HELLO 3\r\n"),
         ] {
             assert_eq!(execute(&mut commands, line), (expected.into(), false), "{line}");
@@ -296,26 +294,5 @@ mod tests {
                 .starts_with(&format!("*{}\r\n*6\r\n$3\r\nget\r\n:2\r\n", COMMANDS.len()))
         );
         assert_eq!(execute(&mut commands, "quit"), ("+OK\r\n".into(), true));
-    }
-
-    #[test]
-    fn a_client_must_send_the_password_first() {
-        let get = || RedisCommand::Server(command_table::find(b"get").unwrap(), Vec::new());
-        let is_refused = |commands: &ServerCommands| matches!(commands.permit(get()), RedisCommand::Refused(_));
-        for (line, is_accepted) in [
-            ("auth wrong", false),
-            ("auth secre", false),
-            ("auth other secret", false),
-            ("hello 3", false),
-            ("hello 3 auth default wrong setname me", false),
-            ("auth secret", true),
-            ("auth default secret", true),
-            ("hello 3 auth default secret setname me", true),
-        ] {
-            let mut commands = ServerCommands::new(7, Some("secret".into()));
-            assert!(is_refused(&commands));
-            assert_eq!(!execute(&mut commands, line).0.starts_with('-'), is_accepted, "{line}");
-            assert_eq!(!is_refused(&commands), is_accepted, "{line}");
-        }
     }
 }

@@ -3,27 +3,32 @@
 use raft_core::error::Refusal;
 use raft_kv::KvMachine;
 use raft_kv::store::{InlineList, KeyRange, KvQuery, Lifetime, Operation, Outcomes, QueryReply, StoreError};
+use raft_kv::users::{Access, Right, UserError};
 use raft_net_tcp::{Error, Rejection, ServerError};
 
 use super::command::expiry::wall_clock;
 use super::command::{OneOrMore, keys};
-use super::server_commands::ServerInfo;
-use super::{RedisServer, transaction};
-use crate::local::{Consistency, LocalError, invalid, unexpected_reply};
+use super::server_commands::{NO_AUTH, ServerInfo};
+use super::transaction;
+use crate::local::{Consistency, LocalError, LocalStore, invalid, unexpected_reply};
 
-impl RedisServer {
-    pub(super) async fn info(&self) -> Result<ServerInfo, LocalError> {
-        let status = self.store.inbox.inspect(|server| server.status()).await?;
-        let keys = self.store.status(Consistency::Local).await.map_or(0, |status| status.keys);
-        Ok(ServerInfo { status, keys, clients: self.open.len() })
+impl LocalStore {
+    /// It also describes a server whose state cannot be read. Only a caller who may read all keys gets their number.
+    pub(super) async fn info(&self, clients: usize) -> Result<ServerInfo, LocalError> {
+        let count_keys = |store: &KvMachine| {
+            let may_count = store.users().authorize(&self.caller, Right::Keys(&keys::all(), Access::Read)).is_ok();
+            store.users().authorize(&self.caller, Right::User).map(|()| if may_count { store.status().keys } else { 0 })
+        };
+        let keys = self.read(Consistency::Local, count_keys).await.unwrap_or(Ok(0))?;
+        Ok(ServerInfo { status: self.inbox.inspect(|server| server.status()).await?, keys, clients })
     }
 
     /// A transaction that only reads is a query, so that it does not enter the log (fault P6).
     pub(super) async fn execute(&self, operations: Vec<Operation>) -> Result<Outcomes, LocalError> {
         let Some(queries) = transaction::only_queries(&operations) else {
-            return self.store.write(operations.iter().collect()).await;
+            return self.write(operations.iter().collect()).await;
         };
-        let replies = if queries.is_empty() { Vec::new() } else { self.read(queries).await? };
+        let replies = if queries.is_empty() { Vec::new() } else { self.read_unexpired(queries).await? };
         Ok(transaction::outcome_of_reads(&operations, replies))
     }
 
@@ -31,16 +36,15 @@ impl RedisServer {
     ///
     /// A key expires with the first entry after its date, which may be a tick away. If the wall clock shows that a key is overdue,
     /// an empty write makes the leader check that at once. So the clock of this server never decides that a key has expired.
-    pub(super) async fn read(&self, queries: OneOrMore<&KvQuery>) -> Result<Vec<QueryReply>, LocalError> {
+    pub(super) async fn read_unexpired(&self, queries: OneOrMore<&KvQuery>) -> Result<Vec<QueryReply>, LocalError> {
         let read = |store: &KvMachine| {
             let replies = store.read(&queries);
             (replies, store.status().next_expiry.is_some_and(is_overdue) && may_read_overdue_key(store, &queries))
         };
-        let (mut replies, may_be_overdue) =
-            self.store.read_permitted(&queries, Consistency::Linearizable, read).await?;
+        let (mut replies, may_be_overdue) = self.read_permitted(&queries, Consistency::Linearizable, read).await?;
         if may_be_overdue {
-            Box::pin(self.store.write(InlineList::default())).await?;
-            replies = self.store.read_permitted(&queries, Consistency::Local, |store| store.read(&queries)).await?;
+            Box::pin(self.write(InlineList::default())).await?;
+            replies = self.read_permitted(&queries, Consistency::Local, |store| store.read(&queries)).await?;
         }
         match &replies[..] {
             [] => Err(unexpected_reply()),
@@ -83,6 +87,11 @@ pub(super) fn error_reply(error: &LocalError) -> String {
         LocalError::Store(StoreError::Compacted { .. }) => {
             return "TRYAGAIN too much was written while the keys were read: retry, or use SCAN".into();
         }
+        LocalError::Store(StoreError::User(UserError::NoUser | UserError::InvalidToken)) => return NO_AUTH.into(),
+        LocalError::Store(StoreError::User(UserError::WrongPassword | UserError::NotEnabled)) => {
+            return "WRONGPASS invalid username-password pair or user is disabled.".into();
+        }
+        _ if lacks_permission(error) => "NOPERM",
         _ if matches!(refusal(error), Some(Refusal::QuotaExceeded { .. })) => "OOM",
         LocalError::Server(Error::Stopped(ServerError::Halted(_))) => "ERR",
         _ if is_invalid(error) => "ERR",
@@ -97,6 +106,10 @@ pub(super) fn is_invalid(error: &LocalError) -> bool {
     use Rejection::{Invalid, Panicked};
     matches!(error, LocalError::Store(_) | LocalError::Server(Error::NotApplied(Invalid { .. } | Panicked { .. })))
         || matches!(refusal(error), Some(TooLarge { .. } | TooMuchWork | Undecodable | InactiveVersion { .. }))
+}
+
+pub(super) const fn lacks_permission(error: &LocalError) -> bool {
+    matches!(error, LocalError::Store(StoreError::User(UserError::PermissionDenied)))
 }
 
 /// Whether a write was refused because a disk or the quota is full.

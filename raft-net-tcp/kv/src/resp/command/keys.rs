@@ -66,8 +66,9 @@ pub(in crate::resp) fn move_to(call: &Call<'_>) -> Translation {
     Err(check_database(call.word(2)).err().unwrap_or(SAME_OBJECT).into())
 }
 
+/// The range returns no key, but needs the permission to read all.
 pub(in crate::resp) fn dbsize(_: &Call<'_>) -> Translation {
-    read(ReadReplyForm::Size, [KvQuery::Status])
+    read(ReadReplyForm::Size, [names_in(all(), 0), KvQuery::Status])
 }
 
 pub(in crate::resp) fn flush(call: &Call<'_>) -> Translation {
@@ -121,7 +122,7 @@ pub(super) fn reply_with_page(
     records: &[KeyRecord],
     more: bool,
     pattern: Option<&[u8]>,
-    cursors: &mut ScanCursors,
+    cursors: &ScanCursors,
     out: &mut ReplyBuffer,
 ) {
     let mut bytes = 0_usize;
@@ -141,13 +142,13 @@ pub(super) fn reply_with_page(
 
 /// The store cannot find the n-th key. So each call picks one of the keys that follow the previous pick, or else the first key.
 pub(in crate::resp) fn randomkey(call: &Call<'_>) -> Translation {
-    let following = call.cursors.after_random_key.clone().map_or_else(all, |start| KeyRange { start, ..all() });
+    let following = call.cursors.after_random_key().map_or_else(all, |start| KeyRange { start, ..all() });
     read(ReadReplyForm::RandomKey, [names_in(all(), 1), names_in(following, RANDOM_CHOICES)])
 }
 
-pub(super) fn reply_with_random(first: &RangePage, next: &RangePage, cursors: &mut ScanCursors, out: &mut ReplyBuffer) {
+pub(super) fn reply_with_random(first: &RangePage, next: &RangePage, cursors: &ScanCursors, out: &mut ReplyBuffer) {
     let key = next.records.choose(&mut rand::rng()).or(first.records.first()).map(|record| &record.key.canonical);
-    cursors.after_random_key = key.and_then(|key| KeyRange::key(key).end);
+    cursors.set_after_random_key(key.and_then(|key| KeyRange::key(key).end));
     out.bulk_or_null(key.map(|key| key_name(key)));
 }
 

@@ -80,7 +80,7 @@ impl ReadCommand {
         if let ReadReplyForm::Keys(pattern) = &self.form { Some(pattern) } else { None }
     }
 
-    pub(in crate::resp) fn reply(&self, replies: &[QueryReply], cursors: &mut ScanCursors, out: &mut ReplyBuffer) {
+    pub(in crate::resp) fn reply(&self, replies: &[QueryReply], cursors: &ScanCursors, out: &mut ReplyBuffer) {
         use QueryReply::{Range, Status, Written};
         use ReadReplyForm as Form;
         if let Some(what) = replies.iter().find_map(error_in) {
@@ -107,7 +107,7 @@ impl ReadCommand {
             (Form::Expiry(format), [Range(page), Status(status)]) => {
                 out.integer(page.records.first().map_or(-2, |record| format.show(record.meta.lifetime, status)));
             }
-            (Form::Size, [Status(status)]) => out.integer(status.keys),
+            (Form::Size, [Range(_), Status(status)]) => out.integer(status.keys),
             (Form::Page { pattern, has_strings }, [Range(page)]) => {
                 let records = if *has_strings { &page.records[..] } else { &[] };
                 let more = page.more || page.next_slice.is_some();

@@ -10,20 +10,29 @@ use crate::local::{Consistency, LocalError};
 use crate::resp::command::{ReadCommand, RedisCommand, UNEXPECTED_REPLY, WriteCommand, key_name};
 use crate::resp::glob::Glob;
 use crate::resp::reply_buffer::ReplyBuffer;
-use crate::resp::store::{error_reply, is_invalid, lacks_space};
+use crate::resp::store::{error_reply, is_invalid, lacks_permission, lacks_space};
 
 impl RedisConnection {
     /// A response of limited size may answer only the first queries, so the others are sent again.
     pub(super) async fn read(&mut self, first: ReadCommand) -> Result<(), ConnectionClosed> {
         let mut reads = self.group_reads(first);
+        let mut group_size = reads.len();
         while let Some(first) = reads.front() {
-            let queries = reads.iter().flat_map(|read| &read.queries).take(QUERIES_MAX);
+            let queries = reads.iter().take(group_size).flat_map(|read| &read.queries).take(QUERIES_MAX);
             let replies = match self.reserve_batch() {
-                Ok(()) => self.server.read(queries.collect()).await,
+                Ok(()) => self.store.read_unexpired(queries.collect()).await,
                 Err(error) => Err(error),
             };
             let replies = match replies {
                 Ok(replies) => replies,
+                // The store denies a group as a whole, so its commands continue one by one.
+                Err(error) if lacks_permission(&error) => {
+                    if std::mem::replace(&mut group_size, 1) == 1 {
+                        self.replies.error(&error_reply(&error));
+                        reads.pop_front();
+                    }
+                    continue;
+                }
                 Err(error) => {
                     reads.iter().for_each(|_| self.replies.error(&error_reply(&error)));
                     break;
@@ -44,7 +53,7 @@ impl RedisConnection {
                     let listed = Box::pin(self.list_keys(pattern, (**query).clone(), (**slice).clone())).await;
                     listed.unwrap_or_else(|error| self.replies.error(&error));
                 } else {
-                    read.reply(own, &mut self.server.cursors.borrow_mut(), &mut self.replies);
+                    read.reply(own, &self.cursors, &mut self.replies);
                 }
                 if read.is_slow() {
                     yield_now().await;
@@ -82,15 +91,14 @@ impl RedisConnection {
         if !read.is_mget() {
             return Err("ERR the values are too large for one reply: the limit is 1 MiB".into());
         }
-        let store = &self.server.store;
+        let store = &self.store;
         let revision = Some(store.status(Consistency::Local).await.map_err(|error| error_reply(&error))?.revision);
         let mut values = ReplyBuffer::default();
         values.is_version_3 = self.replies.is_version_3;
         for query in &read.queries {
             let KvQuery::Get { key } = query else { return Err(UNEXPECTED_REPLY.into()) };
             let range = KvQuery::Range(RangeQuery { revision, ..RangeQuery::new(KeyRange::key(key)) }.into());
-            let reply =
-                self.server.store.query(&range, Consistency::Local).await.map_err(|error| error_reply(&error))?;
+            let reply = self.store.query(&range, Consistency::Local).await.map_err(|error| error_reply(&error))?;
             let QueryReply::Range(page) = reply else { return Err(UNEXPECTED_REPLY.into()) };
             values.bulk_or_null(page.records.first().and_then(|record| Value::text(&record.value.0)).as_deref());
             self.reserve_for(&values)?;
@@ -128,7 +136,7 @@ impl RedisConnection {
                 return Ok(());
             }
             yield_now().await;
-            slice = match self.server.store.query(&KvQuery::Range(query.clone().into()), Consistency::Local).await {
+            slice = match self.store.query(&KvQuery::Range(query.clone().into()), Consistency::Local).await {
                 Ok(QueryReply::Range(slice)) => *slice,
                 Ok(_) => return Err(UNEXPECTED_REPLY.into()),
                 Err(error) => return Err(error_reply(&error)),
@@ -168,7 +176,7 @@ impl RedisConnection {
 
     async fn apply_writes(&mut self, writes: &[WriteCommand]) -> Result<(), LocalError> {
         self.reserve_batch()?;
-        let outcomes = self.server.store.write(writes.iter().flat_map(|write| &write.operations).collect()).await?;
+        let outcomes = self.store.write(writes.iter().flat_map(|write| &write.operations).collect()).await?;
         let mut rest = &outcomes[..];
         for write in writes {
             let own = rest.split_off(..write.operations.len()).unwrap_or_default();

@@ -56,8 +56,8 @@ impl RedisConnection {
     async fn watch(&mut self, queries: Vec<KvQuery>) -> Result<(), String> {
         self.transaction.check_room(queries.len(), 0)?;
         self.reserve_batch().map_err(|error| error_reply(&error))?;
-        let replies = self.server.read(queries.iter().collect()).await.map_err(|error| error_reply(&error))?;
-        let status = self.server.store.status(Consistency::Local).await.map_err(|error| error_reply(&error))?;
+        let replies = self.store.read_unexpired(queries.iter().collect()).await.map_err(|error| error_reply(&error))?;
+        let status = self.store.status(Consistency::Local).await.map_err(|error| error_reply(&error))?;
         Ok(self.transaction.watch(queries, replies, &status)?)
     }
 
@@ -66,7 +66,7 @@ impl RedisConnection {
         // The operations, and the encoded command.
         self.batch_bytes += 2 * transaction.memory_bytes();
         self.reserve_batch().map_err(|error| error_reply(&error))?;
-        let outcome = self.server.execute(transaction.operations()?).await;
+        let outcome = self.store.execute(transaction.operations()?).await;
         let Some(results) = transaction.results(outcome.map_err(|error| error_reply(&error))?) else {
             self.replies.null_array();
             return Ok(());
@@ -86,7 +86,7 @@ impl RedisConnection {
                     OperationOutcome::Read { reply, .. } => Some(reply),
                     _ => None,
                 });
-                read.reply(&replies.collect::<Vec<_>>(), &mut self.server.cursors.borrow_mut(), &mut self.replies);
+                read.reply(&replies.collect::<Vec<_>>(), &self.cursors, &mut self.replies);
                 if read.is_slow() {
                     yield_now().await;
                 }

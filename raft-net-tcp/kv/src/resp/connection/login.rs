@@ -1,0 +1,93 @@
+//! The user of a connection. The store checks its permissions with each command.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use raft_kv::store::StoreError;
+use raft_kv::users::UserError;
+use tokio::task::{spawn_local, yield_now};
+
+use super::{ConnectionClosed, RedisConnection};
+use crate::local::LocalError;
+use crate::resp::command_table::CommandSpec;
+use crate::resp::reply_buffer::ReplyBuffer;
+use crate::resp::server_commands::Hello;
+use crate::resp::store::error_reply;
+
+impl RedisConnection {
+    /// Waits for a login if it needs one, and then starts the task of the connection. Only then does it count as a client (fault N14).
+    pub(in crate::resp) async fn admit(mut self) {
+        if self.authenticate().await.is_err() {
+            return;
+        }
+        let (server, id) = (self.server.clone(), self.id);
+        if server.open.make_room(self.limits.port_clients_max, Instant::now()) {
+            self.usage = server.open.insert(id);
+            server.open.set_task(id, spawn_local(async move { self.run().await }).abort_handle());
+        } else {
+            self.replies = ReplyBuffer::default();
+            self.replies.error("ERR max number of clients reached");
+            let _ = self.close().await;
+        }
+    }
+
+    /// The buffers are small, so they do not count towards the budget of the clients.
+    async fn authenticate(&mut self) -> Result<(), ConnectionClosed> {
+        let (mut commands, mut received_bytes) = (0, 0);
+        while self.store.is_stranger().await {
+            if let Some(command) = self.next_command().transpose() {
+                commands += 1;
+                self.execute(command).await?;
+            } else if received_bytes < ANONYMOUS_BYTES_MAX {
+                // Empty commands count too.
+                let before = self.parser.unparsed_bytes();
+                self.receive().await?;
+                received_bytes += self.parser.unparsed_bytes().saturating_sub(before);
+                yield_now().await;
+            } else {
+                self.replies.error("NOAUTH the command is too long: send the password first");
+                return self.close().await;
+            }
+            if commands > ANONYMOUS_COMMANDS_MAX {
+                return self.close().await;
+            }
+        }
+        self.server_commands.is_authenticated = true;
+        Ok(())
+    }
+
+    /// Changes the user if the command has a password. After a failure, the connection keeps its user.
+    pub(super) async fn log_in(&mut self, spec: &CommandSpec, words: &[Bytes]) -> Result<(), String> {
+        let credentials = match (spec.name, words) {
+            ("auth", [_, password]) => Some((DEFAULT_USER, &password[..])),
+            ("auth", [_, user, password]) => Some((&user[..], &password[..])),
+            ("hello", [_, arguments @ ..]) => Hello::parse(arguments)?.credentials,
+            _ => None,
+        };
+        let Some((user, password)) = credentials else { return Ok(()) };
+        match self.store.log_in(str::from_utf8(user).unwrap_or_default(), password, Some(self.socket.host())).await {
+            Ok(token) => {
+                self.store = self.store.for_socket(&self.socket, Some(token.as_bytes()));
+                self.cursors = self.cursors.of_user(self.store.caller.name());
+                self.server_commands.is_authenticated = true;
+                Ok(())
+            }
+            // Redis without a password accepts any, but only after the name.
+            Err(LocalError::Store(StoreError::User(UserError::NotEnabled))) if user == DEFAULT_USER => match words {
+                [_, _] => Err("ERR AUTH <password> called without any password configured for the default user. \
+                               Are you sure your configuration is correct?"
+                    .into()),
+                _ => Ok(()),
+            },
+            Err(error) => Err(error_reply(&error)),
+        }
+    }
+}
+
+const DEFAULT_USER: &[u8] = b"default";
+
+/// Limits the size of a command before the password.
+const ANONYMOUS_BYTES_MAX: usize = 16 << 10;
+
+/// Limits the guesses of the password per connection, and the unread replies.
+const ANONYMOUS_COMMANDS_MAX: usize = 128;
