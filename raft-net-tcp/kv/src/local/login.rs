@@ -4,11 +4,12 @@
 //! that one host tries. A flood of logins from one host therefore delays a login from another one by one hash.
 
 use std::collections::HashMap;
+use std::hash::BuildHasher as _;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, Weak};
 
 use raft_kv::KvMachine;
-use raft_kv::users::{PasswordHash, UserError};
+use raft_kv::users::{PasswordHash, UserError, Users};
 use raft_net_tcp::{Error, ServerError};
 use tokio::sync::{Mutex as FairMutex, OwnedMutexGuard};
 use tokio::task::spawn_blocking;
@@ -16,9 +17,18 @@ use tokio::task::spawn_blocking;
 use super::{Consistency, LocalError, LocalStore, lock};
 
 /// The logins that wait for their hash. The ports limit their number, like that of other requests.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct HashQueue {
     lines: Mutex<HashMap<Line, Weak<FairMutex<()>>>>,
+    /// By the name of the user. Redis clients log in with each connection, which would otherwise take a hash each.
+    last_logins: Mutex<HashMap<String, SuccessfulLogin>>,
+}
+
+struct SuccessfulLogin {
+    hash: PasswordHash,
+    /// A fast hash of the password, with a random key.
+    fingerprint: u64,
+    token: String,
 }
 
 /// The first login of a line joins the next one.
@@ -33,15 +43,16 @@ enum Line {
 impl LocalStore {
     /// Returns a token. `host` is the address of the client, if the port has it.
     pub(crate) async fn log_in(&self, name: &str, password: &[u8], host: Option<IpAddr>) -> Result<String, LocalError> {
-        let stored = |store: &KvMachine| store.users().is_enabled().then(|| store.users().password(name));
-        let hash = self.read(Consistency::Linearizable, stored).await?.ok_or(UserError::NotEnabled)?;
+        let stored = |store: &KvMachine| store.users().is_enabled().then(|| store.users().clone());
+        let users = self.read(Consistency::Linearizable, stored).await?.ok_or(UserError::NotEnabled)?;
         let turn = self.hashes.turn(host, name).await;
         let name = name.to_owned();
         let password = password.to_vec();
+        let hashes = self.hashes.clone();
         let checked = spawn_blocking(move || {
             // The turn lasts until the hash is complete, even if the client has left.
             let _turn = turn;
-            hash.unwrap_or(PasswordHash::UNKNOWN).log_in(&name, &password)
+            hashes.check(&users, name, &password)
         });
         Ok(checked.await.map_err(|_| Error::from(ServerError::ShutDown))?.ok_or(UserError::WrongPassword)?)
     }
@@ -61,8 +72,22 @@ impl LocalStore {
 }
 
 impl HashQueue {
+    /// Returns the token. Call it only during a turn, so that each wrong guess takes the time of a hash.
+    fn check(&self, users: &Users, name: String, password: &[u8]) -> Option<String> {
+        let hash = users.password(&name).unwrap_or(PasswordHash::UNKNOWN);
+        let mut logins = lock(&self.last_logins);
+        let fingerprint = logins.hasher().hash_one(password);
+        if let Some(last) = logins.get(&name).filter(|last| last.hash == hash && last.fingerprint == fingerprint) {
+            return Some(last.token.clone());
+        }
+        let token = hash.log_in(&name, password)?;
+        logins.retain(|name, last| users.password(name) == Some(last.hash));
+        logins.insert(name, SuccessfulLogin { hash, fingerprint, token: token.clone() });
+        Some(token)
+    }
+
     async fn turn(&self, host: Option<IpAddr>, name: &str) -> [OwnedMutexGuard<()>; 3] {
-        let name = std::hash::BuildHasher::hash_one(lock(&self.lines).hasher(), name);
+        let name = lock(&self.lines).hasher().hash_one(name);
         [
             self.wait_in(Line::Name(host, name)).await,
             self.wait_in(Line::Host(host)).await,
@@ -79,6 +104,13 @@ impl HashQueue {
         let line = entry.upgrade().unwrap_or_default();
         *entry = Arc::downgrade(&line);
         line.lock_owned()
+    }
+}
+
+/// Omits the tokens.
+impl std::fmt::Debug for HashQueue {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("HashQueue")
     }
 }
 
