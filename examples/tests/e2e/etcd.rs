@@ -20,6 +20,7 @@ mod pressure;
 mod programs;
 mod recoveries;
 mod stops;
+mod users;
 mod watches;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -95,6 +96,11 @@ impl Etcd {
         create_watch(&mut call, watch_of(prefix, start_revision)).await;
         call
     }
+}
+
+/// The method of the service Auth with this name.
+fn auth(name: &str) -> &'static str {
+    ROUTES.iter().find(|route| route.method.strip_prefix("/etcdserverpb.Auth/") == Some(name)).unwrap().method
 }
 
 fn put(key: &str, value: &str) -> PutRequest {

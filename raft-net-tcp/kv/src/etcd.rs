@@ -4,9 +4,9 @@
 //! |---|---|---|
 //! | connections | `connection.rs`, `grpc.rs`, `authority.rs`, `gateway.rs` | admission, the memory budget, HTTP/2 and HTTP/1.1 |
 //! | calls | `call.rs`, `call_options.rs`, `messages.rs`, `json.rs`, `error.rs` | the messages of a call, in either format |
-//! | services | `kv.rs`, `txn.rs`, `large_results.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `cluster.rs`, `maintenance.rs` | translation to operations and queries |
+//! | services | `kv.rs`, `txn.rs`, `large_results.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `auth.rs`, `cluster.rs`, `maintenance.rs` | translation to operations and queries |
 //!
-//! This file routes a call to its service. Everything runs on the client thread, except the work on large responses.
+//! `routes.rs` leads a call to its service. Everything runs on the client thread, except the work on large responses.
 //!
 //! Keys and values are bytes literals. `docs/ETCD.md` lists the differences from etcd.
 
@@ -21,6 +21,7 @@ use tokio::task::spawn_blocking;
 use tonic::{Code, Status};
 use tracing::info;
 
+mod auth;
 mod authority;
 mod call;
 mod call_options;
@@ -29,7 +30,7 @@ mod connection;
 mod error;
 mod gateway;
 pub(crate) mod grpc;
-mod json;
+pub(crate) mod json;
 mod kv;
 mod large_results;
 mod lease;
@@ -37,6 +38,7 @@ mod lock;
 mod maintenance;
 #[allow(missing_docs, reason = "etcd's rpc.proto documents them, and they are private without the feature `internals`")]
 pub(crate) mod messages;
+pub(crate) mod routes;
 mod txn;
 mod watch;
 
@@ -55,11 +57,15 @@ struct EtcdServer {
     monitor: Monitor,
     limits: ConnectionLimits,
     open: OpenConnections,
+    /// The sum of the reservations of strangers.
+    stranger_bytes: Cell<usize>,
 }
 
 /// The context in which the services handle one call.
 struct Handler {
     server: Rc<EtcdServer>,
+    /// For the user of this call.
+    store: Rc<LocalStore>,
     /// The decoded request, and the results that are not encoded yet.
     memory: Reservation,
     /// Whether a write of this call is applied, or may still be.
@@ -80,7 +86,8 @@ pub(crate) fn serve_etcd(
     tcp.listen(&store.inbox, address, &["http/1.1", "h2"], move || {
         let cluster = ClusterView::start(&own_store.inbox, urls, peers);
         let open = OpenConnections::new("raft_network_etcd_connections");
-        let server = Rc::new(EtcdServer { store: own_store, cluster, monitor, limits, open });
+        let server =
+            Rc::new(EtcdServer { store: own_store, cluster, monitor, limits, open, stranger_bytes: Cell::new(0) });
         move |socket| connection::admit(server.clone(), socket)
     })?;
     info!("listens on {address} for etcd clients");
@@ -112,50 +119,6 @@ impl Handler {
             biased;
             () = stop.requested() => Err(error::stopped()),
             result = wait => result,
-        }
-    }
-
-    /// The state of the rarer calls is boxed, because the task of each call has room for the largest one.
-    async fn route(&self, method: &str, call: &mut Call) -> Result<(), Status> {
-        match method {
-            "/etcdserverpb.KV/Range" => self.unary(call, Self::range).await,
-            "/etcdserverpb.KV/Put" => self.unary(call, Self::put).await,
-            _ => Box::pin(self.route_others(method, call)).await,
-        }
-    }
-
-    async fn route_others(&self, method: &str, call: &mut Call) -> Result<(), Status> {
-        match method {
-            "/etcdserverpb.KV/DeleteRange" => self.unary(call, Self::delete_range).await,
-            "/etcdserverpb.KV/Txn" => self.unary(call, Self::txn).await,
-            "/etcdserverpb.KV/Compact" => self.unary(call, Self::compact).await,
-            "/etcdserverpb.Watch/Watch" => self.while_available(self.until_stop(self.watch(call))).await,
-            "/etcdserverpb.Lease/LeaseGrant" => self.unary(call, Self::grant).await,
-            "/etcdserverpb.Lease/LeaseRevoke" => self.unary(call, Self::revoke).await,
-            "/etcdserverpb.Lease/LeaseKeepAlive" => self.while_available(self.keep_alive(call)).await,
-            "/etcdserverpb.Lease/LeaseTimeToLive" => self.unary(call, Self::time_to_live).await,
-            "/etcdserverpb.Lease/LeaseLeases" => self.unary(call, Self::leases).await,
-            "/etcdserverpb.Cluster/MemberList" => self.unary(call, Self::member_list).await,
-            "/etcdserverpb.Cluster/MemberAdd" => self.unary(call, Self::member_add).await,
-            "/etcdserverpb.Cluster/MemberUpdate" => Err(error::needs_our_client()),
-            "/etcdserverpb.Cluster/MemberPromote" => self.unary(call, Self::member_promote).await,
-            "/etcdserverpb.Cluster/MemberRemove" => self.unary(call, Self::member_remove).await,
-            "/etcdserverpb.Maintenance/MoveLeader" => self.unary(call, Self::move_leader).await,
-            "/etcdserverpb.Maintenance/Defragment" => self.unary(call, Self::defragment).await,
-            "/etcdserverpb.Maintenance/Hash" | "/etcdserverpb.Maintenance/HashKV" => self.unary(call, Self::hash).await,
-            "/etcdserverpb.Maintenance/Snapshot" => self.until_stop(self.snapshot(call)).await,
-            "/etcdserverpb.Maintenance/Status" => self.unary(call, Self::status).await,
-            "/etcdserverpb.Maintenance/Alarm" => self.unary(call, Self::alarm).await,
-            "/grpc.health.v1.Health/Check" => self.unary(call, Self::check_health).await,
-            "/grpc.health.v1.Health/Watch" => self.until_stop(self.watch_health(call)).await,
-            "/v3lockpb.Lock/Lock" => self.unary(call, Self::lock).await,
-            "/v3lockpb.Lock/Unlock" => self.unary(call, Self::unlock).await,
-            "/v3electionpb.Election/Campaign" => self.unary(call, Self::campaign).await,
-            "/v3electionpb.Election/Proclaim" => self.unary(call, Self::proclaim).await,
-            "/v3electionpb.Election/Leader" => self.unary(call, Self::leader).await,
-            "/v3electionpb.Election/Observe" => self.while_available(self.until_stop(self.observe(call))).await,
-            "/v3electionpb.Election/Resign" => self.unary(call, Self::resign).await,
-            _ => Err(error::unimplemented(method)),
         }
     }
 

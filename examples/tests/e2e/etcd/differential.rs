@@ -9,9 +9,12 @@ use std::process::Command;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::{Config, TestRunner};
+use tokio::runtime::Runtime;
 
 use super::*;
 use crate::support::{Process, wait_for};
+
+mod users;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -28,17 +31,8 @@ enum Step {
 #[test]
 #[ignore = "needs etcd"]
 fn random_requests_have_the_same_responses_as_in_etcd() {
-    let (cluster, port, runtime) =
-        (EtcdCluster::start(1, &[]), free_ports(2) + 1, tokio::runtime::Runtime::new().unwrap());
-    let [clients, peers] = [port, port + 1].map(|port| format!("http://127.0.0.1:{port}"));
-    let mut command = Command::new("etcd");
-    command.arg("--data-dir").arg(cluster.servers.dir.path().join("etcd")).args(["--listen-peer-urls", &peers]);
-    let _etcd = Process::start(command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]));
-    let connect = async || {
-        let client = EtcdClient::connect(port).await.ok()?;
-        client.call::<()>(RANGE, &prefix("k")).await.ok().map(|()| Etcd(client))
-    };
-    let servers = [runtime.block_on(cluster.connect(1)), wait_for("etcd to start", || runtime.block_on(connect()))];
+    let runtime = Runtime::new().unwrap();
+    let (_processes, servers) = start_both(&runtime);
     // After a difference, the two states differ, so a case cannot be repeated.
     let config = Config { max_shrink_iters: 0, failure_persistence: None, ..Config::default() };
     let result = TestRunner::new(config).run(&prop::collection::vec(step(), 1..30), |steps| {
@@ -54,6 +48,23 @@ fn random_requests_have_the_same_responses_as_in_etcd() {
     {
         panic!("{reason}");
     }
+}
+
+/// Also returns connections to our server and to etcd.
+fn start_both(runtime: &Runtime) -> ((Process, EtcdCluster), [Etcd; 2]) {
+    let cluster = EtcdCluster::start(1, &[]);
+    let port = free_ports(2) + 1;
+    let [clients, peers] = [port, port + 1].map(|port| format!("http://127.0.0.1:{port}"));
+    let mut command = Command::new("etcd");
+    command.arg("--data-dir").arg(cluster.servers.dir.path().join("etcd")).args(["--listen-peer-urls", &peers]);
+    command.arg("--bcrypt-cost=4");
+    let etcd = Process::start(command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]));
+    let connect = async || {
+        let client = EtcdClient::connect(port).await.ok()?;
+        client.call::<()>(RANGE, &prefix("k")).await.ok().map(|()| Etcd(client))
+    };
+    let servers = [runtime.block_on(cluster.connect(1)), wait_for("etcd to start", || runtime.block_on(connect()))];
+    ((etcd, cluster), servers)
 }
 
 /// Returns a line per step, and one with all events. Writes of `start` mark the first and the last event.

@@ -1,8 +1,9 @@
-//! The headers with which a client limits the duration of a call.
+//! The headers with which a client identifies itself, and limits the duration of a call.
 
 use std::future::pending;
 use std::time::Duration;
 
+use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName};
 use tokio::time::sleep;
 use tonic::Status;
@@ -31,6 +32,12 @@ impl CallOptions {
     }
 }
 
+/// Empty if the call has none.
+pub(super) fn token(headers: &HeaderMap) -> &[u8] {
+    let value = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION)).map_or(&[][..], |value| value.as_bytes());
+    value.strip_prefix(b"Bearer ").unwrap_or(value)
+}
+
 fn parse_timeout(text: &[u8]) -> Option<Duration> {
     let (unit, count) = text.split_last()?;
     let unit = match unit {
@@ -45,4 +52,5 @@ fn parse_timeout(text: &[u8]) -> Option<Duration> {
     unit.checked_mul(str::from_utf8(count).ok()?.parse().ok()?)
 }
 
+const TOKEN: HeaderName = HeaderName::from_static("token");
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");

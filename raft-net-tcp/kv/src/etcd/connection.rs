@@ -2,12 +2,14 @@
 
 use std::cell::{Cell, RefCell};
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::{Buf, Bytes};
+use http::HeaderMap;
 use raft_net_tcp::AcceptedSocket;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf, copy, sink};
 use tokio::task::spawn_local;
@@ -15,14 +17,14 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use super::authority::AuthorityRepair;
-use super::{EtcdServer, Handler, gateway, grpc};
+use super::{EtcdServer, Handler, call_options, gateway, grpc};
 use crate::local::LocalStore;
 use crate::local::open_connections::ConnectionUsage;
 
 pub(super) struct Connection {
     pub(super) server: Rc<EtcdServer>,
-    /// For the reads of this client.
-    pub(super) store: LocalStore,
+    /// The token of the last call, and the store for its user.
+    last_caller: RefCell<(Vec<u8>, Rc<LocalStore>)>,
     /// A random number.
     pub(super) id: u64,
     socket: RefCell<AcceptedSocket>,
@@ -56,7 +58,8 @@ pub(super) struct SharedSocket {
     repair: AuthorityRepair,
 }
 
-/// Waits for the head of the first request, and then starts the task of the connection. Only then does it count as a client (fault N14).
+/// Waits for the head of the first request, and then starts the task of the connection. It counts as a stranger until a user calls
+/// (fault N14).
 pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
     let Some(head) = read_head(&mut socket).await else { return };
     if !server.open.make_room(server.limits.port_clients_max, Instant::now()) {
@@ -65,10 +68,11 @@ pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
     let id = rand::random();
     let usage = server.open.insert(id);
     usage.idle_since.set(Some(Instant::now()));
+    usage.stranger_since.set(usage.idle_since.get());
     let (reserved_bytes, unsent_bytes, has_sent) = Default::default();
     let connection = Connection {
         server: server.clone(),
-        store: server.store.for_client(),
+        last_caller: RefCell::new((Vec::new(), server.store.for_client().for_socket(&socket, None).into())),
         id,
         socket: socket.into(),
         usage,
@@ -114,8 +118,33 @@ impl Connection {
         Reservation { connection: self.clone(), bytes: Cell::new(0) }
     }
 
-    pub(super) fn handler(self: &Rc<Self>) -> Handler {
-        Handler { server: self.server.clone(), memory: self.reservation(), may_have_written: Cell::new(false) }
+    pub(super) fn handler(self: &Rc<Self>, headers: &HeaderMap) -> Handler {
+        let token = call_options::token(headers);
+        let (last_token, store) = &mut *self.last_caller.borrow_mut();
+        if token != last_token {
+            *store = store.for_socket(&self.socket.borrow(), (!token.is_empty()).then_some(token)).into();
+            *last_token = token.into();
+        }
+        Handler {
+            server: self.server.clone(),
+            store: store.clone(),
+            memory: self.reservation(),
+            may_have_written: Cell::new(false),
+        }
+    }
+
+    pub(super) fn host(&self) -> IpAddr {
+        self.socket.borrow().host()
+    }
+
+    pub(super) fn is_stranger(&self) -> bool {
+        self.usage.stranger_since.get().is_some()
+    }
+
+    pub(super) fn count_as_client(&self) {
+        if self.usage.stranger_since.take().is_some() {
+            self.server.stranger_bytes.update(|all| all.saturating_sub(self.reserved_bytes.get()));
+        }
     }
 
     /// Ends when the client has closed the connection.
@@ -140,9 +169,16 @@ impl Connection {
     }
 
     fn set_reserved(&self, bytes: usize) -> bool {
-        self.reserved_bytes.set(bytes);
+        let previous = self.reserved_bytes.replace(bytes);
         self.usage.idle_since.set((bytes == 0).then(Instant::now));
-        self.socket.borrow_mut().count_buffers(bytes)
+        let fits = self.socket.borrow_mut().count_buffers(bytes);
+        if !self.is_stranger() {
+            return fits;
+        }
+        let EtcdServer { stranger_bytes, limits, .. } = &*self.server;
+        stranger_bytes.update(|all| all.saturating_sub(previous).saturating_add(bytes));
+        // Other strangers must not prevent a login.
+        fits && (bytes <= HEAD_BYTES_MAX || stranger_bytes.get() <= limits.client_buffers_bytes_max / 8)
     }
 }
 

@@ -3,6 +3,7 @@
 use raft_core::error::Refusal;
 use raft_core::status::Readiness;
 use raft_kv::store::StoreError;
+use raft_kv::users::UserError;
 use raft_net_tcp::{Error, Rejection};
 use tonic::{Code, Status};
 
@@ -29,9 +30,37 @@ pub(super) fn of_store(error: StoreError) -> Status {
         StoreError::KeyNotFound => invalid("key not found"),
         StoreError::LeaseNotFound(_) => etcd(Code::NotFound, "requested lease not found"),
         StoreError::LeaseExists(_) => etcd(Code::FailedPrecondition, "lease already exists"),
-        StoreError::User(error) => Status::permission_denied(error.to_string()),
+        StoreError::User(error) => of_user(error),
         StoreError::TooMuchWork => Status::resource_exhausted(error.to_string()),
     }
+}
+
+pub(super) fn of_user(error: UserError) -> Status {
+    let precondition = |text| etcd(Code::FailedPrecondition, text);
+    match error {
+        UserError::NoUser | UserError::InvalidUserName => invalid("user name is empty"),
+        UserError::InvalidRoleName => invalid("role name is empty"),
+        UserError::InvalidToken => etcd(Code::Unauthenticated, "invalid auth token"),
+        UserError::PermissionDenied => etcd(Code::PermissionDenied, "permission denied"),
+        UserError::WrongPassword => invalid("authentication failed, invalid user ID or password"),
+        UserError::NotEnabled => precondition("authentication is not enabled"),
+        UserError::UserExists => precondition("user name already exists"),
+        UserError::UserNotFound => precondition("user name not found"),
+        UserError::RoleExists => precondition("role name already exists"),
+        UserError::RoleNotFound => precondition("role name not found"),
+        UserError::RoleNotGranted => precondition("role is not granted to the user"),
+        UserError::PermissionNotGranted => precondition("permission is not granted to the role"),
+        UserError::NoRootUser => precondition("root user does not exist"),
+        UserError::NoRootRole => precondition("root user does not have root role"),
+        UserError::RootIsNeeded | UserError::EmptyRange => invalid("invalid auth management"),
+        UserError::TooManyUsers => Status::resource_exhausted(error.to_string()),
+    }
+}
+
+/// For a watch that is denied. It has the form in which Go prints an error.
+pub(super) fn cancel_reason(denial: UserError) -> String {
+    let error = of_user(denial);
+    format!("rpc error: code = {:?} desc = {}", error.code(), error.message())
 }
 
 fn of_refusal(refusal: &Refusal) -> Status {

@@ -26,6 +26,7 @@ use super::cluster::{CLUSTER_VERSION, SERVER_VERSION};
 use super::connection::{Connection, HEAD_BYTES_MAX, Payload, Reservation, SharedSocket};
 use super::error;
 use super::grpc::MESSAGE_BYTES_MAX;
+use super::routes::Route;
 use crate::monitor::MonitorResponse;
 
 pub(super) struct JsonInput {
@@ -97,53 +98,21 @@ async fn probe(connection: &Connection, uri: &Uri) -> Option<MonitorResponse> {
 async fn handle(request: Request<Incoming>, output: JsonOutput) {
     let ((head, body), connection) = (request.into_parts(), output.connection.clone());
     let options = CallOptions::new(&head.headers, const { HeaderName::from_static("grpc-metadata-hasleader") });
-    let method = grpc_method(head.uri.path()).filter(|_| head.method == Method::POST);
-    let method = method.ok_or_else(|| {
+    let handler = connection.handler(&head.headers);
+    let route = Route::of_json_path(head.uri.path()).filter(|_| head.method == Method::POST);
+    if let Some(route) = route {
+        handler.recognize(route.guard).await;
+    }
+    let method = route.map(|route| route.method).ok_or_else(|| {
         Status::not_found(format!("this server does not implement {} {}", head.method, head.uri.path()))
     });
     match JsonInput::read(&connection, body).await.and_then(|input| Ok((method?, input))) {
         Ok((method, input)) => {
             let call = Call { input: Input::Json(input), output: Output::Json(output) };
-            connection.handler().handle(method, options, call).await;
+            handler.handle(method, options, call).await;
         }
         Err(error) => output.fail(&error).await,
     }
-}
-
-fn grpc_method(path: &str) -> Option<&'static str> {
-    Some(match path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))? {
-        "kv/range" => "/etcdserverpb.KV/Range",
-        "kv/put" => "/etcdserverpb.KV/Put",
-        "kv/deleterange" => "/etcdserverpb.KV/DeleteRange",
-        "kv/txn" => "/etcdserverpb.KV/Txn",
-        "kv/compaction" => "/etcdserverpb.KV/Compact",
-        "watch" => "/etcdserverpb.Watch/Watch",
-        "lease/grant" => "/etcdserverpb.Lease/LeaseGrant",
-        "lease/revoke" | "kv/lease/revoke" => "/etcdserverpb.Lease/LeaseRevoke",
-        "lease/keepalive" => "/etcdserverpb.Lease/LeaseKeepAlive",
-        "lease/timetolive" | "kv/lease/timetolive" => "/etcdserverpb.Lease/LeaseTimeToLive",
-        "lease/leases" | "kv/lease/leases" => "/etcdserverpb.Lease/LeaseLeases",
-        "cluster/member/list" => "/etcdserverpb.Cluster/MemberList",
-        "cluster/member/add" => "/etcdserverpb.Cluster/MemberAdd",
-        "cluster/member/update" => "/etcdserverpb.Cluster/MemberUpdate",
-        "cluster/member/promote" => "/etcdserverpb.Cluster/MemberPromote",
-        "cluster/member/remove" => "/etcdserverpb.Cluster/MemberRemove",
-        "maintenance/transfer-leadership" => "/etcdserverpb.Maintenance/MoveLeader",
-        "maintenance/defragment" => "/etcdserverpb.Maintenance/Defragment",
-        "maintenance/hash" => "/etcdserverpb.Maintenance/Hash",
-        "maintenance/hashkv" => "/etcdserverpb.Maintenance/HashKV",
-        "maintenance/snapshot" => "/etcdserverpb.Maintenance/Snapshot",
-        "maintenance/status" => "/etcdserverpb.Maintenance/Status",
-        "maintenance/alarm" => "/etcdserverpb.Maintenance/Alarm",
-        "lock/lock" => "/v3lockpb.Lock/Lock",
-        "lock/unlock" => "/v3lockpb.Lock/Unlock",
-        "election/campaign" => "/v3electionpb.Election/Campaign",
-        "election/proclaim" => "/v3electionpb.Election/Proclaim",
-        "election/leader" => "/v3electionpb.Election/Leader",
-        "election/observe" => "/v3electionpb.Election/Observe",
-        "election/resign" => "/v3electionpb.Election/Resign",
-        _ => return None,
-    })
 }
 
 pub(super) fn line<A: Wire>(message: &A, out: &mut Vec<u8>) {
@@ -236,9 +205,10 @@ impl Body for Lines {
 
 const fn http_status(code: Code) -> StatusCode {
     match code {
-        Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => StatusCode::BAD_REQUEST,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
         Code::NotFound => StatusCode::NOT_FOUND,
-        Code::FailedPrecondition => StatusCode::PRECONDITION_FAILED,
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
         Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,

@@ -97,8 +97,8 @@ async fn accept_all(connection: &Rc<Connection>, calls: &mut Calls) {
 async fn handle(request: Request<RecvStream>, output: GrpcOutput, memory: Reservation) {
     let (head, stream) = request.into_parts();
     let options = CallOptions::new(&head.headers, HAS_LEADER);
+    let handler = memory.connection.handler(&head.headers);
     drop(head.headers);
-    let handler = memory.connection.handler();
     let input = GrpcInput { source: Source::Stream(stream), buffer: BytesMut::new(), memory, returned_bytes: 0 };
     handler.handle(head.uri.path(), options, Call { input: Input::Grpc(input), output: Output::Grpc(output) }).await;
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value};
 
 /// A message, or the type of a field.
-pub(super) trait Json: Default + PartialEq {
+pub(crate) trait Json: Default + PartialEq {
     fn write(&self, names: Names, out: &mut Vec<u8>);
 
     /// The error names the field, and what was expected.
@@ -50,12 +50,12 @@ impl ObjectReader {
         if let Value::Object(fields) = value { Ok(Self(fields)) } else { Err("expected an object".into()) }
     }
 
-    /// Also accepts the name in camel case.
+    /// Accepts the name in camel case and in snake case.
     pub(super) fn field<T: Json>(&mut self, name: &str, names: Names) -> Result<T, String> {
         fn letters(name: &str) -> impl Iterator<Item = u8> {
             name.bytes().filter(|byte| *byte != b'_').map(|byte| byte.to_ascii_lowercase())
         }
-        let has_name = |key: &str| key.len() <= name.len() && letters(key).eq(letters(name));
+        let has_name = |key: &str| key.len() <= 2 * name.len() && letters(key).eq(letters(name));
         match self.0.iter_mut().find(|(key, _)| has_name(key)).map(|(_, value)| value.take()) {
             None | Some(Value::Null) => Ok(T::default()),
             Some(value) => T::read(value, names).map_err(|error| format!("{name}: {error}")),

@@ -89,8 +89,7 @@ impl Handler {
     }
 
     pub(super) async fn read_slice(&self, query: &RangeQuery, consistency: Consistency) -> Result<RangePage, Status> {
-        let QueryReply::Range(slice) =
-            self.memory.connection.store.query(&KvQuery::Range(query.clone().into()), consistency).await?
+        let QueryReply::Range(slice) = self.store.query(&KvQuery::Range(query.clone().into()), consistency).await?
         else {
             return Err(unexpected_reply().into());
         };
@@ -110,7 +109,7 @@ impl Handler {
         let command = self.memory.connection.reservation();
         let bytes = operations.iter().map(|operation| operation.bytes() + size_of::<Operation>()).sum();
         command.grow(bytes).map_err(|_| Error::from(Refusal::Overloaded))?;
-        let written = self.server.store.write_for(command.connection.id, operations.iter().collect());
+        let written = self.store.write_for(command.connection.id, operations.iter().collect());
         drop(operations);
         let had_written = self.may_have_written.replace(true);
         let result = written.await;

@@ -7,7 +7,7 @@ use futures_util::stream::{FuturesOrdered, StreamExt as _};
 use raft_kv::store::{
     KvQuery, Lease, LeaseId, Operation, OperationOutcome, Outcomes, PAGE_ITEMS_MAX, QueryReply, StoreError,
 };
-use tokio::task::yield_now;
+use tokio::task::{JoinSet, yield_now};
 use tonic::{Code, Status};
 
 use super::call::Call;
@@ -61,10 +61,13 @@ impl Handler {
     }
 
     async fn renew(&self, id: i64) -> Result<LeaseResponse, Status> {
-        let (store, memory) = (&self.server.store, self.memory.connection.reservation());
+        let memory = self.memory.connection.reservation();
         memory.grow(RENEWAL_BYTES)?;
         let operation = Operation::RenewLease { id: lease_id(id) };
-        match store.write_for(memory.connection.id, (&operation).into()).await {
+        // The write may have to read the users first, so it needs a task: see `with_header`.
+        let mut write = JoinSet::new();
+        write.spawn_local(self.store.write_for(memory.connection.id, (&operation).into()));
+        match write.join_next().await.and_then(Result::ok).ok_or_else(error::stopped)? {
             Err(LocalError::Store(StoreError::LeaseNotFound(_))) => Ok(LeaseResponse { header: None, id, ttl: 0 }),
             outcome => self.lease_response(outcome?),
         }
@@ -82,7 +85,7 @@ impl Handler {
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Status> {
-        let (store, visible) = (&self.memory.connection.store, key_prefix(b""));
+        let (store, visible) = (&self.store, key_prefix(b""));
         let status = store.status(Consistency::Linearizable).await?;
         let header = self.header(status.revision);
         let mut response = LeaseTimeToLiveResponse { header, id: request.id, ..Default::default() };
@@ -106,7 +109,7 @@ impl Handler {
     }
 
     pub(super) async fn leases(&self, (): ()) -> Result<LeaseLeasesResponse, Status> {
-        let store = &self.memory.connection.store;
+        let store = &self.store;
         let header = self.header(store.status(Consistency::Linearizable).await?.revision);
         let (mut leases, mut after) = (Vec::new(), LeaseId(0));
         loop {

@@ -8,6 +8,7 @@ use raft_kv::store::{
     Comparison, Condition, EventDetail, Field, KeyRange, KeyRecord, KvQuery, Operation, OperationOutcome, QueryReply,
     RangeQuery, SortBy, StoreError,
 };
+use raft_kv::users::{Access, Right};
 use raft_kv::watch::EventFilter;
 use tokio::task::yield_now;
 use tonic::Status;
@@ -42,6 +43,8 @@ impl Handler {
 
     pub(super) async fn campaign(&self, request: CampaignRequest) -> Result<CampaignResponse, Status> {
         let CampaignRequest { name, mut lease, value } = request;
+        // Otherwise a candidate could enter a queue that it may not read, or get a lease that it cannot use.
+        self.store.authorize(Right::Keys(&candidates(&name), Access::ReadWrite), Consistency::Local).await?;
         if lease == 0 {
             lease = self.grant(LeaseGrantRequest { ttl: DEFAULT_TTL_SECONDS, id: 0 }).await?.id;
         }
@@ -90,7 +93,7 @@ impl Handler {
     pub(super) async fn observe(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
         let keys = candidates(&input.only::<LeaderRequest>(&self.memory).await?.name);
         output.begin_stream()?;
-        let store = &self.server.store;
+        let store = &*self.store;
         let start = store.status(Consistency::Linearizable).await?.revision;
         let from = start.saturating_add(1).into();
         let (mut watcher, _) = store.watch(keys.clone(), Some(from), EventDetail::Keys, EventFilter::default()).await?;
@@ -122,7 +125,7 @@ impl Handler {
             Some(OperationOutcome::Read { reply: QueryReply::Range(mut page), .. }) => page.records.pop(),
             _ => None,
         };
-        let (own, store) = (own.ok_or_else(unexpected_reply)?, &self.server.store);
+        let (own, store) = (own.ok_or_else(unexpected_reply)?, &*self.store);
         let mut candidacy = Candidacy { store: store.clone(), record: Some(own.clone()) };
         let create_revisions = 0..=own.meta.create_revision.saturating_sub(1);
         let predecessor = RangeQuery { create_revisions, is_descending: true, keys_only: true, ..oldest(queue) };

@@ -1,4 +1,4 @@
-//! The messages of etcd's API, as far as this server uses them: `rpc.proto`, `kv.proto`, `v3lock.proto` and `v3election.proto`.
+//! The messages of etcd's API, as far as this server uses them: `rpc.proto`, `kv.proto`, `auth.proto`, `v3lock.proto` and `v3election.proto`.
 //!
 //! The members of a `oneof` are optional fields, which have the same encodings. A request without fields is `()`.
 
@@ -60,9 +60,14 @@ enumerations! {
     CompareTarget { 0 Version "VERSION", 1 Create "CREATE", 2 Mod "MOD", 3 Value "VALUE", 4 Lease "LEASE" }
     EventType { 0 Put "PUT", 1 Delete "DELETE" }
     WatchFilter { 0 NoPut "NOPUT", 1 NoDelete "NODELETE" }
+    PermissionType { 0 Read "READ", 1 Write "WRITE", 2 ReadWrite "READWRITE" }
     AlarmAction { 0 Get "GET", 1 Activate "ACTIVATE", 2 Deactivate "DEACTIVATE" }
     AlarmType { 0 Any "NONE", 1 NoSpace "NOSPACE", 2 Corrupt "CORRUPT" }
 }
+
+mod auth;
+
+pub use auth::*;
 
 // The service KV.
 messages! {

@@ -31,8 +31,7 @@ impl Handler {
         }
         [&request.success, &request.failure].into_iter().try_for_each(|branch| written_keys(branch).map(drop))?;
         if operations.iter().all(|operation| matches!(operation, Operation::If { .. } | Operation::Read { .. })) {
-            drop(operations);
-            return self.read_txn(&request).await;
+            return self.read_txn(&request, operations).await;
         }
         check_size(&request)?;
         operations.push(Operation::read(KvQuery::Status));
@@ -88,13 +87,14 @@ impl Handler {
         Some(response)
     }
 
-    async fn read_txn(&self, request: &TxnRequest) -> Result<TxnResponse, Status> {
+    async fn read_txn(&self, request: &TxnRequest, operations: Vec<Operation>) -> Result<TxnResponse, Status> {
         let is_serializable = |it: &RequestOp| it.request_range.as_ref().is_some_and(|range| range.serializable);
         let mut reads = request.success.iter().chain(&request.failure).peekable();
         let is_local = reads.peek().is_some() && reads.all(is_serializable);
         let consistency = if is_local { Consistency::Local } else { Consistency::Linearizable };
         self.server.cluster.caught_up().await?;
-        let revision = self.server.store.status(consistency).await?.revision;
+        let revision =
+            self.store.read_permitted(&all_reads(operations), consistency, |store| store.status().revision).await?;
         Ok(TxnResponse { header: self.header(revision), ..self.read_at(request, revision).await? })
     }
 
@@ -184,6 +184,19 @@ impl Compare {
         };
         Ok(Condition { keys, comparison, field, ignores_own_writes: true })
     }
+}
+
+/// The reads of the comparisons and of all branches, which need permission even if they are skipped.
+fn all_reads(operations: Vec<Operation>) -> Vec<KvQuery> {
+    let mut queries = Vec::new();
+    for operation in operations {
+        if let Operation::If { conditions, .. } = operation {
+            queries.extend(conditions.into_iter().map(|it| KvQuery::Range(RangeQuery::new(it.keys).into())));
+        } else if let Operation::Read { query, .. } = operation {
+            queries.push(*query);
+        }
+    }
+    queries
 }
 
 fn order(pair: &KeyValue, field: &Field) -> Ordering {

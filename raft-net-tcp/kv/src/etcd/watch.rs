@@ -15,11 +15,11 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::Status;
 
-use super::Handler;
 use super::call::{Call, Output};
 use super::connection::Reservation;
 use super::kv::{key_bytes, key_range, key_value, record_bytes, signed, unsigned};
 use super::messages::{Event, EventType, KeyValue, WatchCreateRequest, WatchFilter, WatchRequest, WatchResponse};
+use super::{Handler, error};
 use crate::local::watchers::Watcher;
 use crate::local::{Consistency, LocalError};
 
@@ -107,17 +107,17 @@ impl WatchStream<'_> {
             let reserved = memory.grow(WATCH_BYTES + 2 * (request.key.len() + request.range_end.len()));
             reserved.err().map(|error| error.message().to_owned())
         };
-        if let Some(cancel_reason) = refusal {
-            let refused =
-                WatchResponse { watch_id: NO_ID, created: true, canceled: true, cancel_reason, ..Default::default() };
-            let revision = self.revision().await?;
-            return self.send(revision, refused).await;
+        if let Some(reason) = refusal {
+            return self.refuse(reason).await;
         }
         let from = (request.start_revision != 0).then(|| unsigned(request.start_revision));
         let detail = if request.prev_kv { EventDetail::PreviousValues } else { EventDetail::Values };
         let has = |filter| request.filters.contains(&(filter as i32));
         let filter = EventFilter { omits_puts: has(WatchFilter::NoPut), omits_deletes: has(WatchFilter::NoDelete) };
-        let (watcher, revision) = memory.connection.store.watch(keys, from.map(Into::into), detail, filter).await?;
+        let (watcher, revision) = match self.handler.store.watch(keys, from.map(Into::into), detail, filter).await {
+            Err(LocalError::Store(StoreError::User(denial))) => return self.refuse(error::cancel_reason(denial)).await,
+            created => created?,
+        };
         let id = if request.watch_id == 0 { self.unused_id() } else { request.watch_id };
         self.created += 1;
         let watch = Watch {
@@ -133,6 +133,12 @@ impl WatchStream<'_> {
         self.watches.insert(id, watch);
         self.wait_for_change(id);
         self.send(revision, WatchResponse { watch_id: id, created: true, ..Default::default() }).await
+    }
+
+    async fn refuse(&mut self, cancel_reason: String) -> Result<(), Status> {
+        let refused =
+            WatchResponse { watch_id: NO_ID, created: true, canceled: true, cancel_reason, ..Default::default() };
+        self.send(self.revision().await?, refused).await
     }
 
     fn unused_id(&mut self) -> i64 {
@@ -169,7 +175,12 @@ impl WatchStream<'_> {
         while let Some(watch) = self.watches.get_mut(&id) {
             let page = match watch.read_revisions(last, self.handler).await {
                 Err(LocalError::Store(StoreError::Compacted { oldest })) => {
-                    return self.cancel_compacted(id, oldest).await.map(|()| false);
+                    let reason = WatchResponse { compact_revision: signed(oldest), ..Default::default() };
+                    return self.cancel(id, reason).await.map(|()| false);
+                }
+                Err(LocalError::Store(StoreError::User(denial))) => {
+                    let reason = WatchResponse { cancel_reason: error::cancel_reason(denial), ..Default::default() };
+                    return self.cancel(id, reason).await.map(|()| false);
                 }
                 page => page?,
             };
@@ -197,11 +208,9 @@ impl WatchStream<'_> {
         Ok(false)
     }
 
-    async fn cancel_compacted(&mut self, id: i64, oldest: u64) -> Result<(), Status> {
+    async fn cancel(&mut self, id: i64, reason: WatchResponse) -> Result<(), Status> {
         self.watches.remove(&id);
-        let cancelled =
-            WatchResponse { watch_id: id, canceled: true, compact_revision: signed(oldest), ..Default::default() };
-        self.send(self.revision().await?, cancelled).await
+        self.send(self.revision().await?, WatchResponse { watch_id: id, canceled: true, ..reason }).await
     }
 
     /// Sends all events up to `revision`, and no later ones. Returns whether the client may resume the watch after it.

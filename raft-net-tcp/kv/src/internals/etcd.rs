@@ -10,7 +10,9 @@ use tokio::net::TcpStream;
 pub use tonic::{Code, Status};
 
 use crate::etcd::grpc::frame;
+use crate::etcd::json::Json;
 pub use crate::etcd::messages::*;
+pub use crate::etcd::routes::{ROUTES, Route};
 
 /// Clones share the connection.
 #[derive(Clone, Debug)]
@@ -38,6 +40,14 @@ impl EtcdClient {
         let (requests, connection) = handshake.await.map_err(unavailable)?;
         tokio::spawn(connection);
         Ok(Self { requests, metadata: HeaderMap::new() })
+    }
+
+    /// Sends the token of this user with all later calls.
+    pub async fn log_in(&mut self, name: &str, password: &str) -> Result<(), Status> {
+        let request = AuthenticateRequest { name: name.into(), password: password.into() };
+        let response: AuthenticateResponse = self.call("/etcdserverpb.Auth/Authenticate", &request).await?;
+        self.metadata.insert("token", response.token.parse().map_err(unavailable)?);
+        Ok(())
     }
 
     /// A call with one request and one response. `method` is a path such as `/etcdserverpb.KV/Put`.
@@ -93,6 +103,14 @@ impl EtcdCall {
             self.buffer.extend_from_slice(&data);
         }
     }
+}
+
+/// The body of a request to the gateway.
+#[expect(private_bounds, reason = "all messages of this module implement it")]
+pub fn to_json(request: &impl Json) -> Vec<u8> {
+    let mut body = Vec::new();
+    request.write(&[], &mut body);
+    body
 }
 
 fn framed(request: &impl Message) -> Bytes {

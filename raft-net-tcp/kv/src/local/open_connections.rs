@@ -1,6 +1,7 @@
 //! The open connections of the clients on the port of a foreign protocol.
 //!
-//! If there are too many, the one that has been idle for longest is closed. So idle clients cannot lock out others (fault N7).
+//! If there are too many, the oldest stranger is closed, or else the one that has been idle for longest. So neither can lock out others
+//! (faults N7, N14).
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -21,6 +22,8 @@ pub(crate) struct OpenConnections {
 pub(crate) struct ConnectionUsage {
     /// The last input. `None` while a command is executed, or replies are not sent yet.
     pub(crate) idle_since: Cell<Option<Instant>>,
+    /// The start of a connection that no user has used yet.
+    pub(crate) stranger_since: Cell<Option<Instant>>,
     task: OnceCell<AbortHandle>,
 }
 
@@ -33,17 +36,22 @@ impl OpenConnections {
         self.connections.borrow().len()
     }
 
-    /// Returns `false` if there are `max` connections, and none of them is idle.
+    /// Returns `false` if there are `max` connections, and none of them is a stranger or idle.
     pub(crate) fn make_room(&self, max: usize, now: Instant) -> bool {
         if self.len() < max {
             return true;
         }
         let oldest = {
             let connections = self.connections.borrow();
-            let idle =
-                connections.iter().filter_map(|(id, usage)| Some((usage.idle_since.get()?, *id, usage.task.get()?)));
-            let oldest = idle.min_by_key(|(since, ..)| *since);
-            let oldest = oldest.filter(|(since, ..)| now.saturating_duration_since(*since) >= IDLE_MIN);
+            let oldest_by = |since: fn(&ConnectionUsage) -> Option<Instant>| {
+                let candidates =
+                    connections.iter().filter_map(|(id, usage)| Some((since(usage)?, *id, usage.task.get()?)));
+                candidates.min_by_key(|(since, ..)| *since)
+            };
+            let oldest = oldest_by(|usage| usage.stranger_since.get()).or_else(|| {
+                oldest_by(|usage| usage.idle_since.get())
+                    .filter(|(since, ..)| now.saturating_duration_since(*since) >= IDLE_MIN)
+            });
             oldest.inspect(|(.., task)| task.abort()).map(|(_, id, _)| id)
         };
         // The task ends later.

@@ -1,0 +1,138 @@
+//! The table of all calls: the guard of each, its paths, and the function that serves it.
+
+use raft_kv::users::Right;
+use tonic::Status;
+
+use super::call::Call;
+use super::{Handler, error};
+use crate::local::Consistency;
+
+/// A call of etcd's API.
+#[derive(Debug)]
+pub struct Route {
+    /// The path in gRPC.
+    pub method: &'static str,
+    /// The paths in the gateway, after `/v3/`.
+    pub json_paths: &'static [&'static str],
+    pub(super) guard: Guard,
+}
+
+/// The protection of a call while users are on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Guard {
+    /// It needs no user, because it reveals no key and changes nothing.
+    Open,
+    /// It consists of operations, queries and watches, which the store checks.
+    Store,
+    /// It needs the role root.
+    Root,
+    /// The same, but in the state of this server, so that it works without a leader.
+    LocalRoot,
+}
+
+/// A row is `guard method [paths in the gateway] => result`.
+macro_rules! routes {
+    ($self:ident, $call:ident, $($function:ident {
+        $($guard:ident $method:literal $paths:tt => $serve:expr,)+
+    } else |$other:ident| $fallback:expr,)+) => {
+        /// The server has no other calls.
+        pub const ROUTES: &[Route] = &[$($(Route { method: $method, json_paths: &$paths, guard: Guard::$guard },)+)+];
+
+        impl Handler {$(
+            pub(super) async fn $function(&$self, method: &str, $call: &mut Call) -> Result<(), Status> {
+                match method {
+                    $($method => {
+                        $self.pass(Guard::$guard).await?;
+                        $serve
+                    })+
+                    $other => $fallback,
+                }
+            }
+        )+}
+    };
+}
+
+// The state of the rarer calls is boxed, because the task of each call has room for the largest one.
+routes! {
+    self, call,
+    route {
+        Store "/etcdserverpb.KV/Range" ["kv/range"] => self.unary(call, Self::range).await,
+        Store "/etcdserverpb.KV/Put" ["kv/put"] => self.unary(call, Self::put).await,
+    } else |method| Box::pin(self.route_rarer(method, call)).await,
+    route_rarer {
+        Store "/etcdserverpb.KV/DeleteRange" ["kv/deleterange"] => self.unary(call, Self::delete_range).await,
+        Store "/etcdserverpb.KV/Txn" ["kv/txn"] => self.unary(call, Self::txn).await,
+        Store "/etcdserverpb.KV/Compact" ["kv/compaction"] => self.unary(call, Self::compact).await,
+        Store "/etcdserverpb.Watch/Watch" ["watch"] => self.while_available(self.until_stop(self.watch(call))).await,
+        Store "/etcdserverpb.Lease/LeaseGrant" ["lease/grant"] => self.unary(call, Self::grant).await,
+        Store "/etcdserverpb.Lease/LeaseRevoke" ["lease/revoke", "kv/lease/revoke"] => self.unary(call, Self::revoke).await,
+        Store "/etcdserverpb.Lease/LeaseKeepAlive" ["lease/keepalive"] => self.while_available(self.keep_alive(call)).await,
+        Store "/etcdserverpb.Lease/LeaseTimeToLive" ["lease/timetolive", "kv/lease/timetolive"] => self.unary(call, Self::time_to_live).await,
+        Store "/etcdserverpb.Lease/LeaseLeases" ["lease/leases", "kv/lease/leases"] => self.unary(call, Self::leases).await,
+        Open "/etcdserverpb.Cluster/MemberList" ["cluster/member/list"] => self.unary(call, Self::member_list).await,
+        Root "/etcdserverpb.Cluster/MemberAdd" ["cluster/member/add"] => self.unary(call, Self::member_add).await,
+        Root "/etcdserverpb.Cluster/MemberUpdate" ["cluster/member/update"] => Err(error::needs_our_client()),
+        Root "/etcdserverpb.Cluster/MemberPromote" ["cluster/member/promote"] => self.unary(call, Self::member_promote).await,
+        Root "/etcdserverpb.Cluster/MemberRemove" ["cluster/member/remove"] => self.unary(call, Self::member_remove).await,
+        Root "/etcdserverpb.Maintenance/MoveLeader" ["maintenance/transfer-leadership"] => self.unary(call, Self::move_leader).await,
+        LocalRoot "/etcdserverpb.Maintenance/Defragment" ["maintenance/defragment"] => self.unary(call, Self::defragment).await,
+        LocalRoot "/etcdserverpb.Maintenance/Hash" ["maintenance/hash"] => self.unary(call, Self::hash).await,
+        LocalRoot "/etcdserverpb.Maintenance/HashKV" ["maintenance/hashkv"] => self.unary(call, Self::hash).await,
+        Root "/etcdserverpb.Maintenance/Snapshot" ["maintenance/snapshot"] => self.until_stop(self.snapshot(call)).await,
+        Open "/etcdserverpb.Maintenance/Status" ["maintenance/status"] => self.unary(call, Self::status).await,
+        Open "/etcdserverpb.Maintenance/Alarm" ["maintenance/alarm"] => self.unary(call, Self::alarm).await,
+        Open "/grpc.health.v1.Health/Check" [] => self.unary(call, Self::check_health).await,
+        Open "/grpc.health.v1.Health/Watch" [] => self.until_stop(self.watch_health(call)).await,
+        Store "/v3lockpb.Lock/Lock" ["lock/lock"] => self.unary(call, Self::lock).await,
+        Store "/v3lockpb.Lock/Unlock" ["lock/unlock"] => self.unary(call, Self::unlock).await,
+        Store "/v3electionpb.Election/Campaign" ["election/campaign"] => self.unary(call, Self::campaign).await,
+        Store "/v3electionpb.Election/Proclaim" ["election/proclaim"] => self.unary(call, Self::proclaim).await,
+        Store "/v3electionpb.Election/Leader" ["election/leader"] => self.unary(call, Self::leader).await,
+        Store "/v3electionpb.Election/Observe" ["election/observe"] => self.while_available(self.until_stop(self.observe(call))).await,
+        Store "/v3electionpb.Election/Resign" ["election/resign"] => self.unary(call, Self::resign).await,
+        Open "/etcdserverpb.Auth/Authenticate" ["auth/authenticate"] => self.unary(call, Self::authenticate).await,
+        Open "/etcdserverpb.Auth/AuthStatus" ["auth/status"] => self.unary(call, Self::auth_status).await,
+        Store "/etcdserverpb.Auth/AuthEnable" ["auth/enable"] => self.unary(call, Self::auth_enable).await,
+        Store "/etcdserverpb.Auth/AuthDisable" ["auth/disable"] => self.unary(call, Self::auth_disable).await,
+        Store "/etcdserverpb.Auth/UserAdd" ["auth/user/add"] => self.unary(call, Self::user_add).await,
+        Store "/etcdserverpb.Auth/UserGet" ["auth/user/get"] => self.unary(call, Self::user_get).await,
+        Store "/etcdserverpb.Auth/UserList" ["auth/user/list"] => self.unary(call, Self::user_list).await,
+        Store "/etcdserverpb.Auth/UserDelete" ["auth/user/delete"] => self.unary(call, Self::user_delete).await,
+        Store "/etcdserverpb.Auth/UserChangePassword" ["auth/user/changepw"] => self.unary(call, Self::user_password).await,
+        Store "/etcdserverpb.Auth/UserGrantRole" ["auth/user/grant"] => self.unary(call, Self::user_grant).await,
+        Store "/etcdserverpb.Auth/UserRevokeRole" ["auth/user/revoke"] => self.unary(call, Self::user_revoke).await,
+        Store "/etcdserverpb.Auth/RoleAdd" ["auth/role/add"] => self.unary(call, Self::role_add).await,
+        Store "/etcdserverpb.Auth/RoleGet" ["auth/role/get"] => self.unary(call, Self::role_get).await,
+        Store "/etcdserverpb.Auth/RoleList" ["auth/role/list"] => self.unary(call, Self::role_list).await,
+        Store "/etcdserverpb.Auth/RoleDelete" ["auth/role/delete"] => self.unary(call, Self::role_delete).await,
+        Store "/etcdserverpb.Auth/RoleGrantPermission" ["auth/role/grant"] => self.unary(call, Self::role_grant).await,
+        Store "/etcdserverpb.Auth/RoleRevokePermission" ["auth/role/revoke"] => self.unary(call, Self::role_revoke).await,
+    } else |method| Err(error::unimplemented(method)),
+}
+
+impl Route {
+    pub(super) fn of_json_path(path: &str) -> Option<&'static Self> {
+        let path = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?;
+        ROUTES.iter().find(|route| route.json_paths.contains(&path))
+    }
+}
+
+impl Handler {
+    /// The first call of a user takes its connection out of the budget for strangers. A probe must not wait for the state.
+    pub(super) async fn recognize(&self, guard: Guard) {
+        let connection = &self.memory.connection;
+        if connection.is_stranger() && guard != Guard::Open && !Box::pin(self.store.is_stranger()).await {
+            connection.count_as_client();
+        }
+    }
+
+    async fn pass(&self, guard: Guard) -> Result<(), Status> {
+        self.recognize(guard).await;
+        let consistency = match guard {
+            Guard::Open | Guard::Store => return Ok(()),
+            Guard::Root => Consistency::Linearizable,
+            Guard::LocalRoot => Consistency::Local,
+        };
+        Ok(Box::pin(self.store.authorize(Right::Root, consistency)).await?)
+    }
+}
