@@ -9,6 +9,8 @@ use serde_json::{Value, json};
 use super::{EtcdCluster, PUT, prefix, put};
 use crate::support::{Process, free_ports, run, run_program, wait_for, wait_until, wait_within};
 
+mod migration;
+
 fn endpoints(cluster: &EtcdCluster) -> String {
     let scheme = if cluster.servers.tls { "https" } else { "http" };
     [1, 2, 3].map(|id| format!("{scheme}://127.0.0.1:{}", cluster.port(id))).join(",")
@@ -68,6 +70,10 @@ struct Kubernetes {
 
 impl Kubernetes {
     fn start(cluster: &EtcdCluster) -> Self {
+        Self::start_with(cluster, &[])
+    }
+
+    fn start_with(cluster: &EtcdCluster, more: &[&str]) -> Self {
         let (dir, port) = (cluster.servers.dir.path(), free_ports(1) + 1);
         run("openssl", &format!("genrsa -out {} 2048", dir.join("sa.key").display()));
         std::fs::write(dir.join("tokens.csv"), "demo,admin,1,system:masters").unwrap();
@@ -77,7 +83,8 @@ impl Kubernetes {
              --service-account-key-file=sa.key --service-account-signing-key-file=sa.key",
             endpoints(cluster)
         );
-        let server = Process::start(Command::new("kube-apiserver").current_dir(dir).args(options.split(' ')));
+        let server =
+            Process::start(Command::new("kube-apiserver").current_dir(dir).args(options.split(' ')).args(more));
         let kubernetes = Self { port, _server: server };
         let is_ready = || run_program(&mut kubernetes.curl("/readyz"), "").status.success().then_some(());
         wait_within(Duration::from_secs(180), "kube-apiserver to start", is_ready);
