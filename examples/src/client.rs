@@ -9,7 +9,7 @@ use raft_net_kv::KvClient;
 use raft_net_tcp::ClientOptions;
 use tokio::runtime::Runtime;
 
-use crate::common::options::{CLIENT_MAX, SharedArgs, TlsArgs};
+use crate::common::options::{CLIENT_MAX, SharedArgs, TlsArgs, UserArgs};
 use crate::common::terminal::{CommandInput, print_client_log, print_error, print_line};
 use command::{ClientCommand, UsageError, time};
 use execute::{CommandOutput, CommandSource, Console, Exit, execute_in};
@@ -32,6 +32,8 @@ pub struct ClientArgs {
     shared: SharedArgs,
     #[command(flatten)]
     tls: TlsArgs,
+    #[command(flatten)]
+    login: UserArgs,
     /// Print results as Python literals, or as one line of JSON per command
     #[arg(short, long, value_enum, default_value_t = ClientOutputFormat::Repr)]
     output: ClientOutputFormat,
@@ -61,7 +63,8 @@ const AFTER_HELP: &str = "\
 Commands: get <key>, put <key> <value>, del <key>, cas <key> <expected> <new>, scan [prefix] [limit],
   txn if <conditions> then <commands>, watch [key], history [key], compact <revision>, lease ..., lock <name> -- <command>,
   verify, prove <key>, status, members, add <id> <host:port> [learner], promote <id>, remove <id>, transfer <id>,
-  stoppable <id>, activate <version>, skip <step>, resume, snapshot, backup <file>, help, exit
+  stoppable <id>, activate <version>, skip <step>, resume, snapshot, backup <file>, auth ..., user ..., role ...,
+  help, exit
 Their options, such as get <key> --at <revision> and put <key> <value> --ttl <time>: client 1 help
 Keys and values are Python literals. The shell removes one level of quotes: client 1 put \"'key'\" 5
 Exit codes: 0 success, 1 the command failed, 2 invalid usage, 3 no leader could be reached, 4 timed out with an unknown
@@ -88,6 +91,11 @@ fn run(args: &ClientArgs) -> Result<Exit, String> {
     }
     let runtime = crate::runtime()?;
     print_client_log();
+    if let Err(error) = runtime.block_on(args.login.log_in(&mut client)) {
+        let output = CommandOutput::error("login", &error.to_string(), (&error).into());
+        print_output(args, &output);
+        return Ok(output.exit);
+    }
     if !args.command.is_empty() {
         let (line, parsed) = (args.command.join(" "), ClientCommand::parse_words(&args.command));
         let exit = run_line(args, &runtime, &mut client, CommandSource::Arguments, line.as_bytes(), parsed)?;
@@ -128,17 +136,22 @@ fn run_line(
         Ok(Some(command)) => runtime.block_on(execute_in(console, client, &command)),
         Err(error) => CommandOutput::usage_error(&String::from_utf8_lossy(line), &error),
     };
-    if let (Some(note), ClientOutputFormat::Repr) = (&output.note, args.output) {
-        print_error(note);
-    }
-    let is_printed = match args.output {
-        ClientOutputFormat::Json => print_line(&output.json.to_string()),
-        ClientOutputFormat::Repr => output.text.is_empty() || print_line(&output.text),
-    };
+    let is_printed = print_output(args, &output);
     if let (Some(path), Some(head)) = (&args.head, client.trusted_head().filter(|head| old_head != Some(*head))) {
         store_head(path, &head)?;
     }
     Ok(is_printed.then_some(output.exit))
+}
+
+/// Returns whether standard output is still open.
+fn print_output(args: &ClientArgs, output: &CommandOutput) -> bool {
+    if let (Some(note), ClientOutputFormat::Repr) = (&output.note, args.output) {
+        print_error(note);
+    }
+    match args.output {
+        ClientOutputFormat::Json => print_line(&output.json.to_string()),
+        ClientOutputFormat::Repr => output.text.is_empty() || print_line(&output.text),
+    }
 }
 
 fn load_head(path: &Path) -> Result<Option<ChainHead>, String> {

@@ -61,6 +61,7 @@ pub struct Client {
     connections: BTreeMap<NodeId, CachedConnection>,
     pool: Option<ConnectionPool>,
     check: Option<Arc<dyn ServerCheck>>,
+    token: Option<Token>,
     /// The server for the next request.
     target: Option<NodeId>,
     session: SessionWriter,
@@ -94,6 +95,10 @@ pub trait ServerCheck: Debug + Send + Sync {
     fn is_final(&self) -> bool;
 }
 
+/// A secret, which `Debug` does not show.
+#[derive(Clone)]
+struct Token(Arc<[u8]>);
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Delivery {
     AtMostOnce,
@@ -126,6 +131,7 @@ impl Client {
             connections: BTreeMap::new(),
             pool: None,
             check: None,
+            token: None,
             target: None,
             session: SessionWriter::new(client, rand::random()),
         }
@@ -145,6 +151,12 @@ impl Client {
         Self { check: Some(check), ..self.clone() }
     }
 
+    /// Returns another client, with its own connections. It identifies its user to the [extension](crate::Tcp::extend) of each server.
+    #[must_use]
+    pub fn with_token(&self, token: &[u8]) -> Self {
+        Self { token: Some(Token(token.into())), ..self.unconnected() }
+    }
+
     /// Returns another client that may change the members and read the log.
     #[must_use]
     pub fn operator(&self) -> Self {
@@ -160,6 +172,7 @@ impl Client {
             addresses_without_id,
             connect_time,
             check,
+            token: self.token.clone(),
             servers: self.servers.clone(),
             target: self.target,
             ..Self::new(None::<(NodeId, String)>, options)
@@ -337,6 +350,7 @@ impl Client {
         let key = self.connection_key(server);
         match self.attempt(key, body.clone(), Need::ThisServer, timeout, search, &mut deadline).await {
             Ok((_, ResponseBody::Refused(refusal))) => Err(ClientError::Refused(refusal)),
+            Ok((_, ResponseBody::Denied(reason))) => Err(ClientError::Denied { reason }),
             Ok((reached, response)) if key == server || reached == server => Ok(response),
             // The connection was replaced by one to another server.
             Ok(_) => Box::pin(self.ask_within(server, body, timeout, search, deadline)).await,
@@ -369,6 +383,12 @@ impl Clone for Client {
     /// [shares](Self::share) them.
     fn clone(&self) -> Self {
         Self { pool: self.pool.clone(), ..self.unconnected() }
+    }
+}
+
+impl Debug for Token {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Token")
     }
 }
 

@@ -49,7 +49,10 @@ pub use raft_core::machine::ApplyStep;
 pub use raft_core::status::{Readiness, Status};
 pub use raft_runtime::*;
 pub use raft_typed::codec;
-pub use server::{AcceptedSocket, AnonymousConnections, ConnectionLimits, Link, Tcp, TcpError, TcpOptions};
+pub use server::{
+    AcceptedSocket, AnonymousConnections, ClientService, ConnectionLimits, Link, ServiceError, ServiceFuture, Tcp,
+    TcpError, TcpOptions,
+};
 pub use tls::{CertificateOwner, PortSecurity, PortTls, Tls};
 pub use wire::handshake::HandshakeRefusal;
 pub use wire::status::ServerStatus;

@@ -31,7 +31,7 @@ use tokio::time::sleep;
 use tracing::info;
 
 use crate::buffer_budget::BufferBudget;
-use crate::tls::{self, PeerCertificate};
+use crate::tls::{self, CertificateOwner, PeerCertificate};
 use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 use crate::wire::handshake::{
     self, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, Lane, PeerIdentity, Role, ServerConnection,
@@ -52,6 +52,7 @@ mod options;
 mod output;
 mod peers;
 mod requests;
+mod service;
 mod tunnel;
 
 pub use accepted_socket::AcceptedSocket;
@@ -62,7 +63,8 @@ pub use links::Link;
 use listener::{Listener, discard};
 pub use options::{ConnectionLimits, TcpOptions};
 use peers::Peers;
-use requests::Extension;
+use service::Extension;
+pub use service::{ClientService, ServiceError, ServiceFuture};
 
 /// The TCP side of one server. Clones refer to the same one.
 ///
@@ -206,13 +208,14 @@ impl Tcp {
         Ok(())
     }
 
-    /// Lets `respond` answer [requests to this one server](crate::Client::ask), which any client may send. It runs on the
-    /// [client thread](Inbox::spawn), and must change nothing. Only the first call has an effect; before it, each response is empty.
-    pub fn extend<F>(&self, respond: impl Fn(&[u8]) -> F + Send + Sync + 'static)
-    where
-        F: Future<Output = Result<Vec<u8>, Error>> + 'static,
-    {
-        self.0.extension.get_or_init(|| Extension(Box::new(move |request| Box::pin(respond(request)))));
+    /// Lets `create` make a service for each connection of a client, from the owner of its certificate and its
+    /// [token](crate::Client::with_token). Only the first call has an effect. Call it in [`Builder::transport`](crate::Builder::transport):
+    /// earlier connections have no service, and each response to [`ask`](crate::Client::ask) is empty there.
+    pub fn extend<S: ClientService + 'static>(
+        &self,
+        create: impl Fn(Option<CertificateOwner>, Option<&[u8]>) -> S + Send + Sync + 'static,
+    ) {
+        self.0.extension.get_or_init(|| Extension(Box::new(move |owner, token| Box::new(create(owner, token)))));
     }
 
     /// Cuts a link, as a network that loses all packets does. For demonstrations and tests. Returns `false` if it was cut

@@ -10,7 +10,7 @@ use raft_net_tcp::ClientOptions;
 
 use crate::client::execute::Exit;
 use crate::client::load_generator::{HEADING, LoadError, LoadGenerator, LoadTarget};
-use crate::common::options::{CLIENT_MAX, SharedArgs, TlsArgs};
+use crate::common::options::{CLIENT_MAX, SharedArgs, TlsArgs, UserArgs};
 use crate::common::terminal::{print_error, print_line};
 
 /// Measure the throughput and latency of a running cluster. Each client sends its next request when the previous one is
@@ -22,6 +22,8 @@ pub struct BenchArgs {
     shared: SharedArgs,
     #[command(flatten)]
     tls: TlsArgs,
+    #[command(flatten)]
+    login: UserArgs,
     /// Number of concurrent clients; each number is measured in a round of its own
     #[arg(long, value_name = "N,N", value_delimiter = ',', default_value = "1,16,64,256",
           value_parser = clap::value_parser!(u16).range(1..=4096))]
@@ -95,9 +97,12 @@ fn run(args: &BenchArgs) -> Result<Exit, LoadError<KvError>> {
         measured: Duration::from_secs(args.seconds.into()),
         pids: args.pids.clone(),
     };
+    let options = ClientOptions { tls: args.tls.load().map_err(LoadError::Setup)?, ..ClientOptions::default() };
+    let mut client = KvClient::new(args.shared.client(CLIENT_MAX, options.clone()).map_err(LoadError::Setup)?);
+    let token = runtime.block_on(args.login.log_in(&mut client)).map_err(LoadError::Request)?;
     let mut exit = Exit::Ok;
     for (round, clients) in args.clients.iter().enumerate() {
-        let clients = create_clients(args, *clients).map_err(LoadError::Setup)?;
+        let clients = create_clients(args, *clients, &options, token.as_deref()).map_err(LoadError::Setup)?;
         let fill_keys = round == 0 && args.read_ratio > 0.0;
         let round = runtime.block_on(generator.round(clients, fill_keys))?;
         if let Some(error) = &round.first_error {
@@ -112,10 +117,18 @@ fn run(args: &BenchArgs) -> Result<Exit, LoadError<KvError>> {
 }
 
 /// The ids of the clients are above those that users give to `client`.
-fn create_clients(args: &BenchArgs, count: u16) -> Result<Vec<KvClient>, String> {
-    let (options, mut clients) = (ClientOptions { tls: args.tls.load()?, ..ClientOptions::default() }, Vec::new());
+fn create_clients(
+    args: &BenchArgs,
+    count: u16,
+    options: &ClientOptions,
+    token: Option<&str>,
+) -> Result<Vec<KvClient>, String> {
+    let mut clients = Vec::new();
     for number in (0..count).step_by(args.share.into()) {
         let mut first = args.shared.client(CLIENT_MAX + 1 + number, options.clone())?;
+        if let Some(token) = token {
+            first = first.with_token(token.as_bytes());
+        }
         clients.extend((1..args.share.min(count - number)).map(|_| KvClient::new(first.share())));
         clients.push(KvClient::new(first));
     }

@@ -10,10 +10,12 @@ mod arguments;
 mod keys;
 mod leases;
 mod transaction;
+mod users;
 
 use arguments::Arguments;
 pub(crate) use arguments::time;
 pub use leases::{LeaseCommand, LockCommand};
+pub use users::UserCommand;
 
 /// A command of `client`.
 #[derive(Clone, Debug, PartialEq)]
@@ -102,6 +104,8 @@ pub enum ClientCommand {
     Snapshot,
     /// `backup <file>`
     Backup(String),
+    /// `auth ...`, `user ...` or `role ...`, with that name
+    Users(&'static str, UserCommand),
     /// `help`
     Help,
     /// `exit`
@@ -114,7 +118,7 @@ pub enum ClientCommand {
 pub struct UsageError(pub String);
 
 /// The names of all commands, for tab completion.
-pub const NAMES: [&str; 27] = [
+pub const NAMES: [&str; 30] = [
     "get",
     "put",
     "del",
@@ -140,6 +144,9 @@ pub const NAMES: [&str; 27] = [
     "resume",
     "snapshot",
     "backup",
+    "auth",
+    "user",
+    "role",
     "help",
     "exit",
 ];
@@ -193,6 +200,14 @@ skip <step>                 continue without a command that has panicked; status
 resume                      let timers fire again after skip has suspended them
 snapshot                    take a snapshot on every server, which shortens the logs
 backup <file>               save all data in a new file; `server <id> --restore <file>` reads it
+user add <name> [password]  create a user; without a password, it needs a certificate with this name
+user password <name> <password>, user grant|revoke <name> <role>, user show|delete <name>, user list
+role add|show|delete <role>, role list
+role grant <role> read|write|readwrite <keys>, role revoke <role> <keys>
+                            <keys> is a key, with --prefix or --end <key> as for del, or the words: all keys
+auth enable|disable|status  check the permissions of all requests; this needs a user root with the role root
+auth login <name> <password>
+                            send the next commands as this user, like the option --user
 help                        show this help
 exit                        leave this prompt
 Keys and values are Python literals: 1  'text'  [1, (2, 3), None]  {'a': 1.5}";
@@ -244,6 +259,9 @@ impl ClientCommand {
                 Err(UsageError("usage: backup <file>, for example: backup monday.backup".into()))
             }
             "backup" => Ok(Self::Backup(rest.trim().into())),
+            "auth" => all_of(rest, users::AUTH_USAGE, users::auth),
+            "user" => all_of(rest, users::USER_USAGE, users::user),
+            "role" => all_of(rest, users::ROLE_USAGE, users::role),
             "help" => without_arguments(rest, Self::Help),
             "exit" | "quit" => without_arguments(rest, Self::Exit),
             _ => {
@@ -301,6 +319,7 @@ impl ClientCommand {
             Self::Resume => "resume",
             Self::Snapshot => "snapshot",
             Self::Backup(_) => "backup",
+            Self::Users(name, _) => name,
             Self::Help => "help",
             Self::Exit => "exit",
         }

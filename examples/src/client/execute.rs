@@ -17,6 +17,7 @@ mod keys;
 mod leases;
 mod lock;
 mod revisions;
+mod users;
 mod verified_head;
 
 /// Result of a command.
@@ -93,6 +94,7 @@ impl From<&KvError> for Exit {
             KvError::Client(
                 ClientError::Refused(_)
                 | ClientError::Panicked { .. }
+                | ClientError::Denied { .. }
                 | ClientError::ChangeInterrupted
                 | ClientError::NotTakenOver { .. }
                 | ClientError::WrongAddress { .. }
@@ -155,6 +157,7 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandR
         ClientCommand::History(None) => revisions::summary(client).await?,
         ClientCommand::Compact(revision) => revisions::compact(client, *revision).await?,
         ClientCommand::Lease(command) => leases::lease(client, *command).await?,
+        ClientCommand::Users(_, command) => users::run(client, name, command).await?,
         ClientCommand::Verify => verified_head::verify(client).await?,
         ClientCommand::Prove(key) => verified_head::prove(client, key).await?,
         ClientCommand::Status => status(client).await,
@@ -215,7 +218,7 @@ impl CommandOutput {
         Self { json, text, note: None, origin: None, exit: Exit::Ok }
     }
 
-    fn error(name: &str, error: &str, exit: Exit) -> Self {
+    pub(super) fn error(name: &str, error: &str, exit: Exit) -> Self {
         let json = json!({"command": name, "ok": false, "unknown": exit == Exit::Unknown, "error": error});
         Self { json, text: String::new(), note: Some(format!("{name}: {error}")), origin: None, exit }
     }

@@ -11,7 +11,7 @@ use raft_typed::session::client_id;
 
 mod operations;
 
-pub(crate) use operations::{canonical_text, command_text, date_text, operation_text, query_text};
+pub(crate) use operations::{canonical_text, command_text, date_text, operation_text, permission_text, query_text};
 
 /// A block as text.
 #[must_use]

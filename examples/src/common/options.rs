@@ -5,6 +5,9 @@ use std::fmt::Display;
 use std::path::PathBuf;
 
 use raft_core::NodeId;
+use raft_kv::store::StoreError;
+use raft_kv::users::UserError;
+use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::{Client, ClientOptions, Tls, port_of};
 
 /// Options that servers, clients and the demo share.
@@ -42,6 +45,26 @@ pub struct TlsArgs {
     /// The authority, or several of them [default: ca.pem in the directory of --tls]
     #[arg(long, value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
+}
+
+/// The user of a client.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct UserArgs {
+    /// Log in as this user, if users are on. Prefer the environment, because other users of this machine can see arguments
+    #[arg(long, value_name = "NAME:PASSWORD")]
+    user: Option<String>,
+}
+
+impl UserArgs {
+    /// Returns the token, if there was a login.
+    pub(crate) async fn log_in(&self, client: &mut KvClient) -> Result<Option<String>, KvError> {
+        let Some(user) = &self.user else { return Ok(None) };
+        let (name, password) = user.split_once(':').unwrap_or((user, ""));
+        match client.log_in(name, password.as_bytes()).await {
+            Err(KvError::Store(StoreError::User(UserError::NotEnabled))) => Ok(None),
+            result => result.map(Some),
+        }
+    }
 }
 
 impl TlsArgs {

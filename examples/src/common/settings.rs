@@ -48,6 +48,7 @@ pub fn parse_client<A: Parser>(arguments: impl IntoIterator<Item = OsString>) ->
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let command = A::command().mut_args(|arg| match arg.get_id().as_str() {
         "peers" | "servers" | "base_port" | "moved" | "cluster" | "tls" | "tls_key" | "tls_ca" => with_variable(arg),
+        "user" => with_variable(arg).hide_env_values(true),
         _ => arg,
     });
     let mut matches = command.clone().get_matches_from(&arguments);

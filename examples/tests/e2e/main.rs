@@ -42,6 +42,7 @@ mod support;
 mod tls;
 mod transcripts;
 mod upgrade;
+mod users;
 mod verified_head;
 mod watches;
 mod web;

@@ -58,7 +58,7 @@ fn v2_a_rolling_upgrade_under_load_loses_no_write_and_can_be_undone_until_its_ac
 fn a_server_refuses_files_of_the_previous_format() {
     let cluster = Cluster::new(3);
     let (golden, dir) =
-        (Path::new(env!("CARGO_MANIFEST_DIR")).join("../raft-kv/tests/golden/v10"), cluster.server_dir(1));
+        (Path::new(env!("CARGO_MANIFEST_DIR")).join("../raft-kv/tests/golden/v11"), cluster.server_dir(1));
     std::fs::create_dir_all(&dir).unwrap();
     let before = contents(&golden);
     before.iter().for_each(|(name, bytes)| std::fs::write(dir.join(name), bytes).unwrap());

@@ -38,7 +38,7 @@ pub(super) const SEGMENT_HEADER_LEN: usize = 32;
 pub(super) const FRAME_HEADER_LEN: usize = 24;
 pub(super) const BLOCK_HEADER_LEN: usize = 61;
 
-pub(super) const VERSION: u32 = 11;
+pub(super) const VERSION: u32 = 12;
 
 /// Longer writes are refused.
 pub(super) const MAX_BODY_LEN: usize = 1 << 30;

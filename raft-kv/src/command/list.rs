@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// A list that usually has one item, and then needs no allocation. Create it from an item, a `Vec` or an iterator.
 ///
-/// Its encoding has a length of two bytes. It ends after 65,535 items, which is far more than the store accepts.
+/// Its encoding has a length of two bytes. It ends after 65,534 items, which is far more than the store accepts.
 #[derive(Clone, Debug)]
 pub struct InlineList<T>(Items<T>);
 
@@ -104,7 +104,8 @@ impl<T: Serialize> Serialize for InlineList<T> {
         if let Items::One(item) = &self.0 {
             return (1_u16, item).serialize(serializer);
         }
-        let len = u16::try_from(self.len()).unwrap_or(u16::MAX);
+        // The greatest length would begin the prefix of a `Caller`.
+        let len = u16::try_from(self.len()).unwrap_or(u16::MAX).min(u16::MAX - 1);
         let mut tuple = serializer.serialize_tuple(usize::from(len) + 1)?;
         tuple.serialize_element(&len)?;
         self.iter().take(len.into()).try_for_each(|item| tuple.serialize_element(item))?;

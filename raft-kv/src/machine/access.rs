@@ -86,3 +86,6 @@ impl Store {
         next(&[]).is_none_or(|first| rights.cover(first, next, access))
     }
 }
+
+#[cfg(test)]
+mod tests;

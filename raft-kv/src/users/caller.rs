@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use raft_typed::codec::{self, CodecError};
-use raft_typed::session::SessionCommand;
+use raft_typed::session::{OperationId, SessionCommand};
 use serde::{Deserialize, Serialize};
 
 use super::password::parse_token;
@@ -68,20 +68,40 @@ impl<'a> Caller<'a> {
     /// Copies the encoded queries of a remote client, and puts this caller before them.
     #[must_use]
     pub fn stamp_query(&self, query: &[u8]) -> Vec<u8> {
-        self.stamp(&[], query)
+        if self.needs_prefix(query) { self.stamp(&(), query, query.len()) } else { query.to_vec() }
     }
 
-    /// Copies the encoded [`KvCommand`] of a remote client, and puts this caller before its operations.
+    /// Puts this caller before the operations in the encoded [`KvCommand`] of a remote client.
+    ///
+    /// A token also changes the upper half of the command's client, as a [certificate](raft_typed::session::claim_session) does. So
+    /// another user cannot get the stored replies of the session.
     #[must_use]
-    pub fn stamp_command(&self, command: &[u8]) -> Vec<u8> {
-        split_command(command).map_or_else(|| command.to_vec(), |(head, operations)| self.stamp(head, operations))
+    pub fn stamp_command(&self, command: Vec<u8>) -> Vec<u8> {
+        let mut operations = &command[..];
+        let Ok(mut head) = codec::decode_next::<SessionCommand<()>>(&mut operations) else { return command };
+        if !self.needs_prefix(operations) {
+            return command;
+        }
+        if let Self::LoggedIn { verifier, .. } = self
+            && let SessionCommand::OpenSession { client, .. }
+            | SessionCommand::Write { request: OperationId { client, .. }, .. } = &mut head
+        {
+            *client ^= ((verifier >> 96) as u64) << 32;
+        }
+        match head {
+            SessionCommand::OpenSession { .. } => [&head.encode(), operations].concat(),
+            SessionCommand::Write { .. } | SessionCommand::Direct { .. } => {
+                self.stamp(&head, operations, command.len())
+            }
+        }
     }
 
     /// Decodes a command in the log.
     pub fn decode_command(command: &'a [u8]) -> Result<(Self, KvCommand), CodecError> {
-        let (head, mut operations) = split_command(command).unwrap_or((command, &[]));
+        let mut operations = command;
+        let head = codec::decode_next::<SessionCommand<()>>(&mut operations)?.encode();
         let caller = Self::take_prefix(&mut operations);
-        Ok((caller, KvCommand::decode(&[head, operations].concat())?))
+        Ok((caller, KvCommand::decode(&[&head, operations].concat())?))
     }
 
     /// Removes the prefix from a request. A malformed one stays, and makes the request invalid.
@@ -94,31 +114,20 @@ impl<'a> Caller<'a> {
     }
 
     /// Only the first prefix counts, so a client that sends its own only makes its request invalid.
-    fn stamp(&self, head: &[u8], request: &[u8]) -> Vec<u8> {
-        if matches!(self, Self::Anonymous) && !request.starts_with(&MARKER) {
-            return [head, request].concat();
-        }
-        let prefix_bytes = self.name().map_or(0, str::len) + PREFIX_BYTES;
-        let mut stamped = Vec::with_capacity(head.len() + prefix_bytes + request.len());
-        stamped.extend_from_slice(head);
-        codec::encode_into(&(MARKER, self), &mut stamped);
+    fn needs_prefix(&self, request: &[u8]) -> bool {
+        !matches!(self, Self::Anonymous) || request.starts_with(&MARKER)
+    }
+
+    /// `bytes` is the size of the head and the request.
+    fn stamp(&self, head: &impl Serialize, request: &[u8], bytes: usize) -> Vec<u8> {
+        let mut stamped = Vec::with_capacity(bytes + self.name().map_or(0, str::len) + PREFIX_BYTES);
+        codec::encode_into(&(head, MARKER, self), &mut stamped);
         stamped.extend_from_slice(request);
         stamped
     }
 }
 
-/// Separates the part for the session from the operations, if the command has any.
-fn split_command(command: &[u8]) -> Option<(&[u8], &[u8])> {
-    let mut operations = command;
-    match codec::decode_next::<SessionCommand<()>>(&mut operations).ok()? {
-        SessionCommand::OpenSession { .. } => None,
-        SessionCommand::Write { .. } | SessionCommand::Direct { .. } => {
-            command.split_at_checked(command.len() - operations.len())
-        }
-    }
-}
-
-/// Begins a prefix. As the length of a list, it is more than the store accepts.
+/// Begins a prefix. No [`InlineList`](crate::store::InlineList) has this length.
 const MARKER: [u8; 2] = [0xff; 2];
 
 /// The longest prefix, without its name.

@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn a_hash_of_another_program_accepts_only_its_password() {
-        let hash = PasswordHash::from_bcrypt(b"$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyoeW").unwrap();
+        let hash = PasswordHash::from_bcrypt(b"$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW").unwrap();
         let token = hash.log_in("ädä", b"U*U").unwrap();
         assert_eq!(parse_token(token.as_bytes()), Some(("ädä".into(), hash.verifier)));
         assert_eq!(hash.log_in("ädä", b"U*V"), None);

@@ -13,7 +13,7 @@ use raft_kv::log::{ClusterId, FileDisk, LogOptions, OpenError};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
 
-const CURRENT: &str = "v11";
+const CURRENT: &str = "v12";
 
 fn open(dir: &Path) -> Result<BlockLog<FileDisk>, OpenError> {
     let disk = FileDisk::open(dir, || ()).unwrap();
@@ -122,10 +122,10 @@ const HASHES: [&str; 2] = [
 
 #[test]
 fn the_previous_version_is_refused_and_not_changed() {
-    let dir = copy_of("v10");
+    let dir = copy_of("v11");
     let before = files_in(dir.path());
     let error = open(dir.path()).unwrap_err().to_string();
-    assert!(error.contains("has format version 10, but this program supports version 11"), "{error}");
+    assert!(error.contains("has format version 11, but this program supports version 12"), "{error}");
     assert_eq!(files_in(dir.path()), before);
 }
 

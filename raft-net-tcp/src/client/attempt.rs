@@ -6,7 +6,7 @@ use raft_core::NodeId;
 
 use super::leader_search::LeaderSearch;
 use super::routes::Need;
-use super::{Client, ClientError};
+use super::{Client, ClientError, Token};
 use crate::wire::handshake::{HandshakeError, HandshakeRefusal};
 use crate::wire::protocol::{RequestBody, ResponseBody};
 
@@ -76,6 +76,10 @@ impl Client {
             search.check_timeout = timeout.saturating_mul(2);
             AttemptError::NotSent(HandshakeError::Deadline)
         };
+        if let Some(Token(token)) = &self.token {
+            let response = connection.request(RequestBody::Token(token), Instant::now(), timeout, &mut deadline).await;
+            response.filter(|response| *response == ResponseBody::Done).ok_or_else(&mut no_response)?;
+        }
         if server == Self::ANY_SERVER {
             let response = connection.request(RequestBody::Status, Instant::now(), timeout, &mut deadline).await;
             if let ResponseBody::Status(status) = response.ok_or_else(&mut no_response)? {

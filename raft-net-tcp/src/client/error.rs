@@ -72,6 +72,12 @@ pub enum ClientError {
     /// The cluster refuses the request.
     #[error("{0}")]
     Refused(Refusal),
+    /// The user of this client may not send the request.
+    #[error("{reason}")]
+    Denied {
+        /// The reason.
+        reason: String,
+    },
     /// The server rejects this client.
     #[error("{}", about(*.server, .refusal))]
     Rejected {

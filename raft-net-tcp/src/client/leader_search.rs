@@ -76,6 +76,7 @@ impl Client {
                     }
                     return Ok((reached, done));
                 }
+                Ok(ResponseBody::Denied(reason)) => return Err(ClientError::Denied { reason }),
                 Ok(ResponseBody::Panicked(message)) => return Err(ClientError::Panicked { message }),
                 Ok(ResponseBody::Refused(refusal)) => {
                     self.on_refusal(server, refusal, search).await?;

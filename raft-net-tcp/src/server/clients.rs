@@ -26,7 +26,7 @@ use super::connection::{AfterFlush, OpenConnection};
 use super::log_limit::LogLimit;
 use super::options::ConnectionLimits;
 use super::output::SendQueue;
-use super::requests::PendingResponse;
+use super::requests::{PendingResponse, Requester};
 use super::{Endpoint, Link, TcpState, discard, lock, malformed};
 use crate::buffer_budget::BufferShare;
 use crate::codec;
@@ -66,14 +66,12 @@ pub(super) enum Order {
 
 struct ClientTask {
     endpoint: Endpoint,
-    client: ClientIdentity,
+    requester: Requester,
     place: ClientPlace,
     usage: Arc<Mutex<Usage>>,
     input: ReadHalf<Socket>,
     frames: FrameReader,
     output: OpenConnection,
-    /// The `client` of its writes. Without a certificate, a connection may claim any id.
-    writer: u64,
     /// Each with the memory of its request.
     pending: FuturesUnordered<Join<PendingResponse, Ready<usize>>>,
     /// Invariant: the sum of that memory.
@@ -210,14 +208,13 @@ impl Endpoint {
                 SendQueue::new(options.delay, CLIENT_FRAME_BYTES_MAX, options.connections.client_queue_bytes_max);
             let task = ClientTask {
                 buffers: endpoint.tcp.buffers.share(),
+                requester: endpoint.requester(client),
                 endpoint,
-                client,
                 place,
                 usage,
                 input,
                 frames,
                 output: OpenConnection::new(output, queue, now),
-                writer: client.fingerprint.map_or_else(rand::random, u64::from),
                 pending: FuturesUnordered::new(),
                 pending_bytes: 0,
                 silent_since: None,
@@ -236,7 +233,7 @@ impl ClientTask {
         // The handshake may have read more than the hello.
         self.start_requests();
         let ended = poll_fn(|context| self.poll(context).map_or_else(Poll::Ready, |()| Poll::Pending)).await;
-        let Self { endpoint, input, client, is_closing, place, .. } = { self };
+        let Self { endpoint, input, requester: Requester { client, .. }, is_closing, place, .. } = { self };
         if let Some(reason) = ended {
             endpoint.log_closed(client, &reason);
         } else if is_closing {
@@ -328,7 +325,7 @@ impl ClientTask {
             if self.pending.len() < self.endpoint.tcp.options.connections.requests_max {
                 let bytes = frame.body.len().saturating_add(REQUEST_BYTES);
                 self.pending_bytes = self.pending_bytes.saturating_add(bytes);
-                let response = self.endpoint.start_request(self.client, self.writer, number, body);
+                let response = self.endpoint.start_request(&mut self.requester, number, body);
                 self.pending.push(join(response.ok_or(CloseReason::NotAllowed)?, ready(bytes)));
             } else {
                 self.respond(Response { number, body: ResponseBody::Refused(Refusal::Overloaded) })?;
@@ -349,7 +346,7 @@ impl ClientTask {
 
     fn close(&mut self, reason: &CloseReason) {
         if !std::mem::replace(&mut self.is_closing, true) && *reason != CloseReason::ShuttingDown {
-            self.endpoint.log_closed(self.client, reason);
+            self.endpoint.log_closed(self.requester.client, reason);
         }
         self.frames = FrameReader::new(0);
         self.output.close(reason);
@@ -357,7 +354,7 @@ impl ClientTask {
 
     fn is_cut(&self) -> bool {
         let tcp = &self.endpoint.tcp;
-        tcp.has_cut_a_link.load(Relaxed) && lock(&tcp.peers).cut_links.contains(&Link::Client(self.client.id))
+        tcp.has_cut_a_link.load(Relaxed) && lock(&tcp.peers).cut_links.contains(&Link::Client(self.requester.client.id))
     }
 
     fn update_usage(&mut self, context: &Context<'_>, received: Option<Instant>) -> Result<(), Option<CloseReason>> {

@@ -1,6 +1,5 @@
 //! Translates the requests of clients for the inbox.
 
-use std::fmt;
 use std::future::ready;
 use std::time::{Duration, Instant};
 
@@ -11,6 +10,7 @@ use raft_core::replica::ClusterRequest;
 use raft_core::{LogIndex, NodeId};
 use raft_runtime::{Error, Inbox, Rejection, ServerView};
 
+use super::service::{ClientService, PlainService, ServiceError};
 use super::{Endpoint, TcpState, lock};
 use crate::client::connection::{ClientConnection, Identity};
 use crate::wire::handshake::{ClientIdentity, Role};
@@ -19,39 +19,70 @@ use crate::wire::status::ServerStatus;
 
 pub(super) type PendingResponse = LocalBoxFuture<'static, Response>;
 
-/// See [`Tcp::extend`](crate::Tcp::extend).
-pub(super) struct Extension(pub(super) Box<Respond>);
-
-type Respond = dyn Fn(&[u8]) -> LocalBoxFuture<'static, Result<Vec<u8>, Error>> + Send + Sync;
+/// The sender of the requests on one connection.
+pub(super) struct Requester {
+    pub(super) client: ClientIdentity,
+    /// The client of [`Inbox::write_for`]. Without a certificate, a connection may claim any id.
+    writer: u64,
+    service: Box<dyn ClientService>,
+}
 
 impl Endpoint {
-    /// Returns `None` if the client may not send this request. `writer` is the client of [`Inbox::write_for`].
+    pub(super) fn requester(&self, client: ClientIdentity) -> Requester {
+        Requester {
+            client,
+            writer: client.fingerprint.map_or_else(rand::random, u64::from),
+            service: self.service(client, None),
+        }
+    }
+
+    /// Returns `None` if the role of the client does not allow this request.
     pub(super) fn start_request(
         &self,
-        client: ClientIdentity,
-        writer: u64,
+        from: &mut Requester,
         number: u64,
         body: RequestBody<'_>,
     ) -> Option<PendingResponse> {
+        if body.is_for_clients() {
+            return self.execute(from, number, body);
+        } else if !from.client.is_admin {
+            return None;
+        }
+        let admitted = from.service.admit_operator(body.reads_data());
+        let response = self.execute(from, number, body)?;
+        Some(Box::pin(async move {
+            match admitted.await {
+                Ok(()) => response.await,
+                Err(error) => Response { number, body: not_served(error) },
+            }
+        }))
+    }
+
+    /// The request of an operator does nothing until its future is polled.
+    fn execute(&self, from: &mut Requester, number: u64, body: RequestBody<'_>) -> Option<PendingResponse> {
         Some(match body {
-            _ if !client.is_admin && !body.is_for_clients() => return None,
             RequestBody::Submit(command) | RequestBody::Forward(command) => match self.redirection(&body) {
                 Some(refusal) => pending(number, ready(Ok(ResponseBody::Refused(refusal)))),
-                None => pending(number, self.write(writer, self.claim(client, command)?)),
+                None => pending(number, self.write(from.writer, self.claim(from, command)?)),
             },
             RequestBody::Query(query) => {
-                let (inbox, query) = (self.inbox.clone(), query.to_vec());
+                let (inbox, query) = (self.inbox.clone(), from.service.query(query));
                 let answered = |(index, hash, reply)| ResponseBody::Answered { index, hash, reply };
                 pending(number, async move { inbox.query(&query).await.map(answered) })
+            }
+            RequestBody::Token(token) => {
+                from.service = self.service(from.client, Some(token));
+                pending(number, ready(Ok(ResponseBody::Done)))
             }
             RequestBody::Status => {
                 let Self { tcp, inbox, .. } = self.clone();
                 pending(number, async move { Ok(ResponseBody::Status(tcp.status(&inbox).await?.into())) })
             }
             RequestBody::Extension(request) => {
-                let response =
-                    self.tcp.extension.get().map_or_else(|| ready(Ok(Vec::new())).boxed_local(), |it| it.0(request));
-                pending(number, async { Ok(ResponseBody::Extension(response.await?.into())) })
+                let response = from.service.respond(request);
+                pending(number, async {
+                    Ok(response.await.map_or_else(not_served, |it| ResponseBody::Extension(it.into())))
+                })
             }
             RequestBody::Blocks { first, last } => self.inspect(number, move |server| read_blocks(server, first, last)),
             RequestBody::SnapshotChunk { offset } => self.inspect(number, move |server| read_snapshot(server, offset)),
@@ -71,10 +102,17 @@ impl Endpoint {
         })
     }
 
-    fn claim(&self, client: ClientIdentity, command: &[u8]) -> Option<Vec<u8>> {
+    fn service(&self, client: ClientIdentity, token: Option<&[u8]>) -> Box<dyn ClientService> {
+        match self.tcp.extension.get() {
+            Some(extension) => extension.0(client.owner, token),
+            None => Box::new(PlainService),
+        }
+    }
+
+    fn claim(&self, Requester { client, service, .. }: &Requester, command: &[u8]) -> Option<Vec<u8>> {
         let mut command = command.to_vec();
         let claim = |fingerprint| (self.tcp.options.claim_command)(&mut command, client.id, fingerprint);
-        client.fingerprint.is_none_or(claim).then_some(command)
+        client.fingerprint.is_none_or(claim).then(|| service.command(command))
     }
 
     /// A client that can reach the leader saves a round trip there.
@@ -190,14 +228,15 @@ impl TcpState {
     }
 }
 
-impl fmt::Debug for Extension {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Extension")
-    }
-}
-
 fn pending(number: u64, result: impl Future<Output = Result<ResponseBody, Error>> + 'static) -> PendingResponse {
     Box::pin(result.map(move |result| Response { number, body: result.unwrap_or_else(failure) }))
+}
+
+fn not_served(error: ServiceError) -> ResponseBody {
+    match error {
+        ServiceError::Server(error) => failure(error),
+        ServiceError::Denied(reason) => ResponseBody::Denied(reason),
+    }
 }
 
 fn failure(error: Error) -> ResponseBody {

@@ -19,15 +19,15 @@ use tokio::time::timeout;
 
 use crate::address::connect_tcp;
 use crate::codec;
-use crate::tls::{self, PeerCertificate, Socket, Stream, Tls};
+use crate::tls::{self, CertificateOwner, PeerCertificate, Socket, Stream, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
-pub const PROTOCOL_VERSION: u32 = 19;
+pub const PROTOCOL_VERSION: u32 = 20;
 
 /// The oldest version that this program speaks too, so that a cluster can be upgraded server by server. A connection has the
 /// version of its dialer, which dials again with that of an older acceptor.
-pub const OLDEST_PROTOCOL_VERSION: u32 = 19;
+pub const OLDEST_PROTOCOL_VERSION: u32 = 20;
 
 /// The first frame in each direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -169,6 +169,7 @@ pub(crate) enum Lane {
 pub(crate) struct ClientIdentity {
     pub(crate) id: u64,
     pub(crate) is_admin: bool,
+    pub(crate) owner: Option<CertificateOwner>,
     /// That of its certificate, to which its sessions belong.
     pub(crate) fingerprint: Option<u32>,
 }
@@ -197,6 +198,7 @@ impl HandshakePolicy {
             Role::Client | Role::Admin | Role::Tunnel(_) => Ok(PeerIdentity::Client(ClientIdentity {
                 id: hello.sender,
                 is_admin: hello.role == Role::Admin,
+                owner: certificate.map(|it| it.owner),
                 fingerprint: certificate.map(|it| it.fingerprint),
             })),
             Role::Server | Role::Control => u32::try_from(hello.sender)
@@ -378,7 +380,8 @@ mod tests {
 
     #[test]
     fn a_valid_hello_is_accepted() {
-        let client = |id, is_admin| PeerIdentity::Client(ClientIdentity { id, is_admin, fingerprint: None });
+        let client =
+            |id, is_admin| PeerIdentity::Client(ClientIdentity { id, is_admin, owner: None, fingerprint: None });
         assert_eq!(admit(&hello(Role::Server)), Ok(PeerIdentity::Server(NodeId(2), Lane::Main)));
         assert_eq!(admit(&hello(Role::Control)), Ok(PeerIdentity::Server(NodeId(2), Lane::Control)));
         assert_eq!(admit(&Hello { sender: 7001, ..hello(Role::Client) }), Ok(client(7001, false)));

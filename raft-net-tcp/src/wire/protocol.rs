@@ -72,12 +72,25 @@ pub enum RequestBody<'a> {
         /// Its host and port.
         address: &'a str,
     },
+    /// Send the later requests of this connection with a [token](crate::Client::with_token): [`ResponseBody::Done`].
+    Token(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
 }
 
 impl RequestBody<'_> {
     /// Whether this request is allowed without [`Role::Admin`](crate::wire::handshake::Role::Admin).
     pub(crate) const fn is_for_clients(&self) -> bool {
-        matches!(self, Self::Submit(_) | Self::Forward(_) | Self::Query(_) | Self::Status | Self::Extension(_))
+        matches!(
+            self,
+            Self::Submit(_) | Self::Forward(_) | Self::Query(_) | Self::Status | Self::Extension(_) | Self::Token(_)
+        )
+    }
+
+    /// Whether the response to this request of an operator may contain commands or a state.
+    pub(crate) const fn reads_data(&self) -> bool {
+        !matches!(
+            self,
+            Self::Change { .. } | Self::CreateSnapshot | Self::CheckStoppable { .. } | Self::CheckAddress { .. }
+        )
     }
 }
 
@@ -145,6 +158,8 @@ pub enum ResponseBody {
     ChangeTimedOut(Box<ServerStatus>),
     /// The change may have begun, but the server cannot continue it.
     ChangeInterrupted,
+    /// The client may not send the request, for this reason.
+    Denied(String),
 }
 
 /// Encodes as usual, but lets the compiler optimize for the other responses (`benches/instructions`).

@@ -19,4 +19,5 @@ mod panics;
 mod safe_defaults;
 mod transport;
 mod unreadable;
+mod users;
 mod verified_head;

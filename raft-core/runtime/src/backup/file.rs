@@ -259,7 +259,7 @@ pub(super) fn damaged(what: impl Into<String>) -> BackupError {
     BackupError::Damaged { what: what.into() }
 }
 
-const FORMAT: u32 = 8;
+const FORMAT: u32 = 9;
 
 const TRAILER_ALIGNMENT: usize = 512;
 

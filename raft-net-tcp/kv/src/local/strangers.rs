@@ -44,3 +44,45 @@ impl LocalStore {
         Ok(self.inbox.write_for(client, command).await?)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use raft_core::MemStorage;
+    use raft_kv::store::{EventDetail, KeyRange, Operation, StoreError};
+    use raft_kv::users::{ROOT, UserChange, UserError};
+    use raft_kv::watch::EventFilter;
+    use raft_net_tcp::{Raft, RaftOptions, Raw, StorageContext, Tcp, TcpOptions};
+
+    use super::*;
+    use crate::local::StoreMachine;
+
+    #[tokio::test]
+    async fn n14_the_writes_of_strangers_stay_out_of_the_log_and_their_watches_end() {
+        let raft = Raft::builder(RaftOptions::new(1, [(1, "127.0.0.1:0")]))
+            .storage(|context: &StorageContext| Ok(MemStorage::new(context.configuration.clone())))
+            .transport(|inbox| Tcp::new(TcpOptions::default()).open(inbox))
+            .start(Raw(StoreMachine::default()))
+            .await
+            .unwrap();
+        let stranger = LocalStore::new(raft.inbox().clone());
+        let change =
+            async |store: &LocalStore, change: UserChange| store.write((&Operation::from(change)).into()).await;
+        let is_denial = |error| matches!(error, LocalError::Store(StoreError::User(UserError::NoUser)));
+        change(&stranger, UserChange::AddUser { user: ROOT.into(), password: None }).await.unwrap();
+        change(&stranger, UserChange::GrantRole { user: ROOT.into(), role: ROOT.into() }).await.unwrap();
+        let (mut idle, _) =
+            stranger.watch(KeyRange::ALL, None, EventDetail::Keys, EventFilter::default()).await.unwrap();
+        idle.read().await.unwrap();
+        change(&stranger, UserChange::Enable).await.unwrap();
+        assert!(is_denial(idle.next().await.unwrap_err()));
+
+        let mut applied = Vec::new();
+        for _ in 0..3 {
+            assert!(is_denial(change(&stranger, UserChange::Disable).await.unwrap_err()));
+            applied.push(raft.inbox().inspect(|server| server.applied_commands()).await.unwrap());
+        }
+        assert_eq!(applied.first(), applied.last());
+        change(&stranger.with_caller(Caller::certified(ROOT)), UserChange::Disable).await.unwrap();
+        change(&stranger, UserChange::Enable).await.unwrap();
+    }
+}

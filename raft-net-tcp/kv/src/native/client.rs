@@ -17,6 +17,7 @@ use crate::native::verified_head::{HeadVerifier, missing_proof};
 mod conditional;
 mod lease;
 mod lock;
+mod users;
 mod watch;
 
 pub use conditional::TransactionOutcome;
@@ -191,7 +192,7 @@ impl KvClient {
         Ok(VerifiedHead { server, head: self.trusted_head().ok_or(ClientError::UnexpectedReply)?, since })
     }
 
-    /// Returns a verified proof that the chain contains the block at this height.
+    /// Returns a verified proof that the chain contains the block at this height. While users are on, this needs the role root.
     pub async fn prove_block(&mut self, height: LogIndex) -> Result<BlockProof, KvError> {
         let VerifiedHead { server, head, .. } = self.verify().await?;
         let request = codec::encode(&ProofRequest::Block { height, head: head.height });

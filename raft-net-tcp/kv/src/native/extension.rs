@@ -1,13 +1,33 @@
-//! The requests of a [`KvClient`](crate::KvClient) to one particular server.
+//! The store's part of our own port: the user of a connection, and the requests of a [`KvClient`](crate::KvClient) to one particular server.
 
-use raft_net_tcp::{Inbox, Tcp};
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_kv::KvMachine;
+use raft_kv::store::StoreError;
+use raft_kv::users::{Caller, Right};
+use raft_net_tcp::{CertificateOwner, ClientService, Inbox, ServiceError, ServiceFuture, Tcp};
 use raft_typed::codec;
+use tokio::time::timeout;
 
-use crate::local::LocalStore;
+use crate::local::{Consistency, LocalError, LocalStore};
 use crate::native::long_poll::LongPolls;
-use crate::native::proofs::Proofs;
+use crate::native::proofs::{ProofRequest, Proofs};
 
-/// Lets the server with this inbox serve the watches of a [`KvClient`](crate::KvClient), and prove its chain.
+#[derive(Clone)]
+struct StoreService {
+    store: LocalStore,
+    polls: LongPolls,
+    proofs: Proofs,
+    etcd_urls: Arc<str>,
+}
+
+/// A token.
+pub(crate) type LoginResponse = Result<String, StoreError>;
+
+/// Lets the server with this inbox serve the logins and the watches of a [`KvClient`](crate::KvClient), and prove its chain. Call it in
+/// [`Builder::transport`](raft_net_tcp::Builder::transport): until then, a client can claim to be any [user](raft_kv::users).
 ///
 /// For proofs, its storage must be [`BlockFiles`](raft_net_tcp::BlockFiles), and must have every block since the first: log compaction
 /// must keep them in the archive.
@@ -16,20 +36,107 @@ pub fn serve_watches_and_proofs(tcp: &Tcp, inbox: &Inbox) {
 }
 
 pub(crate) fn extend(tcp: &Tcp, store: &LocalStore, etcd_urls: &[String]) {
-    let etcd_urls = format!("{ETCD_URLS}{}", etcd_urls.join(" "));
-    let (polls, proofs) = (LongPolls::new(store.clone()), Proofs::start(&store.inbox));
-    tcp.extend(move |request| {
-        let (poll, proofs, proof_request) = (polls.respond(request), proofs.clone(), codec::decode(request).ok());
-        let urls = (request == ETCD_URLS.as_bytes()).then(|| etcd_urls.clone());
-        async move {
-            match (poll, urls) {
-                (Some(poll), _) => poll.await,
-                (_, Some(urls)) => Ok(urls.into()),
-                _ => proofs.respond(proof_request).await,
-            }
-        }
+    let service = StoreService {
+        store: store.clone(),
+        polls: LongPolls::new(),
+        proofs: Proofs::start(&store.inbox),
+        etcd_urls: format!("{ETCD_URLS}{}", etcd_urls.join(" ")).into(),
+    };
+    tcp.extend(move |certificate, token| {
+        let caller = match (token, certificate) {
+            (Some(token), _) => Caller::from_token(token),
+            (None, Some(CertificateOwner::Client(id))) => Caller::certified(&format!("client-{id}")),
+            (None, Some(CertificateOwner::Operator | CertificateOwner::Server(_))) => Caller::Operator,
+            (None, None) => Caller::Anonymous,
+        };
+        StoreService { store: service.store.with_caller(caller), ..service.clone() }
     });
 }
+
+impl ClientService for StoreService {
+    fn respond(&self, request: &[u8]) -> ServiceFuture<Vec<u8>> {
+        if let Some(poll) = self.polls.respond(&self.store, request) {
+            Box::pin(async { Ok(poll.await?) })
+        } else if let Some(Ok((name, password))) = request.strip_prefix(LOGIN).map(codec::decode) {
+            Box::pin(log_in(self.store.clone(), name, password))
+        } else if request == ETCD_URLS.as_bytes() {
+            Box::pin(ready(Ok(self.etcd_urls.as_bytes().into())))
+        } else {
+            Box::pin(self.clone().prove(codec::decode(request).ok()))
+        }
+    }
+
+    fn command(&self, command: Vec<u8>) -> Vec<u8> {
+        self.store.caller.stamp_command(command)
+    }
+
+    fn query(&self, query: &[u8]) -> Vec<u8> {
+        self.store.caller.stamp_query(query)
+    }
+
+    fn admit_operator(&self, reads_data: bool) -> ServiceFuture<()> {
+        let store = self.store.clone();
+        Box::pin(async move { Ok(require_root(&store, reads_data).await?) })
+    }
+}
+
+impl StoreService {
+    async fn prove(self, request: Option<ProofRequest>) -> Result<Vec<u8>, ServiceError> {
+        let response = self.proofs.respond(request).await?;
+        match request {
+            // A block also contains the commands of other users. The state that is checked now includes the block.
+            Some(ProofRequest::Block { .. }) => require_root(&self.store, true).await?,
+            // The response has only hashes.
+            Some(ProofRequest::Head { .. }) | None => {}
+        }
+        Ok(response)
+    }
+}
+
+impl From<LocalError> for ServiceError {
+    fn from(error: LocalError) -> Self {
+        match error {
+            LocalError::Server(error) => Self::Server(error),
+            LocalError::Store(error) => Self::Denied(error.to_string()),
+        }
+    }
+}
+
+async fn log_in(store: LocalStore, name: String, password: Vec<u8>) -> Result<Vec<u8>, ServiceError> {
+    let response: LoginResponse = match store.log_in(&name, &password, None).await {
+        Ok(token) => Ok(token),
+        Err(LocalError::Store(error)) => Err(error),
+        Err(LocalError::Server(error)) => return Err(error.into()),
+    };
+    Ok(codec::encode(&response))
+}
+
+/// An operator must be able to repair a cluster that has no quorum, so the local state decides then. A server that cannot read even
+/// that, for example after a panic, admits the requests that return no data. With TLS, only operators can send those.
+async fn require_root(store: &LocalStore, reads_data: bool) -> Result<(), LocalError> {
+    if *store.caller == Caller::Operator {
+        return Ok(());
+    }
+    let users = |consistency| store.read(consistency, |machine: &KvMachine| machine.users().clone());
+    let mut newest = match timeout(USERS_WAIT, users(Consistency::Local)).await {
+        Ok(Ok(local)) => local,
+        _ if reads_data => users(Consistency::Local).await?,
+        _ => return Ok(()),
+    };
+    // A cluster that has never had users does not wait for a quorum.
+    if newest.revision() > 1
+        && let Ok(Ok(confirmed)) = timeout(USERS_WAIT, users(Consistency::Linearizable)).await
+    {
+        newest = confirmed;
+    }
+    Ok(newest.authorize(&store.caller, Right::Root)?)
+}
+
+/// Below the time after which a client turns to another server.
+const USERS_WAIT: Duration = Duration::from_millis(800);
+
+/// Begins a login. The encoded name and password follow.
+pub(crate) const LOGIN: &[u8] = b"login";
 
 /// Another server sends this to learn the URLs for etcd clients. The response repeats it, followed by the URLs with spaces between them.
 pub(crate) const ETCD_URLS: &str = "etcd urls ";

@@ -33,20 +33,23 @@ pub(crate) type PollResponse = Result<EventPage, StoreError>;
 
 #[derive(Clone)]
 pub(crate) struct LongPolls {
-    store: LocalStore,
     /// One permit per byte that the pending requests may occupy.
     memory: Arc<Semaphore>,
 }
 
 impl LongPolls {
-    pub(crate) fn new(store: LocalStore) -> Self {
-        Self { store, memory: Arc::new(Semaphore::new(PENDING_BYTES_MAX)) }
+    pub(crate) fn new() -> Self {
+        Self { memory: Arc::new(Semaphore::new(PENDING_BYTES_MAX)) }
     }
 
     /// Returns `None` if `request` is no [`PollRequest`].
-    pub(crate) fn respond(&self, request: &[u8]) -> Option<impl Future<Output = Result<Vec<u8>, Error>> + use<>> {
+    pub(crate) fn respond(
+        &self,
+        store: &LocalStore,
+        request: &[u8],
+    ) -> Option<impl Future<Output = Result<Vec<u8>, Error>> + use<>> {
         let bytes = u32::try_from(request.len().saturating_add(PENDING_OVERHEAD_BYTES)).unwrap_or(u32::MAX);
-        let (request, store) = (decode(request)?, self.store.clone());
+        let (request, store) = (decode(request)?, store.clone());
         let permit = self.memory.clone().try_acquire_many_owned(bytes);
         Some(async move {
             let _permit = permit.map_err(|_| Rejection::Refused(Refusal::Overloaded))?;

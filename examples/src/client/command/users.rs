@@ -1,0 +1,108 @@
+//! The commands `auth`, `user` and `role`.
+
+use raft_kv::literal::Literal;
+use raft_kv::store::KeyRange;
+use raft_kv::users::{Access, PasswordHash, Permission, UserChange, UserQuery};
+
+use super::arguments::Arguments;
+use super::keys::range_from;
+use super::{ClientCommand, UsageError};
+
+/// The words after `auth`, `user` or `role`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum UserCommand {
+    /// `auth login <name> <password>`
+    LogIn(String, String),
+    /// A change. Its password is hashed already.
+    Change(UserChange),
+    /// `status`, `list` or `show`
+    Query(UserQuery),
+}
+
+pub(super) const AUTH_USAGE: &str = "auth enable|disable|status, or auth login <name> <password>";
+
+pub(super) const USER_USAGE: &str = "user add <name> [password], user password <name> <password>, \
+    user grant|revoke <name> <role>, user show|delete <name>, or user list";
+
+pub(super) const ROLE_USAGE: &str = "role add|show|delete <role>, role grant <role> read|write|readwrite <keys>, \
+    role revoke <role> <keys>, or role list";
+
+pub(super) fn auth(arguments: &mut Arguments<'_>) -> Result<ClientCommand, UsageError> {
+    let command = match arguments.word() {
+        "enable" => UserCommand::Change(UserChange::Enable),
+        "disable" => UserCommand::Change(UserChange::Disable),
+        "status" => UserCommand::Query(UserQuery::Status),
+        "login" => UserCommand::LogIn(text(arguments)?, text(arguments)?),
+        _ => return Err(arguments.error()),
+    };
+    Ok(ClientCommand::Users("auth", command))
+}
+
+pub(super) fn user(arguments: &mut Arguments<'_>) -> Result<ClientCommand, UsageError> {
+    let command = match arguments.word() {
+        "list" => UserCommand::Query(UserQuery::Users),
+        "show" => UserCommand::Query(UserQuery::User { user: text(arguments)? }),
+        verb => {
+            let user = text(arguments)?;
+            UserCommand::Change(match verb {
+                "add" if !arguments.has_argument() => UserChange::AddUser { user, password: None },
+                "add" => UserChange::AddUser { user, password: Some(password(arguments)?) },
+                "password" => UserChange::SetPassword { user, password: Some(password(arguments)?) },
+                "delete" => UserChange::DeleteUser { user },
+                "grant" => UserChange::GrantRole { user, role: text(arguments)? },
+                "revoke" => UserChange::RevokeRole { user, role: text(arguments)? },
+                _ => return Err(arguments.error()),
+            })
+        }
+    };
+    Ok(ClientCommand::Users("user", command))
+}
+
+pub(super) fn role(arguments: &mut Arguments<'_>) -> Result<ClientCommand, UsageError> {
+    let command = match arguments.word() {
+        "list" => UserCommand::Query(UserQuery::Roles),
+        "show" => UserCommand::Query(UserQuery::Role { role: text(arguments)? }),
+        verb => {
+            let role = text(arguments)?;
+            UserCommand::Change(match verb {
+                "add" => UserChange::AddRole { role },
+                "delete" => UserChange::DeleteRole { role },
+                "grant" => UserChange::GrantPermission { role, permission: permission(arguments)? },
+                "revoke" => UserChange::RevokePermission { role, keys: keys(arguments)? },
+                _ => return Err(arguments.error()),
+            })
+        }
+    };
+    Ok(ClientCommand::Users("role", command))
+}
+
+/// A word, or a string in quotes.
+fn text(arguments: &mut Arguments<'_>) -> Result<String, UsageError> {
+    match arguments.rest().starts_with(['\'', '"']).then(|| arguments.literal()).transpose()? {
+        Some(Literal::Str(text)) => Ok(text),
+        None if arguments.has_argument() => Ok(arguments.word().into()),
+        _ => Err(arguments.error()),
+    }
+}
+
+fn password(arguments: &mut Arguments<'_>) -> Result<PasswordHash, UsageError> {
+    PasswordHash::new(text(arguments)?.as_bytes(), PasswordHash::COST, rand::random()).ok_or_else(|| arguments.error())
+}
+
+fn permission(arguments: &mut Arguments<'_>) -> Result<Permission, UsageError> {
+    let access = arguments.parsed("read, write or readwrite", |word| match word {
+        "read" => Some(Access::Read),
+        "write" => Some(Access::Write),
+        "readwrite" => Some(Access::ReadWrite),
+        _ => None,
+    })?;
+    Ok(Permission { keys: keys(arguments)?, access })
+}
+
+fn keys(arguments: &mut Arguments<'_>) -> Result<KeyRange, UsageError> {
+    if arguments.eat("all keys") {
+        return Ok(KeyRange::ALL);
+    }
+    let key = arguments.literal()?;
+    Ok(range_from(&key, arguments)?.unwrap_or_else(|| KeyRange::key(&key.key())))
+}
