@@ -184,7 +184,9 @@ impl Tcp {
         limits.handshakes_max = limits.handshakes_max.saturating_mul(options::FURTHER_PORT_SHARES);
         let listener = Listener::bind(address, limits)?;
         if needs_password {
-            info!("{address} asks for no certificates, so it serves only users with a password");
+            info!(
+                "{address} asks for no certificates, so it serves only users with a password, and nobody while users are off"
+            );
         }
         let tcp = self.0.clone();
         let mut stop = inbox.stop_guard();

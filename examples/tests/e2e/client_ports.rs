@@ -200,3 +200,49 @@ fn each_member_advertises_its_own_urls() {
         [&first, &second, r#"["https://a:1","http://[::1]:2"]"#].iter().all(|url| members.contains(url))
     });
 }
+
+#[test]
+fn the_common_name_is_the_user_and_no_name_makes_an_operator() {
+    let ports = Ports::start(&[REACHABLE, CERTIFICATE, AUTHORITY]);
+    let users = "user add root\nuser grant root root\nuser add app\nuser grant app root\nauth enable\n";
+    ports.cluster.script(1, &[], users).code(0);
+    assert_eq!(ports.visitor("foreign", Some("app"), &TLS12).reads(), [true; 2]);
+    let impostor = ports.visitor("foreign", Some("impostor"), &TLS13);
+    assert_eq!(impostor.reads(), [false; 2]);
+    assert!(impostor.etcd("maintenance/snapshot", "", "{}").contains("permission denied"));
+}
+
+#[test]
+fn n11_a_reachable_port_without_certificates_serves_nobody_while_users_are_off() {
+    let ports = Ports::start(&[REACHABLE, CERTIFICATE]);
+    let visitor = ports.visitor("foreign", None, &TLS12);
+    let assert_refused = |token: &str, stream: &mut TlsStream| {
+        for command in ["GET k", "SET k v", "KEYS *"] {
+            assert!(redis(stream, command).starts_with("-NOAUTH"), "{command}");
+        }
+        let calls = ["auth/enable", "maintenance/snapshot", "cluster/member/remove"].map(|path| (path, "{}"));
+        for (path, body) in calls.into_iter().chain([("kv/range", KEY), ("kv/put", KEY)]) {
+            let response = visitor.etcd(path, token, body);
+            assert!(response.contains("user name is empty"), "{path}: {response}");
+        }
+    };
+    for token in ["", "invented"] {
+        let mut stream = visitor.connect(visitor.redis_port);
+        redis(&mut stream, "AUTH default invented");
+        assert_refused(token, &mut stream);
+    }
+
+    ports.cluster.script(1, &[], "user add root secret\nuser grant root root\nauth enable\n").code(0);
+    assert_refused("", &mut visitor.connect(visitor.redis_port));
+    let login = visitor.etcd("auth/authenticate", "", r#"{"name": "root", "password": "secret"}"#);
+    let token = login.split('"').skip_while(|part| *part != "token").nth(2).unwrap();
+    let mut watch = visitor.post("watch", token, &format!(r#"{{"create_request": {KEY}}}"#)).lines();
+    assert!(watch.any(|line| line.unwrap().contains("created")));
+    let mut stream = visitor.connect(visitor.redis_port);
+    assert_eq!(["AUTH root secret", "SET k v"].map(|command| redis(&mut stream, command)), ["+OK"; 2]);
+    assert!(watch.any(|line| line.unwrap().contains("events")));
+
+    assert!(visitor.etcd("auth/disable", token, "{}").contains("200 OK"));
+    assert!(watch.any(|line| line.unwrap().contains("canceled")));
+    assert_refused(token, &mut stream);
+}

@@ -31,6 +31,14 @@ pub enum Caller<'a> {
         /// The hash of the token's secret. It must match the user's [`PasswordHash`](super::PasswordHash).
         verifier: u128,
     },
+    /// A client of a port that only passwords protect. Unlike the others, it may do nothing while users are off (fault N11).
+    Exposed {
+        /// As in [`LoggedIn`](Self::LoggedIn).
+        #[serde(borrow)]
+        name: Cow<'a, str>,
+        /// `None` without a token.
+        verifier: Option<u128>,
+    },
 }
 
 impl Caller<'static> {
@@ -46,6 +54,13 @@ impl Caller<'static> {
         let (name, verifier) = parse_token(token).unwrap_or_default();
         Self::LoggedIn { name: name.into(), verifier }
     }
+
+    /// A client of a port that only passwords protect.
+    #[must_use]
+    pub fn exposed(token: Option<&[u8]>) -> Self {
+        let (name, verifier) = token.map(|token| parse_token(token).unwrap_or_default()).unzip();
+        Self::Exposed { name: name.unwrap_or_default().into(), verifier }
+    }
 }
 
 impl<'a> Caller<'a> {
@@ -53,8 +68,8 @@ impl<'a> Caller<'a> {
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         match self {
-            Self::Anonymous | Self::Operator => None,
-            Self::Certified { name } | Self::LoggedIn { name, .. } => Some(name),
+            Self::Anonymous | Self::Operator | Self::Exposed { verifier: None, .. } => None,
+            Self::Certified { name } | Self::LoggedIn { name, .. } | Self::Exposed { name, .. } => Some(name),
         }
     }
 

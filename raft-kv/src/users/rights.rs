@@ -61,13 +61,13 @@ impl Users {
         permits: impl FnOnce(&Rights<'_>) -> bool,
     ) -> Result<(), UserError> {
         if !self.is_enabled {
-            return Ok(());
+            return require(!matches!(caller, Caller::Exposed { .. }), UserError::NoUser);
         }
         let (name, user) = match caller {
             Caller::Operator => return Ok(()),
-            Caller::Anonymous => return Err(UserError::NoUser),
+            Caller::Anonymous | Caller::Exposed { verifier: None, .. } => return Err(UserError::NoUser),
             Caller::Certified { name } => (name, self.users.get(&**name).ok_or(UserError::PermissionDenied)?),
-            Caller::LoggedIn { name, verifier } => {
+            Caller::LoggedIn { name, verifier } | Caller::Exposed { name, verifier: Some(verifier) } => {
                 let matches = |user: &&User| user.password.is_some_and(|hash| hash.verifier == *verifier);
                 (name, self.users.get(&**name).filter(matches).ok_or(UserError::InvalidToken)?)
             }

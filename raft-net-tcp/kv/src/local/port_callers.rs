@@ -9,6 +9,9 @@ use super::{Consistency, LocalStore};
 impl LocalStore {
     /// The store for the holder of the token, or else for the name in the certificate.
     pub(crate) fn for_socket(&self, socket: &AcceptedSocket, token: Option<&[u8]>) -> Self {
+        if socket.needs_password() {
+            return self.with_caller(Caller::exposed(token));
+        }
         let caller = token.map(Caller::from_token).or_else(|| socket.certificate_name().map(Caller::certified));
         self.with_caller(caller.unwrap_or_default())
     }
