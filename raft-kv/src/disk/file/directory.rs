@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, FileExt, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
 
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
@@ -13,6 +14,11 @@ use rustix::io::Errno;
 use super::DiskError;
 
 const OPEN_MAX: usize = 64;
+
+const FREED_PER_STEP: u64 = 16 << 20;
+
+/// The default size of a segment.
+const FREED_AT_ONCE_MAX: u64 = 64 << 20;
 
 pub(super) trait FileSystem: Send + Sync + 'static {
     fn create(&self, file: u64, name: &str) -> Result<(), DiskError>;
@@ -113,10 +119,24 @@ impl FileSystem for Directory {
 
     fn remove(&self, file: u64, name: &str) -> Result<(), DiskError> {
         let parent = self.open_parent_of(name)?;
+        let removed = self.open(file, name);
         self.files().remove(&file);
         std::fs::remove_file(self.path.join(name)).map_err(|error| self.failed("remove", name, &error))?;
-        self.synced(name, parent.sync_all())
+        self.synced(name, parent.sync_all())?;
+        if let Ok(removed) = removed {
+            free_gradually(removed);
+        }
+        Ok(())
     }
+}
+
+/// Shrinks a large file that has no name any more, on another thread. Freeing a gigabyte at once stalls the log for longer than an
+/// election timeout (fault P9). After an error, closing the file frees the rest.
+pub(super) fn free_gradually(file: Arc<File>) -> Option<JoinHandle<io::Result<()>>> {
+    let len = file.metadata().ok().filter(|it| it.nlink() == 0 && it.len() > FREED_AT_ONCE_MAX)?.len();
+    let shrink = move |steps| file.set_len(steps * FREED_PER_STEP).and_then(|()| file.sync_all());
+    let thread = thread::Builder::new().name("block-log-free".into());
+    thread.spawn(move || (0..len / FREED_PER_STEP).rev().try_for_each(shrink)).ok()
 }
 
 /// Creates a directory and its parents, all of them durable (fault D4). Only the owner can use them (fault N11).

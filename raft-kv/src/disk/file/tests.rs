@@ -426,3 +426,22 @@ fn d13_an_operation_is_repeated_while_the_system_lacks_a_resource() {
     wait_durable(&mut test_disk.disk, &test_disk.notified, 2);
     test_disk.disk.shutdown().unwrap();
 }
+
+#[test]
+fn p9_a_large_file_is_freed_on_another_thread_unless_it_has_a_second_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::new(dir.path());
+    directory.create(1, "a").unwrap();
+    let file = directory.open(1, "a").unwrap();
+    file.set_len(100 << 20).unwrap();
+    std::fs::hard_link(dir.path().join("a"), dir.path().join("b")).unwrap();
+    directory.remove(1, "a").unwrap();
+    assert!(directory::free_gradually(file.clone()).is_none());
+    assert_eq!(file.metadata().unwrap().len(), 100 << 20);
+    directory.remove(2, "b").unwrap();
+    let start = Instant::now();
+    while file.metadata().unwrap().len() > 0 {
+        assert!(start.elapsed() < DEADLINE);
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
