@@ -105,9 +105,8 @@ impl Handler {
             expired = options.expired() => Err(expired),
         };
         let result = if self.may_have_written.get() { result.map_err(error::after_write) } else { result };
-        let code = result.as_ref().map_or_else(Status::code, |()| Code::Ok);
-        if code != Code::Unimplemented {
-            calls::count(method, code, start.elapsed());
+        if let Some(route) = routes::ROUTES.iter().find(|route| route.method == method) {
+            calls::count(route.method, result.as_ref().map_or_else(Status::code, |()| Code::Ok), start.elapsed());
         }
         call.output.finish(result).await;
     }

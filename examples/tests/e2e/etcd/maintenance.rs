@@ -44,6 +44,20 @@ async fn d16_a_snapshot_that_was_saved_under_writes_and_compactions_is_restored(
 }
 
 #[tokio::test]
+async fn a_job_is_checked_when_its_request_arrives() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let etcd = cluster.connect(1).await;
+    let open = async |method| etcd.0.open(method).await.unwrap();
+    let calls = [open("/etcdserverpb.Maintenance/Snapshot").await, open(REMOVE).await];
+    etcd.put("k", "v").await;
+    cluster.servers.script(1, &[], "user add root 'secret'\nuser grant root root\nauth enable\n").code(0);
+    for mut call in calls {
+        call.send(&MemberRef { id: 1 }).unwrap();
+        assert_eq!(failure(in_time(call.next::<()>()).await), "InvalidArgument: etcdserver: user name is empty");
+    }
+}
+
+#[tokio::test]
 async fn the_cure_for_the_alarm_nospace_succeeds() {
     let cluster = EtcdCluster::start(1, &["--quota-mib=1"]);
     let etcd = cluster.connect(1).await;
@@ -149,4 +163,29 @@ async fn etcdctl_runs_the_routine_jobs() {
     cluster.servers.kill_all();
     let restored = restore(&cluster.servers.data_dir().join("backup"));
     assert_eq!(restored.connect(1).await.range(prefix("k")).await.kvs[0].value, "v");
+}
+
+#[test]
+#[ignore = "needs etcdctl"]
+fn etcdctl_with_a_certificate_saves_snapshots_but_changes_members_only_as_root() {
+    let mut cluster = EtcdCluster::new(2);
+    cluster.servers.create_certificates(1);
+    cluster.servers.start_all();
+    let etcdctl = |words: &str| {
+        let mut command = Command::new("etcdctl");
+        command.current_dir(cluster.servers.certificates()).args(["--dial-timeout=60s", "--command-timeout=60s"]);
+        command.arg(format!("--endpoints=https://127.0.0.1:{}", cluster.port(1)));
+        command.args(["--cacert=ca.pem", "--cert=client-1.pem", "--key=client-1.key"]);
+        run_program(command.args(words.split(' ')), "")
+    };
+    for change in ["member remove 2", "member promote 2"] {
+        etcdctl(change).code(1).logs("only an operator");
+    }
+    for words in ["snapshot save first", "user add root:secret", "user grant-role root root", "auth enable"] {
+        etcdctl(words).code(0);
+    }
+    for job in ["snapshot save second", "defrag", "endpoint hashkv", "member remove 2"] {
+        assert!(!etcdctl(job).logs("permission denied").status.success());
+        etcdctl(&format!("--user=root:secret {job}")).code(0);
+    }
 }

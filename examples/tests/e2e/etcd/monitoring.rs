@@ -40,14 +40,12 @@ async fn the_probes_and_the_metrics_of_etcd_follow_the_cluster_on_both_ports() {
     let etcd = cluster.connect(1).await;
     etcd.put("k", &"v".repeat(10_000)).await;
     etcd.0.call::<()>(PUT, &put("", "v")).await.unwrap_err();
-    etcd.0.call::<()>("/etcdserverpb.KV/Invented", &()).await.unwrap_err();
     let labels = r#"grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary""#;
     for code in ["OK", "InvalidArgument"] {
         is(&format!(r#"grpc_server_handled_total{{grpc_code="{code}",{labels}}}"#), |calls| calls == 1.0);
     }
     is(&format!(r#"grpc_server_handling_seconds_bucket{{{labels},le="+Inf"}}"#), |calls| calls == 2.0);
     is(&format!(r#"grpc_server_handling_seconds_bucket{{{labels},le="0.002"}}"#), |calls| calls < 2.0);
-    assert!(!get(ports[0], "/metrics").contains("Invented"));
     is("etcd_server_has_leader", |has| has == 1.0);
     is("etcd_server_leader_changes_seen_total", |changes| changes >= 1.0);
     is("etcd_server_quota_backend_bytes", |bytes| bytes == f64::from(64 << 20));
@@ -73,4 +71,14 @@ async fn the_probes_and_the_metrics_of_etcd_follow_the_cluster_on_both_ports() {
         }
     })
     .await;
+    // This call fails before its method is looked up.
+    impatient.metadata.insert("hasleader", "true".parse().unwrap());
+    let code = async || impatient.call::<()>("/etcdserverpb.KV/Invented", &()).await.unwrap_err().code();
+    in_time(async {
+        while code().await != Code::Unavailable {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    })
+    .await;
+    assert!(!get(ports[0], "/metrics").contains("Invented"));
 }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
 use raft_kv::store::{KeyRange, RangeQuery};
+use raft_kv::users::Right;
 use raft_net_tcp::{Error, Rejection};
 use raft_typed::codec;
 use tokio::sync::mpsc;
@@ -24,6 +25,8 @@ impl Handler {
     /// Sends a backup in our format. Its size is not known in advance, so `remaining_bytes` is only a lower bound.
     pub(super) async fn snapshot(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
         input.only::<()>(&self.memory).await?;
+        // The client may have held its request back until after a revocation.
+        self.store.authorize(Right::Root, Consistency::Linearizable).await?;
         let memory = self.memory.connection.reservation();
         memory.grow(BACKUP_BYTES)?;
         output.begin_stream()?;

@@ -14,7 +14,7 @@ use super::Monitor;
 #[derive(Clone, Default)]
 struct MethodCounts {
     /// The path of gRPC.
-    path: String,
+    path: &'static str,
     by_code: [u64; Code::Unauthenticated as usize + 1],
     /// A call counts only in the first bucket that it fits. The last one has no upper bound.
     by_duration: [u64; Monitor::DURATION_BUCKETS.len() + 1],
@@ -25,12 +25,12 @@ thread_local! {
     static METHODS: RefCell<Vec<MethodCounts>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Call it on the client thread, and only for methods that exist: each path needs memory.
-pub(crate) fn count(path: &str, code: Code, duration: Duration) {
+/// Call it on the client thread.
+pub(crate) fn count(path: &'static str, code: Code, duration: Duration) {
     METHODS.with_borrow_mut(|methods| match methods.iter_mut().find(|method| method.path == path) {
         Some(method) => method.add(code, duration),
         None => {
-            let mut method = MethodCounts { path: path.into(), ..MethodCounts::default() };
+            let mut method = MethodCounts { path, ..MethodCounts::default() };
             method.add(code, duration);
             methods.push(method);
         }

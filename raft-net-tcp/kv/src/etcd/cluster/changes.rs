@@ -6,6 +6,7 @@ use raft_core::NodeId;
 use raft_core::error::Refusal;
 use raft_core::replica::ClusterRequest;
 use raft_core::status::{MemberStatus, Readiness};
+use raft_kv::users::Right;
 use raft_net_tcp::{Client, Error, Rejection};
 use tonic::{Code, Status};
 
@@ -23,6 +24,7 @@ impl Handler {
     }
 
     pub(in crate::etcd) async fn member_promote(&self, request: MemberRef) -> Result<MemberListResponse, Status> {
+        self.check_operator().await?;
         let MemberStatus { id, role, address } = self.member(request.id).await?;
         if !is_learner(role) {
             return Err(precondition("can only promote a learner member"));
@@ -37,6 +39,7 @@ impl Handler {
     }
 
     pub(in crate::etcd) async fn member_remove(&self, request: MemberRef) -> Result<MemberListResponse, Status> {
+        self.check_operator().await?;
         let id = self.member(request.id).await?.id;
         // A server that removes itself may not receive the new members.
         let mut response = self.member_list(()).await?;
@@ -54,14 +57,26 @@ impl Handler {
         Ok(HeaderResponse { header: self.header(revision) })
     }
 
-    /// Also finds a member that was just added through another server.
+    /// A cluster with TLS reserves its members for operators. No certificate on this port is one, so only the role root counts.
+    async fn check_operator(&self) -> Result<(), Status> {
+        let has_users = self.store.read(Consistency::Local, |store| store.users().is_enabled());
+        if self.server.cluster.peers.tls.is_none() || has_users.await.map_err(LocalError::Server)? {
+            return Ok(());
+        }
+        Err(Status::permission_denied(
+            "while users are off, only an operator may change the members: run `client 1 --tls operator.pem remove ID`, or `promote ID`",
+        ))
+    }
+
+    /// The guard of the call has made a linearizable read, so this also finds a member that was just added through another server.
     async fn member(&self, id: u64) -> Result<MemberStatus, Status> {
-        self.server.store.status(Consistency::Linearizable).await?;
         let (status, _) = self.own_status().await?;
         status.members.into_iter().find(|member| u64::from(member.id.0) == id).ok_or_else(member_not_found)
     }
 
     async fn change(&self, request: ClusterRequest) -> Result<(), Status> {
+        // The client may have held its request back until after a revocation.
+        self.store.authorize(Right::Root, Consistency::Linearizable).await?;
         let refusal = match self.server.cluster.inbox.change(request, CHANGE_TIME_MAX).await {
             Err(Error::NotApplied(Rejection::Refused(refusal))) => refusal,
             result => return Ok(result.map_err(LocalError::Server)?),
