@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use raft_examples::client::load_generator::LoadTarget;
 use raft_net_kv::internals::etcd::{EtcdClient, PutRequest, RangeRequest, StatusResponse};
 
-use crate::CLIENTS_PER_CONNECTION;
+use crate::{CLIENTS_PER_CONNECTION, users};
 
 pub(crate) struct Etcd(EtcdClient);
 
@@ -48,7 +48,7 @@ pub(crate) fn commands(dir: &Path, base_port: u16) -> Vec<Command> {
 }
 
 /// All clients connect to the leader.
-pub(crate) async fn targets(base_port: u16, clients: usize) -> Result<Vec<Etcd>> {
+pub(crate) async fn targets(base_port: u16, clients: usize, has_users: bool) -> Result<Vec<Etcd>> {
     let mut leader = None;
     for port in base_port + 1..=base_port + 3 {
         let status: StatusResponse = connect(port).await?.call("/etcdserverpb.Maintenance/Status", &()).await?;
@@ -59,7 +59,10 @@ pub(crate) async fn targets(base_port: u16, clients: usize) -> Result<Vec<Etcd>>
     let port = leader.context("there is no leader")?;
     let mut targets = Vec::with_capacity(clients);
     while targets.len() < clients {
-        let connection = connect(port).await?;
+        let mut connection = connect(port).await?;
+        if has_users {
+            connection.log_in(users::NAME, users::PASSWORD).await?;
+        }
         let share = CLIENTS_PER_CONNECTION.min(clients - targets.len());
         targets.extend((0..share).map(|_| Etcd(connection.clone())));
     }

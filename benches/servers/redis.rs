@@ -9,6 +9,8 @@ use tokio::net::TcpStream;
 
 use raft_examples::client::load_generator::LoadTarget;
 
+use crate::users;
+
 pub(crate) struct Redis {
     stream: BufReader<TcpStream>,
     /// The request, then the response.
@@ -67,10 +69,14 @@ pub(crate) fn command(dir: &Path, port: u16) -> Command {
     command
 }
 
-pub(crate) async fn targets(port: u16, clients: usize) -> Result<Vec<Redis>> {
+pub(crate) async fn targets(port: u16, clients: usize, has_users: bool) -> Result<Vec<Redis>> {
     let mut targets = Vec::with_capacity(clients);
     for _ in 0..clients {
-        targets.push(Redis::connect(port).await?);
+        let mut target = Redis::connect(port).await?;
+        if has_users {
+            target.request(&[b"AUTH", users::NAME.as_bytes(), users::PASSWORD.as_bytes()]).await?;
+        }
+        targets.push(target);
     }
     Ok(targets)
 }

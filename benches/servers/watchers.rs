@@ -60,7 +60,7 @@ pub(crate) async fn round(
         }
         streams.spawn(receive(call, sender.clone()));
     }
-    let mut writer = etcd::targets(base_port, 1).await?.remove(0);
+    let mut writer = etcd::targets(base_port, 1, false).await?.remove(0);
     let (mut delays, start) = (Vec::new(), Instant::now());
     for watcher in (0..watchers).cycle().take_while(|_| start.elapsed() < WARM_UP + time) {
         let sent = Instant::now();
