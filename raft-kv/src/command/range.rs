@@ -117,6 +117,12 @@ impl KeyRange {
         }
     }
 
+    /// The same for a permission. etcd has no empty key, but its range of all keys must include it, or Redis clients could not scan.
+    #[must_use]
+    pub fn of_etcd_permission(key: &[u8], range_end: &[u8]) -> Self {
+        Self::of_etcd(if key == [0] && range_end == [0] { &[] } else { key }, range_end)
+    }
+
     /// The keys of this range that are greater than a key.
     #[must_use]
     pub fn after(self, canonical: &[u8]) -> Self {

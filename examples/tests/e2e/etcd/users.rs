@@ -182,6 +182,17 @@ async fn a_writer_gets_no_previous_values() {
 }
 
 #[tokio::test]
+async fn a_grant_for_all_keys_replaces_the_earlier_one() {
+    let cluster = start(1).await;
+    let root = log_in(&cluster, 1, "root").await;
+    let read = KeyPermission { kind: PermissionType::Read as i32, key: "\0".into(), range_end: "\0".into() };
+    let grant = RoleGrantRequest { name: "writer".into(), perm: Some(read.clone()) };
+    root.0.call::<()>(auth("RoleGrantPermission"), &grant).await.unwrap();
+    let role: RoleGetResponse = root.0.call(auth("RoleGet"), &RoleRequest { role: grant.name }).await.unwrap();
+    assert_eq!(role.perm, [read]);
+}
+
+#[tokio::test]
 async fn n14_strangers_with_open_streams_lock_out_no_user() {
     let mut cluster = EtcdCluster::new(1);
     cluster.servers.server_prefix = |_| ["sh", "-c", "ulimit -n 200 && exec \"$0\" \"$@\""].map(String::from).into();

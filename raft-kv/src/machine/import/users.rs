@@ -40,7 +40,8 @@ fn add_role(users: &mut Users, name: &str, role: Fields<'_>) -> Result<(), Impor
             2 => Access::ReadWrite,
             _ => continue,
         };
-        let combined = permissions.entry(KeyRange::of_etcd(permission.bytes(2), permission.bytes(3))).or_insert(access);
+        let combined =
+            permissions.entry(KeyRange::of_etcd_permission(permission.bytes(2), permission.bytes(3))).or_insert(access);
         if *combined != access {
             *combined = Access::ReadWrite;
         }
@@ -84,7 +85,7 @@ mod tests {
         let permission = |kind, end: &[u8]| field(2, &[vec![1 << 3, kind], field(2, b"k"), field(3, end)].concat());
         let role = [permission(0, b"l"), permission(1, b"l"), permission(2, b"a"), permission(3, b"z")].concat();
         add_role(&mut users, "app", Fields::of(&role).unwrap()).unwrap();
-        let both = Permission { keys: KeyRange::of_etcd(b"k", b"l"), access: Access::ReadWrite };
+        let both = Permission { keys: KeyRange::of_etcd_permission(b"k", b"l"), access: Access::ReadWrite };
         assert_eq!(users.answer(&UserQuery::Role { role: "app".into() }), Ok(UserReply::Permissions(vec![both])));
 
         let hash = bcrypt::hash_with_salt("unused", 4, [0; 16]).unwrap().to_string();

@@ -83,18 +83,14 @@ impl Handler {
     }
 
     pub(super) async fn role_grant(&self, request: RoleGrantRequest) -> Result<HeaderResponse, Status> {
-        let permission = request.perm.ok_or_else(|| error::invalid("permission not given"))?.translate()?;
+        let mut permission = request.perm.ok_or_else(|| error::invalid("permission not given"))?.translate()?;
+        permission.keys = self.stored_range(&request.name, permission.keys).await?;
         self.change_users(UserChange::GrantPermission { role: request.name, permission }).await
     }
 
-    /// Revokes the permission that RoleGet shows with these bounds, even if it also covers keys of other types.
     pub(super) async fn role_revoke(&self, request: RoleRevokeRequest) -> Result<HeaderResponse, Status> {
-        let requested = permitted_range(&request.key, &request.range_end);
-        let is_requested = |permission: &Permission| {
-            KeyPermission::of(permission).is_some_and(|it| permitted_range(&it.key, &it.range_end) == requested)
-        };
-        let granted = self.permissions(request.role.clone()).await?.into_iter().find(is_requested);
-        let keys = granted.map_or(requested, |permission| permission.keys);
+        let keys =
+            self.stored_range(&request.role, KeyRange::of_etcd_permission(&request.key, &request.range_end)).await?;
         self.change_users(UserChange::RevokePermission { role: request.role, keys }).await
     }
 
@@ -117,6 +113,16 @@ impl Handler {
         }
         let hash = STANDARD.decode(hashed).ok().and_then(|text| PasswordHash::from_bcrypt(&text));
         hash.map(Some).ok_or_else(|| Status::invalid_argument("hashedPassword must be a bcrypt hash in base64"))
+    }
+
+    /// A request refers to the permission that RoleGet shows with its bounds, even if that one also covers keys of other types.
+    async fn stored_range(&self, role: &str, requested: KeyRange) -> Result<KeyRange, Status> {
+        let is_requested = |permission: &Permission| {
+            KeyPermission::of(permission)
+                .is_some_and(|it| KeyRange::of_etcd_permission(&it.key, &it.range_end) == requested)
+        };
+        let granted = self.permissions(role.into()).await?.into_iter().find(is_requested);
+        Ok(granted.map_or(requested, |permission| permission.keys))
     }
 
     async fn change_users(&self, change: UserChange) -> Result<HeaderResponse, Status> {
@@ -177,11 +183,6 @@ impl KeyPermission {
             Ok(PermissionType::ReadWrite) => Access::ReadWrite,
             Err(_) => return Err(Status::invalid_argument("the permission has an unknown type")),
         };
-        Ok(Permission { keys: permitted_range(&self.key, &self.range_end), access })
+        Ok(Permission { keys: KeyRange::of_etcd_permission(&self.key, &self.range_end), access })
     }
-}
-
-/// etcd has no empty key. Its range of all keys must include that one, or Redis clients could not scan.
-fn permitted_range(key: &[u8], range_end: &[u8]) -> KeyRange {
-    if key == [0] && range_end == [0] { key_prefix(b"") } else { key_range(key, range_end) }
 }
