@@ -134,8 +134,7 @@ impl System {
             Self::Raft | Self::Shared => measured(load, self.ours(clients, has_users).await?, fills).await,
             Self::Grpc | Self::Etcd => measured(load, etcd::targets(port, clients, has_users).await?, fills).await,
             Self::Resp => {
-                let server = KvClient::new(own_client()).store_status().await?.server;
-                let leader = own_client().status(server).await?.leader.context("there is no leader")?;
+                let leader = own_client().status(raft_core::NodeId(1)).await?.leader.context("there is no leader")?;
                 measured(load, redis::targets(port + u16::try_from(leader.0)?, clients, has_users).await?, fills).await
             }
             Self::Redis => measured(load, redis::targets(port, clients, has_users).await?, fills).await,
