@@ -324,6 +324,8 @@ fn a_backup_is_restored_as_a_new_cluster() {
     let incomplete = format!("{backup}-incomplete");
     std::fs::write(&incomplete, &bytes[..bytes.len() - 1]).unwrap();
     restore(&incomplete).code(1).logs("not a complete backup");
+    std::fs::write(&incomplete, b"\x1f\x8b as from gzip").unwrap();
+    restore(&incomplete).code(1).logs("unpack it");
     restore(&backup).code(0);
     other.start_server(1);
     other.start_server(2);

@@ -146,7 +146,12 @@ pub(super) fn read(
 ) -> Result<EndMark, BackupError> {
     let (mut file, mut position, mut checksum) = (BufReader::new(file), ReadPosition::BeforeBegin, Checksum::default());
     loop {
-        let (header, body) = read_frame(&mut file)?;
+        let (header, body) = read_frame(&mut file).map_err(|error| match (&position, error) {
+            (ReadPosition::BeforeBegin, BackupError::Damaged { .. }) => {
+                damaged("it does not begin like one. If it is compressed, unpack it")
+            }
+            (_, error) => error,
+        })?;
         let record = codec::decode(&body).map_err(|error| damaged(error.to_string()))?;
         position = position.after(&record)?;
         if let BackupRecord::End(end) = record {
