@@ -60,8 +60,8 @@ pub struct ServerArgs {
     pub(crate) advertise: Option<String>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
-    /// Allow connections from other machines without --tls. They are neither encrypted nor authenticated: everybody who reaches the port
-    /// can read and erase all data
+    /// Allow connections from other machines without TLS, and to the Redis and etcd ports without certificates while users are off.
+    /// Everybody who reaches such a port can read and erase all data
     #[arg(long)]
     pub(crate) insecure: bool,
     /// Join an existing cluster instead of creating a new one: the server waits until a client adds it (add ID

@@ -204,7 +204,8 @@ user add <name> [password]  create a user; without a password, it needs a certif
 user password <name> <password>, user grant|revoke <name> <role>, user show|delete <name>, user list
 role add|show|delete <role>, role list
 role grant <role> read|write|readwrite <keys>, role revoke <role> <keys>
-                            <keys> is a key, with --prefix or --end <key> as for del, or the words: all keys
+                            <keys> is a key, with --prefix or --end <key> as for del, or the words: all keys.
+                            The keys of Redis and etcd clients are bytes: b'jobs/' --prefix
 auth enable|disable|status  check the permissions of all requests; this needs a user root with the role root
 auth login <name> <password>
                             send the next commands as this user, like the option --user

@@ -51,20 +51,24 @@ pub struct TlsArgs {
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct UserArgs {
     /// Log in as this user, if users are on. Prefer the environment, because other users of this machine can see arguments
-    #[arg(long, value_name = "NAME:PASSWORD")]
-    user: Option<String>,
+    #[arg(long, value_name = "NAME:PASSWORD", value_parser = name_and_password)]
+    user: Option<(String, String)>,
 }
 
 impl UserArgs {
     /// Returns the token, if there was a login.
     pub(crate) async fn log_in(&self, client: &mut KvClient) -> Result<Option<String>, KvError> {
-        let Some(user) = &self.user else { return Ok(None) };
-        let (name, password) = user.split_once(':').unwrap_or((user, ""));
+        let Some((name, password)) = &self.user else { return Ok(None) };
         match client.log_in(name, password.as_bytes()).await {
             Err(KvError::Store(StoreError::User(UserError::NotEnabled))) => Ok(None),
             result => result.map(Some),
         }
     }
+}
+
+fn name_and_password(text: &str) -> Result<(String, String), &'static str> {
+    let (name, password) = text.split_once(':').ok_or("add a colon and the password")?;
+    Ok((name.into(), password.into()))
 }
 
 impl TlsArgs {

@@ -16,6 +16,15 @@ snapshot
 ";
 
 #[test]
+fn the_client_explains_a_missing_or_misplaced_password() {
+    let cluster = Cluster::start(1);
+    cluster.client(1, &["--user=ada", "scan"]).code(2).logs("add a colon and the password");
+    cluster.client(1, &["user", "add", "ada", "''"]).code(2).prints("must not be empty");
+    cluster.client(1, &["user", "add", "ada:secret"]).code(2).prints("a space before the password");
+    cluster.client(1, &["user", "add", "'system:node'"]).ok();
+}
+
+#[test]
 fn users_survive_a_restart_and_an_operator_replaces_a_forgotten_password() {
     let mut cluster = Cluster::start(1);
     cluster.script(1, &[], SETUP).code(0);

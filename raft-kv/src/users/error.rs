@@ -12,7 +12,7 @@ pub enum UserError {
     #[error("permission denied: the login is no longer valid; log in again")]
     InvalidToken,
     /// The user lacks a permission, or the name in the certificate is not that of a user.
-    #[error("permission denied: no role of this user permits the request")]
+    #[error("permission denied: the user of this login or certificate has no role that permits the request")]
     PermissionDenied,
     /// A login has failed.
     #[error("the name of the user or the password is wrong")]

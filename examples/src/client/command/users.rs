@@ -27,6 +27,8 @@ pub(super) const USER_USAGE: &str = "user add <name> [password], user password <
 pub(super) const ROLE_USAGE: &str = "role add|show|delete <role>, role grant <role> read|write|readwrite <keys>, \
     role revoke <role> <keys>, or role list";
 
+const QUOTES: [char; 2] = ['\'', '"'];
+
 pub(super) fn auth(arguments: &mut Arguments<'_>) -> Result<ClientCommand, UsageError> {
     let command = match arguments.word() {
         "enable" => UserCommand::Change(UserChange::Enable),
@@ -43,8 +45,13 @@ pub(super) fn user(arguments: &mut Arguments<'_>) -> Result<ClientCommand, Usage
         "list" => UserCommand::Query(UserQuery::Users),
         "show" => UserCommand::Query(UserQuery::User { user: text(arguments)? }),
         verb => {
+            let is_quoted = arguments.rest().starts_with(QUOTES);
             let user = text(arguments)?;
             UserCommand::Change(match verb {
+                // In etcdctl, this is NAME:PASSWORD. Here, the password would enter the log as a part of the name.
+                "add" if user.contains(':') && !is_quoted => {
+                    return Err(arguments.error_with("put a space before the password, or quote a name with a colon"));
+                }
                 "add" if !arguments.has_argument() => UserChange::AddUser { user, password: None },
                 "add" => UserChange::AddUser { user, password: Some(password(arguments)?) },
                 "password" => UserChange::SetPassword { user, password: Some(password(arguments)?) },
@@ -78,7 +85,7 @@ pub(super) fn role(arguments: &mut Arguments<'_>) -> Result<ClientCommand, Usage
 
 /// A word, or a string in quotes.
 fn text(arguments: &mut Arguments<'_>) -> Result<String, UsageError> {
-    match arguments.rest().starts_with(['\'', '"']).then(|| arguments.literal()).transpose()? {
+    match arguments.rest().starts_with(QUOTES).then(|| arguments.literal()).transpose()? {
         Some(Literal::Str(text)) => Ok(text),
         None if arguments.has_argument() => Ok(arguments.word().into()),
         _ => Err(arguments.error()),
@@ -86,7 +93,11 @@ fn text(arguments: &mut Arguments<'_>) -> Result<String, UsageError> {
 }
 
 fn password(arguments: &mut Arguments<'_>) -> Result<PasswordHash, UsageError> {
-    PasswordHash::new(text(arguments)?.as_bytes(), PasswordHash::COST, rand::random()).ok_or_else(|| arguments.error())
+    let password = text(arguments)?;
+    if password.is_empty() {
+        return Err(arguments.error_with("the password must not be empty"));
+    }
+    PasswordHash::new(password.as_bytes(), PasswordHash::COST, rand::random()).ok_or_else(|| arguments.error())
 }
 
 fn permission(arguments: &mut Arguments<'_>) -> Result<Permission, UsageError> {
