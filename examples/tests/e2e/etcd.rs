@@ -18,6 +18,7 @@ mod maintenance;
 mod monitoring;
 mod pressure;
 mod programs;
+mod real_etcd;
 mod recoveries;
 mod stops;
 mod users;

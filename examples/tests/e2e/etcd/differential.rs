@@ -4,15 +4,14 @@
 //! differences that `docs/ETCD.md` lists.
 
 use std::fmt::Debug;
-use std::process::Command;
 
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::{Config, TestRunner};
 use tokio::runtime::Runtime;
 
+use super::real_etcd::RealEtcd;
 use super::*;
-use crate::support::{Process, wait_for};
 
 mod users;
 
@@ -51,19 +50,10 @@ fn random_requests_have_the_same_responses_as_in_etcd() {
 }
 
 /// Also returns connections to our server and to etcd.
-fn start_both(runtime: &Runtime) -> ((Process, EtcdCluster), [Etcd; 2]) {
+fn start_both(runtime: &Runtime) -> ((RealEtcd, EtcdCluster), [Etcd; 2]) {
     let cluster = EtcdCluster::start(1, &[]);
-    let port = free_ports(2) + 1;
-    let [clients, peers] = [port, port + 1].map(|port| format!("http://127.0.0.1:{port}"));
-    let mut command = Command::new("etcd");
-    command.arg("--data-dir").arg(cluster.servers.dir.path().join("etcd")).args(["--listen-peer-urls", &peers]);
-    command.arg("--bcrypt-cost=4");
-    let etcd = Process::start(command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]));
-    let connect = async || {
-        let client = EtcdClient::connect(port).await.ok()?;
-        client.call::<()>(RANGE, &prefix("k")).await.ok().map(|()| Etcd(client))
-    };
-    let servers = [runtime.block_on(cluster.connect(1)), wait_for("etcd to start", || runtime.block_on(connect()))];
+    let etcd = runtime.block_on(RealEtcd::start(&cluster));
+    let servers = [runtime.block_on(cluster.connect(1)), etcd.client.clone()];
     ((etcd, cluster), servers)
 }
 
