@@ -10,6 +10,7 @@ use std::ops::Bound;
 use super::KvMachine;
 use super::store::Store;
 use crate::command::{Expiry, KvQuery, LeaseId, Operation};
+use crate::literal::Literal;
 use crate::users::Access::{self, Read, ReadWrite, Write};
 use crate::users::{Caller, Rights, UserError, UserQuery};
 
@@ -62,7 +63,8 @@ impl Store {
             }
             Operation::GrantLease { .. } => true,
             Operation::RenewLease { id } | Operation::RevokeLease { id } => self.permits_lease(rights, *id, Write),
-            Operation::Compact { .. } | Operation::LimitHistory { .. } | Operation::ChangeUsers(_) => false,
+            Operation::Compact { .. } => rights.cover_key(&Literal::key_of_bytes(COMPACTION_KEY), Write),
+            Operation::LimitHistory { .. } | Operation::ChangeUsers(_) => false,
         }
     }
 
@@ -86,6 +88,10 @@ impl Store {
         next(&[]).is_none_or(|first| rights.cover(first, next, access))
     }
 }
+
+/// A compaction erases the history of all users, so it needs a permission. Kubernetes writes this key before each one, so its user
+/// already has this permission.
+const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 
 #[cfg(test)]
 mod tests;

@@ -161,6 +161,16 @@ fn permissions_together_must_cover_a_range_and_the_keys_of_a_lease() {
 }
 
 #[test]
+fn the_user_of_kubernetes_compacts_without_the_role_root() {
+    let mut fixture = Fixture::new();
+    for (access, error) in [(Read, Some(UserError::PermissionDenied)), (ReadWrite, None)] {
+        fixture.grant(KeyRange::of_etcd(b"compact_rev_key", b""), access);
+        assert_eq!(fixture.error(&Caller::certified("ada"), vec![Operation::Compact { revision: 2 }]), error);
+    }
+    assert_eq!(fixture.0.machine().status().compact_revision, 2);
+}
+
+#[test]
 fn a_client_cannot_name_its_own_user() {
     let mut fixture = Fixture::new();
     let disable = KvCommand::Direct { operation: Operation::from(UserChange::Disable).into() };
