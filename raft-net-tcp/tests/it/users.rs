@@ -22,6 +22,11 @@ async fn start(dir: &TempDir) -> (Cluster, KvClient) {
     let cluster = Cluster::with_files(dir.path(), LogOptions::default(), |_| {});
     let mut root = cluster.client(1);
     root.put(key("k"), value("secret")).await.unwrap();
+    enable_users(&mut root).await;
+    (cluster, root)
+}
+
+async fn enable_users(root: &mut KvClient) {
     let permission = Permission { keys: KeyRange::key(b"own"), access: Access::ReadWrite };
     let mut changes = vec![
         UserChange::AddRole { role: "ada".into() },
@@ -36,7 +41,13 @@ async fn start(dir: &TempDir) -> (Cluster, KvClient) {
         root.change_users(change).await.unwrap();
     }
     root.log_in(ROOT, b"root").await.unwrap();
-    (cluster, root)
+}
+
+fn has_secret(response: &ResponseBody) -> bool {
+    let bytes = codec::encode(response);
+    let has = |text: &[u8]| bytes.windows(text.len()).any(|part| part == text);
+    // A proof has its block in hexadecimal.
+    has(b"secret") || has(b"736563726574")
 }
 
 fn failure(error: UserError) -> Option<KvError> {
@@ -84,16 +95,38 @@ async fn no_request_of_a_stranger_or_of_another_user_reads_or_changes_a_key() {
             for request in login.iter().chain(&requests) {
                 send(&mut connection, std::slice::from_ref(request)).await;
                 let response = connection.receive().await.unwrap().body;
-                let bytes = codec::encode(&response);
-                let has = |text: &[u8]| bytes.windows(text.len()).any(|part| part == text);
-                // A proof has its block in hexadecimal.
-                assert!(!has(b"secret") && !has(b"736563726574"), "{request:?}: {response:?}");
+                assert!(!has_secret(&response), "{request:?}: {response:?}");
                 let is_refused = matches!(response, ResponseBody::Denied(_) | ResponseBody::Refused(_));
                 assert!(is_refused || !of_operators.contains(request), "{request:?}: {response:?}");
             }
         }
     }
     assert_eq!(root.get("k".into()).await.unwrap().value, Some(value("secret")));
+}
+
+#[tokio::test]
+async fn a_server_that_has_missed_the_users_does_not_serve_strangers_before_it_catches_up() {
+    let dir = TempDir::new().unwrap();
+    let mut cluster = Cluster::with_files(dir.path(), LogOptions::default(), |_| {});
+    let mut root = cluster.client(1);
+    root.put(key("k"), value("secret")).await.unwrap();
+    cluster.wait_until_equal().await;
+    cluster.stop(NodeId(1));
+    enable_users(&mut root).await;
+    let height = root.last_write("k".into()).await.unwrap().value.unwrap();
+    cluster.ids().into_iter().for_each(|id| cluster.stop(id));
+    cluster.restart(NodeId(1));
+
+    let poll = codec::encode(&(*b"poll", KeyRange::ALL, EventDetail::Values, 1_u64, 0_u32, false));
+    let proof = codec::encode(&ProofRequest::Block { height, head: height });
+    let mut stranger = cluster.connect(NodeId(1), 2).await;
+    let numbers = send(&mut stranger, &[RequestBody::Extension(&poll), RequestBody::Extension(&proof)]).await;
+    cluster.restart(NodeId(2));
+    let mut leaks = Vec::new();
+    for _ in numbers {
+        leaks.extend(Some(stranger.receive().await.unwrap().body).filter(has_secret));
+    }
+    assert_eq!(leaks, []);
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use raft_typed::codec;
 use tokio::time::timeout;
 
 use crate::local::{Consistency, LocalError, LocalStore};
-use crate::native::long_poll::LongPolls;
+use crate::native::long_poll::{LongPolls, catch_up};
 use crate::native::proofs::{ProofRequest, Proofs};
 
 #[derive(Clone)]
@@ -85,7 +85,10 @@ impl StoreService {
         let response = self.proofs.respond(request).await?;
         match request {
             // A block also contains the commands of other users. The state that is checked now includes the block.
-            Some(ProofRequest::Block { .. }) => require_root(&self.store, true).await?,
+            Some(ProofRequest::Block { .. }) => {
+                catch_up(&self.store).await?;
+                require_root(&self.store, true).await?;
+            }
             // The response has only hashes.
             Some(ProofRequest::Head { .. }) | None => {}
         }

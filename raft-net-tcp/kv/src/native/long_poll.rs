@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::local::{LocalError, LocalStore};
+use crate::local::{Consistency, LocalError, LocalStore};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct PollRequest {
@@ -65,6 +65,7 @@ impl LongPolls {
 
 async fn poll(store: &LocalStore, request: PollRequest) -> Result<EventPage, LocalError> {
     let PollRequest { keys, detail, from, skip, waits } = request;
+    catch_up(store).await?;
     let position = EventPosition { revision: from, skip };
     let (mut watcher, revision) = store.watch(keys, Some(position), detail, EventFilter::default()).await?;
     // The rest of a revision may be empty.
@@ -77,6 +78,11 @@ async fn poll(store: &LocalStore, request: PollRequest) -> Result<EventPage, Loc
         Err(_) if !is_ready(store) => Err(Error::from(Rejection::Timeout).into()),
         Err(_) => watcher.read().await,
     }
+}
+
+/// A new or restarted server passes through old states, whose users must not decide who may read.
+pub(super) async fn catch_up(store: &LocalStore) -> Result<(), Error> {
+    if is_ready(store) { Ok(()) } else { Box::pin(store.read(Consistency::Linearizable, |_| ())).await }
 }
 
 fn is_ready(store: &LocalStore) -> bool {
