@@ -39,6 +39,8 @@ mod pem;
 mod port;
 #[cfg(feature = "tls")]
 mod verifier;
+#[cfg(feature = "tls")]
+mod version_one;
 
 #[cfg(feature = "tls")]
 pub use {certificate::Tls, port::PortTls};
@@ -177,6 +179,10 @@ impl fmt::Display for CertificateOwner {
 
 #[cfg(not(feature = "tls"))]
 impl PortTls {
+    pub(crate) const fn shares_authority(&self, _: &Tls) -> bool {
+        match *self {}
+    }
+
     pub(crate) const fn needs_certificates(&self) -> bool {
         match *self {}
     }

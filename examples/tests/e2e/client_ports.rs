@@ -7,9 +7,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, Issuer, KeyPair, SigningKey as _, date_time_ymd,
+};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, SupportedProtocolVersion};
 
@@ -54,6 +57,7 @@ impl Ports {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
         fs::write(self.file("foreign", "pem"), authority.pem()).unwrap();
+        fs::write(self.file("foreign", "key"), authority.key().serialize_pem()).unwrap();
         for (name, dns_name) in [("host", Some("localhost")), ("app", None), ("impostor", Some("operator"))] {
             let key = KeyPair::generate().unwrap();
             let mut params = CertificateParams::new(Vec::from_iter(dns_name.map(String::from))).unwrap();
@@ -144,6 +148,45 @@ fn n9_each_certificate_of_the_authority_for_clients_is_a_client_and_nothing_else
 }
 
 #[test]
+fn n9_a_certificate_of_version_1_needs_its_authority_its_dates_and_its_key() {
+    let ports = Ports::start(&[REACHABLE, CERTIFICATE, AUTHORITY]);
+    ports.cluster.script(1, &[], "user add root\nuser grant root root\nauth enable\n").code(0);
+    let key = |name| KeyPair::from_pem(&fs::read_to_string(ports.file(name, "key")).unwrap()).unwrap();
+    for (signer, years, holder, reads) in [
+        ("foreign", [2000, 3000], "app", true),
+        ("foreign", [2000, 3000], "impostor", false),
+        ("foreign", [2000, 2001], "app", false),
+        ("foreign", [2999, 3000], "app", false),
+        ("app", [2000, 3000], "app", false),
+    ] {
+        for version in [&TLS12, &TLS13] {
+            let mut visitor = ports.visitor("foreign", None, version);
+            let config = Arc::make_mut(&mut visitor.config);
+            let held = config.crypto_provider().key_provider.load_private_key(key(holder).into()).unwrap();
+            let certified = CertifiedKey::new(vec![root_of_version_1(&key("app"), &key(signer), years)], held);
+            config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(certified));
+            assert_eq!(visitor.reads(), [reads; 2], "{signer}, {years:?}, {holder}, {version:?}");
+        }
+    }
+}
+
+/// `rcgen` creates only version 3, so this omits the version and the extensions, and signs the rest again.
+fn root_of_version_1(key: &KeyPair, signer: &KeyPair, years: [i32; 2]) -> CertificateDer<'static> {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, "root");
+    [params.not_before, params.not_after] = years.map(|year| date_time_ymd(year, 1, 1));
+    let certificate = params.signed_by(key, &Issuer::new(CertificateParams::default(), signer)).unwrap();
+    let split = |der: &[u8]| yasna::parse_der(der, |all| all.collect_sequence_of(|it| it.read_der())).unwrap();
+    let sequence =
+        |fields: &[Vec<u8>]| yasna::construct_der(|it| it.write_sequence(|all| all.next().write_der(&fields.concat())));
+    let mut parts = split(certificate.der());
+    parts[0] = sequence(&split(&parts[0])[1..7]);
+    let signature = signer.sign(&parts[0]).unwrap();
+    parts[2] = yasna::construct_der(|it| it.write_bitvec_bytes(&signature, 8 * signature.len()));
+    sequence(&parts).into()
+}
+
+#[test]
 fn the_ports_inherit_the_certificate_of_the_server_but_not_its_rules() {
     let mut ports = Ports::new(&[REACHABLE]);
     let authorities = ["ca", "foreign"].map(|name| fs::read(ports.file(name, "pem")).unwrap());
@@ -178,6 +221,7 @@ fn n11_unsafe_options_of_the_ports_are_refused() {
     for (options, error) in [
         ([REACHABLE, "--client-plain"], "can be reached from other machines"),
         ([REACHABLE, AUTHORITY], "add --client-tls"),
+        ([CERTIFICATE, "--client-tls-ca=DIR/ca.pem"], "also that of the servers"),
         ([CERTIFICATE, "--client-plain"], "contradicts"),
         ([CERTIFICATE, "--client-tls-key=DIR/app.key"], "does not belong"),
     ] {

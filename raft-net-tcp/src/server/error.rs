@@ -35,6 +35,12 @@ pub enum TcpError {
         /// The reason.
         source: Cause,
     },
+    /// The [separate](crate::PortSecurity::Separate) authority for clients is also one of the cluster (fault N9).
+    #[error(
+        "the authority for clients is also that of the servers, so a client with a name such as server-1 could act as a server. \
+         Create another authority for the servers"
+    )]
+    SharedAuthority,
     /// The leader could append an entry that it can never send.
     #[error("max_command_bytes and max_batch_bytes must not exceed {limit} with this transport")]
     EntriesTooLarge {

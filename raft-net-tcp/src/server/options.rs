@@ -98,6 +98,11 @@ impl TcpOptions {
             }
             (None, None) => return Err(TcpError::NoAddress { id }),
         };
+        if let (PortSecurity::Separate(ports), Some(tls)) = (&self.port_security, &self.tls)
+            && ports.shares_authority(tls)
+        {
+            return Err(TcpError::SharedAuthority);
+        }
         self.check_exposure(address).map(|()| address)
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use raft_core::NodeId;
 use raft_runtime::Cause;
+use rustls::RootCertStore;
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::client::{ClientConnection, WebPkiServerVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -66,6 +67,10 @@ impl Tls {
     /// The files are invalid, or belong to another owner. The previous ones stay in use.
     pub fn reload(&self) -> Result<(), TcpError> {
         self.0.reload()
+    }
+
+    pub(super) fn roots(&self) -> Arc<RootCertStore> {
+        self.0.credentials().port.roots.clone()
     }
 
     pub(super) async fn accept_on_port(&self, socket: TcpStream, protocols: &[&str]) -> io::Result<NamedSocket> {

@@ -13,6 +13,7 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig, SupportedProtocolVersion};
 use webpki::{EndEntityCert, KeyUsage};
 
+use super::version_one::VersionOneVerifier;
 use crate::server::TcpError;
 
 #[derive(PartialEq, Eq)]
@@ -103,7 +104,11 @@ impl KeyMaterial {
     fn add_authorities(&mut self, authorities: Vec<CertificateDer<'static>>) -> Result<(), Cause> {
         self.authority_expiry = authorities.iter().filter_map(expiry).max();
         authorities.into_iter().try_for_each(|root| Arc::make_mut(&mut self.roots).add(root))?;
-        self.clients = WebPkiClientVerifier::builder_with_provider(self.roots.clone(), provider()).build()?;
+        self.clients = Arc::new(VersionOneVerifier {
+            others: WebPkiClientVerifier::builder_with_provider(self.roots.clone(), provider()).build()?,
+            roots: self.roots.clone(),
+            algorithms: provider().signature_verification_algorithms,
+        });
         Ok(())
     }
 }

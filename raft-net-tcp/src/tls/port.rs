@@ -5,18 +5,18 @@ use std::path::Path;
 use std::sync::Arc;
 
 use raft_runtime::Cause;
-use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::version::{TLS12, TLS13};
+use rustls::{RootCertStore, ServerConfig};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
-use webpki::EndEntityCert;
+use webpki::anchor_from_trusted_cert;
 use yasna::models::TaggedDerValue;
 use yasna::tags::TAG_SEQUENCE;
 
-use super::NamedSocket;
 use super::files::{Credentials, WatchedFiles};
 use super::pem::{BUFFER_BYTES_MAX, KeyMaterial, validity_error};
+use super::{NamedSocket, Tls};
 use crate::server::TcpError;
 
 /// A separate certificate for [further ports](crate::Tcp::listen), and the authorities of their clients. The files have the
@@ -26,7 +26,7 @@ pub struct PortTls(Arc<WatchedFiles<PortCredentials>>);
 
 pub(super) struct PortCredentials {
     config: ServerConfig,
-    needs_certificates: bool,
+    pub(super) roots: Arc<RootCertStore>,
     rejection: Option<String>,
 }
 
@@ -43,7 +43,13 @@ impl PortTls {
     }
 
     pub(crate) fn needs_certificates(&self) -> bool {
-        self.0.credentials().needs_certificates
+        !self.0.credentials().roots.is_empty()
+    }
+
+    pub(crate) fn shares_authority(&self, server: &Tls) -> bool {
+        let of_server = server.roots();
+        let is_shared = |key| of_server.roots.iter().any(|root| root.subject_public_key_info == key);
+        self.0.credentials().roots.roots.iter().any(|root| is_shared(root.subject_public_key_info.clone()))
     }
 
     pub(super) async fn accept(&self, socket: TcpStream, protocols: &[&str]) -> io::Result<NamedSocket> {
@@ -68,7 +74,7 @@ impl Credentials for PortCredentials {
         let error = material.chain.first().and_then(|own| validity_error(own, UnixTime::now()));
         Ok(Self {
             config: material.server_config(&[&TLS13, &TLS12])?,
-            needs_certificates: material.clients.client_auth_mandatory(),
+            roots: material.roots.clone(),
             rejection: error.map(|error| format!("the certificate is not valid now ({error})")),
         })
     }
@@ -84,7 +90,8 @@ impl Credentials for PortCredentials {
 
 /// A subject is a sequence of sets of attributes (RFC 5280, §4.1.2.4). As in etcd, the last common name counts.
 fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
-    let contents = EndEntityCert::try_from(certificate).ok()?.subject().to_vec();
+    // Only this parser of `webpki` also reads version 1.
+    let contents = anchor_from_trusted_cert(certificate).ok()?.subject.to_vec();
     let subject = TaggedDerValue::from_tag_and_bytes(TAG_SEQUENCE, contents);
     let sets = yasna::parse_ber(&yasna::construct_der(|writer| writer.write_tagged_der(&subject)), |subject| {
         subject.collect_sequence_of(|set| {
