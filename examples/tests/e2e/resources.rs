@@ -35,7 +35,17 @@ fn p6_a_transaction_of_scans_does_not_enter_the_log() {
     for first in (0..5000).step_by(500) {
         cmd("MSET").arg((first..first + 500).map(|key| (key, 1)).collect::<Vec<_>>()).exec(&mut redis).unwrap();
     }
-    let last = cluster.converged()["last"].clone();
+    // The digests of the state enter the log at any time.
+    let logged_requests = || {
+        let head = format!("  hash {}", cluster.converged()["head"].as_str().unwrap());
+        let server = cluster.server(1);
+        let start = server.output().len();
+        server.send("print blockchain");
+        wait_until("the chain", || server.output()[start..].contains(&head));
+        let others = ["block", "  prev", "  hash", "  (no requests"];
+        server.output()[start..].iter().filter(|line| !others.iter().any(|other| line.starts_with(other))).count()
+    };
+    let before = logged_requests();
     let mut queued = pipe();
     queued.cmd("MULTI");
     (0..1023).for_each(|_| _ = queued.cmd("SCAN").arg(0).arg("COUNT").arg(4096));
@@ -46,7 +56,7 @@ fn p6_a_transaction_of_scans_does_not_enter_the_log() {
         queued.set(0, 2);
     }
     assert_eq!(pipe().atomic().get(0).cmd("DBSIZE").query(&mut redis), Ok((1, 5000)));
-    assert_eq!(cluster.converged()["last"], last);
+    assert!(before >= 10 && logged_requests() == before);
 
     // A transaction without writes still checks its watched keys.
     for (written, expected) in [(0, None), (1, Some((1,)))] {
