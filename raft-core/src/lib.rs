@@ -119,6 +119,7 @@
 //! | ours: membership requests on any server | `replica/members.rs` |
 //! | ours: servers that have lost their disk | `node/extensions/incarnation.rs` |
 //! | ours: servers of another lineage, or with other settings | `node/extensions/lineage.rs`, `node/extensions/greeting.rs` |
+//! | ours: many groups in one process, and a preferred leader | `host.rs`, `replica/members/preferred.rs` |
 //! | ours: repair and reset of a damaged storage | `recovery.rs` |
 //! | ours: comparison of the servers' states | `node/extensions/state_digest.rs` |
 //! | ours: versions of the state machine, and time | `types/version.rs`, `replica/writes/timers.rs` |
@@ -151,6 +152,7 @@ extern crate std;
 #[macro_use]
 mod mark;
 
+pub mod host;
 #[cfg(feature = "marks")]
 pub mod marks;
 mod node;
@@ -170,7 +172,7 @@ pub use types::config::Config;
 pub use types::event::Event;
 pub use types::message::Message;
 pub use types::quorum::Configuration;
-pub use types::{Digest, Entry, LogIndex, NodeId, Payload, Term};
+pub use types::{Digest, Entry, GroupId, LogIndex, NodeId, Payload, Term};
 
 /// The parts of a [`Config`] and of a [`Configuration`], and changes of the members.
 pub mod config {

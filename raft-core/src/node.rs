@@ -279,6 +279,12 @@ impl<S: Storage> Node<S> {
             Event::Unreachable(peer) => self.on_unreachable(peer),
             Event::Receiving(peer) => self.on_receiving(peer),
             Event::PeerCannotGreet => self.prolong_discovery(),
+            Event::SetLimits { max_uncommitted_bytes, cache_bytes, tail_bytes } => {
+                self.config.max_uncommitted_bytes = max_uncommitted_bytes;
+                self.config.cache_bytes = cache_bytes;
+                self.config.tail_bytes = tail_bytes;
+                self.log.set_limits(cache_bytes, tail_bytes);
+            }
             Event::StateDigested(report) => self.on_own_state_report(report)?,
             Event::MachineFailed(fault) => return Err(*fault),
         }

@@ -23,6 +23,7 @@ mod members;
 mod readiness;
 mod reads;
 pub(crate) mod request;
+pub(crate) mod shares;
 mod snapshot;
 mod writes;
 
@@ -44,6 +45,7 @@ use members::Members;
 use readiness::LagMonitor;
 use reads::WaitingReads;
 pub use request::{Limits, Outcome, Reply, RequestId};
+use shares::Shares;
 use snapshot::NewSnapshot;
 use snapshot::compaction::Compaction;
 pub use snapshot::task::{SnapshotRequest, SnapshotTask};
@@ -126,6 +128,7 @@ pub struct Replica<S, T, M> {
     waiting_work: VecDeque<WaitingWork>,
     panics: Panics,
     limits: Limits,
+    pub(crate) shares: Shares,
     /// As of the last entry that was passed to a task.
     apply_state: ApplyState,
     /// The last entry that the state had at the start, with its term. A database may be ahead of the snapshot.
@@ -209,6 +212,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             clock: LeaderClock::default(),
             compaction: Compaction::new(&node.storage().snapshot_meta()?, snapshot_bytes, stored.applied_bytes),
             members: Members::new(&node),
+            shares: Shares::new(node.config(), &limits),
             node,
             transport,
             facts: applier.facts,
@@ -281,6 +285,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.own_writes.window.data_arrives();
         }
         let has_space = self.has_space_for(&message);
+        if has_space && !self.take_turn_for(&message.body) {
+            return;
+        }
         match &message.body {
             Body::AppendEntries(append) if append.entries.is_empty() => {}
             // It follows a gap, so it does not replace the dropped entries.

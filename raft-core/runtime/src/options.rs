@@ -39,6 +39,9 @@ pub struct RaftOptions {
     /// Lets the leader answer reads without a round of messages. The clocks of two servers must not drift apart by more
     /// than this time within an election timeout ([`LeaderLease`]). Default: `None`.
     pub lease_drift: Option<Duration>,
+    /// This server asks for the leadership once it has been a ready voter for 5 s, unless its disk is low. The wait doubles after a failure
+    /// or a short leadership. Use the same value on all servers. Default: `None`.
+    pub preferred_leader: Option<NodeId>,
     /// Sizes of commands and queues, and the intervals of snapshots and of comparisons of the states.
     pub limits: Limits,
     /// As the leader, tell the followers of each commit at once, so that their [watches](crate::Raft::watch) do not wait for the next
@@ -63,6 +66,7 @@ impl RaftOptions {
             cluster: "raft".into(),
             election_timeout: Duration::from_millis(300),
             lease_drift: None,
+            preferred_leader: None,
             limits: Limits { snapshot_every_bytes: Some(64 << 20), ..Limits::default() },
             announce_commits: false,
             skip: step_from_environment(),
@@ -113,6 +117,7 @@ impl RaftOptions {
             discovery_ticks: self.ticks(CONNECTING_MAX).saturating_add(ELECTION_TICKS),
             waits_for_all_members: self.waits_for_all_members,
             lease: self.lease_drift.map(lease),
+            preferred_after_ticks: (self.preferred_leader == Some(self.id)).then(|| self.ticks(PREFERRED_AFTER)),
             addresses: self.members.iter().cloned().chain(own).collect(),
             moved: self.moved.clone(),
             skippable: self.skip,
@@ -144,6 +149,9 @@ fn step_from_environment() -> Option<ApplyStep> {
 }
 
 pub(crate) const ELECTION_TICKS: u32 = 15;
+
+/// A server that crashes soon after each start must not become the leader.
+const PREFERRED_AFTER: Duration = Duration::from_secs(5);
 
 /// An empty server waits this long for the other initial members, because connecting takes time (fault M12).
 const CONNECTING_MAX: Duration = Duration::from_millis(1700);

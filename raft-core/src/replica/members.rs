@@ -18,7 +18,8 @@
 //!   that. The leader first checks in its log that this would not undo a later change.
 //!
 //! `members/leader.rs` has the leader's side, and `members/origin.rs` the origin's. A server also sends such requests for
-//! itself: to find out whether it was removed (`members/removal.rs`), and to rejoin after a reset (`members/rejoin.rs`).
+//! itself: to find out whether it was removed (`members/removal.rs`), to rejoin after a reset (`members/rejoin.rs`), and to lead
+//! if it is preferred (`members/preferred.rs`).
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -44,6 +45,7 @@ mod addresses;
 mod leader;
 mod origin;
 mod own;
+mod preferred;
 mod rejoin;
 mod removal;
 mod skips;
@@ -54,6 +56,7 @@ mod versions;
 
 use addresses::Contacts;
 use origin::{Next, OpenRequest, Owner};
+use preferred::Preference;
 use rejoin::Rejoin;
 use removal::Removal;
 use skips::PanicReports;
@@ -76,6 +79,7 @@ pub(super) struct Members {
     deferred: Option<(Term, MembershipChange)>,
     /// The number of changes that this server has begun as a leader.
     changes: u64,
+    preference: Preference,
     removal: Removal,
     rejoin: Option<Rejoin>,
     has_reported_lost_disk: bool,
@@ -97,6 +101,7 @@ impl Members {
             panics: PanicReports::default(),
             deferred: None,
             changes: 0,
+            preference: Preference::default(),
             removal: Removal::new(election_timeout_ticks),
             rejoin: rejoin.map(|_| Rejoin::new(election_timeout_ticks, was_added_again)),
             has_reported_lost_disk: false,
@@ -151,6 +156,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.tick_versions();
         self.tick_removal();
         self.tick_rejoin();
+        self.tick_preference();
         self.tick_stop_checks();
         self.tick_stall();
         self.tick_panic_reports();
@@ -274,6 +280,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             match owner {
                 Owner::Caller(request) => self.reply(request, outcome),
                 Owner::Rejoin => self.on_rejoin_outcome(&outcome),
+                Owner::PreferredLeader => {}
             }
         }
     }
@@ -307,7 +314,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// This number of election timeouts, in ticks.
-    pub(super) fn election_timeouts(&self, count: u64) -> u64 {
+    pub(crate) fn election_timeouts(&self, count: u64) -> u64 {
         count.saturating_mul(self.node.config().election_timeout_ticks.into())
     }
 }

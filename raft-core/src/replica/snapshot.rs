@@ -67,10 +67,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             let refusal = if self.is_halted() { Refusal::Halted } else { Refusal::SnapshotInProgress };
             return self.notice(Notice::SnapshotRefused(refusal));
         }
-        self.is_snapshot_requested = self.is_machine_away() || self.is_starting();
+        self.is_snapshot_requested = self.is_machine_away() || self.is_starting() || !self.request_snapshot_turn();
         if self.is_snapshot_requested {
             return;
         }
+        self.shares.snapshot_turn.clear();
         self.compaction.begin_interval();
         self.compaction.discards_tail = self.growth.begin_compaction(self.facts.total_size());
         if self.node.last_applied() <= self.node.log().snapshot_index() {
@@ -190,7 +191,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    pub(super) fn snapshot_progress(&self) -> Option<SnapshotProgress> {
+    pub(crate) fn snapshot_progress(&self) -> Option<SnapshotProgress> {
         if let Some(incoming) = self.node.active_incoming_snapshot() {
             let (done, total) = (self.restored_bytes, incoming.next_offset);
             let is_restoring = self.node.is_restoring();

@@ -87,6 +87,9 @@ pub struct Config {
     pub shared_settings: SharedSettings,
     /// Leases, with which a leader serves reads without contacting the other servers. Off by default.
     pub lease: Option<LeaderLease>,
+    /// Makes this server the preferred leader: its [`Replica`](crate::Replica) asks for a transfer once it has been a ready voter for this
+    /// number of ticks, unless its disk is low. The wait doubles after a failure or a short leadership. Set it on one server only.
+    pub preferred_after_ticks: Option<u32>,
 }
 
 /// Configuration of lease reads. Their safety depends on clocks: see [`drift_ticks`](Self::drift_ticks).
@@ -145,6 +148,7 @@ impl Config {
             discovery_ticks: 100,
             shared_settings: SharedSettings::default(),
             lease: None,
+            preferred_after_ticks: None,
         }
     }
 

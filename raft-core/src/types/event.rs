@@ -76,6 +76,9 @@ pub enum Event {
     /// The transport has reached a member that may have data but cannot respond, for example because of its version.
     /// An empty server waits for another [`discovery_ticks`](crate::Config::discovery_ticks) (fault M12).
     PeerCannotGreet,
+    /// Replaces these limits of the [`Config`](crate::Config).
+    #[allow(missing_docs, reason = "`Config` describes the fields")]
+    SetLimits { max_uncommitted_bytes: usize, cache_bytes: usize, tail_bytes: usize },
     /// The transport has received a part of a message from this peer. On a narrow link, this keeps a large message from
     /// causing an election, and from being sent again (fault N12). Once per tick is enough.
     Receiving(NodeId),

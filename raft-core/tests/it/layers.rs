@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// From the lowest to the highest.
-const LAYERS: [&str; 5] = ["types", "traits", "node", "replica", "recovery"];
+const LAYERS: [&str; 6] = ["types", "traits", "node", "replica", "recovery", "host"];
 
 /// A path through the crate's root or a public module would hide the layer, so it fails too.
 #[test]

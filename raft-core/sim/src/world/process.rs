@@ -193,6 +193,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             ServerInput::Receiving(from) => process.replica.receiving(from),
             ServerInput::Unreachable(peer) => process.replica.unreachable(peer),
             ServerInput::Resign => {
+                process.replica.stop_seeking_leadership();
                 process.replica.record_state();
                 process.replica.resign_leadership();
             }

@@ -296,6 +296,11 @@ impl Log {
         to
     }
 
+    pub(crate) fn set_limits(&mut self, cache_bytes: usize, tail_bytes: usize) {
+        self.tail.set_limit(tail_bytes);
+        self.applied(self.last_applied(), cache_bytes);
+    }
+
     /// Entries that are not durable or not applied stay in the cache, even above `cache_bytes`.
     pub(crate) fn applied(&mut self, index: LogIndex, cache_bytes: usize) {
         self.last_applied = self.last_applied.max(index.min(self.applying));

@@ -52,6 +52,10 @@ pub(crate) struct Growth {
 }
 
 impl Growth {
+    pub(crate) const fn is_low(&self) -> bool {
+        self.low_since.is_some()
+    }
+
     pub(crate) const fn needs_compaction(&self) -> bool {
         self.needs_compaction
     }

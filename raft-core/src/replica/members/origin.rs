@@ -23,6 +23,7 @@ pub(super) struct OpenRequest {
 pub(super) enum Owner {
     Caller(RequestId),
     Rejoin,
+    PreferredLeader,
 }
 
 pub(super) enum Next {

@@ -20,6 +20,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.members.removal.is_removed()
     }
 
+    /// Whether a leader has confirmed that this server is no longer a member. Unlike [`is_removed`](Self::is_removed), this leaves an
+    /// operator no time to add it again.
+    #[must_use]
+    pub const fn may_be_deleted(&self) -> bool {
+        self.members.removal.is_confirmed()
+    }
+
     /// Whether this server was started with [`Config::rejoin`](crate::Config::rejoin), and does not have its role again yet.
     #[must_use]
     pub const fn is_rejoining(&self) -> bool {

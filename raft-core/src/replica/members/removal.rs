@@ -34,6 +34,10 @@ impl Removal {
         self.is_removed
     }
 
+    pub(super) const fn is_confirmed(&self) -> bool {
+        self.since.is_some()
+    }
+
     /// Returns whether a check is due.
     pub(super) fn tick(&mut self, is_in_doubt: bool, now: u64) -> bool {
         if !is_in_doubt {

@@ -191,7 +191,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Whether a follower or a backup needs a snapshot, but there is only a marker.
-    fn is_snapshot_awaited(&self) -> bool {
+    pub(crate) fn is_snapshot_awaited(&self) -> bool {
         let index = self.compaction.marker_index;
         index > LogIndex(0)
             && index == self.node.log().snapshot_index()

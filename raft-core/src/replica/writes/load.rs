@@ -43,7 +43,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     #[must_use]
     pub fn has_room(&self, bytes: usize, needs: &CommandNeeds) -> bool {
         let waiting = self.own_writes.bytes();
-        let fits = waiting.saturating_add(Batch::cost(&[])).saturating_add(bytes) <= self.limits.max_queued_bytes;
+        let fits = waiting.saturating_add(Batch::cost(&[])).saturating_add(bytes) <= self.shares.queued_bytes;
         (waiting == 0 || fits) && self.own_writes.load.has_room(self.load_of(bytes, needs))
     }
 

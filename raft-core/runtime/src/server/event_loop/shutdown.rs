@@ -15,6 +15,7 @@ use crate::server::inbox::{STALL_MAX, ServerState, Shared};
 impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     /// Completes the accepted requests, and waits until the log has a digest of their result (fault A1).
     pub(super) async fn prepare_shutdown(&mut self) -> Result<(), ServerError> {
+        self.replica.stop_seeking_leadership();
         self.drain_connections().await?;
         self.complete_requests().await?;
         if self.shared.queues().skips_record {

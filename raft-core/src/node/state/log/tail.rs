@@ -25,6 +25,11 @@ impl TailSizes {
         Self { limit, total: 0, marks: VecDeque::from([(LogIndex(0), 0)]), next_mark: limit / Self::MARKS }
     }
 
+    pub(super) const fn set_limit(&mut self, limit: usize) {
+        self.limit = limit;
+        self.next_mark = self.total;
+    }
+
     pub(super) fn appended(&mut self, last: LogIndex, bytes: usize) {
         self.total = self.total.saturating_add(bytes);
         if self.total < self.next_mark {

@@ -1,0 +1,15 @@
+//! The decisions of a *host*, which runs the replicas of several groups in one process.
+//!
+//! A *group* has its own members, log and state. Groups share only the resources of their hosts, so a [`Node`](crate::Node) is
+//! independent of all other groups. Like the rest of this crate, this module does no I/O.
+//!
+//! * [`Groups`] decides which group receives a message, and which groups may be opened and deleted.
+//! * [`Scheduler`] divides the budgets, and lets the groups take turns for snapshots and leadership transfers.
+
+mod groups;
+mod scheduler;
+mod turns;
+
+pub use crate::replica::shares::share;
+pub use groups::{GroupError, Groups, Route, cannot_greet};
+pub use scheduler::Scheduler;

@@ -1,0 +1,182 @@
+//! The life cycle of the groups of a host.
+//!
+//! ```text
+//!   unknown ──open──> open <──open, close──> closed ──delete──> deleted ──open, only to join──> open
+//! ```
+//!
+//! Three rules prevent a second lineage of a group (fault M12):
+//!
+//! 1. No message creates a group.
+//! 2. A closed or deleted group responds to greetings that it cannot greet. Empty servers then create no group.
+//! 3. A deleted group can only be joined. Otherwise two former members could create it again.
+
+use alloc::collections::BTreeMap;
+
+use crate::types::message::recovery::Content;
+use crate::types::message::{Body, Message};
+use crate::types::{GroupId, Term};
+
+/// All groups that a host has or had. `G` is the caller's state of an open group.
+#[derive(Debug)]
+pub struct Groups<G> {
+    open: BTreeMap<GroupId, G>,
+    records: BTreeMap<GroupId, Record>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Record {
+    /// The group has files from an earlier run.
+    is_stored: bool,
+    /// Its replica has left the members since it was last opened.
+    is_removed: bool,
+    is_deleting: bool,
+    /// Never reset.
+    was_deleted: bool,
+}
+
+/// The destination of a received message.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Route<'a, G> {
+    /// Pass the message to this group.
+    Deliver(&'a mut G),
+    /// Send this response, with the same group id.
+    Respond(Message),
+    /// Drop the message.
+    Drop,
+}
+
+/// The reason why a group cannot be opened or deleted. Nothing has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum GroupError {
+    #[error("group {group} is already open: use its handle, or shut it down first")]
+    AlreadyOpen { group: GroupId },
+    #[error("group {group} was deleted on this server: open it with `join`, or use another id for a new group")]
+    Deleted { group: GroupId },
+    #[error("group {group} is being deleted: complete that first")]
+    Deleting { group: GroupId },
+    #[error("this server has no group {group}")]
+    NotFound { group: GroupId },
+    #[error(
+        "this server may still be a member of group {group}: remove it while the group is open, or force the delete"
+    )]
+    StillMember { group: GroupId },
+}
+
+impl<G> Groups<G> {
+    /// The groups that a host finds at its start. A group that has joined again after a delete is in both lists.
+    pub fn new(stored: impl IntoIterator<Item = GroupId>, deleted: impl IntoIterator<Item = GroupId>) -> Self {
+        let mut records = BTreeMap::<GroupId, Record>::new();
+        for group in stored {
+            records.entry(group).or_default().is_stored = true;
+        }
+        for group in deleted {
+            records.entry(group).or_default().was_deleted = true;
+        }
+        Self { open: BTreeMap::new(), records }
+    }
+
+    /// Decides on a message that has arrived for `group`.
+    pub fn route(&mut self, group: GroupId, message: &Message) -> Route<'_, G> {
+        if let Some(open) = self.open.get_mut(&group) {
+            return Route::Deliver(open);
+        }
+        let has_existed = self.records.get(&group).is_some_and(|record| record.is_stored || record.was_deleted);
+        cannot_greet(message).filter(|_| has_existed).map_or(Route::Drop, Route::Respond)
+    }
+
+    /// Checks whether [`open`](Self::open) would succeed.
+    ///
+    /// # Errors
+    /// The group is open, is being deleted, or was deleted and `joins` is `false`.
+    pub fn check_open(&self, group: GroupId, joins: bool) -> Result<(), GroupError> {
+        let record = self.records.get(&group).copied().unwrap_or_default();
+        if record.is_deleting {
+            Err(GroupError::Deleting { group })
+        } else if self.open.contains_key(&group) {
+            Err(GroupError::AlreadyOpen { group })
+        } else if record.was_deleted && !joins {
+            Err(GroupError::Deleted { group })
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Opens a group. Call it before the first access to its files.
+    ///
+    /// # Errors
+    /// Those of [`check_open`](Self::check_open).
+    pub fn open(&mut self, group: GroupId, joins: bool, state: G) -> Result<(), GroupError> {
+        self.check_open(group, joins)?;
+        self.records.entry(group).or_default().is_removed = false;
+        self.open.insert(group, state);
+        Ok(())
+    }
+
+    /// Undoes an [`open`](Self::open) that has created no files.
+    pub fn cancel_open(&mut self, group: GroupId) -> Option<G> {
+        self.open.remove(&group)
+    }
+
+    /// Closes a group, which keeps its files.
+    pub fn close(&mut self, group: GroupId) -> Option<G> {
+        let state = self.open.remove(&group)?;
+        self.records.entry(group).or_default().is_stored = true;
+        Some(state)
+    }
+
+    /// Records that the replica of a group [may be deleted](crate::Replica::may_be_deleted).
+    pub fn record_removal(&mut self, group: GroupId) {
+        self.records.entry(group).and_modify(|record| record.is_removed = true);
+    }
+
+    /// Begins or repeats a delete. The caller then closes the group, deletes its data, and calls
+    /// [`finish_delete`](Self::finish_delete).
+    ///
+    /// # Errors
+    /// The host does not have the group, or no [removal](Self::record_removal) is recorded and the delete is not forced.
+    pub fn begin_delete(&mut self, group: GroupId, is_forced: bool) -> Result<(), GroupError> {
+        let record = self.records.get_mut(&group).filter(|record| record.is_stored || self.open.contains_key(&group));
+        let record = record.ok_or(GroupError::NotFound { group })?;
+        if !(record.is_removed || record.is_deleting || is_forced) {
+            return Err(GroupError::StillMember { group });
+        }
+        record.is_deleting = true;
+        Ok(())
+    }
+
+    /// Records that a delete is durable.
+    pub fn finish_delete(&mut self, group: GroupId) {
+        self.records.insert(group, Record { was_deleted: true, ..Record::default() });
+    }
+
+    /// The state of an open group.
+    #[must_use]
+    pub fn get(&self, group: GroupId) -> Option<&G> {
+        self.open.get(&group)
+    }
+
+    /// The state of an open group.
+    pub fn get_mut(&mut self, group: GroupId) -> Option<&mut G> {
+        self.open.get_mut(&group)
+    }
+
+    /// The open groups, in the order of their ids.
+    pub fn iter_mut(&mut self) -> impl ExactSizeIterator<Item = (GroupId, &mut G)> {
+        self.open.iter_mut().map(|(group, state)| (*group, state))
+    }
+
+    /// The open and the closed groups, in the order of their ids.
+    pub fn stored(&self) -> impl Iterator<Item = GroupId> {
+        let stored = self.records.iter().filter(|(group, record)| record.is_stored || self.open.contains_key(group));
+        stored.map(|(group, _)| *group)
+    }
+}
+
+/// The response for a group that may have data but has no running replica. Only a greeting gets one.
+#[must_use]
+pub fn cannot_greet(message: &Message) -> Option<Message> {
+    matches!(&message.body, Body::Greeting(greeting) if !greeting.is_response)
+        .then(|| Message::new(message.to, message.from, Term(0), Content::Closed.into_body(0)))
+}

@@ -1,0 +1,118 @@
+//! Limits how many groups do one kind of work at once.
+
+use alloc::collections::{BTreeMap, VecDeque};
+
+use crate::replica::shares::Turn;
+use crate::types::GroupId;
+
+/// Grants `MAX` turns in the order of the requests. A value of `P` describes the progress of the work.
+///
+/// Work that has lost its turn continues, but no longer delays other groups.
+#[derive(Debug)]
+pub(super) struct Turns<P, const MAX: usize> {
+    /// Whether there are more groups than turns.
+    is_limited: bool,
+    /// The groups with a claim, oldest first. The first `MAX` have a turn.
+    queue: VecDeque<GroupId>,
+    claims: BTreeMap<GroupId, Claim<P>>,
+}
+
+#[derive(Debug)]
+struct Claim<P> {
+    was_visited: bool,
+    is_granted: bool,
+    progress: Option<P>,
+    ticks_without_progress: u64,
+}
+
+impl<P: PartialEq, const MAX: usize> Turns<P, MAX> {
+    pub(super) fn tick(&mut self, groups: usize) {
+        self.is_limited = groups > MAX;
+        self.claims.retain(|_, claim| core::mem::take(&mut claim.was_visited));
+        self.queue.retain(|group| self.claims.contains_key(group));
+    }
+
+    /// `progress` is `None` while the group does no such work.
+    pub(super) fn visit(&mut self, group: GroupId, turn: &mut Turn, progress: Option<P>, stall_ticks: u64) {
+        if !self.is_limited {
+            *turn = Turn::Unlimited;
+            return;
+        }
+        if *turn == Turn::Unlimited {
+            *turn = Turn::Idle;
+        }
+        if *turn == Turn::Requested && !self.claims.contains_key(&group) {
+            self.queue.push_back(group);
+            let claim = Claim { was_visited: true, is_granted: false, progress: None, ticks_without_progress: 0 };
+            self.claims.insert(group, claim);
+        }
+        let Some(claim) = self.claims.get_mut(&group) else { return };
+        claim.was_visited = true;
+        let has_ended = if claim.is_granted {
+            claim.record(progress);
+            (*turn != Turn::Granted && claim.progress.is_none()) || claim.ticks_without_progress >= stall_ticks
+        } else {
+            *turn != Turn::Requested
+        };
+        if has_ended {
+            self.claims.remove(&group);
+            self.queue.retain(|other| *other != group);
+        } else if !claim.is_granted && self.queue.iter().take(MAX).any(|first| *first == group) {
+            claim.is_granted = true;
+            *turn = Turn::Granted;
+        }
+    }
+}
+
+impl<P: PartialEq> Claim<P> {
+    fn record(&mut self, progress: Option<P>) {
+        let is_unchanged = progress == self.progress;
+        self.ticks_without_progress = if is_unchanged { self.ticks_without_progress.saturating_add(1) } else { 0 };
+        self.progress = progress;
+    }
+}
+
+impl<P, const MAX: usize> Default for Turns<P, MAX> {
+    fn default() -> Self {
+        Self { is_limited: false, queue: VecDeque::new(), claims: BTreeMap::new() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Turn::{Granted, Idle, Requested, Unlimited};
+
+    /// One tick of a host with three groups and one turn, which visits the given groups.
+    fn tick<const N: usize>(turns: &mut Turns<u8, 1>, groups: [(u64, Turn, Option<u8>); N]) -> [Turn; N] {
+        turns.tick(3);
+        groups.map(|(group, mut turn, progress)| {
+            turns.visit(GroupId(group), &mut turn, progress, 2);
+            turn
+        })
+    }
+
+    #[test]
+    fn turns_follow_the_order_of_the_requests() {
+        let turns = &mut Turns::default();
+        let first = tick(turns, [(1, Requested, None), (2, Unlimited, None), (3, Requested, None)]);
+        assert_eq!(first, [Granted, Idle, Requested]);
+        let all = [1, 2, 3].map(|group| (group, Requested, None));
+        assert_eq!(tick(turns, all), [Requested, Requested, Granted]);
+    }
+
+    #[test]
+    fn work_without_progress_loses_its_turn() {
+        let turns = &mut Turns::default();
+        tick(turns, [(1, Requested, None)]);
+        let second = [1, 2, 3, 3, 3].map(|done| tick(turns, [(1, Idle, Some(done)), (2, Requested, None)])[1]);
+        assert_eq!(second, [Requested, Requested, Requested, Requested, Granted]);
+    }
+
+    #[test]
+    fn a_stopped_group_loses_its_turn() {
+        let turns = &mut Turns::default();
+        tick(turns, [(1, Requested, None)]);
+        assert_eq!([(); 2].map(|()| tick(turns, [(2, Requested, None)])), [[Requested], [Granted]]);
+    }
+}

@@ -1,0 +1,113 @@
+//! A replica's part of the resources of its [host](crate::host). Without a host, it has all of them.
+
+use super::Replica;
+use crate::replica::request::Limits;
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::config::Config;
+use crate::types::event::Event;
+use crate::types::message::Body;
+
+#[derive(Debug)]
+pub(crate) struct Shares {
+    pub(crate) snapshot_turn: Turn,
+    pub(crate) transfer_turn: Turn,
+    /// The share of [`Limits::max_queued_bytes`]. Forwarded commands count at their origin.
+    pub(super) queued_bytes: usize,
+    groups: usize,
+    whole: Budgets,
+}
+
+/// The configured limits that a share replaces.
+#[derive(Clone, Copy, Debug)]
+struct Budgets {
+    max_uncommitted_bytes: usize,
+    cache_bytes: usize,
+    tail_bytes: usize,
+    snapshot_every_bytes: Option<usize>,
+}
+
+/// The permission to begin work that only a few groups may do at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Turn {
+    /// The host has a turn for each group.
+    Unlimited,
+    Idle,
+    Requested,
+    Granted,
+}
+
+impl Shares {
+    pub(super) const fn new(config: &Config, limits: &Limits) -> Self {
+        let Config { max_uncommitted_bytes, cache_bytes, tail_bytes, .. } = *config;
+        let Limits { max_queued_bytes, snapshot_every_bytes, .. } = *limits;
+        Self {
+            snapshot_turn: Turn::Unlimited,
+            transfer_turn: Turn::Unlimited,
+            queued_bytes: max_queued_bytes,
+            groups: 1,
+            whole: Budgets { max_uncommitted_bytes, cache_bytes, tail_bytes, snapshot_every_bytes },
+        }
+    }
+}
+
+impl Turn {
+    /// Returns whether the work may begin now.
+    pub(super) fn request(&mut self) -> bool {
+        if *self == Self::Idle {
+            *self = Self::Requested;
+        }
+        *self != Self::Requested
+    }
+
+    /// The work has begun, or is no longer needed.
+    pub(super) fn clear(&mut self) {
+        if *self != Self::Unlimited {
+            *self = Self::Idle;
+        }
+    }
+}
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    pub(crate) fn share_budgets(&mut self, groups: usize) {
+        if core::mem::replace(&mut self.shares.groups, groups) == groups {
+            return;
+        }
+        let whole = self.shares.whole;
+        self.shares.queued_bytes = share(self.limits.max_queued_bytes, groups);
+        self.limits.snapshot_every_bytes = whole.snapshot_every_bytes.map(|bytes| share(bytes, groups));
+        self.handle(Event::SetLimits {
+            max_uncommitted_bytes: share(whole.max_uncommitted_bytes, groups),
+            cache_bytes: share(whole.cache_bytes, groups),
+            tail_bytes: share(whole.tail_bytes, groups),
+        });
+    }
+
+    /// Returns whether a snapshot may begin now. A follower that awaits it may hold a turn of its own host, so it must not wait.
+    pub(super) fn request_snapshot_turn(&mut self) -> bool {
+        self.is_snapshot_awaited() || self.shares.snapshot_turn.request()
+    }
+
+    /// Returns `false` for a chunk of a snapshot that must wait for a turn. The leader sends it again.
+    pub(super) fn take_turn_for(&mut self, body: &Body) -> bool {
+        let Body::InstallSnapshot(chunk) = body else { return true };
+        // A snapshot of one chunk costs no more than an append.
+        let is_small = chunk.offset == 0 && chunk.done;
+        let is_obsolete = chunk.meta.last_included_index <= self.node.commit_index();
+        if is_small || is_obsolete || self.snapshot_progress().is_some() {
+            return true;
+        }
+        let has_turn = self.shares.snapshot_turn.request();
+        if has_turn && chunk.offset == 0 {
+            self.shares.snapshot_turn.clear();
+        }
+        has_turn
+    }
+}
+
+/// The part of a host's `budget` that each of its open groups may use. It is rounded up.
+#[must_use]
+pub const fn share(budget: usize, open_groups: usize) -> usize {
+    if open_groups == 0 { budget } else { budget.div_ceil(open_groups) }
+}
