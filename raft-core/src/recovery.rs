@@ -51,10 +51,10 @@ pub use crate::types::config::FormerMembership;
 ///
 /// After each input, send each [`next_message`](Self::next_message) and log each [`next_notice`](Self::next_notice),
 /// until there is an [outcome](Self::take_outcome). It waits for the other servers without a time limit.
-pub struct Recovery {
+pub struct Recovery<S: ?Sized = dyn DamagedStorage> {
     config: Config,
     tick: Duration,
-    storage: Box<dyn DamagedStorage>,
+    storage: Box<S>,
     lineage: LineageId,
     peers: BTreeMap<NodeId, String>,
     /// Set if the storage is reset even though it may be intact.
@@ -130,18 +130,13 @@ pub enum RecoveryError {
     },
 }
 
-impl Recovery {
+impl<S: DamagedStorage + ?Sized> Recovery<S> {
     /// Prepares a repair, which becomes a reset if it is impossible. The work begins with the first tick.
     ///
     /// `peers` are the other servers with their addresses, and `tick` is the length of a tick. [`Config::boot_id`] or
     /// [`Config::seed`] must differ from that of earlier recoveries, so that responses to them are recognized.
     #[must_use]
-    pub fn new(
-        config: Config,
-        tick: Duration,
-        mut peers: BTreeMap<NodeId, String>,
-        storage: Box<dyn DamagedStorage>,
-    ) -> Self {
+    pub fn new(config: Config, tick: Duration, mut peers: BTreeMap<NodeId, String>, storage: Box<S>) -> Self {
         peers.remove(&config.id);
         Self {
             config,
@@ -295,7 +290,7 @@ impl Recovery {
     }
 }
 
-impl fmt::Debug for Recovery {
+impl<S: ?Sized> fmt::Debug for Recovery<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Recovery").field("id", &self.config.id).field("now", &self.now).finish_non_exhaustive()
     }

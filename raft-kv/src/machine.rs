@@ -174,8 +174,9 @@ impl StateMachine for KvMachine {
         self.work_done
     }
 
-    fn release_memory(&mut self) {
+    fn release_memory(&mut self) -> bool {
         self.store.pairs.merge(MERGED_PER_TICK);
+        !self.store.pairs.is_merged()
     }
 
     fn has_fast_queries(&self) -> bool {

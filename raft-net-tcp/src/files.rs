@@ -100,7 +100,7 @@ impl OpenStorage for BlockFiles {
         self.scrubber.get_or_insert_with(|| Scrubber::start(self.dir.clone(), self.scrub_mib_per_second)).poll(log)
     }
 
-    fn open_damaged(&mut self, context: &StorageContext) -> Result<Option<Box<dyn DamagedStorage>>, Cause> {
+    fn open_damaged(&mut self, context: &StorageContext) -> Result<Option<Box<dyn DamagedStorage + Send>>, Cause> {
         let files = DamagedFiles::lock(self.dir.clone(), genesis(context), context.incarnation, self.log);
         Ok(Some(Box::new(files.map_err(cause)?)))
     }

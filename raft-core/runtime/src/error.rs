@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use raft_core::NodeId;
 use raft_core::error::{Fault, Refusal, StartError};
+use raft_core::host::GroupError;
 use raft_core::machine::ApplyStep;
+use raft_core::{GroupId, NodeId};
 pub(crate) use raft_typed::Cause;
 
 /// Why a request has failed.
@@ -68,6 +69,21 @@ pub enum ServerError {
         /// The id.
         id: NodeId,
     },
+    /// A member of a group is missing in the options of the host.
+    #[error("server {id} has no address: add it to the list of servers")]
+    UnknownServer {
+        /// The member.
+        id: NodeId,
+    },
+    /// The host refuses to open or delete a group.
+    #[error(transparent)]
+    Group(#[from] GroupError),
+    /// A delete has not completed in time. It continues once the state machine or the storage returns.
+    #[error("timeout: group {group} is not deleted yet, because its state machine or its storage does not return")]
+    DeleteTimeout {
+        /// The group.
+        group: GroupId,
+    },
     /// The timeouts contradict each other.
     #[error("the election timeout must be at least 15 ms, and not shorter than the drift of leases")]
     Timeouts,
@@ -116,6 +132,11 @@ impl ServerError {
     #[must_use]
     pub const fn panicked_step(&self) -> Option<ApplyStep> {
         if let Self::Halted(Fault::Panicked(panic)) = self { Some(panic.step) } else { None }
+    }
+
+    /// The result of a shutdown that has ended for this reason.
+    pub(crate) fn unless_shut_down(self) -> Result<(), Self> {
+        if matches!(self, Self::ShutDown) { Ok(()) } else { Err(self) }
     }
 
     /// The error for requests between a run that has ended for this reason and the next one.

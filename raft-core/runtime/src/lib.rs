@@ -43,19 +43,23 @@
 //!   callers (any thread) ──> inbox ──> event loop ──> Replica ──> transport, storage
 //!   transport ─────────────────┘           │ committed entries
 //!                                          v
-//!   callers read ──> state machine <── its thread ── frozen state ──> the thread for snapshots
+//!   callers read ──> state machine <── its pool ── frozen state ──> the pool for snapshots
 //! ```
 //!
-//! To follow a write, read `raft.rs`, `inbox.rs` and `event_loop.rs`. `supervisor.rs` owns the server's thread, and
-//! starts the event loop again after a repair. The callers for remote clients share another thread (`client_thread.rs`).
+//! To follow a write, read `raft.rs`, `server/inbox.rs` and `run.rs`. `supervisor.rs` begins a new run after a repair. The callers for
+//! remote clients share another thread (`client_thread.rs`).
+//!
+//! A [`Host`] runs many groups on the same threads (`event_loop.rs`, `pool.rs`). [`Raft::builder`] starts a host with one group.
 //!
 //! The server logs with `tracing`. With `metrics`, it records the histogram `raft_server_commit_duration_seconds`, and the counters
-//! `raft_server_leader_changes_seen_total` and `raft_server_proposals_failed_total`.
+//! `raft_server_leader_changes_seen_total` and `raft_server_proposals_failed_total`. They are sums over all groups. A [`Host`] adds the gauges
+//! `raft_host_open_groups`, `raft_host_led_groups` and `raft_host_unready_groups`.
 //! `docs/FAULTS.md` in the repository explains ids such as "fault P4".
 
 mod backup;
 mod error;
 mod handle;
+mod host;
 mod options;
 mod server;
 mod storage;
@@ -68,12 +72,19 @@ pub use handle::leadership::Leadership;
 pub use handle::raft::Raft;
 pub use handle::status::{StatusRef, StatusWatch};
 pub use handle::watch::Watch;
+pub use host::Host;
+pub use host::group::Group;
+pub use host::inbox::HostInbox;
+pub use host::status::HostStatus;
+pub use host::transport::{HostTransport, OneGroup};
 pub use options::RaftOptions;
+pub use raft_core::GroupId;
+pub use raft_core::host::GroupError;
 pub use raft_core::machine::LogTime;
 pub use raft_typed::{Application, Cause, Database, OnDisk, Queries, Query, Raw, Record, Replicated};
 pub use server::inbox::Inbox;
 pub use server::server_view::ServerView;
 pub use server::stop_guard::StopGuard;
 pub use storage::blocking::{BackendChange, BlockingBackend, BlockingStorage};
-pub use storage::{OpenStorage, StorageContext};
+pub use storage::{HostStorage, OpenStorage, StorageContext, StoredGroups};
 pub use test_cluster::TestCluster;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use raft_core::config::{LeaderLease, SharedSettings};
 use raft_core::machine::ApplyStep;
 use raft_core::replica::Limits;
-use raft_core::{Config, Configuration, NodeId};
+use raft_core::{Config, Configuration, GroupId, NodeId};
 
 use crate::error::ServerError;
 
@@ -18,6 +18,8 @@ use crate::error::ServerError;
 pub struct RaftOptions {
     /// This server, from 1.
     pub id: NodeId,
+    /// The group. [`Host::open`](crate::Host::open) sets it. Set it yourself only to restore or recover the storage of a group. Default: 0.
+    pub group: GroupId,
     /// The members of the cluster when it is created, with their addresses in the format of the transport. The ids must
     /// be the same on every server, also on those that join, and at every start.
     pub members: Vec<(NodeId, String)>,
@@ -58,6 +60,7 @@ impl RaftOptions {
     pub fn new(id: impl Into<NodeId>, members: impl IntoIterator<Item = (impl Into<NodeId>, impl ToString)>) -> Self {
         Self {
             id: id.into(),
+            group: GroupId(0),
             members: members.into_iter().map(|(id, address)| (id.into(), address.to_string())).collect(),
             address: None,
             join: false,
@@ -76,8 +79,7 @@ impl RaftOptions {
     /// The address under which the others reach this server, if the options name one.
     #[must_use]
     pub fn own_address(&self) -> Option<&str> {
-        let listed = self.members.iter().find(|(id, _)| *id == self.id).map(|(_, address)| address);
-        self.address.as_ref().or(listed).map(String::as_str)
+        self.address.as_deref().or(self.listed_address(self.id))
     }
 
     /// Refuses invalid options. A server does this before it touches a file or a port (fault N11).
@@ -97,6 +99,15 @@ impl RaftOptions {
 
     pub(crate) fn initial_configuration(&self) -> Configuration {
         Configuration::new(self.members.iter().map(|(id, _)| *id))
+    }
+
+    pub(crate) fn listed_address(&self, server: NodeId) -> Option<&str> {
+        self.members.iter().find(|(id, _)| *id == server).map(|(_, address)| address.as_str())
+    }
+
+    /// A shutdown or a delete waits this long for a state machine.
+    pub(crate) const fn close_timeout(&self) -> Duration {
+        self.election_timeout.saturating_mul(30)
     }
 
     pub(crate) fn tick(&self) -> Duration {

@@ -1,13 +1,13 @@
-//! The threads of a server. Begin with `supervisor.rs`, which opens the storage and runs `event_loop.rs`.
+//! One group on a server. Begin with `supervisor.rs`, which opens the storage and starts a run (`run.rs`).
 
 pub(crate) mod availability;
 pub(crate) mod client_thread;
-pub(crate) mod event_loop;
 pub(crate) mod fair_queue;
 pub(crate) mod inbox;
 pub(crate) mod machine;
 pub(crate) mod open_batch;
 pub(crate) mod recovery;
+pub(crate) mod run;
 pub(crate) mod server_view;
 pub(crate) mod stop_guard;
 pub(crate) mod supervisor;

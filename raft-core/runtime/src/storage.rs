@@ -1,12 +1,13 @@
 //! How a server opens its storage.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::task::Waker;
 
 use raft_core::error::StorageError;
 use raft_core::recovery::{DamagedStorage, FormerMembership};
 use raft_core::storage::Incarnation;
-use raft_core::{Configuration, NodeId, Storage};
+use raft_core::{Configuration, GroupId, NodeId, Storage};
 
 use crate::error::Cause;
 use crate::options::RaftOptions;
@@ -17,9 +18,9 @@ pub(crate) mod blocking;
 /// returns a `Result` implements this trait.
 pub trait OpenStorage: Send + 'static {
     /// The open storage.
-    type Storage: Storage + 'static;
+    type Storage: Storage + Send + 'static;
 
-    /// Opens the storage, or creates it from `context`. Runs on the thread of the server, and may block.
+    /// Opens the storage, or creates it from `context`. May block.
     ///
     /// # Errors
     /// If the error is a [`StorageError`], the server repairs a `Damaged` storage, and tries again after `Exhausted`.
@@ -42,7 +43,7 @@ pub trait OpenStorage: Send + 'static {
     }
 
     /// Opens the closed storage for a repair or a reset. Default: `None`, so damage stops the server.
-    fn open_damaged(&mut self, context: &StorageContext) -> Result<Option<Box<dyn DamagedStorage>>, Cause> {
+    fn open_damaged(&mut self, context: &StorageContext) -> Result<Option<Box<dyn DamagedStorage + Send>>, Cause> {
         let _ = context;
         Ok(None)
     }
@@ -72,12 +73,39 @@ pub trait OpenStorage: Send + 'static {
     }
 }
 
+/// Keeps a storage for each group of a [`Host`](crate::Host). The host drops it when it stops.
+pub trait HostStorage: Send + Sync + 'static {
+    /// Opens the storage of one group.
+    type Group: OpenStorage;
+
+    /// Finishes interrupted deletes, and lists the groups. The host calls this once, before the other methods. May block.
+    fn open(&mut self) -> Result<StoredGroups, Cause>;
+
+    /// Returns the opener for a group. It must not block, and must create nothing yet.
+    fn group(&self, id: GroupId) -> Self::Group;
+
+    /// Records durably that this closed group is deleted, and frees its data. A crash must keep either all data or the record. May block,
+    /// and may be repeated after an error.
+    fn delete(&self, id: GroupId) -> Result<(), Cause>;
+}
+
+/// The groups in a [`HostStorage`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoredGroups {
+    /// The groups that have a storage.
+    pub stored: BTreeSet<GroupId>,
+    /// All groups that were ever deleted, also if they have a storage again.
+    pub deleted: BTreeSet<GroupId>,
+}
+
 /// The parameters of a storage.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct StorageContext {
     /// The server.
     pub id: NodeId,
+    /// The group; 0 without a [`Host`](crate::Host).
+    pub group: GroupId,
     /// The name of its cluster.
     pub cluster: String,
     /// Whether the server was started to join a running cluster.
@@ -96,6 +124,7 @@ impl StorageContext {
     pub fn new(options: &RaftOptions, waker: Waker) -> Self {
         Self {
             id: options.id,
+            group: options.group,
             cluster: options.cluster.clone(),
             join: options.join,
             configuration: options.initial_configuration(),
@@ -105,7 +134,7 @@ impl StorageContext {
     }
 }
 
-impl<S: Storage + 'static, F: FnMut(&StorageContext) -> Result<S, Cause> + Send + 'static> OpenStorage for F {
+impl<S: Storage + Send + 'static, F: FnMut(&StorageContext) -> Result<S, Cause> + Send + 'static> OpenStorage for F {
     type Storage = S;
 
     fn open(&mut self, context: &StorageContext) -> Result<S, Cause> {

@@ -11,7 +11,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::{GapState, Phase, Recovery, RecoveryError, RecoveryOutcome};
+use super::{DamagedStorage, GapState, Phase, Recovery, RecoveryError, RecoveryOutcome};
 use crate::types::message::recovery::{Content, Fetched};
 use crate::types::{Entry, LineageId, LogIndex, NodeId};
 
@@ -54,7 +54,7 @@ enum Obstacle {
     Unavailable(&'static str),
 }
 
-impl Recovery {
+impl<S: DamagedStorage + ?Sized> Recovery<S> {
     /// Ends the repair if no gap is left.
     pub(super) fn fetch_next_gap(
         &mut self,

@@ -16,7 +16,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{FormerMembership, Phase, Recovery, RecoveryError, RecoveryOutcome};
+use super::{DamagedStorage, FormerMembership, Phase, Recovery, RecoveryError, RecoveryOutcome};
 use crate::types::message::recovery::{Content, Leading};
 use crate::types::{LineageId, NodeId, Term};
 
@@ -33,7 +33,7 @@ struct ResetDelay {
     remaining: Duration,
 }
 
-impl Recovery {
+impl<S: DamagedStorage + ?Sized> Recovery<S> {
     pub(super) fn begin_reset(&mut self, reason: String) -> Result<(), RecoveryError> {
         self.check_peers(&reason)?;
         let ResetDelay { resets, remaining } = ResetDelay::after(&self.storage.reset_ages());

@@ -61,7 +61,9 @@ impl LagMonitor {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    pub(super) fn readiness(&self) -> Readiness {
+    /// Whether this server has a leader and has caught up. Unlike [`status`](Self::status), this allocates nothing.
+    #[must_use]
+    pub fn readiness(&self) -> Readiness {
         if self.blocked_at().is_some() {
             Readiness::Halted
         } else if self.dispute().is_some() && !self.is_halted() {

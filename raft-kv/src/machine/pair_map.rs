@@ -131,9 +131,13 @@ impl PairMap {
         self.range(Bound::Unbounded)
     }
 
+    pub(super) fn is_merged(&self) -> bool {
+        self.changes.is_empty() && self.removed.is_empty()
+    }
+
     /// Moves up to `count` changes to the base, unless a view shares it. Removals come first: a run must not cover a new key.
     pub(super) fn merge(&mut self, count: usize) {
-        if self.changes.is_empty() && self.removed.is_empty() {
+        if self.is_merged() {
             return;
         }
         let Some(base) = Arc::get_mut(&mut self.base) else { return };

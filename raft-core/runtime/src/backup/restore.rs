@@ -21,8 +21,8 @@ use super::{BackupError, on_thread};
 use crate::Replicated;
 use crate::error::{Cause, ServerError};
 use crate::handle::builder::Builder;
+use crate::host::thread::wait_for_dropped;
 use crate::options::RaftOptions;
-use crate::server::supervisor::wait_for_dropped;
 use crate::storage::{OpenStorage, StorageContext};
 
 impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {

@@ -1,13 +1,15 @@
-//! Puts a server together from a storage and a transport.
+//! Puts a server together from a storage and a transport. It is a host with one group.
 
 use std::marker::PhantomData;
-use std::sync::Arc;
 
 use raft_core::Transport;
 
 use crate::Replicated;
 use crate::error::{Cause, ServerError};
 use crate::handle::raft::Raft;
+use crate::host::inbox::{HostKind, HostShared};
+use crate::host::thread;
+use crate::host::transport::WithoutGroup;
 use crate::options::RaftOptions;
 use crate::server::inbox::Inbox;
 use crate::server::supervisor::{self, Parts};
@@ -70,10 +72,11 @@ where
     pub fn spawn(self, initial: A) -> Result<Raft<A>, ServerError> {
         let Self { options, storage, transport, .. } = self;
         options.check()?;
-        let initial_command = initial.initial_command().map_err(|error| ServerError::InitialState(Arc::new(error)))?;
-        let (inbox, tasks) = Inbox::new(options, <A::Machine as raft_core::StateMachine>::check_command);
-        let transport = Box::new(|inbox| Ok(Box::new(transport(inbox)?) as Box<dyn Transport>));
-        supervisor::spawn(inbox.clone(), tasks, Parts { initial, initial_command, storage, transport })?;
-        Ok(Raft::new(inbox))
+        let parts = Parts::new(initial, storage)?;
+        let (host, tasks) = HostShared::new(options.clone(), HostKind::OneGroup);
+        let inbox = supervisor::open(&host, options, parts)?;
+        let receiver = inbox.clone();
+        let running = thread::spawn(host, tasks, |_| transport(receiver).map(WithoutGroup), |_| Ok(()))?;
+        Ok(Raft::new(inbox, running))
     }
 }

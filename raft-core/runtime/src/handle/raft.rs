@@ -9,16 +9,16 @@ use raft_core::error::Refusal;
 use raft_core::replica::ClusterRequest;
 #[cfg(doc)]
 use raft_core::status::Status;
-use raft_core::{NodeId, Term};
+use raft_core::{GroupId, NodeId, Term};
 
 use crate::Replicated;
 use crate::error::{Error, Rejection, ServerError};
 use crate::handle::builder::Builder;
 use crate::handle::status::StatusWatch;
+use crate::host::thread::RunningHost;
 use crate::options::RaftOptions;
-use crate::server::inbox::{Inbox, Job, ServerState};
+use crate::server::inbox::{Inbox, Job, ServerState, Shared};
 use crate::server::machine::MachineLock;
-use crate::server::supervisor::StopOnDrop;
 
 /// A server in this process that replicates an [`Application`](crate::Application) or a [`Database`](crate::Database).
 ///
@@ -26,6 +26,8 @@ use crate::server::supervisor::StopOnDrop;
 ///
 /// Clones refer to the same server. It has threads of its own, so that other work of the application does not delay it. It
 /// stops when the last clone is dropped.
+///
+/// A handle from a [`Host`](crate::Host) refers to one group. Stopping it leaves the transport and the other groups running.
 ///
 /// # Timeouts
 ///
@@ -35,6 +37,12 @@ pub struct Raft<A> {
     pub(crate) inbox: Inbox,
     running: Arc<StopOnDrop>,
     application: PhantomData<fn() -> A>,
+}
+
+/// Shared by all handles of a group.
+struct StopOnDrop {
+    group: Arc<Shared>,
+    _host: Arc<RunningHost>,
 }
 
 impl<A: Replicated> Raft<A> {
@@ -97,8 +105,9 @@ impl<A> Raft<A> {
         Builder::new(options)
     }
 
-    pub(crate) fn new(inbox: Inbox) -> Self {
-        Self { running: Arc::new(StopOnDrop(inbox.shared.clone())), inbox, application: PhantomData }
+    pub(crate) fn new(inbox: Inbox, host: Arc<RunningHost>) -> Self {
+        let running = Arc::new(StopOnDrop { group: inbox.shared.clone(), _host: host });
+        Self { running, inbox, application: PhantomData }
     }
 
     /// A handle of the same server, for another release of the application.
@@ -116,8 +125,8 @@ impl<A> Raft<A> {
     }
 
     /// The status of this server: leader, term, role, readiness, members, progress and faults. It is updated after each change of
-    /// the role or the members, and 15 times per election timeout. `None` while the server is being repaired, and after it
-    /// has stopped.
+    /// the role or the members, and 15 times per election timeout. An idle server skips these updates unless you keep the result.
+    /// `None` while the server is being repaired, and after it has stopped.
     #[must_use]
     pub fn status(&self) -> StatusWatch {
         self.inbox.status()
@@ -129,10 +138,16 @@ impl<A> Raft<A> {
         self.inbox.options().id
     }
 
+    /// The group of this handle; 0 without a [`Host`](crate::Host).
+    #[must_use]
+    pub fn group(&self) -> GroupId {
+        self.inbox.options().group
+    }
+
     /// The address under which the others reach this server. If the options have port 0, this has the actual port.
     #[must_use]
     pub fn address(&self) -> Option<&str> {
-        self.inbox.shared.address.get().map(String::as_str)
+        self.inbox.shared.host.address()
     }
 
     /// Adds a server that was started with [`RaftOptions::join`], and waits until it has caught up and votes. For a
@@ -204,11 +219,7 @@ impl<A> Raft<A> {
     /// # Errors
     /// The server had stopped before, for this reason. Or its database is still [busy](ServerError::DatabaseBusy) after 30 election timeouts.
     pub async fn shutdown(&self) -> Result<(), ServerError> {
-        self.inbox.shared.stop();
-        match self.ended(|halt| matches!(halt, ServerError::DatabaseBusy)).await {
-            ServerError::ShutDown => Ok(()),
-            error => Err(error),
-        }
+        self.inbox.shared.shutdown().await
     }
 
     /// Waits until the server has opened or repaired its storage, and has restored its state.
@@ -224,19 +235,7 @@ impl<A> Raft<A> {
     /// Waits until the server has stopped or halted, and returns the cause. A halted server keeps its storage and its transport
     /// open, and reports its status, until it is shut down or dropped. After a panic in `apply`, [`skip`](Self::skip) lets it continue.
     pub async fn stopped(&self) -> ServerError {
-        self.ended(|_| true).await
-    }
-
-    /// Waits until the server has stopped, or has halted with a cause that `is_awaited`.
-    async fn ended(&self, is_awaited: fn(&ServerError) -> bool) -> ServerError {
-        let has_ended = |state: &ServerState| match state {
-            ServerState::Halted(cause) => is_awaited(cause),
-            state => matches!(state, ServerState::Stopped(_)),
-        };
-        match self.inbox.shared.state.subscribe().wait_for(has_ended).await.as_deref() {
-            Ok(ServerState::Halted(cause) | ServerState::Stopped(cause)) => cause.clone(),
-            _ => ServerError::Panicked,
-        }
+        self.inbox.shared.ended(|_| true).await
     }
 
     /// Waits until the storage and the transport are closed, and returns the cause. Unlike [`stopped`](Self::stopped), it continues to
@@ -261,6 +260,12 @@ impl<A> Clone for Raft<A> {
 impl<A> fmt::Debug for Raft<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Raft").field("id", &self.inbox.options().id).finish_non_exhaustive()
+    }
+}
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.group.stop();
     }
 }
 

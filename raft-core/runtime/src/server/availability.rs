@@ -12,7 +12,8 @@ use raft_core::status::Readiness;
 use tokio::time::sleep;
 
 use crate::error::Error;
-use crate::server::inbox::{Inbox, Shared};
+use crate::host::inbox::HostShared;
+use crate::server::inbox::Inbox;
 
 #[derive(Debug)]
 pub(crate) struct Availability {
@@ -83,11 +84,13 @@ impl Default for Availability {
     }
 }
 
-pub(crate) async fn check_periodically(shared: Arc<Shared>) {
+pub(crate) async fn check_periodically(host: Arc<HostShared>) {
     loop {
-        sleep(shared.options.election_timeout.max(CHECK_INTERVAL_MIN)).await;
-        if shared.queues().availability.check().is_some() {
-            shared.refusing.notify_waiters();
+        sleep(host.options.election_timeout.max(CHECK_INTERVAL_MIN)).await;
+        for (_, shared) in host.groups().iter_mut() {
+            if shared.queues().availability.check().is_some() {
+                shared.refusing.notify_waiters();
+            }
         }
     }
 }

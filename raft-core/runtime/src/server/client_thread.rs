@@ -22,9 +22,10 @@ use tokio::sync::oneshot;
 use tokio::task::{LocalSet, spawn_local, yield_now};
 use tokio::time::sleep;
 
+use crate::host::inbox::HostShared;
+use crate::host::thread::{LINGER, new_runtime, spawn_thread};
 use crate::server::availability::check_periodically;
 use crate::server::inbox::{ConfirmedState, Shared, StartTask, Waiting};
-use crate::server::supervisor::{LINGER, new_runtime, spawn_thread};
 
 /// Dropping it ends the tasks, and waits until their sockets are closed.
 pub(crate) struct ClientThread(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
@@ -39,21 +40,21 @@ pub(crate) struct ReplyBatch {
 pub(crate) struct Replies<T>(Vec<(Waiting<T>, T)>);
 
 thread_local! {
-    /// Identifies the server whose clients this thread serves.
-    static SERVER: Cell<*const Shared> = const { Cell::new(ptr::null()) };
+    /// Identifies the host whose clients this thread serves.
+    static HOST: Cell<*const HostShared> = const { Cell::new(ptr::null()) };
 }
 
 impl ClientThread {
-    pub(crate) fn start(shared: Arc<Shared>, tasks: UnboundedReceiver<StartTask>) -> io::Result<Self> {
+    pub(crate) fn start(host: Arc<HostShared>, tasks: UnboundedReceiver<StartTask>) -> io::Result<Self> {
         let runtime = new_runtime()?;
         let (stop, stopped) = oneshot::channel();
-        let thread = spawn_thread(shared.options.id, "-clients", move || run(runtime, &shared, tasks, stopped))?;
+        let thread = spawn_thread(host.options.id, "-clients", move || run(runtime, &host, tasks, stopped))?;
         Ok(Self(Some((stop, thread))))
     }
 
-    /// Whether the caller runs on the client thread of this server.
-    pub(crate) fn is_current(server: &Shared) -> bool {
-        ptr::eq(SERVER.get(), server)
+    /// Whether the caller runs on the client thread of the host of this group.
+    pub(crate) fn is_current(group: &Shared) -> bool {
+        ptr::eq(HOST.get(), Arc::as_ptr(&group.host))
     }
 }
 
@@ -70,7 +71,7 @@ impl ReplyBatch {
     pub(crate) fn send(self, shared: &Shared) {
         if !(self.writes.0.is_empty() && self.reads.0.is_empty()) {
             shared.queues().collected.count_replies(self.writes.0.len());
-            shared.on_client_thread(move || {
+            shared.host.on_client_thread(move || {
                 self.writes.finish();
                 self.reads.finish();
             });
@@ -97,15 +98,14 @@ impl<T> Default for Replies<T> {
 
 fn run(
     runtime: Runtime,
-    shared: &Arc<Shared>,
+    host: &Arc<HostShared>,
     mut tasks: UnboundedReceiver<StartTask>,
     mut stopped: oneshot::Receiver<()>,
 ) {
-    SERVER.set(Arc::as_ptr(shared));
+    HOST.set(Arc::as_ptr(host));
     runtime.block_on(async {
         let serve = async {
-            spawn_local(collect_requests(shared.clone()));
-            spawn_local(check_periodically(shared.clone()));
+            spawn_local(check_periodically(host.clone()));
             loop {
                 tokio::select! {
                     biased;
@@ -122,14 +122,22 @@ fn run(
     runtime.shutdown_background();
 }
 
+/// Runs on the client thread until the group stops.
+pub(crate) async fn collect_requests(shared: Arc<Shared>) {
+    let collecting = spawn_local(collect_batches(shared.clone()));
+    shared.stopped().await;
+    collecting.abort();
+}
+
 /// Hands the requests to the event loop once a pass over the sockets has added none.
-async fn collect_requests(shared: Arc<Shared>) {
+async fn collect_batches(shared: Arc<Shared>) {
     let stays_open = || {
         let mut queues = shared.queues();
         let requests = queues.requests();
         queues.collected.stays_open(requests, Instant::now())
     };
-    let pause = || shared.queues().collected.pause();
+    // A pause would delay the clients of other groups.
+    let pause = || shared.queues().collected.pause().filter(|_| shared.host.open_groups() == 1);
     loop {
         shared.collecting.notified().await;
         while stays_open() {
@@ -139,6 +147,6 @@ async fn collect_requests(shared: Arc<Shared>) {
             yield_now().await;
         }
         shared.queues().is_collecting = false;
-        shared.woken.notify_one();
+        shared.request_visit();
     }
 }

@@ -9,7 +9,8 @@
 use std::any::Any;
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -18,11 +19,11 @@ use raft_core::error::{DecodeError, Refusal};
 use raft_core::machine::{CommandNeeds, Position};
 use raft_core::replica::ClusterRequest;
 use raft_core::{Bytes, Digest, LogIndex, Message, NodeId, Term};
-use tokio::sync::{Notify, mpsc, oneshot, watch};
-use tokio::task::spawn_local;
+use tokio::sync::oneshot;
 
 use crate::error::{Error, Rejection, ServerError};
 use crate::handle::status::StatusWatch;
+use crate::host::inbox::HostInbox;
 use crate::options::RaftOptions;
 use crate::server::client_thread::ClientThread;
 use crate::server::fair_queue::Lane;
@@ -103,11 +104,7 @@ pub(crate) struct WriteFuture {
 impl Inbox {
     /// Passes a message from another server to this one. Never blocks; drops the message if too many wait.
     pub fn receive(&self, message: Message) {
-        self.shared.push(|queues| {
-            if queues.messages.len() < MESSAGES_MAX {
-                queues.messages.push(message);
-            }
-        });
+        self.shared.receive(message);
     }
 
     /// Reports that a part of a message from this server has arrived. This is optional: on a narrow link, it keeps a large
@@ -133,9 +130,21 @@ impl Inbox {
         &self.shared.options
     }
 
+    /// The inputs of the host that runs this group.
+    #[must_use]
+    pub fn host(&self) -> HostInbox {
+        HostInbox(self.shared.host.clone())
+    }
+
+    /// See [`Raft::closed`](crate::Raft::closed).
+    pub async fn closed(&self) -> ServerError {
+        self.shared.stopped().await
+    }
+
     /// See [`Raft::status`](crate::Raft::status).
     #[must_use]
     pub fn status(&self) -> StatusWatch {
+        self.shared.was_status_read.store(true, Relaxed);
         StatusWatch { status: self.shared.status.subscribe(), state: self.shared.state.subscribe() }
     }
 }
@@ -237,35 +246,18 @@ impl Inbox {
         lock(&self.shared.remarks).clone()
     }
 
-    /// Runs a task on the *client thread* until the server stops. That thread serves all remote clients, and has a Tokio runtime of its
+    /// Runs a task on the *client thread* until the host stops. That thread serves all remote clients, and has a Tokio runtime of its
     /// own. The task may call [`spawn_local`]. If it blocks, it delays the other clients, but no heartbeat (fault P9).
     ///
     /// The writes and reads of these tasks reach the server in batches, and fail while it is [unavailable](Self::check_available).
     pub fn spawn<F: Future<Output = ()> + 'static>(&self, task: impl FnOnce() -> F + Send + 'static) {
-        self.shared.on_client_thread(|| drop(spawn_local(async { task().await })));
+        self.host().spawn(task);
     }
 }
 
 impl Inbox {
-    pub(crate) fn new(options: RaftOptions, check_command: CheckCommand) -> (Self, mpsc::UnboundedReceiver<StartTask>) {
-        let (tasks, started) = mpsc::unbounded_channel();
-        let shared = Shared {
-            options,
-            address: OnceLock::new(),
-            queues: Mutex::default(),
-            woken: Notify::new(),
-            collecting: Notify::new(),
-            refusing: Notify::new(),
-            state: watch::Sender::new(ServerState::Starting),
-            status: watch::Sender::default(),
-            applied: watch::Sender::new(()),
-            draining: watch::Sender::new(false),
-            remarks: Mutex::default(),
-            unread_reply_bytes: 0.into(),
-            check_command,
-            tasks,
-        };
-        (Self { shared: Arc::new(shared), timeout: None, needs_leader: false, client_reads: None }, started)
+    pub(crate) const fn new(shared: Arc<Shared>) -> Self {
+        Self { shared, timeout: None, needs_leader: false, client_reads: None }
     }
 
     pub(crate) fn write_in(&self, client: Option<u64>, term: Option<Term>, command: Vec<u8>) -> WriteFuture {
@@ -380,13 +372,13 @@ fn count_failed_write() {
     counter!("raft_server_proposals_failed_total").increment(1);
 }
 
-/// No code panics while it holds one of these locks.
+/// Only a storage or a state machine can panic under one of these locks, and that stops its group.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Far more than correct servers send before they wait for a response.
-const MESSAGES_MAX: usize = 1 << 16;
+pub(crate) const MESSAGES_MAX: usize = 1 << 16;
 
 /// Without a timeout of its own, a request fails after this time in which no write was applied.
 ///

@@ -46,6 +46,8 @@ pub(crate) struct MachineLock<M: ?Sized = dyn AnyMachine> {
     end: OnceLock<Error>,
     /// The number of applied commands, which shows the progress within a slow batch.
     pub(crate) applied: AtomicU64,
+    /// Whether [`release_memory`](Self::release_memory) may have work.
+    pub(crate) may_retain_memory: AtomicBool,
     has_fast_queries: bool,
     /// A query keeps its permit until it ends, even if its client has left.
     query_threads: Arc<Semaphore>,
@@ -227,11 +229,9 @@ impl<M: StateMachine> MachineLock<M> {
 
     /// Does not wait for a reader, because a waiting writer keeps other readers out.
     pub(crate) fn release_memory(&self) {
-        if let Ok(mut machine) = self.machine.try_write() {
-            machine.release_memory();
-            drop(machine);
-            self.unlocked.notify_waiters();
-        }
+        let remains = self.machine.try_write().map_or(true, |mut machine| machine.release_memory());
+        self.may_retain_memory.fetch_or(remains, Relaxed);
+        self.unlocked.notify_waiters();
     }
 
     /// Drops the state machine, although readers may still have this lock. The next run can then open its database.
@@ -254,6 +254,7 @@ impl<M: StateMachine> SharedMachine<M> {
             is_closed: false.into(),
             end: OnceLock::new(),
             applied: 0.into(),
+            may_retain_memory: false.into(),
             has_fast_queries: machine.has_fast_queries(),
             query_threads: Semaphore::new(QUERY_THREADS_MAX).into(),
             read_queue: Mutex::default(),
@@ -320,7 +321,9 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
     }
 
     /// The replica calls this on the event loop, which has [`MachineLock::release_memory`] run on another thread instead (fault P9).
-    fn release_memory(&mut self) {}
+    fn release_memory(&mut self) -> bool {
+        false
+    }
 
     fn has_fast_queries(&self) -> bool {
         self.lock.has_fast_queries

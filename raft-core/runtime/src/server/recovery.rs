@@ -2,28 +2,35 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
-use std::sync::Arc;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use raft_core::error::{Fault, MachinePanic, StorageError};
-use raft_core::recovery::{FormerMembership, Recovery, RecoveryOutcome, RecoveryPolicy, RecoveryStep};
+use raft_core::recovery::{DamagedStorage, FormerMembership, Recovery, RecoveryOutcome, RecoveryPolicy, RecoveryStep};
 use raft_core::status::Status;
 use raft_core::{Config, NodeId, Replica, StateMachine, Transport as _};
-use tokio::time::{MissedTickBehavior, interval, sleep};
 use tracing::{info, warn};
 
+use crate::Replicated;
 use crate::error::ServerError;
+use crate::host::event_loop::LoopContext;
+use crate::host::transport::Outbox;
 use crate::server::inbox::{Shared, lock};
-use crate::server::supervisor::{SharedTransport, storage_context};
+use crate::server::run::Run;
 use crate::storage::OpenStorage;
 
 /// Outlasts the runs of a server.
-pub(crate) struct RecoveryDriver {
+pub(crate) struct RecoveryDriver<S> {
     shared: Arc<Shared>,
-    transport: SharedTransport,
+    context: Rc<LoopContext>,
+    opener: Arc<Mutex<S>>,
     policy: RecoveryPolicy,
     /// `Some` while the storage has the marker of a reset.
     former: Option<FormerMembership>,
+    /// The removal of that marker, once it has begun.
+    rejoined: Option<PoolCall>,
     /// The panic that has ended the last run.
     panic: Option<MachinePanic>,
     /// The status at the end of the last run that had one.
@@ -31,43 +38,53 @@ pub(crate) struct RecoveryDriver {
     remarks: VecDeque<String>,
 }
 
-impl RecoveryDriver {
-    pub(crate) fn new(shared: Arc<Shared>, transport: SharedTransport) -> Self {
+type PoolCall = Pin<Box<dyn Future<Output = Result<(), ServerError>>>>;
+
+type SendRecovery = Recovery<dyn DamagedStorage + Send>;
+
+impl<S: OpenStorage> RecoveryDriver<S> {
+    pub(crate) fn new(shared: Arc<Shared>, context: Rc<LoopContext>, opener: Arc<Mutex<S>>) -> Self {
         let (policy, remarks) = (RecoveryPolicy::default(), VecDeque::new());
-        Self { shared, transport, policy, former: None, panic: None, last_status: None, remarks }
+        Self { shared, context, opener, policy, former: None, rejoined: None, panic: None, last_status: None, remarks }
     }
 
-    /// Returns the configuration of a run with this storage.
-    pub(crate) fn begin_run<S: OpenStorage>(&mut self, opener: &S, storage: &S::Storage) -> Config {
-        self.former = opener.former_membership(storage);
-        Config { rejoin: self.former, panic: self.panic.take(), ..self.node_config() }
+    /// Returns the configuration of the next run.
+    pub(crate) fn begin_run(&self) -> Config {
+        Config { panic: self.panic.clone(), ..self.node_config() }
     }
 
-    /// Returns the policy for a run that has started with this status.
-    pub(crate) fn run_started(&mut self, status: &Status, has_database: bool) -> RecoveryPolicy {
-        self.policy.run_started(status, &self.shared.options.limits, has_database);
+    /// Returns the policy for a run that has started.
+    pub(crate) fn run_started(&mut self, run: &Run<impl Replicated, S::Storage>) -> RecoveryPolicy {
+        self.panic = None;
+        self.former = run.former;
+        self.policy.run_started(&run.replica.status(), &self.shared.options.limits, run.has_database);
         self.policy.clone()
     }
 
-    /// Called after each iteration of the event loop. Returns the fault that a check of the storage has found.
-    pub(crate) fn check<S: OpenStorage>(
-        &mut self,
-        opener: &mut S,
-        replica: &Replica<S::Storage, SharedTransport, impl StateMachine>,
-    ) -> Option<Fault> {
-        let node = replica.node();
-        if let Some(Err(error)) = self.former.take_if(|_| !replica.is_rejoining()).map(|former| opener.rejoined(former))
-        {
-            warn!(
-                "member of the cluster again, but this could not be stored and it will rejoin at the next start: {error}"
-            );
+    /// Called after each iteration of a run. Returns the fault that a check of the storage has found.
+    pub(crate) fn check(&mut self, replica: &Replica<S::Storage, Outbox, impl StateMachine>) -> Option<Fault> {
+        if let Some(former) = self.former.take_if(|_| !replica.is_rejoining()) {
+            let opener = self.opener.clone();
+            self.rejoined = Some(Box::pin(self.shared.on_storage_pool(move || {
+                if let Err(error) = lock(&opener).rejoined(former) {
+                    let consequence = "it will rejoin at the next start";
+                    warn!("member of the cluster again, but this could not be stored and {consequence}: {error}");
+                }
+            })));
         }
-        match opener.check(node.storage()) {
+        match self.opener.try_lock().ok()?.check(replica.node().storage()) {
             Ok(None) => {}
             Ok(Some(remark)) => self.publish_remarks(Some(remark)),
             Err(error) => return Some(error.into()),
         }
         None
+    }
+
+    /// Call this before the storage is closed.
+    pub(crate) async fn end_run(&mut self) {
+        if let Some(rejoined) = self.rejoined.take() {
+            drop(rejoined.await);
+        }
     }
 
     /// The step after a run that has ended for this reason; `None` if the server stops.
@@ -88,19 +105,14 @@ impl RecoveryDriver {
     }
 
     /// Prepares the next run. Fails with `cause` if the storage does not support the step.
-    pub(crate) async fn perform(
-        &mut self,
-        step: RecoveryStep,
-        opener: &mut impl OpenStorage,
-        cause: ServerError,
-    ) -> Result<(), ServerError> {
+    pub(crate) async fn perform(&mut self, step: RecoveryStep, cause: ServerError) -> Result<(), ServerError> {
         self.last_status =
             Arc::unwrap_or_clone(self.shared.status.send_replace(Arc::new(None))).or(self.last_status.take());
         let remark = match step {
             RecoveryStep::Retry(line) => return self.pause(&line).await,
             RecoveryStep::RebuildState(line) => line,
             RecoveryStep::Repair | RecoveryStep::Reset(_) => {
-                let mut recovery = self.open_recovery(opener).await?.ok_or(cause)?;
+                let mut recovery = self.open_recovery().await?.ok_or(cause)?;
                 if let RecoveryStep::Reset(reason) = step {
                     recovery = recovery.with_reset(reason);
                 }
@@ -118,9 +130,11 @@ impl RecoveryDriver {
         Ok(())
     }
 
-    async fn open_recovery(&self, opener: &mut impl OpenStorage) -> Result<Option<Recovery>, ServerError> {
+    async fn open_recovery(&self) -> Result<Option<SendRecovery>, ServerError> {
         let storage = loop {
-            match opener.open_damaged(&storage_context(&self.shared)) {
+            let opener = self.opener.clone();
+            let context = self.shared.storage_context();
+            match self.shared.on_storage_pool(move || lock(&opener).open_damaged(&context)).await? {
                 Ok(storage) => break storage,
                 Err(cause) => match cause.downcast_ref() {
                     Some(StorageError::Exhausted { what }) => self.pause(&format!("{what}; trying again")).await?,
@@ -133,39 +147,45 @@ impl RecoveryDriver {
         Ok(storage.map(|storage| Recovery::new(config, tick, peers, storage).with_lineage(lineage)))
     }
 
-    async fn drive(&mut self, mut recovery: Recovery) -> Result<RecoveryOutcome, ServerError> {
-        let (mut ticks, mut peers) = (interval(self.shared.options.tick()), BTreeMap::new());
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            tokio::select! {
-                biased;
-                _ = ticks.tick() => recovery.tick(),
-                () = self.shared.woken.notified() => {}
-            }
-            let receiving = take(&mut self.shared.queues().receiving);
-            receiving.into_iter().for_each(|peer| recovery.receiving(peer));
-            let messages = take(&mut self.shared.queues().messages);
-            messages.into_iter().for_each(|message| recovery.receive(message));
+    /// Each step runs on the pool, because it may read or write the whole storage.
+    async fn drive(&self, mut recovery: SendRecovery) -> Result<RecoveryOutcome, ServerError> {
+        let mut peers = BTreeMap::new();
+        let mut last_tick = None;
+        let outcome = loop {
+            let tick = self.context.ticks.get();
+            let is_tick = last_tick.replace(tick) != Some(tick);
+            let shared = self.shared.clone();
+            recovery = self.shared.on_storage_pool(move || step(recovery, &shared, is_tick)).await?;
+            let mut outbox = Outbox::default();
             if peers != *recovery.peers() {
                 peers.clone_from(recovery.peers());
-                self.transport.set_peers(&peers);
+                outbox.set_peers(&peers);
             }
             std::iter::from_fn(|| recovery.next_notice()).for_each(|line| info!("{line}"));
-            std::iter::from_fn(|| recovery.next_message()).for_each(|message| self.transport.send(message));
-            self.transport.flush();
+            std::iter::from_fn(|| recovery.next_message()).for_each(|message| outbox.send(message));
+            self.context.send(self.shared.options.group, &mut outbox);
             if let Some(outcome) = recovery.take_outcome() {
-                return outcome.map_err(|error| ServerError::Storage(Arc::new(error)));
+                break outcome.map_err(|error| ServerError::Storage(Arc::new(error)));
             }
-            self.check_not_stopping()?;
-        }
+            if self.shared.is_stopping() {
+                break Err(ServerError::ShutDown);
+            }
+            while self.context.ticks.get() == tick && self.shared.queues().messages.is_empty() {
+                self.context.next_visit().await;
+            }
+        };
+        self.shared.on_storage_pool(move || drop(recovery)).await?;
+        outcome
     }
 
     async fn pause(&self, line: &str) -> Result<(), ServerError> {
         warn!("{line}");
         for _ in 0..self.shared.options.ticks(RETRY_PAUSE) {
-            sleep(self.shared.options.tick()).await;
+            self.context.wait_ticks(1).await;
             self.shared.queues().messages.clear();
-            self.check_not_stopping()?;
+            if self.shared.is_stopping() {
+                return Err(ServerError::ShutDown);
+            }
         }
         Ok(())
     }
@@ -184,17 +204,25 @@ impl RecoveryDriver {
     }
 
     fn node_config(&self) -> Config {
-        self.shared.options.node_config(self.shared.address.get().map(String::as_str))
-    }
-
-    fn check_not_stopping(&self) -> Result<(), ServerError> {
-        if self.shared.queues().is_stopping { Err(ServerError::ShutDown) } else { Ok(()) }
+        self.shared.options.node_config(self.shared.host.address())
     }
 
     /// `check` is the last result of the background check.
     fn publish_remarks(&self, check: Option<String>) {
         *lock(&self.shared.remarks) = self.remarks.iter().cloned().chain(check).collect();
     }
+}
+
+/// Passes the waiting inputs to a recovery.
+fn step(mut recovery: SendRecovery, shared: &Shared, is_tick: bool) -> SendRecovery {
+    if is_tick {
+        recovery.tick();
+    }
+    let receiving = take(&mut shared.queues().receiving);
+    receiving.into_iter().for_each(|peer| recovery.receiving(peer));
+    let messages = take(&mut shared.queues().messages);
+    messages.into_iter().for_each(|message| recovery.receive(message));
+    recovery
 }
 
 /// The error of the storage that has prevented a start.

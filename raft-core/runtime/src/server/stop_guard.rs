@@ -2,6 +2,7 @@
 
 use tokio::sync::watch;
 
+use crate::host::inbox::HostInbox;
 use crate::server::inbox::Inbox;
 
 /// Delays a [shutdown](crate::Raft::shutdown) until it is dropped, for at most 5 s. The server serves requests meanwhile, so a connection
@@ -13,7 +14,15 @@ impl Inbox {
     /// Returns a guard for one connection or task.
     #[must_use]
     pub fn stop_guard(&self) -> StopGuard {
-        StopGuard(self.shared.draining.subscribe())
+        self.host().stop_guard()
+    }
+}
+
+impl HostInbox {
+    /// Returns a guard for one connection or task. It delays the shutdown of the host, but not that of one group among many.
+    #[must_use]
+    pub fn stop_guard(&self) -> StopGuard {
+        StopGuard(self.0.draining.subscribe())
     }
 }
 

@@ -1,198 +1,161 @@
-//! The thread of a server.
+//! A group from its opening to its end, as a future on the event loop of its host.
 //!
 //! ```text
-//!     ┌──> open the storage ──> event loop ──> stopped or removed: the end
+//!     ┌──> open the storage ──> run a replica ──> stopped or removed: the end
 //!     │           │                 │
 //!     │           └────────┬────────┘ damaged storage, a wrong state, a panic in `apply`, or a lack of resources
 //!     │                    v
 //!     └── repair the storage, reset the server, or try again (recovery.rs)
 //! ```
 //!
-//! Each pass is a *run*. The inbox and the transport outlast the runs.
+//! Each cycle is a *run*. The inbox outlasts the runs. Opening, repairing and closing may block, so they run on a pool.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::convert::{Infallible, identity};
+use std::mem::take;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, Weak};
-use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 
-use raft_core::{LogIndex, Message, NodeId, Transport};
-use tokio::runtime::Runtime;
-use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::task::LocalSet;
-use tokio::time::{sleep, timeout};
-use tracing::subscriber::NoSubscriber;
-use tracing::{Dispatch, dispatcher, info_span};
+use raft_core::host::cannot_greet;
+use raft_core::{Config, LogIndex, StateMachine};
 
 use crate::Replicated;
-use crate::error::{Cause, ServerError};
-use crate::server::client_thread::ClientThread;
-use crate::server::event_loop::EventLoop;
-use crate::server::inbox::{Inbox, ServerState, Shared, StartTask, lock};
+use crate::error::ServerError;
+use crate::host::event_loop::{LoopContext, catch_panic};
+use crate::host::inbox::{HostKind, HostShared};
+use crate::options::{ELECTION_TICKS, RaftOptions};
+use crate::server::client_thread::collect_requests;
+use crate::server::inbox::{Inbox, ServerState, Shared, lock};
 use crate::server::recovery::RecoveryDriver;
-use crate::storage::{OpenStorage, StorageContext};
+use crate::server::run::Run;
+use crate::storage::OpenStorage;
 
+/// The locks pass these parts to the threads of a pool.
 pub(crate) struct Parts<A, S> {
-    pub(crate) initial: A,
-    pub(crate) initial_command: Option<Vec<u8>>,
-    pub(crate) storage: S,
-    pub(crate) transport: OpenTransport,
+    pub(crate) initial: Arc<Mutex<A>>,
+    initial_command: Option<Vec<u8>>,
+    opener: Arc<Mutex<S>>,
 }
 
-type OpenTransport = Box<dyn FnOnce(Inbox) -> Result<Box<dyn Transport>, Cause> + Send>;
+struct Supervisor<A, S> {
+    shared: Arc<Shared>,
+    context: Rc<LoopContext>,
+    parts: Arc<Parts<A, S>>,
+    recovery: RecoveryDriver<S>,
+    /// The last entry that any run has applied.
+    applied: LogIndex,
+}
 
-#[derive(Clone)]
-pub(crate) struct SharedTransport(Rc<RefCell<Box<dyn Transport>>>);
-
-/// Shared by all handles of a server.
-pub(crate) struct StopOnDrop(pub(crate) Arc<Shared>);
-
-/// Servers that stop in the background because their handles were dropped.
-static DROPPED: Mutex<Vec<Weak<Shared>>> = Mutex::new(Vec::new());
-
-pub(crate) fn spawn<A: Replicated, S: OpenStorage>(
-    inbox: Inbox,
-    tasks: UnboundedReceiver<StartTask>,
+/// Adds a group to a host, which starts it in its next pass.
+pub(crate) fn open<A: Replicated, S: OpenStorage>(
+    host: &Arc<HostShared>,
+    options: RaftOptions,
     parts: Parts<A, S>,
-) -> Result<(), ServerError> {
-    let shared = inbox.shared.clone();
-    spawn_thread(shared.options.id, "", move || {
-        let run = AssertUnwindSafe(|| run_tasks(&shared, supervise(inbox, parts), tasks));
-        let reason = catch_unwind(run).map_or(ServerError::Panicked, |ended| ended.unwrap_or_else(Into::into));
-        shared.close(&reason.clone().into());
-        shared.status.send_replace(Arc::new(None));
-        shared.state.send_replace(ServerState::Stopped(reason));
-    })?;
-    Ok(())
-}
-
-/// The thread logs to the subscriber of the caller.
-pub(crate) fn spawn_thread(
-    id: NodeId,
-    suffix: &str,
-    run: impl FnOnce() + Send + 'static,
-) -> io::Result<JoinHandle<()>> {
-    let subscriber = dispatcher::get_default(Dispatch::clone);
-    thread::Builder::new().name(format!("raft-{id}{suffix}")).spawn(move || {
-        let _subscriber = (!subscriber.is::<NoSubscriber>()).then(|| dispatcher::set_default(&subscriber));
-        info_span!("server", message = %id).in_scope(run);
-    })
-}
-
-pub(crate) fn new_runtime() -> io::Result<Runtime> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()
-}
-
-/// Runs the server and its transport on this thread, and the tasks of clients on another one.
-fn run_tasks(
-    shared: &Arc<Shared>,
-    server: impl Future<Output = ServerError> + 'static,
-    tasks: UnboundedReceiver<StartTask>,
-) -> io::Result<ServerError> {
-    let runtime = new_runtime()?;
-    let clients = ClientThread::start(shared.clone(), tasks)?;
-    let reason = runtime.block_on(async {
-        let server_tasks = LocalSet::new();
-        server_tasks.run_until(server_tasks.spawn_local(server)).await
-    });
-    drop(clients);
-    // Does not wait for a slow name lookup.
-    runtime.shutdown_background();
-    Ok(reason.unwrap_or(ServerError::Panicked))
-}
-
-async fn supervise<A: Replicated, S: OpenStorage>(inbox: Inbox, parts: Parts<A, S>) -> ServerError {
-    let Parts { initial, initial_command, mut storage, transport } = parts;
-    let shared = inbox.shared.clone();
-    wait_for_dropped(shared.options.id, Some(&shared)).await;
-    let transport = match transport(inbox) {
-        Ok(transport) => SharedTransport(Rc::new(RefCell::new(transport))),
-        Err(cause) => return ServerError::Transport(cause.into()),
+) -> Result<Inbox, ServerError> {
+    let shared = Shared::new(host.clone(), options, A::Machine::check_command);
+    let inbox = Inbox::new(shared.clone());
+    let supervisor = move |context: Rc<LoopContext>| {
+        let recovery = RecoveryDriver::new(shared.clone(), context.clone(), parts.opener.clone());
+        Supervisor { shared, context, parts: Arc::new(parts), recovery, applied: LogIndex(0) }
     };
-    if let Some(address) = transport.address().or_else(|| shared.options.own_address().map(String::from)) {
-        shared.address.get_or_init(|| address);
+    host.open_group(&inbox.shared, Box::new(|context| Box::pin(catch_panic(supervisor(context).supervise()))))?;
+    let shared = inbox.shared.clone();
+    inbox.spawn(|| collect_requests(shared));
+    Ok(inbox)
+}
+
+impl<A: Replicated, S: OpenStorage> Parts<A, S> {
+    pub(crate) fn new(initial: A, opener: S) -> Result<Self, ServerError> {
+        let initial_command = initial.initial_command().map_err(|error| ServerError::InitialState(Arc::new(error)))?;
+        Ok(Self { initial: Arc::new(Mutex::new(initial)), initial_command, opener: Arc::new(Mutex::new(opener)) })
     }
-    let mut recovery = RecoveryDriver::new(shared.clone(), transport.clone());
-    let mut applied = LogIndex(0);
-    let reason = loop {
-        shared.open();
-        let opened = storage.open(&storage_context(&shared)).map_err(|cause| ServerError::Storage(cause.into()));
-        let started = opened.and_then(|opened| {
-            let config = recovery.begin_run(&storage, &opened);
-            EventLoop::new(shared.clone(), config, opened, transport.clone(), &initial, initial_command.clone())
-        });
-        let end = match started {
-            Ok(mut event_loop) => {
-                let policy = recovery.run_started(&event_loop.status(), event_loop.has_database);
-                let end = event_loop.run(&mut applied, policy, |replica| recovery.check(&mut storage, replica)).await;
-                storage.close(event_loop.storage());
-                event_loop.close(&initial);
-                end
+
+    fn open(&self, shared: Arc<Shared>, config: Config) -> Result<Box<Run<A, S::Storage>>, ServerError> {
+        let mut opener = lock(&self.opener);
+        let storage = opener.open(&shared.storage_context()).map_err(|cause| ServerError::Storage(cause.into()))?;
+        shared.has_storage.store(true, Relaxed);
+        let config = Config { rejoin: opener.former_membership(&storage), ..config };
+        Run::new(shared, config, storage, &*lock(&self.initial), self.initial_command.clone()).map(Box::new)
+    }
+
+    fn close(&self, mut run: Run<A, S::Storage>) {
+        lock(&self.opener).close(run.storage());
+        run.close(&lock(&self.initial));
+    }
+}
+
+impl<A: Replicated, S: OpenStorage> Supervisor<A, S> {
+    async fn supervise(mut self) -> ServerError {
+        let reason = loop {
+            self.shared.open();
+            let end = self.run_once().await.unwrap_or_else(identity);
+            let Some(step) = self.recovery.next_step(&end) else { break end };
+            self.shared.close(&end.while_recovering());
+            self.shared.state.send_replace(ServerState::Recovering);
+            // Boxed, because it is rare and would enlarge the future of each group.
+            if let Err(error) = Box::pin(self.recovery.perform(step, end)).await {
+                break error;
             }
-            Err(error) => error,
         };
-        let Some(step) = recovery.next_step(&end) else { break end };
-        shared.close(&end.while_recovering());
-        shared.state.send_replace(ServerState::Recovering);
-        if let Err(error) = recovery.perform(step, &mut storage, end).await {
-            break error;
+        let Self { shared, context, parts, recovery, .. } = self;
+        shared.close(&reason.clone().into());
+        drop(recovery);
+        without_replica(&shared, &context, move || drop(parts)).await.err().unwrap_or(reason)
+    }
+
+    /// Returns the reason for which the run has ended. Fails if the storage cannot be opened or closed.
+    async fn run_once(&mut self) -> Result<ServerError, ServerError> {
+        let Self { shared, context, parts, recovery, applied } = self;
+        let (opened, group, config) = (parts.clone(), shared.clone(), recovery.begin_run());
+        let mut run = without_replica(shared, context, move || opened.open(group, config)).await??;
+        let policy = recovery.run_started(&run);
+        let end = catch_panic(run.drive(context, applied, policy, |replica| recovery.check(replica))).await;
+        recovery.end_run().await;
+        let has_database = run.has_database;
+        let closed = parts.clone();
+        tokio::select! {
+            biased;
+            result = shared.on_storage_pool(move || closed.close(*run)) => result.map(|()| end),
+            never = report_busy_database(shared, context), if has_database => match never {},
+            never = refuse_messages(shared, context) => match never {},
         }
-    };
-    shared.close(&reason.clone().into());
-    drop((recovery, transport));
-    // Lets the tasks of the transport send their last responses.
-    shared.draining.send_replace(true);
-    sleep(LINGER).await;
-    drop(timeout(shared.options.election_timeout, shared.draining.closed()).await);
-    reason
-}
-
-pub(crate) fn storage_context(shared: &Arc<Shared>) -> StorageContext {
-    StorageContext::new(&shared.options, shared.waker())
-}
-
-/// A dropped server with this id may still have the port and the files of a new one.
-pub(crate) async fn wait_for_dropped(id: NodeId, new: Option<&Arc<Shared>>) {
-    let dropped: Vec<Arc<Shared>> = lock(&DROPPED).iter().filter_map(Weak::upgrade).collect();
-    // Only earlier ones, so that two servers never wait for each other.
-    let earlier = dropped.iter().take_while(|server| new.is_none_or(|new| !Arc::ptr_eq(server, new)));
-    for server in earlier.filter(|server| server.options.id == id) {
-        server.stopped().await;
     }
 }
 
-impl Drop for StopOnDrop {
-    fn drop(&mut self) {
-        self.0.stop();
-        let mut dropped = lock(&DROPPED);
-        dropped.retain(|server| server.strong_count() > 0);
-        dropped.push(Arc::downgrade(&self.0));
+/// Runs work that may block. A host with one group has nothing else to do meanwhile, so it runs the work in place. Its clients then wait
+/// for the start, instead of being refused.
+async fn without_replica<R: Send + 'static>(
+    shared: &Shared,
+    context: &LoopContext,
+    work: impl FnOnce() -> R + Send + 'static,
+) -> Result<R, ServerError> {
+    if shared.host.kind == HostKind::OneGroup {
+        return Ok(context.block(work));
+    }
+    tokio::select! {
+        biased;
+        result = shared.on_storage_pool(work) => result,
+        never = refuse_messages(shared, context) => match never {},
     }
 }
 
-impl Transport for SharedTransport {
-    fn send(&mut self, message: Message) {
-        self.0.borrow_mut().send(message);
-    }
-
-    fn flush(&mut self) {
-        self.0.borrow_mut().flush();
-    }
-
-    fn discard_data(&mut self) {
-        self.0.borrow_mut().discard_data();
-    }
-
-    fn set_peers(&mut self, peers: &BTreeMap<NodeId, String>) {
-        self.0.borrow_mut().set_peers(peers);
-    }
-
-    fn address(&self) -> Option<String> {
-        self.0.borrow().address()
+/// Messages wait for a replica for at most one election timeout. The group may have data, so greetings need a response (fault M12).
+async fn refuse_messages(shared: &Shared, context: &LoopContext) -> Infallible {
+    loop {
+        context.wait_ticks(ELECTION_TICKS).await;
+        let messages = take(&mut shared.queues().messages);
+        for response in messages.iter().filter_map(cannot_greet) {
+            shared.host.respond(shared.options.group, response);
+        }
     }
 }
 
-pub(crate) const LINGER: Duration = Duration::from_millis(5);
+/// Ends a waiting shutdown with an error (fault A8).
+async fn report_busy_database(shared: &Shared, context: &LoopContext) -> Infallible {
+    loop {
+        context.wait_ticks(shared.options.ticks(shared.options.close_timeout())).await;
+        if shared.is_stopping() {
+            shared.state.send_replace(ServerState::Halted(ServerError::DatabaseBusy));
+        }
+    }
+}

@@ -25,7 +25,8 @@ impl Shared {
     }
 
     pub(crate) fn has_room_for_replies(&self) -> bool {
-        self.unread_reply_bytes.load(Relaxed) <= CommandNeeds::WORK_MAX
+        let unread = self.unread_reply_bytes.load(Relaxed);
+        unread == 0 || unread <= self.host.share(CommandNeeds::WORK_MAX)
     }
 }
 
@@ -37,8 +38,9 @@ impl AsRef<[u8]> for UnreadReply {
 
 impl Drop for UnreadReply {
     fn drop(&mut self) {
-        if self.shared.unread_reply_bytes.fetch_sub(self.reply.len(), Relaxed) > CommandNeeds::WORK_MAX {
-            self.shared.woken.notify_one();
+        let unread = self.shared.unread_reply_bytes.fetch_sub(self.reply.len(), Relaxed);
+        if unread > self.shared.host.share(CommandNeeds::WORK_MAX) {
+            self.shared.request_visit();
         }
     }
 }

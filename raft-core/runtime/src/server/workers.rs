@@ -1,29 +1,50 @@
-//! The threads that run the tasks of a replica, so that slow commands and snapshots do not delay heartbeats (fault P4).
+//! Runs the tasks of a replica on a pool, so that slow commands and snapshots do not delay heartbeats (fault P4).
 //!
 //! ```text
 //!   event loop ── task ──> worker ── request for a chunk of a snapshot ──> event loop ── chunk ──> worker ── task ──> event loop
 //! ```
 
-use std::io;
+use std::collections::VecDeque;
+use std::mem::{replace, take};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
-use std::task::Waker;
-use std::thread::{self, JoinHandle};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex};
 
 use raft_core::error::StorageError;
 use raft_core::replica::SnapshotRequest;
 use raft_core::{Bytes, Replica, StateMachine, Storage, Transport};
+use tokio::sync::watch;
 
 use crate::error::ServerError;
+use crate::host::pool::Pool;
+use crate::server::inbox::{Shared, lock};
 
-/// A thread that runs tasks in their order. It ends when this is dropped.
+/// Runs tasks one at a time, in their order. Dropping it cancels those that have not begun.
 pub(crate) struct Worker<T> {
-    tasks: Sender<Input<T>>,
-    outputs: Receiver<Output<T>>,
-    responses: Sender<Result<Bytes, StorageError>>,
-    /// The request for which the thread waits.
-    request: Option<SnapshotRequest>,
-    thread: JoinHandle<()>,
+    queue: Arc<TaskQueue<T>>,
+    /// The number of tasks that [`finished`](Self::finished) has not returned yet.
+    unfinished: usize,
+    /// The request for which the running task waits.
+    request: Option<Request>,
+    /// Disconnects when the queue is dropped.
+    dropped: Option<Receiver<()>>,
+}
+
+struct TaskQueue<T> {
+    state: Mutex<State<T>>,
+    run: Box<RunTask<T>>,
+    pool: Arc<Pool>,
+    shared: Arc<Shared>,
+    /// These are the last fields, so they are dropped after the tasks.
+    _alive: (SyncSender<()>, watch::Receiver<()>),
+}
+
+struct State<T> {
+    inputs: VecDeque<Input<T>>,
+    /// `None` once the worker is dropped.
+    outputs: Option<VecDeque<Output<T>>>,
+    /// Whether the pool has the queue. It stays set after a panic, so that no further task runs.
+    is_scheduled: bool,
 }
 
 enum Input<T> {
@@ -32,73 +53,132 @@ enum Input<T> {
 }
 
 enum Output<T> {
-    Request(SnapshotRequest),
+    Request(Request),
     Finished(T),
+    Detached,
+    Panicked,
 }
+
+type Request = (SnapshotRequest, SyncSender<Result<Bytes, StorageError>>);
+
+type RunTask<T> = dyn Fn(T, Serve<'_>) -> T + Send + Sync;
 
 pub(crate) type Serve<'a> = &'a mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>;
 
 impl<T: Send + 'static> Worker<T> {
-    /// Wakes `waker` after each request and each task, also if it panics.
-    pub(crate) fn start(
-        name: String,
-        waker: Waker,
-        mut run: impl FnMut(T, Serve<'_>) -> T + Send + 'static,
-    ) -> io::Result<Self> {
-        let ((tasks, waiting), (output, outputs), (responses, response)) =
-            (mpsc::channel(), mpsc::channel(), mpsc::channel());
-        let thread = thread::Builder::new().name(name).spawn(move || {
-            let send = |item| output.send(item).inspect(|()| waker.wake_by_ref()).ok();
-            let mut serve = |request| {
-                let received = send(Output::Request(request)).and_then(|()| response.recv().ok());
-                received.unwrap_or_else(|| Err(StorageError::Io { what: "the server has stopped".into() }))
-            };
-            let run_all = || {
-                waiting.iter().try_for_each(|input| match input {
-                    Input::Task(task) => send(Output::Finished(run(task, &mut serve))),
-                    Input::Detached(work) => {
-                        work();
-                        Some(())
-                    }
-                })
-            };
-            drop(catch_unwind(AssertUnwindSafe(run_all)));
-            drop(output);
-            waker.wake();
-        })?;
-        Ok(Self { tasks, outputs, responses, request: None, thread })
+    /// Wakes the group after each request and each task, also if it panics.
+    pub(crate) fn new(
+        pool: &Arc<Pool>,
+        shared: &Arc<Shared>,
+        run: impl Fn(T, Serve<'_>) -> T + Send + Sync + 'static,
+    ) -> Self {
+        let (alive, dropped) = sync_channel(0);
+        let queue = TaskQueue {
+            state: Mutex::new(State { inputs: VecDeque::new(), outputs: Some(VecDeque::new()), is_scheduled: false }),
+            run: Box::new(run),
+            pool: pool.clone(),
+            shared: shared.clone(),
+            _alive: (alive, shared.workers.subscribe()),
+        };
+        Self { queue: Arc::new(queue), unfinished: 0, request: None, dropped: Some(dropped) }
     }
 
-    pub(crate) fn run(&self, task: T) {
-        // `finished` reports a thread that has ended.
-        drop(self.tasks.send(Input::Task(task)));
+    pub(crate) fn run(&mut self, task: T) {
+        self.push(Input::Task(task));
     }
 
     /// Runs work that has no result.
-    pub(crate) fn run_detached(&self, work: impl FnOnce() + Send + 'static) {
-        drop(self.tasks.send(Input::Detached(Box::new(work))));
+    pub(crate) fn run_detached(&mut self, work: impl FnOnce() + Send + 'static) {
+        self.push(Input::Detached(Box::new(work)));
     }
 
     pub(crate) fn finished(&mut self) -> Result<Option<T>, ServerError> {
-        match self.outputs.try_recv() {
-            Ok(Output::Finished(task)) => return Ok(Some(task)),
-            Ok(Output::Request(request)) => self.request = Some(request),
-            Err(TryRecvError::Empty) => {}
-            Err(TryRecvError::Disconnected) => return Err(ServerError::Panicked),
+        while self.unfinished > 0 {
+            match lock(&self.queue.state).outputs.as_mut().and_then(VecDeque::pop_front) {
+                Some(Output::Finished(task)) => {
+                    self.unfinished -= 1;
+                    return Ok(Some(task));
+                }
+                Some(Output::Detached) => self.unfinished -= 1,
+                Some(Output::Request(request)) => self.request = Some(request),
+                Some(Output::Panicked) => return Err(ServerError::Panicked),
+                None => break,
+            }
         }
         Ok(None)
     }
 
     /// Returns whether a request was served.
     pub(crate) fn serve(&mut self, replica: &mut Replica<impl Storage, impl Transport, impl StateMachine>) -> bool {
-        let request = self.request.take_if(|request| replica.is_ready_for(request));
-        request.is_some_and(|request| self.responses.send(replica.serve(request)).is_ok())
+        let request = self.request.take_if(|(request, _)| replica.is_ready_for(request));
+        request.is_some_and(|(request, response)| response.send(replica.serve(request)).is_ok())
     }
 
-    /// Waits until the thread has dropped its tasks. Their requests fail.
-    pub(crate) fn join(self) {
-        let Self { tasks, outputs, responses, thread, .. } = self;
-        drop((tasks, outputs, responses));
-        drop(thread.join());
+    /// Blocks until all tasks are dropped. Their requests fail.
+    pub(crate) fn join(mut self) {
+        let dropped = self.dropped.take();
+        drop(self);
+        dropped.map(|dropped| dropped.recv());
+    }
+
+    fn push(&mut self, input: Input<T>) {
+        self.unfinished += 1;
+        let mut state = lock(&self.queue.state);
+        state.inputs.push_back(input);
+        if !replace(&mut state.is_scheduled, true) {
+            drop(state);
+            self.queue.schedule();
+        }
+    }
+}
+
+impl<T> Drop for Worker<T> {
+    fn drop(&mut self) {
+        let mut state = lock(&self.queue.state);
+        let _tasks = (take(&mut state.inputs), state.outputs.take());
+        drop(state);
+    }
+}
+
+impl<T: Send + 'static> TaskQueue<T> {
+    fn schedule(self: &Arc<Self>) {
+        let queue = self.clone();
+        self.pool.run(self.shared.options.group, Box::new(move || queue.run_next()));
+    }
+
+    /// A further task waits behind those of the other groups.
+    fn run_next(self: &Arc<Self>) {
+        let Some(input) = lock(&self.state).inputs.pop_front() else { return };
+        let run = AssertUnwindSafe(|| match input {
+            Input::Task(task) => Output::Finished((self.run)(task, &mut |request| self.serve(request))),
+            Input::Detached(work) => {
+                work();
+                Output::Detached
+            }
+        });
+        let Ok(output) = catch_unwind(run) else { return self.send(Output::Panicked) };
+        self.send(output);
+        let mut state = lock(&self.state);
+        state.is_scheduled = !state.inputs.is_empty();
+        if state.is_scheduled {
+            drop(state);
+            self.schedule();
+        }
+    }
+
+    fn serve(&self, request: SnapshotRequest) -> Result<Bytes, StorageError> {
+        let (sender, response) = sync_channel(1);
+        self.send(Output::Request((request, sender)));
+        response.recv().unwrap_or_else(|_| Err(StorageError::Io { what: "the server has stopped".into() }))
+    }
+
+    fn send(&self, output: Output<T>) {
+        let is_awaited = !matches!(output, Output::Detached);
+        if let Some(outputs) = &mut lock(&self.state).outputs {
+            outputs.push_back(output);
+        }
+        if is_awaited {
+            self.shared.request_visit();
+        }
     }
 }

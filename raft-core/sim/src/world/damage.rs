@@ -55,7 +55,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let shape = &self.plan.shape;
         let (config, tick) = (config(shape, id, self.plan.seed, boot_id), shape.tick.as_secs_f64());
         let peers = shape.servers().map(|peer| (peer, String::new())).collect();
-        let recovery = Recovery::new(config, Duration::from_secs_f64(tick), peers, Box::new(DamagedDisk));
+        let recovery: Recovery = Recovery::new(config, Duration::from_secs_f64(tick), peers, Box::new(DamagedDisk));
         self.damaged = Some(DamagedServer { id, boot_id, recovery, has_seen_leader: false });
         self.tick_repair(id, boot_id)
     }

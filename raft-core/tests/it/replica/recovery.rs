@@ -252,7 +252,8 @@ fn d8_the_time_of_a_leader_counts_from_its_last_election() {
 #[test]
 fn d8_a_follower_names_a_leader_that_the_damaged_server_does_not_know() {
     let storage = Box::new(Damaged(Rc::default()));
-    let recovery = Recovery::new(config(3), Duration::from_millis(20), [(NodeId(2), String::new())].into(), storage);
+    let recovery: Recovery =
+        Recovery::new(config(3), Duration::from_millis(20), [(NodeId(2), String::new())].into(), storage);
     assert_eq!(
         Servers::with_leader(recovery.with_reset("a test".into())).recover(&[1, 2], 4 * T).as_deref(),
         Some(RESET)

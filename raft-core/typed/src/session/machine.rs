@@ -110,8 +110,8 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         self.machine.work_done().wrapping_add(self.sessions.work_done())
     }
 
-    fn release_memory(&mut self) {
-        self.machine.release_memory();
+    fn release_memory(&mut self) -> bool {
+        self.machine.release_memory()
     }
 
     fn has_fast_queries(&self) -> bool {

@@ -1,30 +1,40 @@
-//! The state that the threads of a server share: the queues of its inbox, and the values that its event loop publishes.
+//! The state that the threads share for one group: the queues of its inbox, and the values that its run publishes.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Wake, Waker};
 use std::time::Duration;
 
 use raft_core::error::Refusal;
 use raft_core::status::Status;
 use raft_core::{Message, NodeId};
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, watch};
 
-use super::{CheckCommand, ConfirmedState, Inspection, Job, StartTask, Waiting, Write, lock};
+use super::{CheckCommand, ConfirmedState, Inspection, Job, MESSAGES_MAX, Waiting, Write, lock};
 use crate::error::{Error, Rejection, ServerError};
+use crate::host::inbox::HostShared;
 use crate::options::RaftOptions;
 use crate::server::availability::Availability;
 use crate::server::fair_queue::FairQueue;
 use crate::server::machine::MachineLock;
 use crate::server::open_batch::OpenBatch;
+use crate::storage::StorageContext;
 
 pub(crate) struct Shared {
     pub(crate) options: RaftOptions,
-    /// The address of this server, once its transport has started.
-    pub(crate) address: OnceLock<String>,
+    pub(crate) host: Arc<HostShared>,
     pub(super) queues: Mutex<Queues>,
-    pub(crate) woken: Notify,
+    /// Whether the next pass of the event loop visits this group.
+    is_visit_requested: AtomicBool,
+    is_stopping: AtomicBool,
+    /// Whether a run has opened or created the storage.
+    pub(crate) has_storage: AtomicBool,
+    /// See [`Replica::may_be_deleted`](raft_core::Replica::may_be_deleted).
+    pub(crate) may_be_deleted: AtomicBool,
+    /// Whether a caller has ever asked for `status`.
+    pub(crate) was_status_read: AtomicBool,
     /// Notified when [`Queues::is_collecting`] is set.
     pub(crate) collecting: Notify,
     /// Notified periodically while [`Queues::availability`] has a refusal.
@@ -33,13 +43,12 @@ pub(crate) struct Shared {
     pub(crate) status: watch::Sender<Arc<Option<Status>>>,
     /// Changes whenever entries were applied, or a snapshot was restored.
     pub(crate) applied: watch::Sender<()>,
-    /// Whether the server is asked to stop. Each receiver is a [`StopGuard`](crate::StopGuard).
-    pub(crate) draining: watch::Sender<bool>,
+    /// Each worker has a receiver until its last task has ended, which may be after its run.
+    pub(crate) workers: watch::Sender<()>,
     pub(crate) remarks: Mutex<Vec<String>>,
     /// See `unread_reply.rs`.
     pub(crate) unread_reply_bytes: AtomicUsize,
     pub(super) check_command: CheckCommand,
-    pub(super) tasks: mpsc::UnboundedSender<StartTask>,
 }
 
 #[derive(Clone)]
@@ -76,23 +85,64 @@ pub(crate) struct Queues {
     pub(crate) collected: OpenBatch,
     pub(crate) availability: Availability,
     pub(super) last_write: u64,
-    pub(crate) is_stopping: bool,
     /// Whether the server stops without a record of its state, as in a crash.
     pub(crate) skips_record: bool,
     /// Is added to the clocks: see [`TestCluster::advance`](crate::TestCluster::advance).
     pub(crate) clock_offset: Duration,
-    /// The error for new requests, during a shutdown and while no event loop runs.
+    /// The error for new requests, during a shutdown and between runs.
     pub(crate) closed: Option<Error>,
 }
 
 impl Shared {
+    pub(crate) fn new(host: Arc<HostShared>, options: RaftOptions, check_command: CheckCommand) -> Arc<Self> {
+        Arc::new(Self {
+            options,
+            host,
+            queues: Mutex::default(),
+            is_visit_requested: true.into(),
+            is_stopping: false.into(),
+            has_storage: false.into(),
+            may_be_deleted: false.into(),
+            was_status_read: false.into(),
+            collecting: Notify::new(),
+            refusing: Notify::new(),
+            state: watch::Sender::new(ServerState::Starting),
+            status: watch::Sender::default(),
+            applied: watch::Sender::new(()),
+            workers: watch::Sender::new(()),
+            remarks: Mutex::default(),
+            unread_reply_bytes: 0.into(),
+            check_command,
+        })
+    }
+
+    pub(crate) fn request_visit(&self) {
+        if !self.is_visit_requested.swap(true, AcqRel) {
+            self.host.wake_group(self.options.group);
+        }
+    }
+
+    /// The swap makes the inputs of all earlier requests visible. A later input requests another visit.
+    pub(crate) fn begin_visit(&self) {
+        self.is_visit_requested.swap(false, AcqRel);
+    }
+
+    pub(crate) fn receive(&self, message: Message) {
+        let limit = self.host.share(MESSAGES_MAX).max(MESSAGES_MIN);
+        self.push(|queues| {
+            if queues.messages.len() < limit {
+                queues.messages.push(message);
+            }
+        });
+    }
+
     pub(crate) fn queues(&self) -> MutexGuard<'_, Queues> {
         lock(&self.queues)
     }
 
     pub(super) fn push<R>(&self, push: impl FnOnce(&mut Queues) -> R) -> R {
         let result = push(&mut self.queues());
-        self.woken.notify_one();
+        self.request_visit();
         result
     }
 
@@ -112,15 +162,20 @@ impl Shared {
         if is_collecting && !was_collecting {
             self.collecting.notify_one();
         } else if !is_collecting && (is_first || was_collecting) {
-            self.woken.notify_one();
+            self.request_visit();
         }
         result
     }
 
-    /// The closures run in the order of the calls.
-    pub(crate) fn on_client_thread(&self, run: impl FnOnce() + Send + 'static) {
-        // Fails once the server has stopped.
-        drop(self.tasks.send(Box::new(run)));
+    pub(crate) fn on_storage_pool<R: Send + 'static, F: FnOnce() -> R + Send + 'static>(
+        &self,
+        work: F,
+    ) -> impl Future<Output = Result<R, ServerError>> + use<R, F> {
+        self.host.pools.storage.call(self.options.group, work)
+    }
+
+    pub(crate) fn storage_context(self: &Arc<Self>) -> StorageContext {
+        StorageContext::new(&self.options, self.waker())
     }
 
     pub(crate) fn waker(self: &Arc<Self>) -> Waker {
@@ -128,11 +183,20 @@ impl Shared {
     }
 
     pub(crate) fn stop(&self) {
-        self.queues().is_stopping = true;
-        self.woken.notify_one();
+        self.is_stopping.store(true, Release);
+        self.request_visit();
     }
 
-    /// Accepts requests for a new event loop.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Acquire)
+    }
+
+    pub(crate) async fn shutdown(&self) -> Result<(), ServerError> {
+        self.stop();
+        self.ended(|halt| matches!(halt, ServerError::DatabaseBusy)).await.unless_shut_down()
+    }
+
+    /// Accepts requests for a new run.
     pub(crate) fn open(&self) {
         self.queues().closed = None;
     }
@@ -157,8 +221,17 @@ impl Shared {
 
     /// Waits until the storage and the transport are closed, and returns the reason.
     pub(crate) async fn stopped(&self) -> ServerError {
-        match self.state.subscribe().wait_for(|state| matches!(state, ServerState::Stopped(_))).await.as_deref() {
-            Ok(ServerState::Stopped(reason)) => reason.clone(),
+        self.ended(|_| false).await
+    }
+
+    /// Waits until the server has stopped, or has halted with a cause that `is_awaited`.
+    pub(crate) async fn ended(&self, is_awaited: fn(&ServerError) -> bool) -> ServerError {
+        let has_ended = |state: &ServerState| match state {
+            ServerState::Halted(cause) => is_awaited(cause),
+            state => matches!(state, ServerState::Stopped(_)),
+        };
+        match self.state.subscribe().wait_for(has_ended).await.as_deref() {
+            Ok(ServerState::Halted(cause) | ServerState::Stopped(cause)) => cause.clone(),
             _ => ServerError::Panicked,
         }
     }
@@ -166,11 +239,11 @@ impl Shared {
 
 impl Wake for Shared {
     fn wake(self: Arc<Self>) {
-        self.woken.notify_one();
+        self.request_visit();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.woken.notify_one();
+        self.request_visit();
     }
 }
 
@@ -205,6 +278,9 @@ impl Queues {
         self.closed.clone().map_or(Ok(()), Err)
     }
 }
+
+/// With many groups, a smaller share would drop the messages of correct servers.
+const MESSAGES_MIN: usize = 1 << 10;
 
 /// Reads share no disk sync. So the event loop confirms this many, while the client thread decodes the next ones.
 const COLLECTED_READS_MAX: usize = 32;

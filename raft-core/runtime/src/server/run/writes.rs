@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 
 use raft_core::Storage;
 
-use super::EventLoop;
+use super::Run;
 use super::callers::Caller;
 use crate::Replicated;
 use crate::server::inbox::Write;
 
-impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
+impl<A: Replicated, S: Storage + 'static> Run<A, S> {
     /// Takes all `arrived` writes.
     pub(super) fn submit(&mut self, arrived: &mut VecDeque<Write>) {
         while let Some(write) = arrived.pop_front_if(|write| !self.has_deferred && self.has_room_for(write)) {

@@ -1,4 +1,4 @@
-//! One run of a server: passes the inbox and the ticks to the replica, and its replies to the callers.
+//! One run of a group: passes the inbox and the ticks to the replica, and its replies to the callers.
 //!
 //! # The path of a write
 //!
@@ -6,7 +6,7 @@
 //! 2. The event loop submits all waiting commands. The replica makes them one batch, which it appends to the log or sends
 //!    to the leader (**group commit**, `open_batch.rs`).
 //! 3. The storage and the transport wake the event loop until the batch is committed.
-//! 4. The thread of the state machine applies the batch. The next iteration passes the replies to the callers.
+//! 4. A thread of the pool for state machines applies the batch. The next iteration passes the replies to the callers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::{replace, swap, take};
@@ -15,45 +15,47 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant, SystemTime};
 
 use raft_core::error::Fault;
-use raft_core::recovery::RecoveryPolicy;
+use raft_core::recovery::{FormerMembership, RecoveryPolicy};
 use raft_core::replica::{DecodeTask, MachineTask, SnapshotTask};
-use raft_core::status::Status;
-use raft_core::{Config, LogIndex, Message, NodeId, Replica, Storage, Term, Transport as _};
-use tokio::task::yield_now;
-use tokio::time::{MissedTickBehavior, interval};
+use raft_core::{Config, LogIndex, Message, NodeId, Replica, Storage, Term};
 
 use crate::Replicated;
 use crate::backup::check_not_restoring;
 use crate::error::ServerError;
+use crate::host::event_loop::LoopContext;
+use crate::host::transport::Outbox;
 use crate::server::inbox::{Job, Shared, Write};
 use crate::server::machine::{MachineLock, SharedMachine};
 use crate::server::open_batch::OpenBatch;
-use crate::server::supervisor::SharedTransport;
 use crate::server::workers::Worker;
 
+mod activity;
 mod callers;
-mod clock;
+pub(crate) mod clock;
 mod commit_timer;
 mod notice_log;
 mod outputs;
 mod shutdown;
 mod writes;
 
+use activity::Activity;
 use callers::{Caller, Callers};
-use clock::{BusyWarning, LeaseClock};
+use clock::LeaseClock;
 use commit_timer::CommitTimer;
 use notice_log::NoticeLog;
 
-pub(crate) struct EventLoop<A: Replicated, S> {
+pub(crate) struct Run<A: Replicated, S> {
     shared: Arc<Shared>,
-    replica: Replica<S, SharedTransport, SharedMachine<A::Machine>>,
+    pub(crate) replica: Replica<S, Outbox, SharedMachine<A::Machine>>,
     machine: Arc<MachineLock<A::Machine>>,
     /// Callers read this. It is `machine`, unless a database has a [reader](crate::Database::reader).
     readable: Arc<MachineLock<A::Machine>>,
     pub(crate) has_database: bool,
-    machine_thread: Worker<MachineTask<SharedMachine<A::Machine>>>,
-    snapshot_thread: Worker<SnapshotTask>,
-    decode_thread: Worker<DecodeTask<SharedMachine<A::Machine>>>,
+    /// The marker of a reset that the storage had at the start.
+    pub(crate) former: Option<FormerMembership>,
+    machine_worker: Worker<MachineTask<SharedMachine<A::Machine>>>,
+    snapshot_worker: Worker<SnapshotTask>,
+    decode_worker: Worker<DecodeTask<SharedMachine<A::Machine>>>,
     /// `Some` while a task runs, with the number of applied commands at the last tick in that time.
     task_progress: Option<Option<u64>>,
     last_task: Instant,
@@ -82,14 +84,14 @@ pub(crate) struct EventLoop<A: Replicated, S> {
     /// The last term in which this server has had a leader.
     led_term: Term,
     notices: NoticeLog,
+    activity: Activity,
 }
 
-impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
+impl<A: Replicated, S: Storage + 'static> Run<A, S> {
     pub(crate) fn new(
         shared: Arc<Shared>,
         config: Config,
         storage: S,
-        transport: SharedTransport,
         initial: &A,
         initial_command: Option<Vec<u8>>,
     ) -> Result<Self, ServerError> {
@@ -97,13 +99,14 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         let options = &shared.options;
         let machine = SharedMachine::new(initial.machine());
         let (lock, has_database) = (machine.lock.clone(), machine.is_durable);
-        let replica = Replica::new(config, options.limits, storage, transport, machine)?;
-        let (name, readers) = (|role| format!("raft-{}-{role}", options.id), lock.clone());
-        let machine_thread = Worker::start(name("machine"), shared.waker(), move |task: MachineTask<_>, serve| {
-            readers.run_task(task, serve)
-        })?;
-        let snapshot_thread = Worker::start(name("snapshot"), shared.waker(), SnapshotTask::run)?;
-        let decode_thread = Worker::start(name("decode"), shared.waker(), |task: DecodeTask<_>, _| task.run())?;
+        let former = config.rejoin;
+        let replica = Replica::new(config, options.limits, storage, Outbox::default(), machine)?;
+        let pools = &shared.host.pools;
+        let readers = lock.clone();
+        let machine_worker =
+            Worker::new(&pools.machine, &shared, move |task: MachineTask<_>, serve| readers.run_task(task, serve));
+        let snapshot_worker = Worker::new(&pools.snapshot, &shared, SnapshotTask::run);
+        let decode_worker = Worker::new(&pools.decode, &shared, |task: DecodeTask<_>, _| task.run());
         Ok(Self {
             ready_at: Some(replica.node().commit_index().max(replica.replay_end())),
             lease_clock: LeaseClock::new(options),
@@ -112,9 +115,10 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             readable: lock.for_reads(A::reader)?,
             machine: lock,
             has_database,
-            machine_thread,
-            snapshot_thread,
-            decode_thread,
+            former,
+            machine_worker,
+            snapshot_worker,
+            decode_worker,
             task_progress: None,
             last_task: Instant::now(),
             last_reported: (LogIndex(0), 0),
@@ -132,6 +136,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             commit_timer: CommitTimer::default(),
             led_term: Term(0),
             notices: NoticeLog::default(),
+            activity: Activity::default(),
         })
     }
 
@@ -139,18 +144,15 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         self.replica.storage_mut()
     }
 
-    pub(crate) fn status(&self) -> Status {
-        self.replica.status()
-    }
-
     /// Runs until the server is stopped or removed, `check` returns a fault, or `policy` has a remedy for a fault. Then it transfers
     /// its leadership, and finishes its writes. `applied` is the last entry that any run has applied: callers must not read an older
     /// state.
-    pub(crate) async fn run(
+    pub(crate) async fn drive(
         &mut self,
+        context: &LoopContext,
         applied: &mut LogIndex,
         policy: RecoveryPolicy,
-        mut check: impl FnMut(&Replica<S, SharedTransport, SharedMachine<A::Machine>>) -> Option<Fault>,
+        mut check: impl FnMut(&Replica<S, Outbox, SharedMachine<A::Machine>>) -> Option<Fault>,
     ) -> ServerError {
         self.policy = policy;
         self.ready_at = self.ready_at.max(Some(*applied));
@@ -159,24 +161,24 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             self.log_waiting();
         }
         let reason = |this: &Self| match &this.fault {
-            _ if this.shared.queues().is_stopping => Some(ServerError::ShutDown),
+            _ if this.shared.is_stopping() => Some(ServerError::ShutDown),
             _ if this.replica.is_removed() => Some(ServerError::Removed),
             fault => {
                 check(&this.replica).or_else(|| fault.clone().filter(|it| this.has_remedy(it))).map(ServerError::Halted)
             }
         };
-        let end = match self.run_until(reason).await {
+        let end = match self.run_until(context, reason).await {
             Ok(end) => end,
             Err(error) => return error,
         };
         let error = if matches!(end, ServerError::Halted(_)) { end.while_recovering() } else { end.clone().into() };
         if matches!(end, ServerError::ShutDown)
-            && let Err(error) = self.prepare_shutdown().await
+            && let Err(error) = self.prepare_shutdown(context).await
         {
             return error;
         }
         self.shared.close(&error);
-        let finished = self.finish().await;
+        let finished = self.finish(context).await;
         self.replica.cancel(|_| true);
         self.send_replies(Some(&error));
         self.callers.fail_all(&error);
@@ -189,35 +191,33 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         self.policy.clone().after_fault(fault).is_some()
     }
 
-    /// Ticks that are missed while the process is stopped are skipped (fault P1).
-    async fn run_until<R>(&mut self, mut result: impl FnMut(&Self) -> Option<R>) -> Result<R, ServerError> {
-        let (shared, mut busy) = (self.shared.clone(), BusyWarning::new());
-        let mut ticks = interval(shared.options.tick());
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    /// Runs one iteration per visit, and begins with a tick.
+    async fn run_until<R>(
+        &mut self,
+        context: &LoopContext,
+        mut result: impl FnMut(&Self) -> Option<R>,
+    ) -> Result<R, ServerError> {
+        let mut is_tick = true;
         loop {
-            tokio::select! {
-                biased;
-                _ = ticks.tick() => {
-                    busy.tick(&shared.options);
-                    self.tick();
-                }
-                () = shared.woken.notified() => {}
+            if is_tick {
+                context.scheduler.borrow_mut().visit(self.shared.options.group, &mut self.replica);
+                self.tick();
             }
-            self.iterate()?;
+            self.iterate(context)?;
             if let Some(result) = result(self) {
                 return Ok(result);
             }
-            if let Some(pause) = self.batch.pause() {
-                std::thread::sleep(pause);
-            }
-            // Lets the ready tasks read their sockets, so that their requests share one disk write.
-            yield_now().await;
+            context.pause.set(self.batch.pause());
+            is_tick = context.next_visit().await;
         }
     }
 
     fn tick(&mut self) {
-        self.shared.queues().is_collecting = false;
-        let receiving = take(&mut self.shared.queues().receiving);
+        let receiving = {
+            let mut queues = self.shared.queues();
+            queues.is_collecting = false;
+            take(&mut queues.receiving)
+        };
         receiving.into_iter().for_each(|peer| self.replica.receiving(peer));
         if self.lease_clock.is_some() {
             self.count_lease_ticks()
@@ -239,11 +239,15 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         // The readers that wait for the state machine check their timeouts.
         self.machine.unlocked.notify_waiters();
         self.continue_snapshots();
-        self.publish_status();
+        self.tick_status();
         self.report_availability();
-        if self.task_progress.is_none() && self.initial_command.is_none() && !self.replica.is_halted() {
+        if self.task_progress.is_none()
+            && self.initial_command.is_none()
+            && !self.replica.is_halted()
+            && self.machine.may_retain_memory.swap(false, Relaxed)
+        {
             let machine = self.machine.clone();
-            self.machine_thread.run_detached(move || machine.release_memory());
+            self.machine_worker.run_detached(move || machine.release_memory());
         }
     }
 
@@ -253,7 +257,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         (0..ticks).for_each(|_| self.replica.tick());
     }
 
-    fn iterate(&mut self) -> Result<(), ServerError> {
+    fn iterate(&mut self, context: &LoopContext) -> Result<(), ServerError> {
         self.finish_tasks()?;
         self.take_inbox();
         // After the commands have arrived, so that their timers are never early.
@@ -262,15 +266,16 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         let [monotonic, unix] = clocks.map(|time| time.saturating_add(self.clock_offset));
         self.replica.set_time(monotonic, unix);
         if self.batch.stays_open(self.replica.poll_writes(), now) {
-            self.shared.woken.notify_one();
+            self.shared.request_visit();
         } else {
             self.replica.poll();
         }
         self.commit_timer.update(self.replica.node());
         self.handle_notices();
         // In this order, the other threads and servers work while this one sends.
-        self.start_tasks();
-        self.replica.transport_mut().flush();
+        self.start_tasks(now);
+        context.send(self.shared.options.group, self.replica.transport_mut());
+        self.shared.may_be_deleted.store(self.replica.may_be_deleted(), Relaxed);
         self.send_replies(None);
         if self.ready_at.take_if(|index| *index <= self.replica.node().last_applied()).is_some() {
             self.publish_state();
@@ -283,38 +288,40 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     }
 
     fn finish_tasks(&mut self) -> Result<(), ServerError> {
-        if let Some(task) = self.machine_thread.finished()? {
+        if let Some(task) = self.machine_worker.finished()? {
             self.count_lease_ticks();
             self.task_progress = None;
             self.replica.finish_task(task);
+            self.machine.may_retain_memory.store(true, Relaxed);
         }
-        while let Some(task) = self.decode_thread.finished()? {
+        while let Some(task) = self.decode_worker.finished()? {
             self.count_lease_ticks();
             self.replica.finish_receive(task);
         }
-        while let Some(task) = self.snapshot_thread.finished()? {
+        while let Some(task) = self.snapshot_worker.finished()? {
             self.replica.finish_snapshot_task(task);
+            self.machine.may_retain_memory.store(true, Relaxed);
         }
         Ok(())
     }
 
-    fn start_tasks(&mut self) {
+    fn start_tasks(&mut self, now: Instant) {
         let is_awaited = !self.callers.is_empty()
             || self.has_deferred
             || self.ready_at.is_some()
             || !self.shared.applied.is_closed()
             || self.replica.is_recording_state();
-        if (is_awaited || self.last_task.elapsed() >= TASK_INTERVAL)
+        if (is_awaited || now - self.last_task >= TASK_INTERVAL)
             && let Some(task) = self.replica.take_task()
         {
-            (self.task_progress, self.last_task) = (Some(None), Instant::now());
-            self.machine_thread.run(task);
+            (self.task_progress, self.last_task) = (Some(None), now);
+            self.machine_worker.run(task);
         }
         if let Some(task) = self.replica.take_snapshot_task() {
-            self.snapshot_thread.run(task);
+            self.snapshot_worker.run(task);
         }
-        if self.machine_thread.serve(&mut self.replica) | self.snapshot_thread.serve(&mut self.replica) {
-            self.shared.woken.notify_one();
+        if self.machine_worker.serve(&mut self.replica) | self.snapshot_worker.serve(&mut self.replica) {
+            self.shared.request_visit();
         }
     }
 
@@ -332,13 +339,15 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         };
         // After the reads have begun: they must not use a lease that ended before.
         self.count_lease_ticks();
+        messages.iter().for_each(|message| self.activity.receive(message));
         for task in messages.drain(..).filter_map(|message| self.replica.begin_receive(message)) {
-            self.decode_thread.run(task);
+            self.decode_worker.run(task);
         }
         jobs.into_iter().for_each(|job| self.run_job(job));
         if let Some(look) = inspection {
             look(&mut self.replica);
-            self.shared.woken.notify_one();
+            self.activity.record();
+            self.shared.request_visit();
         }
         if self.replica.blocking_panic().is_some() || self.has_initial_state(!writes.is_empty()) {
             self.submit(&mut writes);
@@ -372,6 +381,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     }
 
     fn run_job(&mut self, job: Job) {
+        self.activity.record();
         match job {
             Job::Unreachable(peer) => self.replica.unreachable(peer),
             Job::PeerCannotGreet => self.replica.peer_cannot_greet(),

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::NodeId;
 use raft_core::status::{Notice, Severity};
-use tracing::{error, info, warn};
+use tracing::{debug, error, info, warn};
+
+use crate::host::inbox::HostKind;
 
 /// Suppresses a repeated notice about a server until the members or the leader change.
 #[derive(Debug, Default)]
@@ -15,11 +17,13 @@ pub(super) struct NoticeLog {
 }
 
 impl NoticeLog {
-    pub(super) fn push(&mut self, notice: &Notice) {
+    pub(super) fn push(&mut self, notice: &Notice, host: HostKind) {
         match notice.severity() {
             _ if !self.allows(notice) => {}
             Severity::Error => error!("{notice}"),
             Severity::Warning => warn!("{notice}"),
+            // The host logs sums instead.
+            Severity::Info if host == HostKind::ManyGroups => debug!("{notice}"),
             Severity::Info => info!("{notice}"),
         }
     }

@@ -11,14 +11,15 @@ use raft_core::status::{Notice, SnapshotProgress};
 use raft_core::{Storage, Transport as _};
 use tracing::info;
 
-use super::EventLoop;
+use super::Run;
 use super::callers::Caller;
 use crate::Replicated;
 use crate::error::{Error, Rejection, ServerError};
+use crate::host::inbox::HostKind;
 use crate::server::client_thread::ReplyBatch;
 use crate::server::inbox::{ConfirmedState, ServerState};
 
-impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
+impl<A: Replicated, S: Storage + 'static> Run<A, S> {
     pub(super) fn handle_notices(&mut self) {
         let mut has_changed = false;
         while let Some(notice) = self.replica.next_notice() {
@@ -26,7 +27,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
                 continue;
             }
             has_changed = true;
-            self.notices.push(&notice);
+            self.notices.push(&notice, self.shared.host.kind);
             match notice {
                 Notice::RoleChanged { term, leader: Some(_), .. } if term > self.led_term => {
                     self.led_term = term;
@@ -46,6 +47,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             }
         }
         if has_changed {
+            self.activity.record();
             self.publish_status();
             self.report_availability();
         }
@@ -86,8 +88,20 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     }
 
     pub(super) fn log_waiting(&self) {
-        let (id, address) = (self.shared.options.id, self.shared.address.get().map_or("ADDRESS", String::as_str));
+        if self.shared.host.kind == HostKind::ManyGroups {
+            // The summary of the host lists the group as not ready.
+            return;
+        }
+        let (id, address) = (self.shared.options.id, self.shared.host.address().unwrap_or("ADDRESS"));
         info!("waiting to be added to a cluster; run this command in a client: add {id} {address}");
+    }
+
+    pub(super) fn tick_status(&mut self) {
+        let node = self.replica.node();
+        self.activity.tick(self.replica.readiness(), (node.storage().last_index(), node.last_applied()));
+        if !self.shared.status.is_closed() || self.activity.is_status_due(self.shared.was_status_read.load(Relaxed)) {
+            self.publish_status();
+        }
     }
 
     pub(super) fn publish_status(&mut self) {
@@ -96,7 +110,12 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             self.replica.transport_mut().set_peers(&peers);
             self.peers = peers;
         }
-        let status = Some(self.replica.status());
+        let status = self.replica.status();
+        // A snapshot advances, and a peer that is no member expires, without any message.
+        if status.snapshot_progress.is_some() || self.peers.len() >= status.members.len() {
+            self.activity.record();
+        }
+        let status = Some(status);
         if **self.shared.status.borrow() != status {
             self.shared.status.send_replace(status.into());
         }
@@ -157,7 +176,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         // The replica may have room again.
         if (has_applied || has_confirmed) && (self.shared.queues().has_writes() || !self.callers.unconfirmed.is_empty())
         {
-            self.shared.woken.notify_one();
+            self.shared.request_visit();
         }
     }
 

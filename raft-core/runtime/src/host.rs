@@ -1,0 +1,165 @@
+//! Many groups in one process. `thread.rs` starts a host, and `event_loop.rs` runs its groups.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, Weak};
+
+use raft_core::GroupId;
+use raft_core::host::Groups;
+use tokio::sync::oneshot;
+
+use crate::Replicated;
+use crate::error::{Cause, ServerError};
+use crate::handle::raft::Raft;
+use crate::options::RaftOptions;
+use crate::server::inbox::lock;
+use crate::server::supervisor::{self, Parts};
+use crate::storage::{HostStorage, StoredGroups};
+
+mod delete;
+pub(crate) mod event_loop;
+pub(crate) mod group;
+pub(crate) mod inbox;
+pub(crate) mod pool;
+pub(crate) mod status;
+pub(crate) mod thread;
+pub(crate) mod transport;
+
+use delete::{Deletion, LastOpen};
+use group::Group;
+use inbox::{HostInbox, HostKind, HostShared};
+use status::HostStatus;
+use thread::RunningHost;
+use transport::HostTransport;
+
+/// Runs the groups of one server. They share its threads, its transport, and the [budgets](RaftOptions::limits).
+///
+/// Each group has its own members, log and state. A fault, a panic or a command that hangs stops only its group.
+///
+/// Clones refer to the same host. It stops when the last clone and the last handle of a group are dropped.
+pub struct Host<S> {
+    inbox: HostInbox,
+    running: Arc<RunningHost>,
+    /// The thread of the host owns the storage, so that a shutdown releases it.
+    storage: Weak<S>,
+    last_opens: Arc<Mutex<BTreeMap<GroupId, LastOpen>>>,
+    deletions: Arc<Mutex<BTreeMap<GroupId, Deletion>>>,
+}
+
+impl<S: HostStorage> Host<S> {
+    /// Starts a host without open groups. The [members](RaftOptions::members) in `options` give the addresses of the servers. With
+    /// [`join`](RaftOptions::join), every group [joins](Group::join).
+    ///
+    /// `transport` runs once, as for [`Builder::transport`](crate::Builder::transport).
+    ///
+    /// # Errors
+    /// The options are invalid, or the transport or the storage cannot be opened.
+    pub async fn start<T: HostTransport + 'static>(
+        options: RaftOptions,
+        mut storage: S,
+        transport: impl FnOnce(HostInbox) -> Result<T, Cause> + Send + 'static,
+    ) -> Result<Self, ServerError> {
+        options.check()?;
+        let (host, tasks) = HostShared::new(options, HostKind::ManyGroups);
+        let (sender, opened) = oneshot::channel();
+        let open_storage = move |host: &HostShared| {
+            let StoredGroups { stored, deleted } = storage.open()?;
+            *host.groups() = Groups::new(stored, deleted);
+            let storage = Arc::new(storage);
+            drop(sender.send(Arc::downgrade(&storage)));
+            Ok(storage)
+        };
+        let running = thread::spawn(host.clone(), tasks, transport, open_storage)?;
+        let Ok(storage) = opened.await else { return Err(host.stopped().await) };
+        Ok(Self { inbox: HostInbox(host), running, storage, last_opens: Arc::default(), deletions: Arc::default() })
+    }
+
+    /// Creates a group or continues it, and waits until it has restored its state. `initial` is as for
+    /// [`Builder::start`](crate::Builder::start). Many calls can run at once.
+    ///
+    /// The group stays open until it is [shut down](Raft::shutdown), or its last handle is dropped.
+    ///
+    /// # Errors
+    /// The group is [open or deleted](ServerError::Group), its [storage](ServerError::Storage) belongs to another group, or `A`
+    /// [cannot decode](ServerError::Start) its log.
+    pub async fn open<A: Replicated>(&self, group: Group, initial: A) -> Result<Raft<A>, ServerError> {
+        let options = group.options(&self.inbox.0)?;
+        let id = options.group;
+        // A group whose handles were dropped stops in the background.
+        if let Some(previous) = self.inbox.group(id).filter(|inbox| inbox.shared.is_stopping())
+            && !lock(&self.deletions).contains_key(&id)
+        {
+            drop(previous.shared.shutdown().await);
+        }
+        let parts = Parts::new(initial, self.storage.upgrade().ok_or(ServerError::ShutDown)?.group(id))?;
+        let initial = parts.initial.clone();
+        let raft = Raft::new(supervisor::open(&self.inbox.0, options, parts)?, self.running.clone());
+        let previous = lock(&self.last_opens).insert(id, LastOpen::new(&raft, initial));
+        if let Err(error) = raft.started().await {
+            // The database in `initial` may belong to another group, so a delete must not clear it.
+            let mut last_opens = lock(&self.last_opens);
+            last_opens.remove(&id);
+            last_opens.extend(previous.map(|previous| (id, previous)));
+            return Err(error);
+        }
+        Ok(raft)
+    }
+}
+
+impl<S> Host<S> {
+    /// The stored groups, open or not, in the order of their ids.
+    #[must_use]
+    pub fn groups(&self) -> Vec<GroupId> {
+        self.inbox.0.groups().stored().collect()
+    }
+
+    /// A summary of the open groups. [`Raft::status`] has the details of one.
+    #[must_use]
+    pub fn status(&self) -> HostStatus {
+        self.inbox.0.status()
+    }
+
+    /// See [`Raft::address`].
+    #[must_use]
+    pub fn address(&self) -> Option<&str> {
+        self.inbox.0.address()
+    }
+
+    /// The inputs of the host, for tools.
+    #[must_use]
+    pub const fn inbox(&self) -> &HostInbox {
+        &self.inbox
+    }
+
+    /// [Shuts down](Raft::shutdown) all groups at once, and waits until the storage and the transport are closed.
+    ///
+    /// # Errors
+    /// The host had stopped before, for this reason. Or the database of a group stays [busy](ServerError::DatabaseBusy).
+    pub async fn shutdown(&self) -> Result<(), ServerError> {
+        self.inbox.0.stop();
+        for group in self.inbox.groups() {
+            if let busy @ Err(ServerError::DatabaseBusy) = group.shared.shutdown().await {
+                return busy;
+            }
+        }
+        self.inbox.0.stopped().await.unless_shut_down()
+    }
+}
+
+impl<S> Clone for Host<S> {
+    fn clone(&self) -> Self {
+        Self {
+            inbox: self.inbox.clone(),
+            running: self.running.clone(),
+            storage: self.storage.clone(),
+            last_opens: self.last_opens.clone(),
+            deletions: self.deletions.clone(),
+        }
+    }
+}
+
+impl<S> fmt::Debug for Host<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Host").field("id", &self.inbox.options().id).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,120 @@
+//! Deletes the replica of a group. [`Groups`](raft_core::host::Groups) decides whether that is allowed.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+
+use raft_core::error::{DatabaseError, StartError};
+use raft_core::{GroupId, StateMachine as _};
+use tokio::sync::{oneshot, watch};
+use tokio::time::sleep;
+use tracing::info;
+
+use super::Host;
+use crate::error::ServerError;
+use crate::server::inbox::{Shared, lock};
+use crate::storage::HostStorage;
+use crate::{Raft, Replicated};
+
+/// Outlasts the closing of a group, because only [`Host::open`] has the type of its state.
+#[derive(Clone)]
+pub(super) struct LastOpen {
+    shared: Arc<Shared>,
+    clear_database: Arc<dyn Fn() -> Result<(), DatabaseError> + Send + Sync>,
+}
+
+/// The result of a delete in progress. All its callers share it.
+pub(super) type Deletion = watch::Receiver<Option<Result<(), ServerError>>>;
+
+impl<S: HostStorage> Host<S> {
+    /// Deletes a group on this server, after the server was [removed](Raft::remove_member) from it. This stops the replica, clears its
+    /// [`Database`](crate::Database), and deletes its storage. From then on, this server can only [join](crate::Group::join) the group.
+    ///
+    /// After a restart, open the group first: only a running replica learns of its removal.
+    ///
+    /// # Errors
+    /// The host [refuses](ServerError::Group), because it lacks the group or may still be a member. After a
+    /// [timeout](ServerError::DeleteTimeout) of 30 election timeouts, the delete continues. After any other error, repeat the call.
+    pub async fn delete(&self, group: impl Into<GroupId>) -> Result<(), ServerError> {
+        self.delete_in_time(group.into(), false).await
+    }
+
+    /// Like [`delete`](Self::delete), but also for a member. Call it on all members to end a group. It clears a database only if this
+    /// host has opened the group since its start.
+    pub async fn force_delete(&self, group: impl Into<GroupId>) -> Result<(), ServerError> {
+        self.delete_in_time(group.into(), true).await
+    }
+
+    async fn delete_in_time(&self, group: GroupId, is_forced: bool) -> Result<(), ServerError> {
+        let mut deletion = self.begin_delete(group, is_forced)?;
+        let limit = self.inbox.options().close_timeout();
+        let (expire, expired) = oneshot::channel();
+        // The caller's runtime may have no timers.
+        self.inbox.spawn(async move || {
+            sleep(limit).await;
+            drop(expire.send(ServerError::DeleteTimeout { group }));
+        });
+        tokio::select! {
+            biased;
+            Ok(result) = deletion.wait_for(Option::is_some) => result.clone().unwrap_or(Ok(())),
+            error = expired => Err(error.unwrap_or(ServerError::ShutDown)),
+        }
+    }
+
+    fn begin_delete(&self, group: GroupId, is_forced: bool) -> Result<Deletion, ServerError> {
+        let mut deletions = lock(&self.deletions);
+        if let Some(deletion) = deletions.get(&group) {
+            return Ok(deletion.clone());
+        }
+        let last = lock(&self.last_opens).get(&group).map(|last| last.shared.clone());
+        let mut groups = self.inbox.0.groups();
+        let replica = groups.get(group).cloned().or(last);
+        if replica.as_ref().is_some_and(|replica| replica.may_be_deleted.load(Relaxed)) {
+            groups.record_removal(group);
+        }
+        groups.begin_delete(group, is_forced)?;
+        let (sender, deletion) = watch::channel(None);
+        deletions.insert(group, deletion.clone());
+        let host = self.clone();
+        self.inbox.spawn(async move || {
+            let result = host.stop_and_erase(group, replica).await;
+            lock(&host.deletions).remove(&group);
+            drop(host);
+            sender.send_replace(Some(result));
+        });
+        Ok(deletion)
+    }
+
+    async fn stop_and_erase(&self, group: GroupId, replica: Option<Arc<Shared>>) -> Result<(), ServerError> {
+        if let Some(replica) = replica {
+            replica.queues().skips_record = true;
+            replica.stop();
+            replica.stopped().await;
+            replica.workers.closed().await;
+        }
+        let last = lock(&self.last_opens).get(&group).cloned();
+        let storage = self.storage.upgrade().ok_or(ServerError::ShutDown)?;
+        let erase = move || {
+            // In this order, a crash leaves no database without its group.
+            last.map_or(Ok(()), |last| (last.clear_database)()).map_err(StartError::from)?;
+            storage.delete(group).map_err(|cause| ServerError::Storage(cause.into()))
+        };
+        self.inbox.0.pools.storage.call(group, erase).await??;
+        lock(&self.last_opens).remove(&group);
+        self.inbox.0.groups().finish_delete(group);
+        info!("deleted group {group}");
+        Ok(())
+    }
+}
+
+impl LastOpen {
+    pub(super) fn new<A: Replicated>(raft: &Raft<A>, initial: Arc<Mutex<A>>) -> Self {
+        let clear_database = move || {
+            let mut machine = lock(&initial).machine();
+            let Some(database) = machine.durable() else { return Ok(()) };
+            database.open()?;
+            database.clear()?;
+            database.flush()
+        };
+        Self { shared: raft.inbox.shared.clone(), clear_database: Arc::new(clear_database) }
+    }
+}

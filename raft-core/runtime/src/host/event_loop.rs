@@ -1,0 +1,220 @@
+//! The event loop of a host, with its only timer.
+//!
+//! ```text
+//!   wait for a tick or a wake-up ──> visit each group that has work ──> flush the transport ──> let it read its sockets
+//! ```
+//!
+//! One such round is a *pass*. At a tick, all groups have work, so their heartbeats share one write per peer.
+//!
+//! A group is a future (`server/supervisor.rs`), and a *visit* polls it once. It handles the inputs that wait at that moment, which its
+//! shares of the budgets limit. It hands all work that may block to a pool.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::mem::{replace, swap};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use raft_core::GroupId;
+use raft_core::host::Scheduler;
+use tokio::task::yield_now;
+use tokio::time::{MissedTickBehavior, interval};
+use tracing::{Span, info_span, warn};
+
+use super::inbox::{HostKind, HostShared, Work};
+use super::status::HostStatus;
+use super::transport::{HostTransport, Outbox, SharedTransport};
+use crate::error::ServerError;
+use crate::server::inbox::{Shared, lock};
+use crate::server::run::clock::BusyWarning;
+
+pub(super) struct EventLoop {
+    host: Arc<HostShared>,
+    groups: BTreeMap<GroupId, OpenGroup>,
+    context: Rc<LoopContext>,
+    /// Empty between passes. It is swapped with that of the host, to reuse its memory.
+    work: Work,
+    reported: HostStatus,
+}
+
+struct OpenGroup {
+    shared: Arc<Shared>,
+    future: GroupFuture,
+    waker: Waker,
+    span: Span,
+}
+
+/// The parts of the event loop that a group uses during a visit.
+pub(crate) struct LoopContext {
+    transport: RefCell<SharedTransport>,
+    pub(crate) scheduler: RefCell<Scheduler>,
+    /// The number of ticks since the start.
+    pub(crate) ticks: Cell<u64>,
+    /// A group sets this if it expects more writes for its batch (`open_batch.rs`).
+    pub(crate) pause: Cell<Option<Duration>>,
+    is_last_visit: Cell<bool>,
+    busy: RefCell<BusyWarning>,
+}
+
+pub(crate) type StartGroup = Box<dyn FnOnce(Rc<LoopContext>) -> GroupFuture + Send>;
+
+/// Returns the reason for which the group has stopped.
+type GroupFuture = Pin<Box<dyn Future<Output = ServerError>>>;
+
+impl EventLoop {
+    pub(super) fn new(host: Arc<HostShared>, transport: Box<dyn HostTransport>) -> Self {
+        let context = Rc::new(LoopContext {
+            transport: SharedTransport::new(transport).into(),
+            scheduler: RefCell::default(),
+            ticks: 0.into(),
+            pause: None.into(),
+            is_last_visit: false.into(),
+            busy: BusyWarning::new().into(),
+        });
+        let reported = HostStatus::default();
+        Self { host, groups: BTreeMap::new(), context, work: Work::default(), reported }
+    }
+
+    /// Ticks that are missed while the process is stopped are skipped (fault P1).
+    pub(super) async fn run(mut self) -> ServerError {
+        let mut ticks = interval(self.host.options.tick());
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        ticks.reset();
+        let mut is_tick = false;
+        loop {
+            self.take_work();
+            if is_tick {
+                self.tick();
+            }
+            if let Some(reason) = self.visit_ready_groups() {
+                return reason;
+            }
+            if self.host.is_stopping() && self.host.groups().iter_mut().len() == 0 {
+                return ServerError::ShutDown;
+            }
+            // Lets the ready tasks read their sockets, so that their requests share one disk write.
+            yield_now().await;
+            is_tick = tokio::select! {
+                biased;
+                _ = ticks.tick() => true,
+                () = self.host.woken.notified() => false,
+            };
+        }
+    }
+
+    fn take_work(&mut self) {
+        swap(&mut self.work, &mut lock(&self.host.work));
+        for (shared, start) in self.work.opened.drain(..) {
+            let id = shared.options.group;
+            let span = match self.host.kind {
+                HostKind::OneGroup => Span::none(),
+                HostKind::ManyGroups => info_span!("group", message = %id),
+            };
+            self.groups
+                .insert(id, OpenGroup { future: start(self.context.clone()), waker: shared.waker(), shared, span });
+            self.work.ready.push(id);
+        }
+        for (group, response) in self.work.responses.drain(..) {
+            let address = self.host.options.listed_address(response.to);
+            self.context.transport.borrow_mut().respond(group, response, address);
+        }
+    }
+
+    fn tick(&mut self) {
+        let HostShared { options, pools, kind, .. } = &*self.host;
+        self.context.busy.borrow_mut().tick(options);
+        self.context.ticks.update(|ticks| ticks + 1);
+        self.context.scheduler.borrow_mut().tick(self.groups.len());
+        pools.tick(Instant::now(), self.groups.len());
+        self.work.ready.clear();
+        self.work.ready.extend(self.groups.keys());
+        if *kind == HostKind::ManyGroups
+            && self.context.ticks.get().is_multiple_of(options.ticks(REPORT_INTERVAL).into())
+            && replace(&mut self.reported, self.host.status()) != self.reported
+        {
+            self.reported.report();
+        }
+    }
+
+    /// Returns a reason if the host stops together with a group.
+    fn visit_ready_groups(&mut self) -> Option<ServerError> {
+        let mut pause = Some(Duration::ZERO);
+        let mut ready = self.work.ready.drain(..);
+        while let Some(id) = ready.next() {
+            self.context.is_last_visit.set(ready.len() == 0);
+            if let Some(Poll::Ready(reason)) = self.groups.get_mut(&id).map(OpenGroup::visit) {
+                match reason {
+                    _ if self.host.kind == HostKind::OneGroup => return Some(reason),
+                    ServerError::ShutDown | ServerError::Removed => {}
+                    _ => warn!("group {id} has stopped: {reason}"),
+                }
+                self.groups.remove(&id);
+                self.context.transport.borrow_mut().set_peers(id, BTreeMap::new());
+                self.host.close_group(id, reason);
+            }
+            // The loop pauses only if all these groups wait for writes.
+            pause = pause.and(self.context.pause.take());
+        }
+        self.context.transport.borrow_mut().flush();
+        if let Some(pause) = pause {
+            std::thread::sleep(pause);
+        }
+        None
+    }
+}
+
+impl OpenGroup {
+    fn visit(&mut self) -> Poll<ServerError> {
+        let _span = self.span.enter();
+        self.shared.begin_visit();
+        self.future.as_mut().poll(&mut Context::from_waker(&self.waker))
+    }
+}
+
+impl LoopContext {
+    /// Ends this visit, and waits for the next one. Returns whether that is a tick.
+    pub(crate) async fn next_visit(&self) -> bool {
+        let ticks = self.ticks.get();
+        let mut has_waited = false;
+        poll_fn(|_| if replace(&mut has_waited, true) { Poll::Ready(()) } else { Poll::Pending }).await;
+        self.ticks.get() > ticks
+    }
+
+    pub(crate) async fn wait_ticks(&self, count: u32) {
+        for _ in 0..count {
+            while !self.next_visit().await {}
+        }
+    }
+
+    /// Blocks the event loop while it has no heartbeats to send.
+    pub(crate) fn block<R>(&self, work: impl FnOnce() -> R) -> R {
+        let result = work();
+        self.busy.replace(BusyWarning::new());
+        result
+    }
+
+    /// The last group of a pass flushes at once, so that the other servers work while it replies to its callers.
+    pub(crate) fn send(&self, group: GroupId, outbox: &mut Outbox) {
+        let mut transport = self.transport.borrow_mut();
+        transport.send(group, outbox);
+        if self.is_last_visit.get() {
+            transport.flush();
+        }
+    }
+}
+
+/// Turns a panic into the reason for which a group stops.
+pub(crate) async fn catch_panic(future: impl Future<Output = ServerError>) -> ServerError {
+    let mut future = pin!(future);
+    poll_fn(|context| {
+        catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context))).unwrap_or(Poll::Ready(ServerError::Panicked))
+    })
+    .await
+}
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,0 +1,228 @@
+//! Threads that all groups of a host share. They start on demand, and end when they are unused.
+//!
+//! A thread whose task is *slow* no longer counts towards the size of its pool, so another one replaces it. A group that hangs
+//! therefore delays the others only briefly.
+
+use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use raft_core::{GroupId, NodeId};
+use slab::Slab;
+use tokio::sync::oneshot;
+use tracing::{Span, warn};
+
+use super::thread::spawn_thread;
+use crate::error::ServerError;
+use crate::server::inbox::lock;
+
+/// One pool per kind of work, so that long tasks do not delay short ones.
+pub(crate) struct Pools {
+    pub(crate) machine: Arc<Pool>,
+    pub(crate) decode: Arc<Pool>,
+    pub(crate) snapshot: Arc<Pool>,
+    /// Opens, repairs, closes and deletes.
+    pub(crate) storage: Arc<Pool>,
+}
+
+/// Begins tasks in the order of their arrival.
+pub(crate) struct Pool {
+    server: NodeId,
+    name: &'static str,
+    size_max: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    queue: VecDeque<(GroupId, Task)>,
+    running: Slab<Running>,
+    /// The last one gets the next task, so that the others can end.
+    idle: Vec<Thread>,
+    threads: usize,
+    /// The number of running tasks that are slow.
+    slow: usize,
+    /// The number of open groups at the last tick. More threads would have no work.
+    groups: usize,
+    is_closed: bool,
+}
+
+struct Running {
+    group: GroupId,
+    /// The first tick during the task. So a short task costs no call of the clock.
+    since: Option<Instant>,
+    is_slow: bool,
+}
+
+type Task = Box<dyn FnOnce() + Send>;
+
+impl Pools {
+    pub(super) fn new(server: NodeId) -> Self {
+        let cores = thread::available_parallelism().map_or(1, usize::from).max(COMPUTING_THREADS_MIN);
+        Self {
+            machine: Pool::new(server, "machine", cores),
+            decode: Pool::new(server, "decode", cores),
+            snapshot: Pool::new(server, "snapshot", cores),
+            storage: Pool::new(server, "storage", DISK_THREADS),
+        }
+    }
+
+    pub(super) fn tick(&self, now: Instant, groups: usize) {
+        self.all().into_iter().for_each(|pool| pool.tick(now, groups));
+    }
+
+    /// The threads end after their remaining tasks.
+    pub(super) fn close(&self) {
+        self.all().into_iter().for_each(|pool| pool.close());
+    }
+
+    const fn all(&self) -> [&Arc<Pool>; 4] {
+        [&self.machine, &self.decode, &self.snapshot, &self.storage]
+    }
+}
+
+impl Pool {
+    fn new(server: NodeId, name: &'static str, size_max: usize) -> Arc<Self> {
+        Arc::new(Self { server, name, size_max, state: Mutex::default() })
+    }
+
+    pub(crate) fn run(self: &Arc<Self>, group: GroupId, task: Task) {
+        let mut state = lock(&self.state);
+        state.queue.push_back((group, task));
+        if let Some(thread) = state.idle.pop() {
+            drop(state);
+            thread.unpark();
+        } else {
+            self.start_threads(&mut state);
+        }
+    }
+
+    /// The work begins with this call. The future fails if it panics.
+    pub(crate) fn call<R: Send + 'static, F: FnOnce() -> R + Send + 'static>(
+        self: &Arc<Self>,
+        group: GroupId,
+        work: F,
+    ) -> impl Future<Output = Result<R, ServerError>> + use<R, F> {
+        let (sender, result) = oneshot::channel();
+        let span = Span::current();
+        self.run(group, Box::new(move || drop(sender.send(span.in_scope(work)))));
+        async { result.await.map_err(|_| ServerError::Panicked) }
+    }
+
+    fn tick(self: &Arc<Self>, now: Instant, groups: usize) {
+        let state = &mut *lock(&self.state);
+        state.groups = groups;
+        for (_, task) in &mut state.running {
+            if !task.is_slow && now - *task.since.get_or_insert(now) > SLOW_AFTER {
+                task.is_slow = true;
+                state.slow += 1;
+                if groups > 1 {
+                    warn!("group {} has occupied a {} thread for more than {SLOW_AFTER:?}", task.group, self.name);
+                }
+            }
+        }
+        self.start_threads(state);
+    }
+
+    fn close(&self) {
+        let mut state = lock(&self.state);
+        state.is_closed = true;
+        state.idle.drain(..).for_each(|thread| thread.unpark());
+    }
+
+    fn start_threads(self: &Arc<Self>, state: &mut State) {
+        while state.threads < self.threads_max(state).min(state.running.len() + state.queue.len()) {
+            let pool = self.clone();
+            if spawn_thread(self.server, &format!("-{}", self.name), move || pool.work()).is_err() {
+                // The next tick tries again.
+                return;
+            }
+            state.threads += 1;
+        }
+    }
+
+    fn threads_max(&self, state: &State) -> usize {
+        state.groups.clamp(1, self.size_max) + state.slow.min(REPLACED_MAX)
+    }
+
+    fn work(&self) {
+        let mut state = lock(&self.state);
+        let mut is_unused = false;
+        loop {
+            if let Some((group, task)) = state.queue.pop_front() {
+                let key = state.running.insert(Running { group, since: None, is_slow: false });
+                drop(state);
+                drop(catch_unwind(AssertUnwindSafe(task)));
+                state = lock(&self.state);
+                state.slow -= usize::from(state.running.try_remove(key).is_some_and(|task| task.is_slow));
+                is_unused = false;
+            } else if state.is_closed || state.threads > if is_unused { 1 } else { self.threads_max(&state) } {
+                state.threads -= 1;
+                return;
+            } else {
+                (state, is_unused) = self.wait(state);
+            }
+        }
+    }
+
+    /// Also returns whether the thread was not needed in that time. The only thread of a pool waits without a timer.
+    fn wait<'a>(&'a self, mut state: MutexGuard<'a, State>) -> (MutexGuard<'a, State>, bool) {
+        let this = thread::current();
+        let id = this.id();
+        let is_only = state.threads == 1;
+        state.idle.push(this);
+        drop(state);
+        if is_only {
+            thread::park()
+        } else {
+            thread::park_timeout(IDLE_MAX)
+        }
+        let mut state = lock(&self.state);
+        let is_unused = state.idle.extract_if(.., |thread| thread.id() == id).count() > 0;
+        (state, is_unused)
+    }
+}
+
+/// A state machine may also wait for its database.
+const COMPUTING_THREADS_MIN: usize = 4;
+
+const DISK_THREADS: usize = 16;
+
+const SLOW_AFTER: Duration = Duration::from_secs(1);
+
+const REPLACED_MAX: usize = 64;
+
+const IDLE_MAX: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{RwLock, mpsc};
+
+    use super::*;
+
+    #[test]
+    fn threads_that_hang_are_replaced_up_to_a_limit() {
+        let pool = Pool::new(NodeId(1), "test", 1);
+        let gate = Arc::new(RwLock::new(()));
+        let closed = gate.write().unwrap();
+        let (begin, begun) = mpsc::channel();
+        for group in (0..100).map(GroupId) {
+            let (gate, begin) = (gate.clone(), begin.clone());
+            pool.run(group, Box::new(move || drop((begin.send(()), gate.read()))));
+        }
+        drop(begin);
+        let now = Instant::now();
+        for threads in 1..=1 + REPLACED_MAX {
+            begun.recv().unwrap();
+            pool.tick(now, 100);
+            assert_eq!(lock(&pool.state).threads, threads);
+            pool.tick(now + 2 * SLOW_AFTER, 100);
+        }
+        assert_eq!(lock(&pool.state).threads, 1 + REPLACED_MAX);
+        drop(closed);
+        pool.close();
+        assert_eq!(begun.iter().count(), 99 - REPLACED_MAX);
+    }
+}

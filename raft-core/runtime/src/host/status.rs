@@ -1,0 +1,64 @@
+//! Sums over the groups of a host, for its status, its metrics and its log.
+
+use std::fmt;
+
+use metrics::gauge;
+use raft_core::GroupId;
+use raft_core::status::{Readiness, RoleName};
+use tracing::info;
+
+use super::inbox::HostShared;
+
+/// A summary of the open groups of a [`Host`](crate::Host).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HostStatus {
+    /// The number of open groups.
+    pub open: usize,
+    /// The number of groups that this server leads.
+    pub leading: usize,
+    /// The open groups that are not [ready](Readiness) on this server.
+    pub not_ready: Vec<GroupId>,
+}
+
+impl HostShared {
+    pub(super) fn status(&self) -> HostStatus {
+        let mut sum = HostStatus::default();
+        for (group, shared) in self.groups().iter_mut() {
+            let published = shared.status.borrow();
+            let status = Option::as_ref(&published);
+            sum.open += 1;
+            sum.leading += usize::from(status.is_some_and(|it| it.role == RoleName::Leader && it.fault.is_none()));
+            if status.is_none_or(|status| status.readiness != Readiness::Ready) {
+                sum.not_ready.push(group);
+            }
+        }
+        sum
+    }
+}
+
+impl HostStatus {
+    pub(super) fn report(&self) {
+        info!("{self}");
+        gauge!("raft_host_open_groups").set(self.open as f64);
+        gauge!("raft_host_led_groups").set(self.leading as f64);
+        gauge!("raft_host_unready_groups").set(self.not_ready.len() as f64);
+    }
+}
+
+/// For example `16 groups are open, this server leads 5, not ready: 3 7`.
+impl fmt::Display for HostStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} groups are open, this server leads {}", self.open, self.leading)?;
+        if !self.not_ready.is_empty() {
+            f.write_str(", not ready:")?;
+        }
+        self.not_ready.iter().take(NAMED_MAX).try_for_each(|group| write!(f, " {group}"))?;
+        match self.not_ready.len().saturating_sub(NAMED_MAX) {
+            0 => Ok(()),
+            more => write!(f, " and {more} more"),
+        }
+    }
+}
+
+const NAMED_MAX: usize = 8;
