@@ -18,7 +18,7 @@ use raft_core::{
     Bytes, Configuration, Digest, Entry, LogIndex, NodeId, Payload, StateMachine as _, Storage as _, Term,
 };
 use raft_kv::BlockLog;
-use raft_kv::log::{ClusterId, LogOptions, MemDisk, link};
+use raft_kv::log::{ClusterId, Genesis, LogOptions, MemDisk, link};
 
 mod wire;
 
@@ -146,7 +146,7 @@ fn appends(iterations: usize) -> Box<dyn FnMut()> {
     let disk = MemDisk::new().reserving();
     let members = Configuration::new([NodeId(1)]);
     let options = LogOptions { segment_bytes: 8 << 20, ..LogOptions::default() };
-    let mut log = BlockLog::create(disk, ClusterId([1; 16]), members, Incarnation(1), options).unwrap();
+    let mut log = BlockLog::create(disk, Genesis::new(ClusterId([1; 16]), members), Incarnation(1), options).unwrap();
     let mut hash = log.block(LogIndex(0)).unwrap().hash;
     let payload: Bytes = block(1, 256);
     let write = |index: u64| {

@@ -7,7 +7,7 @@ use raft_core::error::StorageError;
 use raft_core::storage::{HardState, Incarnation, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
 use raft_kv::BlockLog;
-use raft_kv::log::{ClusterId, LogOptions, MemDisk, OpenError};
+use raft_kv::log::{ClusterId, Genesis, LogOptions, MemDisk, OpenError};
 
 pub type Files = BTreeMap<String, Vec<u8>>;
 
@@ -19,7 +19,7 @@ pub fn members() -> Configuration {
 
 pub fn open(files: Files) -> Result<BlockLog<MemDisk>, OpenError> {
     let cluster = ClusterId::from_name("fuzz");
-    BlockLog::open_or_create(MemDisk::from_files(files), cluster, members(), Incarnation(7), OPTIONS)
+    BlockLog::open_or_create(MemDisk::from_files(files), Genesis::new(cluster, members()), Incarnation(7), OPTIONS)
 }
 
 /// Everything that can be read from a log.

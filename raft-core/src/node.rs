@@ -294,6 +294,7 @@ impl<S: Storage> Node<S> {
     fn on_tick(&mut self) -> Result<(), Fault> {
         self.now = self.now.saturating_add(1);
         self.disk.tick(self.gate.is_idle());
+        self.disk.set_queue_position(if self.gate.is_idle() { None } else { self.storage.queue_position() });
         self.tick_forwarded_reads();
         self.tick_discovery();
         self.tick_receiving();

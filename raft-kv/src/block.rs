@@ -5,18 +5,21 @@
 //! `height` and `term` have 8 bytes each, `kind` has 1. Numbers are little-endian. All fields before the payload have a
 //! fixed width, so two different blocks never hash the same bytes.
 //!
-//! The payload of block 0, the genesis, is the cluster's id and initial configuration. Every later hash depends on it,
-//! so the chains of two clusters have no block in common (fault N3).
+//! The payload of block 0, the genesis, is the cluster's id, the group and its initial configuration. Every later hash depends
+//! on it, so the chains of two clusters or groups have no block in common (fault N3).
 
 use core::fmt;
 
 use bytes::Bytes;
-use raft_core::{Configuration, Digest, Entry, LogIndex, Payload, Term};
+use raft_core::{Configuration, Digest, Entry, GroupId, LogIndex, Payload, Term};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 /// The kind of block 0.
 pub const GENESIS_KIND: u8 = 255;
+
+/// Precedes the group in block 0. A configuration begins with its number of voters, which is never as large.
+const GROUP_TAG: [u8; 4] = [0xff; 4];
 
 /// Identifies a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -28,6 +31,8 @@ pub struct ClusterId(pub [u8; 16]);
 pub struct Genesis {
     /// The cluster.
     pub cluster: ClusterId,
+    /// The group.
+    pub group: GroupId,
     /// The initial configuration.
     pub configuration: Configuration,
 }
@@ -72,6 +77,12 @@ impl ClusterId {
 }
 
 impl Genesis {
+    /// The genesis of group 0.
+    #[must_use]
+    pub const fn new(cluster: ClusterId, configuration: Configuration) -> Self {
+        Self { cluster, group: GroupId(0), configuration }
+    }
+
     /// Block 0.
     #[must_use]
     pub fn block(&self) -> Block {
@@ -81,17 +92,26 @@ impl Genesis {
         Block { height, term, kind, prev_hash, hash: prev_hash.link(height, term, kind, &payload), payload }
     }
 
-    /// The cluster id's 16 bytes, then the configuration's [`to_bytes`](Configuration::to_bytes).
+    /// The cluster id's 16 bytes, a tag and the group unless that is 0, and the configuration's [`to_bytes`](Configuration::to_bytes).
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        [&self.cluster.0[..], &self.configuration.to_bytes()].concat()
+        let group = match self.group {
+            GroupId(0) => Vec::new(),
+            GroupId(id) => [&GROUP_TAG[..], &id.to_le_bytes()].concat(),
+        };
+        [&self.cluster.0[..], &group, &self.configuration.to_bytes()].concat()
     }
 
     /// Decodes [`to_bytes`](Self::to_bytes).
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (cluster, rest) = bytes.split_first_chunk::<16>()?;
-        Some(Self { cluster: ClusterId(*cluster), configuration: Configuration::from_bytes(rest)? })
+        let (group, rest) = match rest.strip_prefix(&GROUP_TAG) {
+            Some(tagged) => tagged.split_first_chunk().filter(|(id, _)| **id != [0; 8])?,
+            None => (&[0; 8], rest),
+        };
+        let group = GroupId(u64::from_le_bytes(*group));
+        Some(Self { cluster: ClusterId(*cluster), group, configuration: Configuration::from_bytes(rest)? })
     }
 }
 
@@ -119,6 +139,9 @@ impl fmt::Display for ClusterId {
 
 impl fmt::Display for Genesis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.group != GroupId(0) {
+            write!(f, "group {} of ", self.group.0)?;
+        }
         write!(f, "cluster {} with servers {}", self.cluster, self.configuration)
     }
 }
@@ -148,7 +171,7 @@ mod tests {
 
     fn genesis(name: &str, voters: &[u32]) -> Genesis {
         let configuration = Configuration::new(voters.iter().copied().map(NodeId));
-        Genesis { cluster: ClusterId::from_name(name), configuration }
+        Genesis::new(ClusterId::from_name(name), configuration)
     }
 
     /// The expected values come from Python's hashlib.
@@ -183,10 +206,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_genesis_can_be_decoded(name in ".{0,8}", lists in prop::array::uniform3(prop::collection::vec(0_u32..9, 1..5))) {
+        fn a_genesis_can_be_decoded(name in ".{0,8}", group in 0_u64..3, lists in prop::array::uniform3(prop::collection::vec(0_u32..9, 1..5))) {
             let [voters, outgoing, learners] = lists.map(|ids| ids.into_iter().map(NodeId).collect::<Vec<_>>());
             let configuration = Configuration::joint(voters, outgoing, learners);
-            let genesis = Genesis { cluster: ClusterId::from_name(&name), configuration };
+            let genesis = Genesis { cluster: ClusterId::from_name(&name), group: GroupId(group), configuration };
             prop_assert_eq!(Genesis::from_bytes(&genesis.to_bytes()), Some(genesis));
         }
 

@@ -56,7 +56,7 @@ use raft_core::error::StorageError;
 use raft_core::storage::{HardState, Incarnation, SnapshotMeta, Write, WriteId};
 use raft_core::{Configuration, Digest, Entry, LogIndex, Storage, Term};
 
-use crate::block::{Block, ClusterId, Genesis, link};
+use crate::block::{Block, Genesis, link};
 use crate::disk::{Disk, DiskError, FileDisk, FileOperation};
 
 mod archive;
@@ -87,6 +87,7 @@ use contents::Contents;
 use frame::{BlockHeader, SEGMENT_HEADER_LEN};
 use free_space::FreeSpace;
 use reclaim::PendingReclaim;
+pub(crate) use repair::belongs_to_log;
 use seal::{LogEnd, SEAL, Seal, StoredSeal};
 pub(crate) use segments::RECEIVING;
 use segments::{Segment, Segments, is_snapshot, segment_name, segment_number};
@@ -95,8 +96,9 @@ use write::PendingWrite;
 /// Options of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogOptions {
-    /// Full length of a segment in bytes; 64 MiB by default. The first segment has at most 4 MiB, and each further one twice
+    /// Full length of a segment in bytes; 64 MiB by default. The first segment has at most 64 KiB, and each further one twice
     /// as much. A longer write gets a longer segment. On a small device, a segment has at most a sixteenth of its capacity.
+    /// The groups of a host share this length, unless their logs are longer than their shares.
     pub segment_bytes: u64,
     /// Whether segments that a snapshot covers move to the directory `archive` instead of being deleted.
     pub archive: bool,
@@ -133,7 +135,7 @@ pub struct BlockLog<D> {
     removed_tail_bytes: u64,
     received_snapshots: u64,
     free_space: FreeSpace,
-    poisoned: Option<String>,
+    poisoned: Option<StorageError>,
     buffer: Vec<u8>,
 }
 
@@ -153,15 +155,13 @@ impl<D: Disk> BlockLog<D> {
     /// The directory already contains a log, or writing failed.
     pub fn create(
         mut disk: D,
-        cluster: ClusterId,
-        configuration: Configuration,
+        genesis: Genesis,
         incarnation: Incarnation,
         options: LogOptions,
     ) -> Result<Self, OpenError> {
         if holds_log(&disk) {
             return Err(OpenError::Exists { place: disk.place() });
         }
-        let genesis = Genesis { cluster, configuration };
         let bytes = recovery::first_segment_bytes(&genesis, incarnation).ok_or_else(|| write::too_long(&disk))?;
         let file = segment_name(1);
         disk.settle(&[
@@ -178,15 +178,9 @@ impl<D: Disk> BlockLog<D> {
     /// durable and sealed when this returns.
     ///
     /// # Errors
-    /// The directory has no log, a log of another cluster, initial configuration or format version, or one that
+    /// The directory has no log, a log of another cluster, group, initial configuration or format version, or one that
     /// is damaged or cannot be read. Nothing was changed.
-    pub fn open(
-        mut disk: D,
-        cluster: ClusterId,
-        configuration: Configuration,
-        options: LogOptions,
-    ) -> Result<Self, OpenError> {
-        let genesis = Genesis { cluster, configuration };
+    pub fn open(mut disk: D, genesis: Genesis, options: LogOptions) -> Result<Self, OpenError> {
         restore::check_not_restoring(&disk)?;
         let found = recovery::recover(&disk, &genesis)?.ok_or_else(|| OpenError::Missing { place: disk.place() })?;
         found.repair_tail(&mut disk)?;
@@ -203,12 +197,10 @@ impl<D: Disk> BlockLog<D> {
     /// As for [`create`](Self::create) and [`open`](Self::open).
     pub fn open_or_create(
         mut disk: D,
-        cluster: ClusterId,
-        configuration: Configuration,
+        genesis: Genesis,
         new: Incarnation,
         options: LogOptions,
     ) -> Result<Self, OpenError> {
-        let genesis = Genesis { cluster, configuration };
         restore::check_not_restoring(&disk)?;
         if recovery::is_torn_creation(&disk, &genesis)? {
             raft_core::mark!(TornFoundingCut);
@@ -220,12 +212,7 @@ impl<D: Disk> BlockLog<D> {
             let files = seal.into_iter().chain([first.as_str()]);
             disk.settle(&files.map(|file| FileOperation::Remove { file }).collect::<Vec<_>>())?;
         }
-        let Genesis { cluster, configuration } = genesis;
-        if holds_log(&disk) {
-            Self::open(disk, cluster, configuration, options)
-        } else {
-            Self::create(disk, cluster, configuration, new, options)
-        }
+        if holds_log(&disk) { Self::open(disk, genesis, options) } else { Self::create(disk, genesis, new, options) }
     }
 
     /// Seals the log, all of which must be durable.
@@ -362,8 +349,8 @@ impl<D: Disk> BlockLog<D> {
 }
 
 impl BlockLog<FileDisk> {
-    /// Checks that nobody has deleted, replaced or truncated the log's files (fault D12). Reading them would not show
-    /// it, because they are open.
+    /// Checks that nobody has deleted, replaced or truncated the log's files (fault D12). Reading an open file would not
+    /// show it.
     ///
     /// # Errors
     /// [`DiskError::NoFile`] or [`DiskError::PastEnd`] for such a file. Any other error says nothing about it.
@@ -463,6 +450,10 @@ impl<D: Disk> Storage for BlockLog<D> {
             self.seal(commit_index);
         }
         Ok(self.persisted)
+    }
+
+    fn queue_position(&self) -> Option<u64> {
+        self.disk.queue_position()
     }
 
     fn has_free_space(&self) -> bool {

@@ -31,8 +31,8 @@ mod lock;
 mod mem;
 mod read_only;
 
-pub use file::FileDisk;
-pub(crate) use file::create_dir;
+pub(crate) use file::{DELETED, GROUPS, create_dir};
+pub use file::{FileDisk, HostDirectory};
 pub(crate) use lock::LOCK_NAME;
 pub use mem::MemDisk;
 pub(crate) use read_only::ReadOnlyDisk;
@@ -116,10 +116,25 @@ pub trait Disk {
         false
     }
 
-    /// Whether the device has this number of free bytes, as far as is known.
+    /// Whether the device has this number of free bytes beside the submitted writes of all groups, as far as is known.
     fn has_space_for(&self, bytes: u64) -> bool {
         let _ = bytes;
         true
+    }
+
+    /// The free bytes at the last [`has_space_for`](Self::has_space_for), less the later writes of all groups. Needs no system call.
+    fn unclaimed_bytes(&self) -> u64 {
+        u64::MAX
+    }
+
+    /// The number of groups that share the device; at least 1.
+    fn groups(&self) -> u64 {
+        1
+    }
+
+    /// See [`Storage::queue_position`](raft_core::Storage::queue_position).
+    fn queue_position(&self) -> Option<u64> {
+        None
     }
 
     /// The size of the device in bytes, or `u64::MAX` if it is unknown.
@@ -220,4 +235,11 @@ impl From<DiskError> for StorageError {
             other => Self::Io { what: other.to_string() },
         }
     }
+}
+
+/// Empties the buffer of a write. The groups of a host share the capacity that is kept for later writes.
+pub(crate) fn clear_buffer(buffer: &mut Vec<u8>, groups: u64) {
+    const BYTES_KEPT: u64 = 4 << 20;
+    buffer.clear();
+    buffer.shrink_to(usize::try_from(BYTES_KEPT / groups.max(1)).unwrap_or(0));
 }

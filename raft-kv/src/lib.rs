@@ -41,7 +41,7 @@ pub use machine::KvMachine;
 pub mod log {
     pub use crate::block::{Block, ClusterId, GENESIS_KIND, Genesis, link};
     pub use crate::block_log::{LogOptions, OpenError, ScrubOutcome, inspect, repair, scrub};
-    pub use crate::disk::{Disk, DiskError, FileDisk, FileOperation, MemDisk};
+    pub use crate::disk::{Disk, DiskError, FileDisk, FileOperation, HostDirectory, MemDisk};
 }
 
 /// The commands, queries and replies of a [`KvMachine`], and their limits.

@@ -1,55 +1,84 @@
-//! The default storage of a server: a block log in a directory, which is checked in the background (`files/scrub.rs`)
+//! The default storage of a server: a block log per group, which is checked in the background (`files/scrub.rs`)
 //! and repaired after damage (`files/damaged.rs`).
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raft_core::error::StorageError;
 use raft_core::recovery::{DamagedStorage, FormerMembership};
-use raft_core::{LogIndex, Storage as _};
+use raft_core::{GroupId, LogIndex, Storage as _};
 use raft_kv::BlockLog;
-use raft_kv::log::{ClusterId, DiskError, FileDisk, Genesis, LogOptions, OpenError, repair};
-use raft_runtime::{Cause, OpenStorage, StorageContext};
-use tracing::{info, warn};
+use raft_kv::log::inspect::Inspection;
+use raft_kv::log::{ClusterId, DiskError, FileDisk, Genesis, HostDirectory, LogOptions, OpenError, repair};
+use raft_runtime::{Cause, HostStorage, OpenStorage, StorageContext, StoredGroups};
+use tracing::{debug, info, warn};
 
 mod damaged;
 mod scrub;
 
 use damaged::DamagedFiles;
-use scrub::Scrubber;
+use scrub::{GroupScrub, Scrubber};
 
 /// A [`BlockLog`] in a directory. A server with this storage repairs its damaged files from the other servers.
+///
+/// Each group except group 0 has a log of its own in `groups/ID`, below that directory.
 #[derive(Debug)]
 pub struct BlockFiles {
     /// The directory. It is created if it does not exist. Only the owner can read the files.
     pub dir: PathBuf,
     /// Options of the log.
     pub log: LogOptions,
-    /// Rate at which the files are checked for damage in the background; 0 disables this. Default: 4.
+    /// Rate at which the files of all groups are checked for damage in the background; 0 disables this. Default: 4.
     pub scrub_mib_per_second: u32,
-    scrubber: Option<Scrubber>,
+    /// `None` without a host: the directory is then locked only while the log is open.
+    host: Option<Arc<HostDirectory>>,
+    scrubber: Arc<Scrubber>,
+    /// The group that was opened last.
+    group: GroupId,
+    scrub: Option<GroupScrub>,
 }
 
 impl BlockFiles {
     /// The directory is created if it does not exist. Only the owner can read its files.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
-        Self { log: LogOptions::default(), scrub_mib_per_second: 4, dir: dir.into(), scrubber: None }
+        Self {
+            log: LogOptions::default(),
+            scrub_mib_per_second: 4,
+            dir: dir.into(),
+            host: None,
+            scrubber: Arc::default(),
+            group: GroupId(0),
+            scrub: None,
+        }
+    }
+
+    pub(crate) fn host_directory(&self) -> Result<Arc<HostDirectory>, OpenError> {
+        self.host.clone().map_or_else(|| HostDirectory::open(&self.dir), Ok).map_err(OpenError::Disk)
+    }
+
+    fn group_dir(&self) -> PathBuf {
+        HostDirectory::group_dir(&self.dir, self.group)
     }
 
     fn open_log(&self, context: &StorageContext) -> Result<BlockLog<FileDisk>, OpenError> {
+        let dir = self.group_dir();
+        let place = dir.display().to_string();
+        // The log would refuse too, but only after temporary files are deleted, or an interrupted reset is repeated.
+        if let Some(found) = Inspection::genesis_of(&dir).filter(|found| found.group != self.group) {
+            return Err(OpenError::OtherGroup { place, found: found.group, expected: self.group });
+        }
         let waker = context.waker.clone();
-        let disk = FileDisk::open(&self.dir, move || waker.wake_by_ref()).map_err(OpenError::Disk)?;
+        let disk = self.host_directory()?.disk(self.group, move || waker.wake_by_ref()).map_err(OpenError::Disk)?;
         // Checked while the directory is locked: another process may have been resetting it until now.
         if repair::is_reset_pending(&disk) {
-            let (place, what) = (self.dir.display().to_string(), "a reset was interrupted".into());
-            return Err(StorageError::Damaged { place, what }.into());
+            return Err(StorageError::Damaged { place, what: "a reset was interrupted".into() }.into());
         }
-        let Genesis { cluster, configuration } = genesis(context);
-        BlockLog::open_or_create(disk, cluster, configuration, context.incarnation, self.log)
+        BlockLog::open_or_create(disk, genesis(context), context.incarnation, self.log)
     }
 
     fn describe(&self, log: &BlockLog<FileDisk>, context: &StorageContext) {
-        let (dir, last) = (self.dir.display(), log.last_index());
+        let (dir, last) = (log.disk().dir().display(), log.last_index());
         if last == LogIndex(0) && !context.join && log.hard_state().is_ok_and(|state| state.lineage.is_known()) {
             info!(
                 "has reached a cluster with data before, and creates no other. If that cluster is gone for good, delete {dir}"
@@ -59,14 +88,34 @@ impl BlockFiles {
             let advice = "this is normal after a crash during a write; otherwise check the disk";
             warn!("removed {bytes} invalid bytes after block {last} from the end of the log: {advice}");
         }
-        info!("files in {dir} ({})", contents(log));
+        match self.group {
+            GroupId(0) => info!("files in {dir} ({})", contents(log)),
+            _ => debug!("files in {dir} ({})", contents(log)),
+        }
     }
 }
 
 /// Copies the options only.
 impl Clone for BlockFiles {
     fn clone(&self) -> Self {
-        Self { dir: self.dir.clone(), scrubber: None, ..*self }
+        Self { log: self.log, scrub_mib_per_second: self.scrub_mib_per_second, ..Self::new(&self.dir) }
+    }
+}
+
+impl HostStorage for BlockFiles {
+    type Group = Self;
+
+    fn open(&mut self) -> Result<StoredGroups, Cause> {
+        let host = self.host.insert(self.host_directory()?);
+        Ok(StoredGroups { stored: host.stored_groups(), deleted: host.deleted_groups()? })
+    }
+
+    fn group(&self, group: GroupId) -> Self {
+        Self { host: self.host.clone(), scrubber: Arc::clone(&self.scrubber), group, ..self.clone() }
+    }
+
+    fn delete(&self, group: GroupId) -> Result<(), Cause> {
+        Ok(self.host_directory()?.delete(group)?)
     }
 }
 
@@ -74,18 +123,19 @@ impl OpenStorage for BlockFiles {
     type Storage = BlockLog<FileDisk>;
 
     fn open(&mut self, context: &StorageContext) -> Result<Self::Storage, Cause> {
-        if !context.join && !context.configuration.is_member(context.id) && !self.dir.exists() {
+        self.group = context.group;
+        if !context.join && !context.configuration.is_member(context.id) && !self.group_dir().exists() {
             // The replica would refuse too, but only after the files are created.
             return Err(raft_core::error::StartError::NoMember { id: context.id }.into());
         }
-        self.scrubber = None;
+        self.scrub = None;
         let log = self.open_log(context).map_err(cause)?;
         self.describe(&log, context);
         Ok(log)
     }
 
     fn close(&mut self, log: &mut Self::Storage) {
-        self.scrubber = None;
+        self.scrub = None;
         let start = Instant::now();
         // After an error, the disk accepts no more writes.
         while !log.poll_sealed().unwrap_or(true) && start.elapsed() < SEAL_MAX {
@@ -97,11 +147,14 @@ impl OpenStorage for BlockFiles {
         if self.scrub_mib_per_second == 0 {
             return Ok(None);
         }
-        self.scrubber.get_or_insert_with(|| Scrubber::start(self.dir.clone(), self.scrub_mib_per_second)).poll(log)
+        self.scrub
+            .get_or_insert_with(|| self.scrubber.add(log.disk().dir().into(), self.scrub_mib_per_second))
+            .poll(log)
     }
 
     fn open_damaged(&mut self, context: &StorageContext) -> Result<Option<Box<dyn DamagedStorage + Send>>, Cause> {
-        let files = DamagedFiles::lock(self.dir.clone(), genesis(context), context.incarnation, self.log);
+        let host = self.host_directory().map_err(cause)?;
+        let files = DamagedFiles::lock(host, genesis(context), context.incarnation, self.log);
         Ok(Some(Box::new(files.map_err(cause)?)))
     }
 
@@ -110,7 +163,7 @@ impl OpenStorage for BlockFiles {
     }
 
     fn rejoined(&mut self, former: FormerMembership) -> Result<(), Cause> {
-        Ok(repair::rejoined(&self.dir, former)?)
+        Ok(repair::rejoined(&self.group_dir(), former)?)
     }
 
     fn begin_restore(&mut self, context: &StorageContext) -> Result<Self::Storage, Cause> {
@@ -123,7 +176,11 @@ impl OpenStorage for BlockFiles {
 }
 
 fn genesis(context: &StorageContext) -> Genesis {
-    Genesis { cluster: ClusterId::from_name(&context.cluster), configuration: context.configuration.clone() }
+    Genesis {
+        cluster: ClusterId::from_name(&context.cluster),
+        group: context.group,
+        configuration: context.configuration.clone(),
+    }
 }
 
 /// The server recognizes the errors that it can overcome by the type `StorageError`.

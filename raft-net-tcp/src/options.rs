@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use raft_core::{Configuration, LogIndex, NodeId, StateMachine, Storage as _};
 use raft_kv::BlockLog;
-use raft_kv::log::{ClusterId, FileDisk, OpenError};
+use raft_kv::log::{ClusterId, Genesis, OpenError};
 use raft_runtime::{BackupError, Raft, RaftOptions, Replicated, ServerError, configuration_in_backup};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
@@ -107,9 +107,14 @@ impl Options {
     }
 
     fn newest_configuration(&self) -> Result<Configuration, OpenError> {
-        let disk = FileDisk::open(&self.files.dir, || ()).map_err(OpenError::Disk)?;
+        let disk = self.files.host_directory()?.disk(self.raft.group, || ()).map_err(OpenError::Disk)?;
         let initial = Configuration::new(self.raft.members.iter().map(|(id, _)| *id));
-        let log = BlockLog::open(disk, ClusterId::from_name(&self.raft.cluster), initial, self.files.log)?;
+        let genesis = Genesis {
+            cluster: ClusterId::from_name(&self.raft.cluster),
+            group: self.raft.group,
+            configuration: initial,
+        };
+        let log = BlockLog::open(disk, genesis, self.files.log)?;
         let newest = log.configurations()?.pop().map(|(_, newest)| newest);
         Ok(newest.unwrap_or(log.snapshot_meta()?.configuration))
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use raft_core::storage::{Incarnation, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage as _, Term};
 use raft_kv::BlockLog;
-use raft_kv::log::{ClusterId, FileDisk, LogOptions};
+use raft_kv::log::{ClusterId, FileDisk, Genesis, LogOptions};
 use serde_json::Value;
 
 use crate::support::{Cluster, ProgramOutput, program, run_program, wait_until};
@@ -29,7 +29,7 @@ fn log_with(archive: bool, received: Option<u64>, committed: u64) -> tempfile::T
     let disk = FileDisk::open(dir.path(), || ()).unwrap();
     let (members, options) = (Configuration::new([NodeId(1)]), LogOptions { segment_bytes: 2000, archive });
     let id = ClusterId::from_name("chain");
-    let mut log = BlockLog::create(disk, id, members.clone(), Incarnation(1), options).unwrap();
+    let mut log = BlockLog::create(disk, Genesis::new(id, members.clone()), Incarnation(1), options).unwrap();
     let mut last = 0;
     let mut write = |log: &mut BlockLog<FileDisk>, op| {
         last += 1;
@@ -61,7 +61,7 @@ fn log_with(archive: bool, received: Option<u64>, committed: u64) -> tempfile::T
     log.into_disk().shutdown().unwrap();
     // Opening the log deletes the segments that the snapshot covers.
     let disk = FileDisk::open(dir.path(), || ()).unwrap();
-    BlockLog::open(disk, id, members, options).unwrap().into_disk().shutdown().unwrap();
+    BlockLog::open(disk, Genesis::new(id, members), options).unwrap().into_disk().shutdown().unwrap();
     dir
 }
 

@@ -7,7 +7,7 @@ use raft_core::machine::Position;
 use raft_core::replica::Commands;
 use raft_core::storage::{SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Configuration, LogIndex, NodeId, StateMachine as _, Storage as _};
-use raft_kv::log::{ClusterId, FileDisk, LogOptions};
+use raft_kv::log::{ClusterId, FileDisk, Genesis, LogOptions};
 use raft_kv::store::KvCommand;
 use raft_kv::{BlockLog, KvMachine};
 use raft_typed::session::Sessions;
@@ -228,7 +228,8 @@ fn alter_state(cluster: &Cluster, id: u16) {
     let disk = FileDisk::open(cluster.server_dir(id), || {}).unwrap();
     let initial_members = Configuration::new((1..=3).map(NodeId));
     let mut log =
-        BlockLog::open(disk, ClusterId::from_name("example"), initial_members, LogOptions::default()).unwrap();
+        BlockLog::open(disk, Genesis::new(ClusterId::from_name("example"), initial_members), LogOptions::default())
+            .unwrap();
     let mut machine = Sessions::<KvMachine>::default();
     for block in log.blocks(LogIndex(1)).map(Result::unwrap) {
         for (command, number) in Commands::of(&block.payload).zip(0..).filter(|_| block.kind == 1) {

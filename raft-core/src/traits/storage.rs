@@ -49,7 +49,7 @@ pub use mem::MemStorage;
 ///    * [`Damaged`](StorageError::Damaged) if the bytes are not those that were written.
 /// 5. **Failures are final.** After a failed write or sync, [`write`](Self::write) and `persisted` always return
 ///    [`StorageError::Poisoned`]. Never retry a failed sync: the kernel may have dropped the pages, and then it reports
-///    success (fault D3).
+///    success (fault D3). If the write found its file deleted, they may return `Damaged` instead, so that a repair follows.
 /// 6. **Snapshots arrive in chunks and are installed atomically.**
 ///    * A chunk either continues the previous one, or begins a snapshot at offset 0 and replaces an unfinished one. The
 ///      new snapshot covers more entries than the installed one.
@@ -145,6 +145,13 @@ pub trait Storage {
     /// chain.
     fn link(&self, prev: &Digest, entry: &Entry) -> Option<Digest> {
         let _ = (prev, entry);
+        None
+    }
+
+    /// If the groups of a host share their writer threads, and this storage waits for one: the number of groups that wait before it.
+    /// While that number falls, other writes complete, and the disk does not count as stalled (fault E14). Called once per tick
+    /// while a write is in progress. Default: `None`.
+    fn queue_position(&self) -> Option<u64> {
         None
     }
 

@@ -20,12 +20,12 @@
 //!
 //! ```
 //! use raft_kv::BlockLog;
-//! use raft_kv::log::{ClusterId, LogOptions};
+//! use raft_kv::log::{ClusterId, Genesis, LogOptions};
 //! use raft_sim::{SimDisk, StorageConfig, kv_simulation};
 //!
 //! fn open_with_archive(disk: SimDisk, config: &StorageConfig) -> Result<BlockLog<SimDisk>, String> {
 //!     let options = LogOptions { segment_bytes: config.segment_bytes, archive: true };
-//!     BlockLog::open_or_create(disk, ClusterId([1; 16]), config.configuration.clone(), config.incarnation, options)
+//!     BlockLog::open_or_create(disk, Genesis::new(ClusterId([1; 16]), config.configuration.clone()), config.incarnation, options)
 //!         .map_err(|error| error.to_string())
 //! }
 //!

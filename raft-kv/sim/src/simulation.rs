@@ -2,7 +2,7 @@ use raft_core::machine::Position;
 use raft_core::{LogIndex, NodeId, StateMachine as _, Term};
 use raft_core_sim::plan::RunPlan;
 use raft_core_sim::{Report, Simulation, StorageConfig};
-use raft_kv::log::{ClusterId, LogOptions};
+use raft_kv::log::{ClusterId, Genesis, LogOptions};
 use raft_kv::store::{HistoryLimits, KvCommand, Operation};
 use raft_kv::{BlockLog, KvMachine};
 use raft_typed::session::{SessionLimits, Sessions};
@@ -69,7 +69,7 @@ pub fn run_plan(plan: RunPlan, with_trace: bool) -> Report {
 pub fn open_block_log(disk: SimDisk, config: &StorageConfig) -> Result<BlockLog<SimDisk>, String> {
     let StorageConfig { configuration, incarnation, segment_bytes, .. } = config;
     let options = LogOptions { segment_bytes: *segment_bytes, archive: false };
-    BlockLog::open_or_create(disk, CLUSTER, configuration.clone(), *incarnation, options)
+    BlockLog::open_or_create(disk, Genesis::new(CLUSTER, configuration.clone()), *incarnation, options)
         .map_err(|error| error.to_string())
 }
 

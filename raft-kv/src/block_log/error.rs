@@ -1,5 +1,6 @@
 //! Errors of opening a log.
 
+use raft_core::GroupId;
 use raft_core::error::StorageError;
 
 use crate::block::Genesis;
@@ -22,6 +23,18 @@ pub enum OpenError {
         found: Box<Genesis>,
         /// Requested genesis.
         expected: Box<Genesis>,
+    },
+    /// The directory belongs to another group (fault N3).
+    #[error(
+        "{place} contains the log of group {found}, not of group {expected}: move it back to the directory of its group"
+    )]
+    OtherGroup {
+        /// The directory.
+        place: String,
+        /// Group of the log.
+        found: GroupId,
+        /// Requested group.
+        expected: GroupId,
     },
     /// There is no log.
     #[error("{place} contains no log: check that this is the directory of one server, such as data/server-1")]
@@ -67,6 +80,15 @@ pub enum OpenError {
     /// A file cannot be read or written.
     #[error(transparent)]
     Disk(DiskError),
+}
+
+impl OpenError {
+    pub(super) fn other_genesis(place: String, found: &Genesis, expected: &Genesis) -> Self {
+        if found.group != expected.group {
+            return Self::OtherGroup { place, found: found.group, expected: expected.group };
+        }
+        Self::OtherGenesis { place, found: Box::new(found.clone()), expected: Box::new(expected.clone()) }
+    }
 }
 
 impl From<DiskError> for OpenError {

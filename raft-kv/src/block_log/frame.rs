@@ -465,7 +465,7 @@ mod tests {
             };
             let checkpoint = Checkpoint {
                 incarnation: Incarnation(height),
-                genesis: Genesis { cluster: crate::log::ClusterId([5; 16]), configuration },
+                genesis: Genesis::new(crate::log::ClusterId([5; 16]), configuration),
                 hard_state: HardState { current_term: Term(height), voted_for: vote.map(NodeId), lineage: LineageId(!height), has_joined: count == 1 },
                 last: BlockRef { height: LogIndex(height), term: Term(8), hash: Digest([9; 32]) },
                 snapshot: (count > 0).then_some(meta),

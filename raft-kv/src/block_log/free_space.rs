@@ -9,8 +9,10 @@
 //! server then refuses commands before any write fails: the reserve is for terms, votes, membership changes, and
 //! entries that have already been accepted.
 //!
-//! The first segments are short, so that a small log takes little space. Their reserve is at most half of their length. While a part
-//! of the reserve is not preallocated, the disk also counts as full if the device lacks that part.
+//! The first segments are short, so that a small log takes little space. They cannot hold the reserve. While a part of the reserve is
+//! not preallocated, the disk also counts as full if the device lacks that part, beside the accepted writes of all groups.
+//!
+//! While other groups exist, a log or a new snapshot grows only as long as it leaves as much space free as it takes.
 //!
 //! The state stops growing much earlier (fault D17): the device must have space for a snapshot, even after it has allocated both
 //! segments. The log then has at least a quarter of a segment for deletes.
@@ -31,46 +33,49 @@ const SNAPSHOT_MARGIN_DIVISOR: u64 = 8;
 /// Compaction frees only whole segments, so a small device gets short ones.
 const SEGMENTS_PER_DEVICE_MIN: u64 = 16;
 
-/// Half of it holds the largest command of the store. Each further segment is twice as long, up to [`LogOptions::segment_bytes`].
-const FIRST_SEGMENT_BYTES: u64 = 4 << 20;
+/// Each further segment is twice as long, up to the full length.
+const FIRST_SEGMENT_BYTES: u64 = 64 << 10;
+
+/// The reserve of a short segment holds the largest command of the store.
+const SHORT_RESERVE_BYTES: u64 = 2 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct FreeSpace {
     segment_file_len: u64,
+    /// The full length of a segment, as of the beginning of the last one.
+    full_len: u64,
     /// The length of the spare that exists or was requested; 0 if there is none.
     spare_len: u64,
     spare_requested: bool,
-    /// Whether the device lacked the unallocated part of the reserve at the last check.
+    /// The free bytes that the device must have for a command, as of the last check.
+    needed_bytes: u64,
+    /// Whether the device lacked them then.
     lacks_reserve: bool,
+    /// The size of the unfinished snapshot.
+    pub(super) snapshot_bytes: u64,
 }
 
 impl LogOptions {
     pub(super) fn fitted_to(self, disk: &impl Disk) -> Self {
-        let longest = (disk.capacity() / SEGMENTS_PER_DEVICE_MIN).max(FIRST_SEGMENT_BYTES);
+        let longest = (disk.capacity() / SEGMENTS_PER_DEVICE_MIN).max(2 * SHORT_RESERVE_BYTES);
         Self { segment_bytes: self.segment_bytes.min(longest), ..self }
-    }
-
-    /// The length of the segment with this number.
-    pub(super) fn segment_len(self, number: u64) -> u64 {
-        let doublings = u32::try_from(number.saturating_sub(1)).unwrap_or(u32::MAX);
-        FIRST_SEGMENT_BYTES.saturating_mul(2_u64.saturating_pow(doublings)).min(self.segment_bytes)
     }
 }
 
 impl<D: Disk> BlockLog<D> {
     pub(super) fn has_space_for_commands(&self) -> bool {
-        !(self.free_space.lacks_reserve || self.disk.lacks_space()) || self.unallocated_reserve() == 0
+        // Other groups may have claimed the space since the last check.
+        let lacks_reserve = self.free_space.lacks_reserve || self.disk.unclaimed_bytes() < self.free_space.needed_bytes;
+        !(lacks_reserve || self.disk.lacks_space()) || self.needed_for_commands() == 0
     }
 
     pub(super) fn has_space_beside_snapshot(&self, bytes: u64) -> bool {
-        let segment = self.options.segment_bytes;
         let is_preparing = self.has_or_expects_spare() && !self.disk.holds(SPARE);
         let preparing = if is_preparing { self.free_space.spare_len } else { 0 };
         let reserve = self.unallocated_reserve().saturating_sub(preparing);
-        let margin = (segment / SNAPSHOT_MARGIN_DIVISOR).saturating_add(preparing).saturating_add(reserve);
-        // The device may not have counted these chunks yet.
-        let queued: u64 = self.pending_writes.iter().map(|write| write.chunk_bytes).sum();
-        self.disk.has_space_for(bytes.saturating_add(queued).saturating_add(margin))
+        let margin = (self.free_space.full_len / SNAPSHOT_MARGIN_DIVISOR).saturating_add(reserve);
+        let for_others = self.left_for_others(self.free_space.snapshot_bytes.saturating_add(bytes));
+        self.disk.has_space_for(bytes.saturating_add(margin).saturating_add(for_others))
     }
 
     /// Counts two segments of full length whether they are allocated or not, so that allocating one does not change the result.
@@ -78,10 +83,12 @@ impl<D: Disk> BlockLog<D> {
         let segment = self.options.segment_bytes;
         let spare = if self.has_or_expects_spare() { self.free_space.spare_len } else { 0 };
         let unallocated = segment.saturating_mul(2).saturating_sub(self.unused_in_segment().saturating_add(spare));
-        self.disk.has_space_for(bytes.saturating_add(unallocated).saturating_add(segment / RESERVE_DIVISOR))
+        let needed = bytes.saturating_add(self.left_for_others(bytes.max(self.log_bytes())));
+        self.disk.has_space_for(needed.saturating_add(unallocated).saturating_add(segment / RESERVE_DIVISOR))
     }
 
     pub(super) fn reserve_segment(&mut self) -> Result<(), StorageError> {
+        self.update_full_len();
         let file = self.segments.last_name();
         self.disk.reserve(&file, self.last_segment_len());
         self.free_space.segment_file_len = self.disk.len(&file)?;
@@ -107,6 +114,7 @@ impl<D: Disk> BlockLog<D> {
             0
         };
         self.free_space.spare_requested = false;
+        self.update_full_len();
         Ok(())
     }
 
@@ -117,7 +125,7 @@ impl<D: Disk> BlockLog<D> {
         if is_missing
             && !self.has_space_for_commands()
             && self.disk.holds(SPARE)
-            && self.disk.has_space_for(self.options.segment_bytes)
+            && self.disk.has_space_for(self.free_space.full_len)
         {
             self.submit(FileOperation::Remove { file: SPARE })?;
             self.free_space.spare_len = 0;
@@ -125,7 +133,7 @@ impl<D: Disk> BlockLog<D> {
         if (is_half_full && !self.free_space.spare_requested || is_missing) && !self.disk.holds(SPARE) {
             // An earlier request may still be in progress, so a repeated one has the same length.
             if self.free_space.spare_len == 0 {
-                self.free_space.spare_len = self.options.segment_len(self.segments.last().number.saturating_add(1));
+                self.free_space.spare_len = self.segment_len(self.segments.last().number.saturating_add(1));
             }
             self.free_space.spare_requested = true;
             self.disk.prepare(SPARE, self.free_space.spare_len);
@@ -134,8 +142,9 @@ impl<D: Disk> BlockLog<D> {
     }
 
     pub(super) fn check_reserve(&mut self) {
-        let unallocated = self.unallocated_reserve();
-        self.free_space.lacks_reserve = unallocated > 0 && !self.disk.has_space_for(unallocated);
+        let needed = self.needed_for_commands();
+        self.free_space.needed_bytes = needed;
+        self.free_space.lacks_reserve = needed > 0 && !self.disk.has_space_for(needed);
     }
 
     pub(super) fn has_or_expects_spare(&self) -> bool {
@@ -147,12 +156,49 @@ impl<D: Disk> BlockLog<D> {
         self.submit(FileOperation::Rename { from: &segment.name(), to: SPARE })
     }
 
+    /// A spare must have the full length. A much longer one is from a time with fewer groups, or with a longer log.
+    pub(super) fn is_reusable(&self, segment: &Segment) -> bool {
+        let full = self.free_space.full_len;
+        let fits = |len| (full..=full.saturating_mul(4)).contains(&len);
+        self.segment_len(segment.number) == full
+            && (self.disk.groups() == 1 || self.disk.len(&segment.name()).is_ok_and(fits))
+    }
+
+    /// Compaction frees only whole segments, so the groups share their length. A long log still needs only few files.
+    fn update_full_len(&mut self) {
+        let share = self.options.segment_bytes / self.disk.groups().max(1);
+        let wanted = share.max(self.log_bytes() / 2).max(FIRST_SEGMENT_BYTES);
+        self.free_space.full_len =
+            wanted.checked_next_power_of_two().unwrap_or(u64::MAX).min(self.options.segment_bytes);
+    }
+
+    fn segment_len(&self, number: u64) -> u64 {
+        let doublings = u32::try_from(number.saturating_sub(1)).unwrap_or(u32::MAX);
+        FIRST_SEGMENT_BYTES.saturating_mul(2_u64.saturating_pow(doublings)).min(self.free_space.full_len)
+    }
+
+    /// The size of the frames that compaction has not made obsolete.
+    fn log_bytes(&self) -> u64 {
+        self.segments.end().saturating_sub(self.first_needed(self.segments.end()))
+    }
+
+    fn needed_for_commands(&self) -> u64 {
+        let for_others = if self.disk.groups() > 1 { self.log_bytes() } else { 0 };
+        self.unallocated_reserve().saturating_add(for_others)
+    }
+
+    /// The space that must stay free if this group takes `bytes`.
+    fn left_for_others(&self, bytes: u64) -> u64 {
+        if self.disk.groups() > 1 { bytes } else { 0 }
+    }
+
     fn last_segment_len(&self) -> u64 {
-        self.options.segment_len(self.segments.last().number)
+        self.segment_len(self.segments.last().number)
     }
 
     fn unallocated_reserve(&self) -> u64 {
-        let reserve = (self.options.segment_bytes / RESERVE_DIVISOR).min(self.last_segment_len() / 2);
+        let reserve =
+            (self.options.segment_bytes / RESERVE_DIVISOR).min(SHORT_RESERVE_BYTES.max(self.last_segment_len() / 2));
         let beyond_segment = reserve.saturating_sub(self.unused_in_segment());
         let spare = if beyond_segment > 0 && self.disk.holds(SPARE) { self.free_space.spare_len } else { 0 };
         beyond_segment.saturating_sub(spare)

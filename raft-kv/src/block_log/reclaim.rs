@@ -51,10 +51,9 @@ impl<D: Disk> BlockLog<D> {
     fn prune_one(&mut self, needed: u64) -> Result<Option<u64>, StorageError> {
         let Some(segment) = self.segments.pop_before(needed) else { return Ok(None) };
         let name = segment.name();
-        let is_short = self.options.segment_len(segment.number) < self.options.segment_bytes;
         let ticket = if self.options.archive {
             self.submit(FileOperation::Rename { from: &name, to: &archived_name(segment.number) })?
-        } else if is_short || self.has_or_expects_spare() {
+        } else if self.has_or_expects_spare() || !self.is_reusable(&segment) {
             self.submit(FileOperation::Remove { file: &name })?
         } else {
             self.keep_as_spare(&segment)?

@@ -183,8 +183,7 @@ impl<'a, D: Disk> LogRecovery<'a, D> {
             return Err(damaged(place, "invalid checkpoint").into());
         };
         if checkpoint.genesis != *expected {
-            let found = Box::new(checkpoint.genesis);
-            return Err(OpenError::OtherGenesis { place: disk.place(), found, expected: Box::new(expected.clone()) });
+            return Err(OpenError::other_genesis(disk.place(), &checkpoint.genesis, expected));
         }
         let incarnation = checkpoint.incarnation;
         let segments = Segments::new(Segment { number, start, checkpoint_end: first });

@@ -37,6 +37,7 @@ use crate::disk::{Disk as _, DiskError, FileDisk, FileOperation};
 mod reset;
 mod rewrite;
 
+pub(crate) use reset::belongs_to_log;
 pub use reset::{former_membership, is_reset_pending, rejoined, reset, reset_times};
 use rewrite::LogRewrite;
 
@@ -109,8 +110,7 @@ impl Diagnosis {
             Err(error) => return Err(error),
         };
         if let Some(other) = found.genesis().filter(|genesis| *genesis != expected) {
-            let (found, expected) = (Box::new(other.clone()), Box::new(expected.clone()));
-            return Err(OpenError::OtherGenesis { place: disk.place(), found, expected });
+            return Err(OpenError::other_genesis(disk.place(), other, expected));
         }
         // Files that could not be read for lack of file descriptors or memory may be intact.
         if let Some(error @ DiskError::Exhausted { .. }) = found.disk.refused() {

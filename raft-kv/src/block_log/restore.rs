@@ -12,25 +12,26 @@ use super::seal::SEAL;
 use super::segments::{RECEIVING, SPARE, is_snapshot, segment_number};
 use super::{BlockLog, LogOptions, OpenError};
 use crate::block::Genesis;
-use crate::disk::{Disk, DiskError, FileDisk, FileOperation, LOCK_NAME};
+use crate::disk::{DELETED, Disk, DiskError, FileDisk, FileOperation, GROUPS, HostDirectory, LOCK_NAME};
 
-const RESTORING: &str = "restoring";
+pub(super) const RESTORING: &str = "restoring";
 
 impl BlockLog<FileDisk> {
-    /// Creates a log that cannot be opened again before [`finish_restore`](Self::finish_restore). The directory must be
-    /// missing or empty, or contain an interrupted restore.
+    /// Creates a log that cannot be opened again before [`finish_restore`](Self::finish_restore). `root` is the directory of
+    /// a stopped host. That of the group must be missing or empty, or contain an interrupted restore.
     ///
     /// # Errors
     /// The directory has other files, or cannot be written.
     pub fn begin_restore(
-        dir: &Path,
-        Genesis { cluster, configuration }: Genesis,
+        root: &Path,
+        genesis: Genesis,
         incarnation: Incarnation,
         options: LogOptions,
     ) -> Result<Self, OpenError> {
+        let dir = &HostDirectory::group_dir(root, genesis.group);
         // Opening the disk already changes the directory, and a server may use it until the lock is taken.
         check_empty(dir)?;
-        let mut disk = FileDisk::open(dir, || ())?;
+        let mut disk = HostDirectory::open(root)?.disk(genesis.group, || ())?;
         check_empty(dir)?;
         if !disk.holds(RESTORING) {
             disk.settle(&[FileOperation::Create { file: RESTORING }])?;
@@ -38,7 +39,7 @@ impl BlockLog<FileDisk> {
         for file in disk.files().iter().filter(|file| is_part_of_log(file)) {
             disk.settle(&[FileOperation::Remove { file }])?;
         }
-        Self::create(disk, cluster, configuration, incarnation, LogOptions { archive: false, ..options })
+        Self::create(disk, genesis, incarnation, LogOptions { archive: false, ..options })
     }
 
     /// Makes all writes durable and seals them, then allows the log to be opened.
@@ -64,15 +65,16 @@ fn check_empty(dir: &Path) -> Result<(), OpenError> {
     };
     let names: Vec<String> = entries.iter().map(|entry| entry.file_name().to_string_lossy().into()).collect();
     let was_interrupted = names.iter().any(|name| name == RESTORING);
-    let is_allowed =
-        |name: &str| [LOCK_NAME, "lost+found", RESTORING].contains(&name) || was_interrupted && is_part_of_log(name);
+    let is_allowed = |name: &str| {
+        [LOCK_NAME, GROUPS, DELETED, "lost+found", RESTORING].contains(&name) || was_interrupted && is_part_of_log(name)
+    };
     match names.into_iter().filter(|name| !is_allowed(name)).min() {
         Some(file) => Err(OpenError::NotEmpty { place: dir.display().to_string(), file }),
         None => Ok(()),
     }
 }
 
-fn is_part_of_log(name: &str) -> bool {
+pub(super) fn is_part_of_log(name: &str) -> bool {
     let is_temporary = name.starts_with(RECEIVING) || name.starts_with(SPARE);
     segment_number(name).is_some() || is_snapshot(name) || name == SEAL || is_temporary
 }
@@ -88,7 +90,7 @@ mod tests {
     const OPTIONS: LogOptions = LogOptions { segment_bytes: 1 << 16, archive: false };
 
     fn genesis() -> Genesis {
-        Genesis { cluster: ClusterId([7; 16]), configuration: Configuration::new([NodeId(1)]) }
+        Genesis::new(ClusterId([7; 16]), Configuration::new([NodeId(1)]))
     }
 
     fn begin(dir: &Path, incarnation: u64) -> Result<BlockLog<FileDisk>, OpenError> {
@@ -96,8 +98,8 @@ mod tests {
     }
 
     fn start(dir: &Path) -> Result<Incarnation, OpenError> {
-        let (Genesis { cluster, configuration }, disk) = (genesis(), FileDisk::open(dir, || ())?);
-        BlockLog::open_or_create(disk, cluster, configuration, Incarnation(9), OPTIONS).map(|log| log.incarnation())
+        BlockLog::open_or_create(FileDisk::open(dir, || ())?, genesis(), Incarnation(9), OPTIONS)
+            .map(|log| log.incarnation())
     }
 
     #[test]

@@ -16,6 +16,9 @@ use crate::block::link;
 use crate::block_log::segments::reader::SegmentReader;
 use crate::disk::{Disk, DiskError, ReadOnlyDisk};
 
+/// A short file costs the device about as much as one of this length.
+const FILE_BYTES_MIN: u64 = 256 << 10;
+
 /// Result of scrubbing a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ScrubOutcome {
@@ -42,7 +45,7 @@ pub enum ScrubOutcome {
 /// Verifies all durable data in a log's directory, which may be in use.
 ///
 /// `may_go_on` is called with the number of bytes after each small read. It can sleep to limit the rate, and returns
-/// whether to continue.
+/// whether to continue. A file counts as at least 256 KiB.
 ///
 /// # Errors
 /// The directory cannot be listed.
@@ -51,6 +54,7 @@ pub fn scrub(dir: &Path, mut may_go_on: impl FnMut(u64) -> bool) -> Result<Scrub
     let files = disk.files();
     let mut read = 0_u64;
     for file in files.iter().filter(|file| is_snapshot(file) || segment_number(file).is_some()) {
+        let counted_end = read.saturating_add(FILE_BYTES_MIN);
         let mut report_progress = |bytes: u64| {
             read = read.saturating_add(bytes);
             may_go_on(bytes)
@@ -67,6 +71,9 @@ pub fn scrub(dir: &Path, mut may_go_on: impl FnMut(u64) -> bool) -> Result<Scrub
             FileCheck::Unread(error) => return Ok(ScrubOutcome::Unread { file: disk.place_of(file), error }),
             FileCheck::Stopped => return Ok(ScrubOutcome::Stopped),
             FileCheck::Intact | FileCheck::Damaged(_) => {}
+        }
+        if !may_go_on(counted_end.saturating_sub(read)) {
+            return Ok(ScrubOutcome::Stopped);
         }
     }
     Ok(ScrubOutcome::Intact(read))

@@ -8,6 +8,7 @@ use raft_core::{NodeId, Payload};
 
 use super::frame::{BLOCK_HEADER_LEN, BlockRef, FRAME_HEADER_LEN, INCARNATION_AT};
 use super::*;
+use crate::block::ClusterId;
 use crate::disk::MemDisk;
 use crate::proof::ChainSource;
 
@@ -15,6 +16,7 @@ mod bit_flips;
 mod crash_images;
 mod files;
 pub(super) mod fixture;
+mod groups;
 pub(super) mod model;
 mod processes;
 mod random_runs;
@@ -111,19 +113,23 @@ fn a_new_log_contains_only_the_genesis() {
 #[test]
 fn n3_a_log_of_another_cluster_or_initial_configuration_is_refused() {
     let disk = create(LONG).into_disk();
-    let error = Log::open_or_create(disk.clone(), ClusterId::from_name("other"), servers(), DISK, LONG).unwrap_err();
+    let error = Log::open_or_create(disk.clone(), Genesis::new(ClusterId::from_name("other"), servers()), DISK, LONG)
+        .unwrap_err();
     let text = error.to_string();
     assert!(matches!(error, OpenError::OtherGenesis { .. }) && text.starts_with("memory was created for"), "{text}");
     assert!(text.contains(&genesis().cluster.to_string()) && text.contains("with servers 1,2,3"), "{text}");
     let two = Configuration::new([1, 2].map(NodeId));
-    assert!(matches!(Log::open(disk.clone(), genesis().cluster, two, LONG), Err(OpenError::OtherGenesis { .. })));
+    assert!(matches!(
+        Log::open(disk.clone(), Genesis::new(genesis().cluster, two), LONG),
+        Err(OpenError::OtherGenesis { .. })
+    ));
     assert_eq!(open(disk, LONG).unwrap().last_index(), LogIndex(0));
 }
 
 #[test]
 fn opening_a_missing_log_or_creating_an_existing_one_fails() {
     assert_eq!(open(MemDisk::new(), LONG).unwrap_err(), OpenError::Missing { place: String::from("memory") });
-    let error = Log::create(create(LONG).into_disk(), genesis().cluster, servers(), DISK, LONG).unwrap_err();
+    let error = Log::create(create(LONG).into_disk(), genesis(), DISK, LONG).unwrap_err();
     assert_eq!(error, OpenError::Exists { place: String::from("memory") });
 }
 
@@ -277,7 +283,7 @@ fn d10_an_idle_server_marks_the_end_of_its_log() {
     use raft_core::{Config, Message, Replica};
     let disk = MemDisk::new();
     let members = Configuration::new([NodeId(1)]);
-    let log = Log::create(disk, genesis().cluster, members.clone(), DISK, LONG).unwrap();
+    let log = Log::create(disk, Genesis::new(genesis().cluster, members.clone()), DISK, LONG).unwrap();
     let machine = raft_typed::session::Sessions::<crate::KvMachine>::default();
     let config = Config { boot_id: Some(1), ..Config::new(NodeId(1)) };
     let mut server = Replica::new(config, Limits::default(), log, Vec::<Message>::new(), machine).unwrap();
@@ -293,7 +299,7 @@ fn d10_an_idle_server_marks_the_end_of_its_log() {
         server.storage_mut().disk_mut().sync();
         server.storage_mut().disk().crash(0, |_, _| true)
     };
-    let open = |disk| Log::open(disk, genesis().cluster, members.clone(), LONG);
+    let open = |disk| Log::open(disk, Genesis::new(genesis().cluster, members.clone()), LONG);
     let command = crate::store::KvCommand::OpenSession { client: 999, nonce: 0x1122_3344 }.encode();
     let damage_last_block = |mut disk: MemDisk| {
         let position = disk.bytes(FIRST).windows(command.len()).rposition(|bytes| bytes == command).unwrap();

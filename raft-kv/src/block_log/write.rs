@@ -12,10 +12,7 @@ use super::seal::LogEnd;
 use super::segments::{RECEIVING, Segment, segment_name};
 use super::{BlockLog, Unsynced};
 use crate::block::link;
-use crate::disk::{Disk, DiskError, FileOperation};
-
-/// A larger buffer is freed after its write.
-const BUFFER_BYTES_KEPT: usize = 4 << 20;
+use crate::disk::{Disk, DiskError, FileOperation, clear_buffer};
 
 #[derive(Debug)]
 pub(super) struct PendingWrite {
@@ -23,8 +20,6 @@ pub(super) struct PendingWrite {
     pub(super) ticket: u64,
     /// `None` for snapshot chunks, which have no frame.
     end: Option<LogEnd>,
-    /// The size of a snapshot chunk; 0 for other writes.
-    pub(super) chunk_bytes: u64,
 }
 
 struct SubmittedFrame {
@@ -39,7 +34,6 @@ impl<D: Disk> BlockLog<D> {
             return out_of_order(format!("write {}", self.last_write.next().0));
         }
         let has_frame = !matches!(write.op, WriteOp::SnapshotChunk(_) | WriteOp::DiscardSnapshot);
-        let chunk_bytes = if let WriteOp::SnapshotChunk(chunk) = &write.op { chunk.data.len() as u64 } else { 0 };
         let ticket = match write.op {
             WriteOp::HardState(hard_state) => {
                 let frame = self.submit_frame(|out| frame::encode_hard_state(hard_state, out))?;
@@ -54,7 +48,7 @@ impl<D: Disk> BlockLog<D> {
         };
         self.last_write = write.id;
         let end = has_frame.then(|| LogEnd::of(&self.segments, &self.contents));
-        self.pending_writes.push_back(PendingWrite { id: write.id, ticket, end, chunk_bytes });
+        self.pending_writes.push_back(PendingWrite { id: write.id, ticket, end });
         Ok(())
     }
 
@@ -97,6 +91,8 @@ impl<D: Disk> BlockLog<D> {
         if chunk.data.len() > frame::MAX_BODY_LEN {
             return Err(too_long(&self.disk));
         }
+        self.free_space.snapshot_bytes =
+            if chunk.done { 0 } else { chunk.offset.saturating_add(chunk.data.len() as u64) };
         if chunk.offset == 0 {
             self.received_snapshots = self.received_snapshots.saturating_add(1);
             let file = format!("{RECEIVING}{}", self.received_snapshots);
@@ -117,6 +113,7 @@ impl<D: Disk> BlockLog<D> {
     }
 
     fn discard_snapshot(&mut self) -> Result<u64, StorageError> {
+        self.free_space.snapshot_bytes = 0;
         match self.contents.snapshots.discard() {
             Some(file) => self.submit(FileOperation::Remove { file: &file }),
             None => Ok(self.pending_writes.back().map_or(0, |pending| pending.ticket)),
@@ -220,23 +217,26 @@ impl<D: Disk> BlockLog<D> {
     }
 
     fn keep_buffer(&mut self, mut buffer: Vec<u8>) {
-        buffer.clear();
-        buffer.shrink_to(BUFFER_BYTES_KEPT);
+        clear_buffer(&mut buffer, self.disk.groups());
         self.buffer = buffer;
     }
 
     fn poison(&mut self, error: &DiskError) -> StorageError {
         let first_failure = self.poisoned.get_or_insert_with(|| {
             raft_core::mark!(LogPoisoned);
-            error.to_string()
+            match error {
+                // Somebody has deleted or replaced a closed file. The device works, so a repair can follow (fault D12).
+                DiskError::NoFile { .. } => error.clone().into(),
+                _ => StorageError::Poisoned { what: error.to_string() },
+            }
         });
-        StorageError::Poisoned { what: first_failure.clone() }
+        first_failure.clone()
     }
 
     /// Returns the last durable ticket.
     pub(super) fn refresh(&mut self) -> Result<u64, StorageError> {
-        if let Some(what) = &self.poisoned {
-            return Err(StorageError::Poisoned { what: what.clone() });
+        if let Some(error) = &self.poisoned {
+            return Err(error.clone());
         }
         let durable = self.disk.durable().map_err(|error| self.poison(&error))?;
         while let Some(write) = self.pending_writes.pop_front_if(|pending| pending.ticket <= durable) {

@@ -1,49 +1,48 @@
-//! A real directory. A writer thread writes and syncs, so that the event loop never waits for the device.
+//! A real directory. The writer threads of its host write and sync, so that the event loop never waits for the device.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt as _};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::lock::{DirectoryLock, LOCK_NAME};
+use raft_core::GroupId;
+
+use super::lock::LOCK_NAME;
 use super::{Disk, DiskError, FileOperation};
 
+mod device;
 mod directory;
+mod host;
+mod open_files;
+mod pool;
 mod queue;
 
 pub(crate) use directory::create_dir;
-use directory::{Directory, FileSystem as _, parent, sync_dir};
-use queue::{PreparedFile, QueuedOperation, WriteQueue};
+use directory::{Directory, FileSystem as _, sync_dir};
+use host::GroupLock;
+pub use host::HostDirectory;
+pub(crate) use host::{DELETED, GROUPS};
+use open_files::Inode;
+use queue::{Notify, PreparedFile, QueuedOperation, WriteQueue};
 
 const PREPARING_SUFFIX: &str = ".new";
 
 const FULL_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// A short log checks the free space in each round of the event loop. With this much to spare, a recent measurement saves the
-/// system call.
-const AMPLE_BYTES: u64 = 256 << 20;
-
-const MEASUREMENT_AGE_MAX: Duration = Duration::from_millis(5);
-
-/// A directory, locked while this value exists.
+/// The directory of one group, locked while this value exists.
 ///
-/// The writer thread takes all waiting operations as one batch: one write and one `fdatasync` per file (group commit).
+/// A writer thread takes all waiting operations as one batch: one write and one `fdatasync` per file (group commit).
 /// Dropping this value waits for all submitted operations.
 #[derive(Debug)]
 pub struct FileDisk {
     dir: PathBuf,
     directory: Arc<Directory>,
     queue: Arc<WriteQueue>,
-    writer: Option<JoinHandle<()>>,
-    preparing: Option<JoinHandle<()>>,
     names: BTreeMap<String, FileEntry>,
     next_file: u64,
-    /// The time of the last measurement of the device, and its free bytes.
-    measured: Mutex<(Instant, u64)>,
-    _lock: DirectoryLock,
+    group: GroupLock,
 }
 
 /// The file's number does not change when the file is renamed.
@@ -54,35 +53,21 @@ struct FileEntry {
 }
 
 impl FileDisk {
-    /// Opens this directory, and creates it if necessary. The writer thread calls `notify` after each durable batch and
-    /// after a failure.
+    /// Opens a [`HostDirectory`], and returns the [disk](HostDirectory::disk) of its group 0.
     ///
     /// # Errors
     /// [`DiskError::InUse`] if the directory is open in this or another process.
-    pub fn open(dir: impl AsRef<Path>, notify: impl Fn() + Send + 'static) -> Result<Self, DiskError> {
-        let dir = dir.as_ref();
-        create_dir(dir)?;
-        // Fault D4: a new directory is lost if its parent is not synced. A crash may have interrupted the start that
-        // created it.
-        sync_dir(parent(dir))?;
-        let _lock = DirectoryLock::exclusive(dir)?;
-        let names = list(dir)?;
-        sync_dir(dir)?;
-        let directory = Arc::new(Directory::new(dir));
-        let (shared, writer) = queue::spawn(Arc::clone(&directory), dir.display().to_string(), notify)?;
-        let next = names.len() as u64;
-        let writer = Some(writer);
-        Ok(Self {
-            dir: dir.into(),
-            directory,
-            queue: shared,
-            writer,
-            preparing: None,
-            names,
-            next_file: next,
-            measured: Mutex::new((Instant::now(), 0)),
-            _lock,
-        })
+    pub fn open(dir: impl AsRef<Path>, notify: impl Fn() + Send + Sync + 'static) -> Result<Self, DiskError> {
+        HostDirectory::open(dir)?.disk(GroupId(0), notify)
+    }
+
+    fn new(dir: PathBuf, group: GroupLock, notify: Notify) -> Result<Self, DiskError> {
+        let names = list(&dir)?;
+        sync_dir(&dir)?;
+        let directory = Arc::new(Directory::new(&dir, Arc::clone(&group.host.device)));
+        names.iter().for_each(|(name, entry)| directory.add(entry.file, name));
+        let queue = WriteQueue::new(directory.clone(), &group.host, notify);
+        Ok(Self { dir, directory, queue, next_file: names.len() as u64, names, group })
     }
 
     /// Path of the directory.
@@ -100,46 +85,27 @@ impl FileDisk {
         if entry.ticket > self.queue.durable()? {
             return Ok(());
         }
-        let failed = |error| DiskError::io("check", &place, &error);
-        let open = self.directory.open(entry.file, file).and_then(|open| open.metadata());
-        let (open, named) = match (open, std::fs::metadata(self.dir.join(file))) {
-            (Err(error), _) | (_, Err(error)) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(DiskError::NoFile { place });
-            }
-            (open, named) => (open.map_err(failed)?, named.map_err(failed)?),
-        };
-        if (open.dev(), open.ino()) != (named.dev(), named.ino()) {
+        let failed = |error| self.directory.failed("check", file, &error);
+        let open = self.directory.open(entry.file).and_then(|open| open.metadata()).map_err(failed)?;
+        let named = std::fs::metadata(self.dir.join(file)).map_err(failed)?;
+        if Inode::of(&open) != Inode::of(&named) {
             return Err(DiskError::NoFile { place });
         }
         if named.len() < len { Err(DiskError::PastEnd { place, end: len }) } else { Ok(()) }
     }
 
-    /// Completes all submitted operations, stops the threads and releases the lock.
+    /// Completes all submitted operations, and releases the lock.
     ///
     /// # Errors
     /// An operation failed, now or earlier: some of the submitted changes are not durable.
-    pub fn shutdown(mut self) -> Result<(), DiskError> {
-        self.close();
-        self.queue.durable().map(|_| ())
-    }
-
-    fn close(&mut self) {
+    pub fn shutdown(self) -> Result<(), DiskError> {
         self.queue.close();
-        if let Some(writer) = self.writer.take() {
-            // If the writer panicked, the queue already has its failure.
-            let _ = writer.join();
-            self.preparing.take().map(JoinHandle::join);
-        }
+        self.queue.durable().map(|_| ())
     }
 
     fn entry(&self, file: &str) -> Result<FileEntry, DiskError> {
         let entry = self.names.get(file).copied();
         entry.ok_or_else(|| DiskError::NoFile { place: self.place_of(file) })
-    }
-
-    /// `None` if the file system reports no size, as ramfs does.
-    fn device(&self) -> Option<rustix::fs::StatVfs> {
-        rustix::fs::statvfs(&self.dir).ok().filter(|device| device.f_blocks > 0)
     }
 
     fn new_file_number(&mut self) -> u64 {
@@ -150,7 +116,6 @@ impl FileDisk {
     fn queue_entry(&mut self, operation: FileOperation<'_>, ticket: u64) -> Result<QueuedOperation, DiskError> {
         Ok(match operation {
             FileOperation::Create { file } => {
-                self.close_unused();
                 let number = self.new_file_number();
                 self.names.insert(file.into(), FileEntry { file: number, ticket });
                 QueuedOperation::Create { file: number, name: file.into() }
@@ -175,16 +140,9 @@ impl FileDisk {
         })
     }
 
-    /// A file stays open until its new name is durable, because it cannot be opened by that name before.
-    fn close_unused(&self) {
-        let durable = self.queue.durable().unwrap_or(0);
-        let is_settled = |file| self.names.values().any(|entry| entry.file == file && entry.ticket <= durable);
-        self.directory.close_if_many(is_settled);
-    }
-
     /// Deletes the prepared file if another file has its name, or gets that name with `operation`.
     fn adopt_prepared(&mut self, operation: FileOperation<'_>) {
-        let Some(PreparedFile { file, temporary_name: made, name }) = self.queue.take_prepared() else { return };
+        let Some(PreparedFile { file, temporary_name: made, name, .. }) = self.queue.take_prepared() else { return };
         let is_given = matches!(operation, FileOperation::Create { file } | FileOperation::Rename { to: file, .. } if file == name);
         self.queue.submit_without_ticket(if is_given || self.names.contains_key(&name) {
             QueuedOperation::Remove { file, name: made }
@@ -198,7 +156,7 @@ impl FileDisk {
 
 impl Drop for FileDisk {
     fn drop(&mut self) {
-        self.close();
+        self.queue.close();
     }
 }
 
@@ -218,15 +176,14 @@ impl Disk for FileDisk {
     }
 
     fn len(&self, file: &str) -> Result<u64, DiskError> {
-        let opened = self.directory.open(self.entry(file)?.file, file);
+        let opened = self.directory.open(self.entry(file)?.file);
         let metadata = opened.and_then(|opened| opened.metadata());
-        Ok(metadata.map_err(|error| DiskError::io("read the length of", self.place_of(file), &error))?.len())
+        Ok(metadata.map_err(|error| self.directory.failed("read the length of", file, &error))?.len())
     }
 
     fn read_at(&self, file: &str, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
-        let entry = self.entry(file)?;
-        self.close_unused();
-        let read = self.directory.open(entry.file, file).and_then(|opened| opened.read_exact_at(buffer, offset));
+        let opened = self.directory.open(self.entry(file)?.file);
+        let read = opened.map_err(|error| self.directory.failed("open", file, &error))?.read_exact_at(buffer, offset);
         read.map_err(|error| DiskError::reading(self.place_of(file), offset, buffer.len(), &error))
     }
 
@@ -245,9 +202,8 @@ impl Disk for FileDisk {
     }
 
     fn prepare(&mut self, file: &str, len: u64) {
-        let is_busy = self.preparing.as_ref().is_some_and(|thread| !thread.is_finished());
         let was_full = self.queue.full_since().is_some_and(|since| since.elapsed() < FULL_RETRY_DELAY);
-        if is_busy || was_full || self.names.contains_key(file) || self.queue.prepared().is_some() {
+        if was_full || self.names.contains_key(file) || !self.queue.can_prepare() {
             return;
         }
         // The file must not take the last free bytes, even for a moment: a snapshot may be using them.
@@ -255,12 +211,17 @@ impl Disk for FileDisk {
             return self.queue.set_full_since(Some(Instant::now()));
         }
         let number = self.new_file_number();
-        self.preparing = queue::prepare(&self.directory, &self.queue, number, file, len);
+        let temporary_name = format!("{file}-{number}{PREPARING_SUFFIX}");
+        self.queue.prepare(PreparedFile { file: number, temporary_name, name: file.into(), len });
     }
 
     fn reserve(&mut self, file: &str, len: u64) {
         let Ok(FileEntry { file: number, .. }) = self.entry(file) else { return };
-        if let Err(DiskError::Full { .. }) = self.directory.reserve(number, file, len) {
+        // Other groups may have claimed the last free bytes.
+        let missing = len.saturating_sub(self.len(file).unwrap_or(0));
+        if !self.has_space_for(missing)
+            || matches!(self.directory.reserve(number, file, len), Err(DiskError::Full { .. }))
+        {
             self.queue.set_full_since(Some(Instant::now()));
         }
     }
@@ -270,16 +231,23 @@ impl Disk for FileDisk {
     }
 
     fn has_space_for(&self, bytes: u64) -> bool {
-        let (at, free) = &mut *self.measured.lock().unwrap_or_else(PoisonError::into_inner);
-        if at.elapsed() > MEASUREMENT_AGE_MAX || *free < bytes.saturating_add(AMPLE_BYTES) {
-            *at = Instant::now();
-            *free = self.device().map_or(u64::MAX, |device| device.f_bavail.saturating_mul(device.f_frsize));
-        }
-        *free >= bytes
+        self.group.host.device.has_space_for(bytes)
+    }
+
+    fn unclaimed_bytes(&self) -> u64 {
+        self.group.host.device.unclaimed_bytes()
+    }
+
+    fn groups(&self) -> u64 {
+        self.group.host.device.groups()
+    }
+
+    fn queue_position(&self) -> Option<u64> {
+        self.group.host.writers.position(&self.queue)
     }
 
     fn capacity(&self) -> u64 {
-        self.device().map_or(u64::MAX, |device| device.f_blocks.saturating_mul(device.f_frsize))
+        self.group.host.device.capacity()
     }
 
     fn settle(&mut self, operations: &[FileOperation<'_>]) -> Result<(), DiskError> {
@@ -324,6 +292,11 @@ pub(super) fn entries(dir: &Path) -> io::Result<Vec<(String, bool)>> {
         }
     }
     Ok(found)
+}
+
+/// No code panics while it holds one of these locks.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

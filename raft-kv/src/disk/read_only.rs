@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::file::entries;
-use super::lock::{DirectoryLock, LOCK_NAME};
+use super::lock::{DirectoryLock, LOCK_NAME, lock_path};
 use super::{Disk, DiskError, FileOperation};
 
 /// The files of a directory and optionally of one subdirectory, whose files have lower precedence.
@@ -58,7 +58,7 @@ impl ReadOnlyDisk {
 
     /// Checks that no server has started since this directory was opened, and may have changed the files.
     pub(crate) fn recheck(&self) -> Result<(), DiskError> {
-        if self.lock.is_none() && !matches!(self.dir.join(LOCK_NAME).try_exists(), Ok(false)) {
+        if self.lock.is_none() && !matches!(lock_path(&self.dir).try_exists(), Ok(false)) {
             return Err(DiskError::InUse { dir: self.place() });
         }
         Ok(())

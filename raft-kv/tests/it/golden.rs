@@ -9,7 +9,7 @@ use raft_core::replica::ApplyState;
 use raft_core::storage::{HardState, Incarnation, LineageId, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
 use raft_kv::BlockLog;
-use raft_kv::log::{ClusterId, FileDisk, LogOptions, OpenError};
+use raft_kv::log::{ClusterId, FileDisk, Genesis, LogOptions, OpenError};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
 
@@ -19,7 +19,7 @@ fn open(dir: &Path) -> Result<BlockLog<FileDisk>, OpenError> {
     let disk = FileDisk::open(dir, || ()).unwrap();
     let members = Configuration::new([1, 2, 3].map(NodeId));
     let options = LogOptions { segment_bytes: 700, archive: false };
-    BlockLog::open_or_create(disk, ClusterId::from_name("golden"), members, Incarnation(0x60_1d), options)
+    BlockLog::open_or_create(disk, Genesis::new(ClusterId::from_name("golden"), members), Incarnation(0x60_1d), options)
 }
 
 fn write_golden(dir: &Path) {

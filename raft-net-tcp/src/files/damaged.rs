@@ -1,6 +1,7 @@
 //! Connects [`raft_kv::log::repair`] to a [`Recovery`](raft_core::recovery::Recovery).
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use raft_core::error::StorageError;
@@ -9,10 +10,11 @@ use raft_core::storage::{Incarnation, LineageId};
 use raft_core::{Entry, LogIndex};
 use raft_kv::log::inspect::Inspection;
 use raft_kv::log::repair::{self, AddBlocksError, Diagnosis, Repair};
-use raft_kv::log::{FileDisk, Genesis, LogOptions, OpenError};
+use raft_kv::log::{FileDisk, Genesis, HostDirectory, LogOptions, OpenError};
 
-/// Either `disk` or `repair` holds the lock of the directory (fault D7). After an error, it is locked again.
+/// Either `disk` or `repair` has the open directory of the group. After an error, it is opened again.
 pub(super) struct DamagedFiles {
+    host: Arc<HostDirectory>,
     dir: PathBuf,
     genesis: Genesis,
     /// For the log after a reset.
@@ -27,19 +29,20 @@ pub(super) struct DamagedFiles {
 
 impl DamagedFiles {
     pub(super) fn lock(
-        dir: PathBuf,
+        host: Arc<HostDirectory>,
         genesis: Genesis,
         incarnation: Incarnation,
         options: LogOptions,
     ) -> Result<Self, OpenError> {
-        let disk = Some(FileDisk::open(&dir, || ()).map_err(OpenError::Disk)?);
-        let former = disk.as_ref().and_then(repair::former_membership);
-        Ok(Self { dir, genesis, incarnation, options, former, disk, repair: None, intact: None })
+        let disk = host.disk(genesis.group, || ()).map_err(OpenError::Disk)?;
+        let former = repair::former_membership(&disk);
+        let dir = disk.dir().into();
+        Ok(Self { host, dir, genesis, incarnation, options, former, disk: Some(disk), repair: None, intact: None })
     }
 
     fn take_disk(&mut self) -> Result<FileDisk, StorageError> {
         let locked = self.disk.take().or_else(|| Some(self.repair.take()?.into_disk()));
-        Ok(locked.map_or_else(|| FileDisk::open(&self.dir, || ()), Ok)?)
+        Ok(locked.map_or_else(|| self.host.disk(self.genesis.group, || ()), Ok)?)
     }
 
     /// A disk accepts no more writes after an error, so the repair is abandoned.

@@ -1,38 +1,110 @@
-//! Checks a server's files in the background again and again, at a limited rate.
+//! Checks the files of a host in the background again and again: one thread visits all groups in turn, at a limited rate.
 
-use std::path::{Path, PathBuf};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::thread::{self, JoinHandle};
-use std::time::{Duration, SystemTime};
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant, SystemTime};
 
 use raft_core::error::StorageError;
 use raft_kv::BlockLog;
 use raft_kv::log::{DiskError, FileDisk, ScrubOutcome, scrub};
 use tracing::{error, warn};
 
-#[derive(Debug)]
+/// Its thread runs while any group is open.
+#[derive(Debug, Default)]
 pub(super) struct Scrubber {
-    /// Closing the channel stops the thread.
-    thread: Option<(Sender<()>, JoinHandle<()>)>,
-    passes: Receiver<Result<ScrubOutcome, DiskError>>,
+    schedule: Mutex<Schedule>,
+    changed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct Schedule {
+    /// Each directory with the earliest time of its next pass, except for the one that is being checked.
+    waiting: VecDeque<(Instant, Arc<ScrubbedDirectory>)>,
+    has_thread: bool,
+}
+
+#[derive(Debug, Default)]
+struct ScrubbedDirectory {
+    path: PathBuf,
+    outcome: Mutex<Option<Result<ScrubOutcome, DiskError>>>,
+    /// Saves the event loop the lock.
+    has_outcome: AtomicBool,
+    is_closed: AtomicBool,
+}
+
+/// The files of a group are checked while this value exists.
+#[derive(Debug)]
+pub(super) struct GroupScrub {
+    scrubber: Arc<Scrubber>,
+    directory: Arc<ScrubbedDirectory>,
     /// The file that the previous pass could not read.
     unreadable: Option<String>,
 }
 
 impl Scrubber {
-    pub(super) fn start(dir: PathBuf, mib_per_second: u32) -> Self {
-        let ((stop, stopped), (report, passes)) = (mpsc::channel(), mpsc::channel());
-        let continues_after = move |pause| stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
-        let spawned = thread::Builder::new().name("raft-scrub".into()).spawn(move || {
-            while report.send(pass(&dir, mib_per_second, &continues_after)).is_ok() && continues_after(PASS_INTERVAL) {}
-        });
-        let thread = spawned.inspect_err(|error| warn!("scrub: the files are not checked in this run: {error}")).ok();
-        Self { thread: thread.map(|thread| (stop, thread)), passes, unreadable: None }
+    /// The new group has the next turn, because its start has verified only the newest hashes.
+    pub(super) fn add(self: &Arc<Self>, path: PathBuf, mib_per_second: u32) -> GroupScrub {
+        let directory = Arc::new(ScrubbedDirectory { path, ..ScrubbedDirectory::default() });
+        let mut schedule = lock(&self.schedule);
+        schedule.waiting.push_front((Instant::now(), Arc::clone(&directory)));
+        if !schedule.has_thread {
+            let this = Arc::clone(self);
+            let spawned = thread::Builder::new().name("raft-scrub".into()).spawn(move || this.run(mib_per_second));
+            schedule.has_thread =
+                spawned.inspect_err(|error| warn!("scrub: the files are not checked in this run: {error}")).is_ok();
+        }
+        self.changed.notify_one();
+        GroupScrub { scrubber: Arc::clone(self), directory, unreadable: None }
     }
 
+    fn run(&self, mib_per_second: u32) {
+        let bytes_per_second = f64::from(mib_per_second) * f64::from(1 << 20);
+        // Time to sleep for the bytes read so far.
+        let mut debt = Duration::ZERO;
+        while let Some(directory) = self.next_turn() {
+            let is_open = || !directory.is_closed.load(SeqCst);
+            let outcome = scrub(&directory.path, |bytes| {
+                debt += Duration::from_secs_f64(bytes as f64 / bytes_per_second);
+                if debt > PAUSE_MIN {
+                    drop(
+                        self.changed.wait_timeout_while(lock(&self.schedule), std::mem::take(&mut debt), |_| is_open()),
+                    );
+                }
+                is_open()
+            });
+            *lock(&directory.outcome) = Some(outcome);
+            directory.has_outcome.store(true, SeqCst);
+            lock(&self.schedule).waiting.push_back((Instant::now() + PASS_INTERVAL, directory));
+        }
+    }
+
+    /// Returns `None` if no group is open.
+    fn next_turn(&self) -> Option<Arc<ScrubbedDirectory>> {
+        let mut schedule = lock(&self.schedule);
+        loop {
+            schedule.waiting.retain(|(_, directory)| !directory.is_closed.load(SeqCst));
+            schedule.has_thread = !schedule.waiting.is_empty();
+            let pause = schedule.waiting.front()?.0.saturating_duration_since(Instant::now());
+            if pause.is_zero() {
+                return schedule.waiting.pop_front().map(|(_, directory)| directory);
+            }
+            schedule = self.changed.wait_timeout(schedule, pause).unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
+}
+
+impl GroupScrub {
     /// The result of the next complete pass. Only the open log can tell which files are missing.
     pub(super) fn poll(&mut self, log: &BlockLog<FileDisk>) -> Result<Option<String>, StorageError> {
-        let Ok(outcome) = self.passes.try_recv() else { return Ok(None) };
+        if !self.directory.has_outcome.load(SeqCst) {
+            return Ok(None);
+        }
+        self.directory.has_outcome.store(false, SeqCst);
+        let Some(outcome) = lock(&self.directory.outcome).take() else { return Ok(None) };
         let (result, is_damage) = evaluate(log.check_files().and(outcome), &mut self.unreadable);
         let remark = format!("scrub: {result}, at {}", humantime::format_rfc3339_seconds(SystemTime::now()));
         if is_damage {
@@ -43,28 +115,18 @@ impl Scrubber {
     }
 }
 
-impl Drop for Scrubber {
+impl Drop for GroupScrub {
     fn drop(&mut self) {
-        if let Some((stop, thread)) = self.thread.take() {
-            drop(stop);
-            // An error means that the thread panicked; it has ended in any case.
-            let _ = thread.join();
-        }
+        // Without the lock, the thread could miss the signal between its check and its wait.
+        let _schedule = lock(&self.scrubber.schedule);
+        self.directory.is_closed.store(true, SeqCst);
+        self.scrubber.changed.notify_one();
     }
 }
 
-fn pass(
-    dir: &Path,
-    mib_per_second: u32,
-    continues_after: impl Fn(Duration) -> bool,
-) -> Result<ScrubOutcome, DiskError> {
-    let bytes_per_second = f64::from(mib_per_second) * f64::from(1 << 20);
-    // Time to sleep for the bytes read so far.
-    let mut debt = Duration::ZERO;
-    scrub(dir, |bytes| {
-        debt += Duration::from_secs_f64(bytes as f64 / bytes_per_second);
-        continues_after(if debt > PAUSE_MIN { std::mem::take(&mut debt) } else { Duration::ZERO })
-    })
+/// No code panics while it holds one of these locks.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A file that cannot be read in two consecutive passes counts as damaged; `unreadable` is the file of the previous
@@ -102,6 +164,25 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn d2_one_thread_checks_all_groups_and_ends_with_the_last() {
+        let (dir, scrubber) = (tempfile::tempdir().unwrap(), Arc::<Scrubber>::default());
+        let start = Instant::now();
+        let wait_until = |condition: &dyn Fn() -> bool| {
+            while !condition() {
+                assert!(start.elapsed() < Duration::from_secs(60));
+                thread::sleep(Duration::from_millis(1));
+            }
+        };
+        for _ in 0..2 {
+            let groups = [(); 3].map(|()| scrubber.add(dir.path().into(), 4));
+            wait_until(&|| groups.iter().all(|group| group.directory.has_outcome.load(SeqCst)));
+            assert_eq!(Arc::strong_count(&scrubber), groups.len() + 2, "the groups, this test and one thread");
+            drop(groups);
+            wait_until(&|| Arc::strong_count(&scrubber) == 1);
+        }
+    }
 
     #[test]
     fn d9_a_file_that_cannot_be_read_twice_is_damaged_unless_the_process_lacks_resources() {

@@ -81,6 +81,7 @@ impl<S: Storage> Storage for WatchedStorage<S> {
             fn commit_index(&self) -> LogIndex;
             fn has_free_space(&self) -> bool;
             fn has_space_for_snapshot(&self, bytes: u64) -> bool;
+            fn queue_position(&self) -> Option<u64>;
             fn has_space_for_growth(&self, bytes: u64) -> bool;
         }
     }

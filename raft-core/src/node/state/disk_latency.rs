@@ -9,6 +9,10 @@
 pub(crate) struct DiskLatency {
     /// Ticks during which writes were in progress and none completed.
     waiting: u32,
+    /// The part of `waiting` since `queue_position` has last changed.
+    stalled: u32,
+    /// The number of groups that waited for a writer before this one, at the last tick.
+    queue_position: Option<u64>,
     /// The longest such time that ended in the last tick with a completed write.
     last: Option<u32>,
     /// The same for the tick with a completed write before that.
@@ -24,12 +28,21 @@ impl DiskLatency {
     /// Advances time. `is_idle` tells whether all writes are durable.
     pub(crate) const fn tick(&mut self, is_idle: bool) {
         self.waiting = if is_idle { 0 } else { self.waiting.saturating_add(1) };
+        self.stalled = if is_idle { 0 } else { self.stalled.saturating_add(1) };
         self.has_completed = false;
+    }
+
+    /// Waiting for a writer is no stall while the queue advances. Otherwise load would cause elections, and these more load.
+    pub(crate) fn set_queue_position(&mut self, position: Option<u64>) {
+        if core::mem::replace(&mut self.queue_position, position) != position {
+            self.stalled = 0;
+        }
     }
 
     /// Records that a write has completed.
     pub(crate) fn write_completed(&mut self) {
         let waited = core::mem::take(&mut self.waiting);
+        self.stalled = 0;
         if core::mem::replace(&mut self.has_completed, true) {
             self.last = self.last.max(Some(waited));
         } else {
@@ -62,12 +75,12 @@ impl DiskLatency {
     /// Whether the disk has completed no write for too long, although some are in progress. Twice the latency is normal: a write
     /// may first wait for the sync of a seal.
     pub(crate) fn is_stalled(&self, election_timeout: u32) -> bool {
-        self.waiting >= self.time_for_writes(3, election_timeout)
+        self.stalled >= self.time_for_writes(3, election_timeout)
     }
 
     /// Whether the current write has taken longer than that of the slowest disk which is tolerated.
     pub(crate) const fn is_beyond_slow(&self, election_timeout: u32) -> bool {
-        self.waiting >= election_timeout.saturating_mul(Self::TIMEOUTS_MAX)
+        self.stalled >= election_timeout.saturating_mul(Self::TIMEOUTS_MAX)
     }
 }
 
@@ -91,6 +104,20 @@ mod tests {
         assert!(disk.is_stalled(10));
         disk.tick(true);
         assert!(!disk.is_stalled(10));
+    }
+
+    #[test]
+    fn e14_waiting_for_a_writer_is_no_stall_while_other_writes_complete() {
+        let mut disk = DiskLatency::default();
+        let mut is_stalled_at = |position| {
+            disk.tick(false);
+            disk.set_queue_position(position);
+            disk.is_stalled(10) || disk.is_beyond_slow(10)
+        };
+        assert!(!(0..100).rev().any(|tick| is_stalled_at(Some(tick / 5))));
+        assert!((0..10).any(|_| is_stalled_at(Some(0))), "all writers hang");
+        assert!(!is_stalled_at(None));
+        assert!((0..10).any(|_| is_stalled_at(None)), "its own writer hangs");
     }
 
     #[test]

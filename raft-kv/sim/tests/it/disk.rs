@@ -8,15 +8,15 @@ use raft_core::error::StorageError;
 use raft_core::storage::{HardState, Incarnation, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
 use raft_kv::BlockLog;
-use raft_kv::log::{ClusterId, DiskError, LogOptions, MemDisk, OpenError};
+use raft_kv::log::{ClusterId, DiskError, Genesis, LogOptions, MemDisk, OpenError};
 use raft_sim::{Rng, SimDisk, SimulatedDisk, chance, rng};
 use raft_suite::StorageHarness;
 use rand::RngExt;
 
 type Log = BlockLog<SimDisk>;
 
-fn cluster() -> ClusterId {
-    ClusterId::from_name("simulated")
+fn genesis() -> Genesis {
+    Genesis::new(ClusterId::from_name("simulated"), members())
 }
 
 fn members() -> Configuration {
@@ -28,7 +28,7 @@ const SHORT: LogOptions = LogOptions { segment_bytes: 1_000, archive: false };
 const LONG: LogOptions = LogOptions { segment_bytes: 1 << 14, archive: false };
 
 fn open(disk: &SimDisk) -> Result<Log, OpenError> {
-    BlockLog::open(disk.clone(), cluster(), members(), SHORT)
+    BlockLog::open(disk.clone(), genesis(), SHORT)
 }
 
 fn sync(disk: &SimDisk) {
@@ -142,7 +142,7 @@ struct LogRun {
 impl LogRun {
     fn new(options: LogOptions) -> Self {
         let disk = SimDisk::new(String::from("disk 1"));
-        let log = BlockLog::create(disk.clone(), cluster(), members(), Incarnation(7), options).unwrap();
+        let log = BlockLog::create(disk.clone(), genesis(), Incarnation(7), options).unwrap();
         Self { disk, held: vec![Held::read(&log)], log }
     }
 
@@ -294,7 +294,7 @@ fn d2_random_damage_is_always_found() {
         }
         assert!(damaged(open(&disk)), "seed {seed}: rot at byte {at} of {file} is not found");
         assert_eq!(disk.contents(), found, "seed {seed}: opening a damaged directory changes it");
-        let reopened = BlockLog::open_or_create(disk, cluster(), members(), Incarnation(8), SHORT);
+        let reopened = BlockLog::open_or_create(disk, genesis(), Incarnation(8), SHORT);
         assert!(damaged(reopened), "seed {seed}: a new log replaces the damaged one, rot at byte {at} of {file}");
     }
     assert!(
@@ -453,7 +453,7 @@ fn d8_lost_files_are_noticed_and_replaced_by_a_new_disk() {
     let (disk, ..) = LogRun::with(&[10]).end();
     disk.wipe();
     assert!(matches!(open(&disk), Err(OpenError::Missing { .. })));
-    let log = BlockLog::open_or_create(disk, cluster(), members(), Incarnation(8), SHORT).unwrap();
+    let log = BlockLog::open_or_create(disk, genesis(), Incarnation(8), SHORT).unwrap();
     assert_eq!((log.last_index(), log.incarnation()), (LogIndex(0), Incarnation(8)));
 }
 
@@ -468,7 +468,7 @@ fn d9_a_read_error_is_not_an_empty_result() {
     let (disk, held, _) = run.end();
     disk.crash_with(0, |_, _| true);
     assert!(open(&disk).is_err());
-    assert!(BlockLog::open_or_create(disk.clone(), cluster(), members(), Incarnation(8), SHORT).is_err());
+    assert!(BlockLog::open_or_create(disk.clone(), genesis(), Incarnation(8), SHORT).is_err());
     disk.fail_reads(false);
     assert_eq!(Held::read(&open(&disk).unwrap()), held[2]);
 }

@@ -6,9 +6,10 @@ use std::time::SystemTime;
 use raft_core::recovery::FormerMembership;
 use raft_core::storage::{Incarnation, LineageId};
 
+use super::super::restore::{RESTORING, is_part_of_log};
 use super::super::segments::ARCHIVE;
 use super::super::{BlockLog, LogOptions, OpenError};
-use super::DAMAGED;
+use super::{DAMAGED, REPAIRING};
 use crate::block::Genesis;
 use crate::disk::{Disk as _, DiskError, FileDisk, FileOperation, create_dir};
 
@@ -101,11 +102,17 @@ pub fn reset(
         let moved = std::fs::rename(&from, to.join(below));
         moved.map_err(|error| OpenError::Disk(DiskError::io("rename", &from, &error)))?;
     }
-    let (cluster, configuration) = (genesis.cluster, genesis.configuration.clone());
-    let log = BlockLog::create(disk, cluster, configuration, new, options)?;
+    let log = BlockLog::create(disk, genesis.clone(), new, options)?;
     // Keeps the lock until the marker is deleted.
     let mut disk = log.into_disk();
     disk.settle(&[FileOperation::Remove { file: RESET_PENDING }])?;
     disk.shutdown().map_err(OpenError::Disk)?;
     Ok(to)
+}
+
+/// Whether a log, or its repair, reset or restore, creates a file or a directory with this name.
+pub(crate) fn belongs_to_log(name: &str) -> bool {
+    is_part_of_log(name)
+        || [ARCHIVE, DAMAGED, REPAIRING, RESET_PENDING, RESTORING].contains(&name)
+        || [REJOINING, ASIDE_PREFIX].iter().any(|prefix| name.starts_with(prefix))
 }

@@ -25,7 +25,11 @@ fn d2_damage_is_found_while_the_server_writes() {
         reported += bytes;
         true
     });
-    assert!(matches!(intact, Ok(ScrubOutcome::Intact(read)) if read == reported && read > 1_200), "{intact:?}");
+    assert!(
+        matches!(intact, Ok(ScrubOutcome::Intact(read)) if read < log.segments.end() && read > 1_200),
+        "{intact:?}"
+    );
+    assert_eq!(reported, log.segment_count() as u64 * (256 << 10), "a short file counts as 256 KiB");
     assert_eq!(scrub(dir.path(), |_| false), Ok(ScrubOutcome::Stopped));
     // There is no evidence that the last frame was durable.
     let (last, end) = (*log.segments.last(), end(&log));
@@ -131,6 +135,8 @@ fn d9_an_unreadable_file_is_reported_but_not_as_damaged() {
 fn d2_data_written_during_the_scrub_is_not_damage() {
     let dir = TestDir::new(LONG);
     let mut log = dir.open().unwrap();
+    // The scrub must need several reads for the file.
+    log.disk_mut().reserve(FIRST, 1 << 20);
     append(&mut log, 5);
     let mut id = 6;
     let found = scrub(dir.path(), |_| {

@@ -346,36 +346,31 @@ fn a_new_log_takes_little_space() {
         persist(&mut log, [vote(1, 1), append_entry(command(index, 1, "put"))]);
         close(log);
         let bytes: usize = files_in(dir.path()).values().map(Vec::len).sum();
-        assert!(bytes < 4_300_000, "{bytes}");
+        assert!(bytes < 70_000, "{bytes}");
     }
 }
 
 #[test]
 fn segments_double_up_to_their_full_length_and_short_ones_are_not_reused() {
-    let mut log = create_on(MemDisk::new().reserving(), segments_of(9 << 20));
+    let mut log = create_on(MemDisk::new().reserving(), segments_of(144 << 10));
     while log.segment_count() < 4 {
-        apply(&mut log, &LogOperation::Append(vec![(0, 60_000)]));
+        apply(&mut log, &LogOperation::Append(vec![(0, 1_000)]));
     }
     let lengths = [1, 2, 3, 4].map(|number| log.disk().len(&segment_name(number)).unwrap());
-    assert_eq!(lengths, [4 << 20, 8 << 20, 9 << 20, 9 << 20]);
+    assert_eq!(lengths, [64 << 10, 128 << 10, 144 << 10, 144 << 10]);
     append(&mut log, 5);
     apply(&mut log, &SNAPSHOT);
     delete_unneeded(&mut log);
-    assert_eq!((segments(&log), log.disk().len(SPARE)), (vec![4], Ok(9 << 20)));
+    assert_eq!((segments(&log), log.disk().len(SPARE)), (vec![4], Ok(144 << 10)));
 }
 
 #[test]
-fn d6_a_short_log_on_a_full_disk_uses_half_of_its_segment_and_still_stores_votes() {
+fn d6_a_short_log_on_a_full_disk_refuses_commands_and_still_stores_votes() {
     let mut log = create_on(MemDisk::new().reserving(), LogOptions::default());
     append(&mut log, 1);
     log.disk_mut().set_full(true);
     log.persisted().unwrap();
-    while log.has_space_for_commands() {
-        apply(&mut log, &LogOperation::Append(vec![(0, 60_000)]));
-        log.persisted().unwrap();
-    }
-    let bytes = log.segments.end();
-    assert!((1_900_000..2_200_000).contains(&bytes), "{bytes}");
+    assert!(!log.has_space_for_commands(), "a large command would not fit");
     let mut log = reopen(&log, LogOptions::default());
     assert!(!log.has_space_for_commands());
     apply(&mut log, &LogOperation::HardState(9, 1));

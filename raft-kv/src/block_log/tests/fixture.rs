@@ -24,7 +24,7 @@ pub(crate) fn servers() -> Configuration {
 }
 
 pub(crate) fn genesis() -> Genesis {
-    Genesis { cluster: ClusterId::from_name("test"), configuration: servers() }
+    Genesis::new(ClusterId::from_name("test"), servers())
 }
 
 pub(crate) fn create(options: LogOptions) -> Log {
@@ -32,15 +32,15 @@ pub(crate) fn create(options: LogOptions) -> Log {
 }
 
 pub(crate) fn create_on<D: Disk>(disk: D, options: LogOptions) -> Log<D> {
-    Log::create(disk, genesis().cluster, servers(), DISK, options).unwrap()
+    Log::create(disk, genesis(), DISK, options).unwrap()
 }
 
 pub(crate) fn open<D: Disk>(disk: D, options: LogOptions) -> Result<Log<D>, OpenError> {
-    Log::open(disk, genesis().cluster, servers(), options)
+    Log::open(disk, genesis(), options)
 }
 
 pub(crate) fn open_or_create<D: Disk>(disk: D, new: Incarnation, options: LogOptions) -> Result<Log<D>, OpenError> {
-    Log::open_or_create(disk, genesis().cluster, servers(), new, options)
+    Log::open_or_create(disk, genesis(), new, options)
 }
 
 /// Opens a copy of the log's durable data.

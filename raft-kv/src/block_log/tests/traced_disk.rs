@@ -27,6 +27,9 @@ pub(crate) struct TracedDisk {
     pub(crate) read_lengths: RefCell<Vec<usize>>,
     /// Only the next call of `durable` fails, which violates contract 5.
     pub(crate) fails_once: bool,
+    pub(crate) other_groups: u64,
+    /// `None` for a device without a limit.
+    pub(crate) free_bytes: Option<u64>,
 }
 
 impl TracedDisk {
@@ -78,6 +81,18 @@ impl Disk for TracedDisk {
         if self.spares == Spares::AtOnce {
             self.make_spare();
         }
+    }
+
+    fn has_space_for(&self, bytes: u64) -> bool {
+        bytes <= self.unclaimed_bytes()
+    }
+
+    fn unclaimed_bytes(&self) -> u64 {
+        self.free_bytes.unwrap_or(u64::MAX)
+    }
+
+    fn groups(&self) -> u64 {
+        self.other_groups + 1
     }
 
     fn settle(&mut self, changes: &[FileOperation<'_>]) -> Result<(), DiskError> {

@@ -1,19 +1,21 @@
 //! The system calls for a real directory.
 
-use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
-use super::DiskError;
+use super::device::Device;
+use super::open_files::OpenFiles;
+use super::{DiskError, lock};
 
-const OPEN_MAX: usize = 64;
+/// The files that a host keeps open for later use. Each group has an equal share, and at most half.
+const OPEN_MAX: u64 = 128;
 
 const FREED_PER_STEP: u64 = 16 << 20;
 
@@ -33,37 +35,37 @@ pub(super) trait FileSystem: Send + Sync + 'static {
 #[derive(Debug)]
 pub(super) struct Directory {
     path: PathBuf,
-    open: Mutex<BTreeMap<u64, Arc<File>>>,
+    device: Arc<Device>,
+    files: Mutex<OpenFiles>,
 }
 
 impl Directory {
-    pub(super) fn new(path: &Path) -> Self {
-        Self { path: path.into(), open: Mutex::new(BTreeMap::new()) }
+    pub(super) fn new(path: &Path, device: Arc<Device>) -> Self {
+        Self { path: path.into(), device, files: Mutex::default() }
     }
 
-    pub(super) fn open(&self, file: u64, name: &str) -> io::Result<Arc<File>> {
-        if let Some(open) = self.files().get(&file) {
-            return Ok(Arc::clone(open));
+    /// Gives an existing file its number.
+    pub(super) fn add(&self, file: u64, name: &str) {
+        self.with_files(|files| files.add(file, self.path.join(name)));
+    }
+
+    pub(super) fn open(&self, file: u64) -> io::Result<Arc<File>> {
+        self.with_files(|files| files.open(file, false))
+    }
+
+    pub(super) fn failed(&self, operation: &str, name: &str, error: &io::Error) -> DiskError {
+        let path = self.path.join(name);
+        match error.kind() {
+            io::ErrorKind::NotFound => DiskError::NoFile { place: path.display().to_string() },
+            _ => DiskError::io(operation, path, error),
         }
-        let opened = Arc::new(OpenOptions::new().read(true).write(true).open(self.path.join(name))?);
-        self.files().insert(file, Arc::clone(&opened));
-        Ok(opened)
     }
 
-    pub(super) fn close_if_many(&self, may_close: impl Fn(u64) -> bool) {
-        let mut files = self.files();
-        if files.len() > OPEN_MAX {
-            files.retain(|file, _| !may_close(*file));
-        }
-    }
-
-    fn files(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<File>>> {
-        // No code panics while it holds this lock.
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn failed(&self, operation: &str, name: &str, error: &io::Error) -> DiskError {
-        DiskError::io(operation, self.path.join(name), error)
+    fn with_files<T>(&self, action: impl FnOnce(&mut OpenFiles) -> T) -> T {
+        let mut files = lock(&self.files);
+        let result = action(&mut files);
+        files.close_unused(OPEN_MAX / self.device.groups().max(2));
+        result
     }
 
     /// Opens the directory that contains this file. This comes first in every operation, so that one that lacks a file
@@ -86,18 +88,18 @@ impl FileSystem for Directory {
     fn create(&self, file: u64, name: &str) -> Result<(), DiskError> {
         let (path, parent) = (self.path.join(name), self.open_parent_of(name)?);
         let created = OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(path);
-        let created = created.map_err(|error| self.failed("create", name, &error))?;
-        self.files().insert(file, Arc::new(created));
+        created.map_err(|error| self.failed("create", name, &error))?;
+        self.add(file, name);
         self.synced(name, parent.sync_all())
     }
 
     fn write(&self, file: u64, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let written = self.open(file, name).and_then(|file| file.write_all_at(bytes, offset));
+        let written = self.with_files(|files| files.open(file, true)).and_then(|file| file.write_all_at(bytes, offset));
         written.map_err(|error| self.failed("write", name, &error))
     }
 
     fn reserve(&self, file: u64, name: &str, len: u64) -> Result<(), DiskError> {
-        let reserved = self.open(file, name).and_then(|file| match fallocate(&file, FallocateFlags::empty(), 0, len) {
+        let reserved = self.open(file).and_then(|file| match fallocate(&file, FallocateFlags::empty(), 0, len) {
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
             answer => Ok(answer?),
         });
@@ -105,22 +107,29 @@ impl FileSystem for Directory {
     }
 
     fn sync(&self, file: u64, name: &str) -> Result<(), DiskError> {
-        let opened = self.open(file, name).map_err(|error| self.failed("open", name, &error))?;
-        self.synced(name, opened.sync_data())
+        let opened = self.open(file).map_err(|error| self.failed("open", name, &error))?;
+        self.synced(name, opened.sync_data())?;
+        self.with_files(|files| files.synced(file));
+        Ok(())
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        let path = self.path.join(to);
-        create_dir(parent(&path))?;
-        let parents = [self.open_parent_of(to)?, self.open_parent_of(from)?];
-        std::fs::rename(self.path.join(from), path).map_err(|error| self.failed("rename", from, &error))?;
+        let (old, new) = (self.path.join(from), self.path.join(to));
+        create_dir(parent(&new))?;
+        let mut parents = vec![self.open_parent_of(to)?];
+        if parent(&old) != parent(&new) {
+            parents.push(self.open_parent_of(from)?);
+        }
+        self.with_files(|files| files.begin_rename(&old, &new));
+        std::fs::rename(&old, &new).map_err(|error| self.failed("rename", from, &error))?;
+        self.with_files(|files| files.finish_rename(&old, &new));
         parents.iter().try_for_each(|parent| self.synced(from, parent.sync_all()))
     }
 
     fn remove(&self, file: u64, name: &str) -> Result<(), DiskError> {
         let parent = self.open_parent_of(name)?;
-        let removed = self.open(file, name);
-        self.files().remove(&file);
+        let removed = self.open(file);
+        self.with_files(|files| files.remove(file));
         std::fs::remove_file(self.path.join(name)).map_err(|error| self.failed("remove", name, &error))?;
         self.synced(name, parent.sync_all())?;
         if let Ok(removed) = removed {

@@ -1,17 +1,20 @@
-//! The queue of submitted operations, and the threads that perform them.
+//! The submitted operations of one group, and the turns in which the threads of its host perform them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
+use std::fmt;
+use std::mem::take;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use metrics::histogram;
 
-use super::directory::{Directory, FileSystem};
-use super::{DiskError, PREPARING_SUFFIX};
+use super::device::Device;
+use super::directory::FileSystem;
+use super::pool::Pool;
+use super::{DiskError, HostDirectory, lock};
 use crate::block_log::RECEIVING;
-
-const BUFFER_BYTES_KEPT: usize = 4 << 20;
+use crate::disk::clear_buffer;
 
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
 
@@ -30,10 +33,17 @@ pub(super) enum QueuedOperation {
     Remove { file: u64, name: String },
 }
 
-#[derive(Debug)]
+pub(super) type Notify = Box<dyn Fn() + Send + Sync>;
+
 pub(super) struct WriteQueue {
     queue: Mutex<QueueState>,
-    wake: Condvar,
+    /// Signals the end of a turn while the queue is closing.
+    turn_ended: Condvar,
+    file_system: Arc<dyn FileSystem>,
+    notify: Notify,
+    device: Arc<Device>,
+    writers: Arc<Pool>,
+    preparers: Arc<Pool>,
 }
 
 #[derive(Debug, Default)]
@@ -43,6 +53,11 @@ struct QueueState {
     durable: u64,
     failed: Option<DiskError>,
     closing: bool,
+    /// Whether the queue has a writer, or waits for one. It never has two.
+    is_scheduled: bool,
+    /// The file that waits for a thread to prepare it.
+    unprepared: Option<PreparedFile>,
+    is_preparing: bool,
     prepared: Option<PreparedFile>,
     full_since: Option<Instant>,
     spare_buffer: Vec<u8>,
@@ -53,12 +68,24 @@ pub(super) struct PreparedFile {
     pub file: u64,
     pub temporary_name: String,
     pub name: String,
+    pub len: u64,
 }
 
 impl WriteQueue {
+    pub(super) fn new(file_system: Arc<dyn FileSystem>, host: &HostDirectory, notify: Notify) -> Arc<Self> {
+        Arc::new(Self {
+            queue: Mutex::default(),
+            turn_ended: Condvar::new(),
+            file_system,
+            notify,
+            device: Arc::clone(&host.device),
+            writers: Arc::clone(&host.writers),
+            preparers: Arc::clone(&host.preparers),
+        })
+    }
+
     fn lock(&self) -> MutexGuard<'_, QueueState> {
-        // No code panics while it holds this lock.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.queue)
     }
 
     pub(super) fn durable(&self) -> Result<u64, DiskError> {
@@ -78,9 +105,12 @@ impl WriteQueue {
         self.lock().submitted
     }
 
+    /// Waits for all submitted operations. No thread changes the directory afterwards.
     pub(super) fn close(&self) {
-        self.lock().closing = true;
-        self.wake.notify_one();
+        let mut queue = self.lock();
+        queue.closing = true;
+        self.device.release(queue.unprepared.take().map_or(0, |file| file.len));
+        drop(self.turn_ended.wait_while(queue, |queue| queue.is_scheduled || queue.is_preparing));
     }
 
     pub(super) fn fail(&self, error: DiskError) -> DiskError {
@@ -100,51 +130,67 @@ impl WriteQueue {
         self.lock().waiting.push(operation);
     }
 
-    pub(super) fn submit(&self, operation: QueuedOperation) -> Result<u64, DiskError> {
-        self.add(|queue| queue.waiting.push(operation))
+    pub(super) fn submit(self: &Arc<Self>, operation: QueuedOperation) -> Result<u64, DiskError> {
+        self.add(operation.bytes(), |queue| queue.waiting.push(operation))
     }
 
-    pub(super) fn submit_write(&self, file: u64, name: &str, offset: u64, bytes: &[u8]) -> Result<u64, DiskError> {
-        self.add(|queue| match queue.waiting.last_mut() {
+    pub(super) fn submit_write(
+        self: &Arc<Self>,
+        file: u64,
+        name: &str,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<u64, DiskError> {
+        self.add(bytes.len(), |queue| match queue.waiting.last_mut() {
             Some(QueuedOperation::Write { file: last, offset: start, bytes: before, .. })
                 if *last == file && start.saturating_add(before.len() as u64) == offset =>
             {
                 before.extend_from_slice(bytes);
             }
             _ => {
-                let mut buffer = std::mem::take(&mut queue.spare_buffer);
+                let mut buffer = take(&mut queue.spare_buffer);
                 buffer.extend_from_slice(bytes);
                 queue.waiting.push(QueuedOperation::Write { file, name: name.into(), offset, bytes: buffer });
             }
         })
     }
 
-    fn add(&self, add: impl FnOnce(&mut QueueState)) -> Result<u64, DiskError> {
+    fn add(self: &Arc<Self>, bytes: usize, add: impl FnOnce(&mut QueueState)) -> Result<u64, DiskError> {
         let mut queue = self.lock();
         if let Some(error) = &queue.failed {
             return Err(error.clone());
         }
+        self.device.claim(bytes as u64);
         add(&mut queue);
         queue.submitted = queue.submitted.saturating_add(1);
         let ticket = queue.submitted;
+        let was_scheduled = std::mem::replace(&mut queue.is_scheduled, true);
         drop(queue);
-        self.wake.notify_one();
+        if !was_scheduled {
+            self.writers.request_turn(self);
+        }
         Ok(ticket)
     }
 
-    /// Returns all waiting operations with the last ticket, or `None` after a failure or after closing.
-    fn next_batch(&self) -> Option<(Vec<QueuedOperation>, u64)> {
+    /// The turn of a writer: performs all waiting operations. Later ones wait behind the other groups.
+    pub(super) fn write_batch(self: &Arc<Self>) {
         let mut queue = self.lock();
-        while queue.waiting.is_empty() && !queue.closing && queue.failed.is_none() {
-            queue = self.wake.wait(queue).unwrap_or_else(PoisonError::into_inner);
+        let (batch, ticket, failure) = (take(&mut queue.waiting), queue.submitted, queue.failed.clone());
+        drop(queue);
+        let write = || perform(&*self.file_system, &batch, || !self.lock().closing);
+        let result = failure.map_or_else(|| catch_panic(write).flatten(), Err);
+        self.device.release(batch.iter().map(|operation| operation.bytes() as u64).sum());
+        self.writers.end_turn();
+        if self.finish_batch(batch, ticket, result) {
+            self.writers.request_turn(self);
         }
-        if queue.waiting.is_empty() || queue.failed.is_some() {
-            return None;
+        if let Err(error) = catch_panic(&self.notify) {
+            self.fail(error);
         }
-        Some((std::mem::take(&mut queue.waiting), queue.submitted))
     }
 
-    fn done(&self, batch: Vec<QueuedOperation>, ticket: u64, result: Result<(), DiskError>) {
+    /// Returns whether the queue needs another turn.
+    fn finish_batch(&self, batch: Vec<QueuedOperation>, ticket: u64, result: Result<(), DiskError>) -> bool {
         let mut queue = self.lock();
         match result {
             Ok(()) => queue.durable = ticket,
@@ -155,10 +201,82 @@ impl WriteQueue {
             }
         }
         if let Some(QueuedOperation::Write { mut bytes, .. }) = batch.into_iter().next_back() {
-            bytes.clear();
-            bytes.shrink_to(BUFFER_BYTES_KEPT);
+            clear_buffer(&mut bytes, self.device.groups());
             queue.spare_buffer = bytes;
         }
+        if queue.closing {
+            self.turn_ended.notify_all();
+        }
+        queue.is_scheduled = !queue.waiting.is_empty();
+        queue.is_scheduled
+    }
+
+    pub(super) fn can_prepare(&self) -> bool {
+        let queue = self.lock();
+        queue.unprepared.is_none() && !queue.is_preparing && queue.prepared.is_none()
+    }
+
+    /// The file gets its final name with the next submitted operation, because only the caller knows which names are in
+    /// use.
+    pub(super) fn prepare(self: &Arc<Self>, file: PreparedFile) {
+        self.device.claim(file.len);
+        self.lock().unprepared = Some(file);
+        self.preparers.request_turn(self);
+    }
+
+    /// The turn of a thread that prepares files.
+    pub(super) fn write_spare(self: &Arc<Self>) {
+        let mut queue = self.lock();
+        let Some(spare) = queue.unprepared.take() else { return self.preparers.end_turn() };
+        queue.is_preparing = true;
+        drop(queue);
+        let written = self.write_zeros(&spare);
+        if written.is_err() {
+            // A file that remains is deleted at the next start.
+            let _ = self.file_system.remove(spare.file, &spare.temporary_name);
+        }
+        self.preparers.end_turn();
+        let mut queue = self.lock();
+        match written {
+            Ok(()) => (queue.prepared, queue.full_since) = (Some(spare), None),
+            Err(DiskError::Full { .. }) => queue.full_since = Some(Instant::now()),
+            Err(_) => {}
+        }
+        queue.is_preparing = false;
+        self.turn_ended.notify_all();
+    }
+
+    fn write_zeros(&self, spare: &PreparedFile) -> Result<(), DiskError> {
+        let PreparedFile { file, temporary_name: ref name, len, .. } = *spare;
+        let reserved = self.file_system.create(file, name).and_then(|()| self.file_system.reserve(file, name, len));
+        self.device.release(len);
+        reserved?;
+        let zeros = vec![0; ZEROS_WRITTEN];
+        let mut at = 0;
+        while at < len {
+            if self.lock().closing {
+                return Err(DiskError::Io { what: format!("prepare {name}: the disk is closing") });
+            }
+            let part = usize::try_from(len.saturating_sub(at)).unwrap_or(usize::MAX).min(ZEROS_WRITTEN);
+            self.file_system.write(file, name, at, zeros.get(..part).unwrap_or(&zeros))?;
+            at = at.saturating_add(part as u64);
+            if at.is_multiple_of(ZEROS_SYNCED) || at >= len {
+                self.file_system.sync(file, name)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for WriteQueue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.queue.fmt(f)
+    }
+}
+
+impl QueuedOperation {
+    const fn bytes(&self) -> usize {
+        if let Self::Write { bytes, .. } = self { bytes.len() } else { 0 }
     }
 }
 
@@ -166,7 +284,7 @@ impl WriteQueue {
 /// (contract 3). While the operating system lacks a resource for an operation, and `may_repeat` returns `true`, the
 /// operation is repeated.
 pub(super) fn perform(
-    file_system: &impl FileSystem,
+    file_system: &dyn FileSystem,
     operations: &[QueuedOperation],
     may_repeat: impl Fn() -> bool,
 ) -> Result<(), DiskError> {
@@ -178,7 +296,7 @@ pub(super) fn perform(
     };
     let mut written = BTreeMap::new();
     let sync_all = |written: &mut BTreeMap<u64, &String>| {
-        std::mem::take(written).into_iter().try_for_each(|(file, name)| {
+        take(written).into_iter().try_for_each(|(file, name)| {
             let start = Instant::now();
             let synced = repeat(&|| file_system.sync(file, name));
             let durations = if name.starts_with(RECEIVING) {
@@ -207,98 +325,8 @@ pub(super) fn perform(
     sync_all(&mut written)
 }
 
-pub(super) fn spawn(
-    file_system: Arc<impl FileSystem>,
-    place: String,
-    notify: impl Fn() + Send + 'static,
-) -> Result<(Arc<WriteQueue>, JoinHandle<()>), DiskError> {
-    let shared = Arc::new(WriteQueue { queue: Mutex::new(QueueState::default()), wake: Condvar::new() });
-    let guard = WriterGuard { shared: Arc::clone(&shared) };
-    let thread = std::thread::Builder::new().name(String::from("block-log-writer"));
-    let writer = thread
-        .spawn(move || {
-            while let Some((batch, ticket)) = guard.shared.next_batch() {
-                let result = perform(&*file_system, &batch, || !guard.shared.lock().closing);
-                guard.shared.done(batch, ticket, result);
-                notify();
-            }
-        })
-        .map_err(|error| DiskError::Io { what: format!("start a writer thread for {place}: {error}") })?;
-    Ok((shared, writer))
-}
-
-/// Records a failure if the writer thread ends unexpectedly, so that no caller waits for ever.
-struct WriterGuard {
-    shared: Arc<WriteQueue>,
-}
-
-impl Drop for WriterGuard {
-    fn drop(&mut self) {
-        let mut queue = self.shared.lock();
-        if !queue.closing || !queue.waiting.is_empty() {
-            queue.failed.get_or_insert_with(|| DiskError::Io { what: String::from("the writer thread has ended") });
-        }
-    }
-}
-
-/// The file gets its final name with the next submitted operation, because only the caller knows which names are in
-/// use.
-pub(super) fn prepare(
-    directory: &Arc<Directory>,
-    shared: &Arc<WriteQueue>,
-    file: u64,
-    name: &str,
-    len: u64,
-) -> Option<JoinHandle<()>> {
-    let (directory, shared, name) = (Arc::clone(directory), Arc::clone(shared), String::from(name));
-    let thread = std::thread::Builder::new().name(String::from("block-log-spare"));
-    let started = thread.spawn(move || {
-        let unprepared = format!("{name}-{file}{PREPARING_SUFFIX}");
-        let written = write_zeros(&*directory, &shared, file, &unprepared, len);
-        if written.is_ok() || matches!(written, Err(DiskError::Full { .. })) {
-            shared.set_full_since(written.is_err().then(Instant::now));
-        }
-        if written.is_err() || !shared.publish(PreparedFile { file, temporary_name: unprepared.clone(), name }) {
-            // A file that remains is deleted at the next start.
-            let _ = directory.remove(file, &unprepared);
-        }
-    });
-    started.ok()
-}
-
-fn write_zeros(
-    file_system: &impl FileSystem,
-    shared: &WriteQueue,
-    file: u64,
-    name: &str,
-    len: u64,
-) -> Result<(), DiskError> {
-    file_system.create(file, name)?;
-    file_system.reserve(file, name, len)?;
-    let zeros = vec![0; ZEROS_WRITTEN];
-    let mut at = 0;
-    while at < len {
-        if shared.lock().closing {
-            return Err(DiskError::Io { what: format!("prepare {name}: the disk is closing") });
-        }
-        let part = usize::try_from(len.saturating_sub(at)).unwrap_or(usize::MAX).min(ZEROS_WRITTEN);
-        file_system.write(file, name, at, zeros.get(..part).unwrap_or(&zeros))?;
-        at = at.saturating_add(part as u64);
-        if at.is_multiple_of(ZEROS_SYNCED) || at >= len {
-            file_system.sync(file, name)?;
-        }
-    }
-    Ok(())
-}
-
-impl WriteQueue {
-    /// Returns `false` if the disk is closing or has failed.
-    fn publish(&self, prepared: PreparedFile) -> bool {
-        let mut queue = self.lock();
-        let is_wanted = queue.failed.is_none() && !queue.closing;
-        if is_wanted {
-            queue.prepared = Some(prepared);
-        }
-        is_wanted
-    }
+/// A panic fails only its own group, and leaves no caller waiting for ever.
+fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, DiskError> {
+    catch_unwind(AssertUnwindSafe(work))
+        .map_err(|_| DiskError::Io { what: String::from("a writer thread has panicked") })
 }

@@ -9,6 +9,8 @@ use rustix::process::Uid;
 use super::directory::FileSystem;
 use super::*;
 
+mod groups;
+
 const DEADLINE: Duration = Duration::from_secs(20);
 
 /// The test chooses when each call is performed, and its result.
@@ -55,7 +57,7 @@ struct TestDisk {
     began: Receiver<String>,
     results: Sender<Result<(), DiskError>>,
     notified: Receiver<()>,
-    _dir: tempfile::TempDir,
+    _dir: Option<tempfile::TempDir>,
 }
 
 fn test_disk() -> TestDisk {
@@ -63,16 +65,16 @@ fn test_disk() -> TestDisk {
     for name in ["a", "b"] {
         std::fs::write(dir.path().join(name), b"").unwrap();
     }
+    scripted(FileDisk::open(dir.path(), || ()).unwrap(), Some(dir))
+}
+
+fn scripted(mut disk: FileDisk, dir: Option<tempfile::TempDir>) -> TestDisk {
     let (began_sender, began) = channel();
     let (results, results_receiver) = channel();
     let (notify, notified) = channel();
     let file_system = ScriptedFileSystem { began: began_sender, results: Mutex::new(results_receiver) };
     let notify = move || notify.send(()).unwrap_or_default();
-    let mut disk = FileDisk::open(dir.path(), || ()).unwrap();
-    disk.queue.close();
-    disk.writer.take().unwrap().join().unwrap();
-    let (shared, writer) = queue::spawn(Arc::new(file_system), String::from("test_disk"), notify).unwrap();
-    (disk.queue, disk.writer) = (shared, Some(writer));
+    disk.queue = WriteQueue::new(Arc::new(file_system), &disk.group.host, Box::new(notify));
     TestDisk { disk, began, results, notified, _dir: dir }
 }
 
@@ -120,6 +122,19 @@ fn wait_durable(disk: &mut FileDisk, notified: &Receiver<()>, ticket: u64) {
     while disk.durable().unwrap() < ticket {
         notified.recv_timeout(DEADLINE).unwrap();
     }
+}
+
+fn wait_until(mut condition: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !condition() {
+        assert!(start.elapsed() < DEADLINE);
+        std::thread::sleep(Duration::from_micros(100));
+    }
+}
+
+fn open_files_in(dir: &Path) -> usize {
+    let targets = std::fs::read_dir("/proc/self/fd").unwrap().flatten().flat_map(|entry| entry.path().read_link());
+    targets.filter(|path| path.starts_with(dir)).count()
 }
 
 fn read(disk: &FileDisk, file: &str) -> Vec<u8> {
@@ -218,10 +233,7 @@ fn a_panic_of_the_writer_thread_is_an_error_and_not_a_hang() {
     let dir = tempfile::tempdir().unwrap();
     let mut disk = FileDisk::open(dir.path(), || panic!("the test's notify panics")).unwrap();
     disk.submit(FileOperation::Create { file: "a" }).unwrap();
-    while !disk.writer.as_ref().unwrap().is_finished() {
-        std::thread::yield_now();
-    }
-    assert!(disk.durable().is_err());
+    wait_until(|| disk.durable().is_err());
     assert!(disk.submit(write("a", 0, b"two")).is_err());
     assert!(disk.shutdown().is_err());
 }
@@ -291,7 +303,7 @@ fn d6_a_prepared_file_never_replaces_another_file() {
     disk.settle(&[FileOperation::Create { file: "a" }, write("a", 0, b"kept")]).unwrap();
     disk.prepare("spare", 20_000_000);
     disk.submit(FileOperation::Rename { from: "a", to: "spare" }).unwrap();
-    disk.preparing.take().unwrap().join().unwrap();
+    wait_until(|| disk.queue.prepared().is_some());
     let files = disk.files();
     complete(&mut disk, &notified, write("spare", 4, b"!"));
     assert_eq!(disk.len("spare"), Ok(5));
@@ -313,8 +325,7 @@ fn many_files_can_be_read_with_few_open() {
     for name in &names {
         assert_eq!(read(&disk, name), name.as_bytes());
     }
-    let targets = std::fs::read_dir("/proc/self/fd").unwrap().flatten().flat_map(|entry| entry.path().read_link());
-    let open_files = targets.filter(|path| path.starts_with(dir.path())).count();
+    let open_files = open_files_in(dir.path());
     assert!(open_files < 80, "{open_files}");
     complete(&mut disk, &notified, write("7", 1, b"!"));
     assert_eq!(read(&disk, "7"), b"7!");
@@ -343,7 +354,7 @@ fn d7_a_directory_cannot_be_opened_twice() {
 #[test]
 fn d7_closing_releases_the_lock_even_if_a_copy_of_its_file_is_open() {
     let (dir, disk, _notified) = open_empty();
-    let copy = disk._lock.0.try_clone().unwrap();
+    let copy = disk.group.host._lock.0.try_clone().unwrap();
     disk.shutdown().unwrap();
     FileDisk::open(dir.path(), || ()).unwrap();
     drop(copy);
@@ -388,10 +399,10 @@ fn d6_preparing_a_file_on_a_full_disk_is_retried_after_a_delay() {
     assert!(!disk.lacks_space() && disk.has_space_for(1) && !disk.has_space_for(u64::MAX));
     disk.queue.set_full_since(Some(Instant::now()));
     disk.prepare("spare", 10);
-    assert!(disk.lacks_space() && disk.preparing.is_none());
+    assert!(disk.lacks_space() && disk.queue.can_prepare());
     disk.queue.set_full_since(Instant::now().checked_sub(FULL_RETRY_DELAY));
     disk.prepare("spare", 10);
-    disk.preparing.take().unwrap().join().unwrap();
+    wait_until(|| disk.queue.prepared().is_some());
     assert!(!disk.lacks_space() && disk.holds("spare"));
 }
 
@@ -430,18 +441,15 @@ fn d13_an_operation_is_repeated_while_the_system_lacks_a_resource() {
 #[test]
 fn p9_a_large_file_is_freed_on_another_thread_unless_it_has_a_second_name() {
     let dir = tempfile::tempdir().unwrap();
-    let directory = Directory::new(dir.path());
+    let directory = Directory::new(dir.path(), Arc::new(device::Device::new(dir.path().into())));
     directory.create(1, "a").unwrap();
-    let file = directory.open(1, "a").unwrap();
+    let file = directory.open(1).unwrap();
     file.set_len(100 << 20).unwrap();
     std::fs::hard_link(dir.path().join("a"), dir.path().join("b")).unwrap();
     directory.remove(1, "a").unwrap();
     assert!(directory::free_gradually(file.clone()).is_none());
     assert_eq!(file.metadata().unwrap().len(), 100 << 20);
+    directory.add(2, "b");
     directory.remove(2, "b").unwrap();
-    let start = Instant::now();
-    while file.metadata().unwrap().len() > 0 {
-        assert!(start.elapsed() < DEADLINE);
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    wait_until(|| file.metadata().unwrap().len() == 0);
 }
