@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::task::Waker;
 
 use raft_core::error::StorageError;
@@ -10,6 +11,7 @@ use raft_core::storage::Incarnation;
 use raft_core::{Configuration, GroupId, NodeId, Storage};
 
 use crate::error::Cause;
+use crate::host::pool::Pool;
 use crate::options::RaftOptions;
 
 pub(crate) mod blocking;
@@ -116,6 +118,7 @@ pub struct StorageContext {
     pub incarnation: Incarnation,
     /// A storage that writes in the background wakes this whenever a write has become durable, or has failed.
     pub waker: Waker,
+    pub(crate) writers: Arc<Pool>,
 }
 
 impl StorageContext {
@@ -130,6 +133,7 @@ impl StorageContext {
             configuration: options.initial_configuration(),
             incarnation: Incarnation(rand::random::<NonZeroU64>().get()),
             waker,
+            writers: Pool::without_host(options.id),
         }
     }
 }

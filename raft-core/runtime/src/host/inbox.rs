@@ -162,7 +162,7 @@ impl HostShared {
         shared.close(&reason.clone().into());
         shared.queues().messages = Vec::new();
         shared.status.send_replace(Arc::new(None));
-        shared.state.send_replace(ServerState::Stopped(reason));
+        shared.end_run(ServerState::Stopped(reason));
     }
 
     pub(crate) fn wake_group(&self, group: GroupId) {

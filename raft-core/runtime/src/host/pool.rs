@@ -4,6 +4,7 @@
 //! therefore delays the others only briefly.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, Thread};
@@ -25,6 +26,8 @@ pub(crate) struct Pools {
     pub(crate) snapshot: Arc<Pool>,
     /// Opens, repairs, closes and deletes.
     pub(crate) storage: Arc<Pool>,
+    /// Commits the writes of each [`BlockingStorage`](crate::BlockingStorage).
+    pub(crate) writer: Arc<Pool>,
 }
 
 /// Begins tasks in the order of their arrival.
@@ -66,6 +69,7 @@ impl Pools {
             decode: Pool::new(server, "decode", cores),
             snapshot: Pool::new(server, "snapshot", cores),
             storage: Pool::new(server, "storage", DISK_THREADS),
+            writer: Pool::new(server, "writer", DISK_THREADS),
         }
     }
 
@@ -78,14 +82,21 @@ impl Pools {
         self.all().into_iter().for_each(|pool| pool.close());
     }
 
-    const fn all(&self) -> [&Arc<Pool>; 4] {
-        [&self.machine, &self.decode, &self.snapshot, &self.storage]
+    const fn all(&self) -> [&Arc<Pool>; 5] {
+        [&self.machine, &self.decode, &self.snapshot, &self.storage, &self.writer]
     }
 }
 
 impl Pool {
     fn new(server: NodeId, name: &'static str, size_max: usize) -> Arc<Self> {
         Arc::new(Self { server, name, size_max, state: Mutex::default() })
+    }
+
+    /// The writer of a storage that has no host. Its thread ends whenever it has no task.
+    pub(crate) fn without_host(server: NodeId) -> Arc<Self> {
+        let pool = Self::new(server, "writer", 1);
+        pool.close();
+        pool
     }
 
     pub(crate) fn run(self: &Arc<Self>, group: GroupId, task: Task) {
@@ -109,6 +120,11 @@ impl Pool {
         let span = Span::current();
         self.run(group, Box::new(move || drop(sender.send(span.in_scope(work)))));
         async { result.await.map_err(|_| ServerError::Panicked) }
+    }
+
+    /// The number of tasks that wait before the first one of this group.
+    pub(crate) fn position(&self, group: GroupId) -> Option<u64> {
+        lock(&self.state).queue.iter().position(|(owner, _)| *owner == group).map(|position| position as u64)
     }
 
     fn tick(self: &Arc<Self>, now: Instant, groups: usize) {
@@ -182,6 +198,12 @@ impl Pool {
         let mut state = lock(&self.state);
         let is_unused = state.idle.extract_if(.., |thread| thread.id() == id).count() > 0;
         (state, is_unused)
+    }
+}
+
+impl fmt::Debug for Pool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pool").field("name", &self.name).finish_non_exhaustive()
     }
 }
 

@@ -91,7 +91,7 @@ impl<A: Replicated, S: OpenStorage> Supervisor<A, S> {
             let end = self.run_once().await.unwrap_or_else(identity);
             let Some(step) = self.recovery.next_step(&end) else { break end };
             self.shared.close(&end.while_recovering());
-            self.shared.state.send_replace(ServerState::Recovering);
+            self.shared.end_run(ServerState::Recovering);
             // Boxed, because it is rare and would enlarge the future of each group.
             if let Err(error) = Box::pin(self.recovery.perform(step, end)).await {
                 break error;

@@ -1,7 +1,7 @@
 //! A [`Storage`] on top of an embedded database whose calls block, such as redb or RocksDB.
 //!
 //! ```text
-//!   Storage::write ──> layout.rs: checks the order, ──> writer.rs: a thread that commits ──> BlockingBackend
+//!   Storage::write ──> layout.rs: checks the order, ──> writer.rs: a pool thread commits ──> BlockingBackend
 //!                      and derives keys and values      all waiting writes at once
 //! ```
 //!
@@ -26,7 +26,7 @@ use layout::{Key, Layout, PAGE_BYTES};
 use writer::Writer;
 
 /// An ordered key-value database, which [`BlockingStorage`] turns into a [`Storage`]. It owns all keys, so give it a table
-/// of its own.
+/// of its own, one per group.
 pub trait BlockingBackend: Send + Sync + 'static {
     /// The error of the database.
     type Error: Error;
@@ -39,7 +39,7 @@ pub trait BlockingBackend: Send + Sync + 'static {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Self::Error>;
 
     /// Applies the changes in their order, and returns when they are durable. A crash must keep all of them or none. One
-    /// thread calls this, and it may block.
+    /// thread at a time calls this, and it may block.
     ///
     /// # Errors
     /// The changes may not be durable. This method is not called again, and the server stops (fault D3).
@@ -60,7 +60,7 @@ pub enum BackendChange {
     Delete(Range<Vec<u8>>),
 }
 
-/// A [`Storage`] in a [`BlockingBackend`]. It adds a writer thread, group commit and checksums. It has no hash chain.
+/// A [`Storage`] in a [`BlockingBackend`]. It adds writes in the background, group commit and checksums. It has no hash chain.
 ///
 /// Dropping it waits for the writes in progress, and then drops the backend.
 pub struct BlockingStorage<B> {
@@ -73,13 +73,13 @@ impl<B: BlockingBackend> BlockingStorage<B> {
     /// Opens the storage in `backend`, or creates it if `backend` is empty.
     ///
     /// # Errors
-    /// The backend cannot be read or written, or belongs to another cluster.
+    /// The backend cannot be read or written, or belongs to another cluster or group.
     pub fn open(backend: B, context: &StorageContext) -> Result<Self, StorageError> {
         let stored = writer::get(&backend, Key::Layout)?;
         let mut layout = stored.map_or_else(|| Ok(Layout::new(context)), |bytes| Layout::decode(&bytes, context))?;
         let changes = [layout.discard_snapshot(), layout.to_change()];
         backend.commit(&changes).map_err(writer::io_error)?;
-        Ok(Self { layout, writer: Writer::start(backend, context.waker.clone())? })
+        Ok(Self { layout, writer: Writer::new(backend, context) })
     }
 
     fn value(&self, key: Key) -> Result<Bytes, StorageError> {
@@ -155,6 +155,10 @@ impl<B: BlockingBackend> Storage for BlockingStorage<B> {
         let changes = self.layout.apply(write.op)?;
         self.writer.submit(changes, self.layout.to_change());
         Ok(())
+    }
+
+    fn queue_position(&self) -> Option<u64> {
+        self.writer.queue_position()
     }
 
     fn persisted(&mut self) -> Result<WriteId, StorageError> {

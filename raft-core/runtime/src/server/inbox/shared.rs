@@ -175,7 +175,7 @@ impl Shared {
     }
 
     pub(crate) fn storage_context(self: &Arc<Self>) -> StorageContext {
-        StorageContext::new(&self.options, self.waker())
+        StorageContext { writers: self.host.pools.writer.clone(), ..StorageContext::new(&self.options, self.waker()) }
     }
 
     pub(crate) fn waker(self: &Arc<Self>) -> Waker {
@@ -194,6 +194,13 @@ impl Shared {
     pub(crate) async fn shutdown(&self) -> Result<(), ServerError> {
         self.stop();
         self.ended(|halt| matches!(halt, ServerError::DatabaseBusy)).await.unless_shut_down()
+    }
+
+    /// Publishes the state after a run. The previous one may own the state machine, which the event loop must not drop (fault P9).
+    pub(crate) fn end_run(&self, state: ServerState) {
+        if let ServerState::Running(machine) = self.state.send_replace(state) {
+            self.host.pools.storage.run(self.options.group, Box::new(|| drop(machine)));
+        }
     }
 
     /// Accepts requests for a new run.

@@ -6,7 +6,7 @@ use std::fmt::Display;
 
 use raft_core::error::StorageError;
 use raft_core::storage::{HardState, Incarnation, SnapshotChunk, SnapshotMeta, WriteOp};
-use raft_core::{Bytes, Entry, LogIndex, Term};
+use raft_core::{Bytes, Entry, GroupId, LogIndex, Term};
 use raft_typed::codec;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +18,7 @@ use crate::StorageContext;
 pub(super) struct Layout {
     format: u32,
     cluster: String,
+    group: GroupId,
     pub(super) incarnation: Incarnation,
     pub(super) hard_state: HardState,
     pub(super) snapshot: StoredSnapshot,
@@ -56,6 +57,7 @@ impl Layout {
         Self {
             format: FORMAT,
             cluster: context.cluster.clone(),
+            group: context.group,
             incarnation: context.incarnation,
             hard_state: HardState::default(),
             snapshot: StoredSnapshot { meta: SnapshotMeta::genesis(context.configuration.clone()), bytes: 0 },
@@ -66,12 +68,15 @@ impl Layout {
         }
     }
 
-    /// A storage of another release or cluster is not damaged, so that the server stops and keeps it.
+    /// A storage of another release, cluster or group is not damaged, so that the server stops and keeps it.
     pub(super) fn decode(bytes: &[u8], context: &StorageContext) -> Result<Self, StorageError> {
         let refuse = |what| Err(StorageError::Io { what });
         match codec::decode::<Self>(bytes) {
             Ok(Self { format: FORMAT, cluster, .. }) if cluster != context.cluster => {
                 refuse(format!("the storage belongs to the cluster {cluster:?}, not to {:?}", context.cluster))
+            }
+            Ok(Self { format: FORMAT, group, .. }) if group != context.group => {
+                refuse(format!("the storage belongs to group {group}, not to group {}", context.group))
             }
             Ok(layout @ Self { format: FORMAT, .. }) => Ok(layout),
             _ => refuse("the storage has another format: start the release that wrote it".into()),
@@ -258,4 +263,4 @@ const FIRST_PAGE: Key = Key::Page(LogIndex(0), 0);
 
 const LAST_PAGE: Key = Key::Page(LogIndex(u64::MAX), u64::MAX);
 
-const FORMAT: u32 = 4;
+const FORMAT: u32 = 5;

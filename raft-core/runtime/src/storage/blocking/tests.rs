@@ -186,3 +186,11 @@ fn the_storage_of_another_cluster_is_refused() {
     let error = backend.open(Configuration::new([NodeId(1)]), "other").err().unwrap();
     assert_eq!(error.to_string(), r#"the storage belongs to the cluster "test", not to "other""#);
 }
+
+#[test]
+fn the_storage_of_another_group_is_refused() {
+    let (backend, _) = create();
+    let options = RaftOptions { group: 7.into(), cluster: "test".into(), ..RaftOptions::new(1, [(1, "")]) };
+    let error = BlockingStorage::open(backend, &StorageContext::new(&options, Waker::noop().clone())).err().unwrap();
+    assert_eq!(error.to_string(), "the storage belongs to group 0, not to group 7");
+}

@@ -1,11 +1,11 @@
-//! The thread that commits writes to a backend, and the values that it has not committed yet.
+//! Commits writes to a backend on a pool, and keeps the values that are not committed yet.
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
-use std::task::Waker;
-use std::thread::{self, JoinHandle};
+use std::mem::replace;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, Mutex};
 
 use raft_core::Bytes;
 use raft_core::error::StorageError;
@@ -13,11 +13,13 @@ use raft_core::storage::WriteId;
 
 use super::layout::Key;
 use super::{BackendChange, BlockingBackend};
+use crate::StorageContext;
+use crate::server::inbox::lock;
 
 pub(super) struct Writer<B> {
     backend: Arc<B>,
     /// `None` only during the drop.
-    thread: Option<(Sender<QueuedWrite>, JoinHandle<()>)>,
+    committer: Option<Arc<Committer<B>>>,
     /// One per commit: its last write, or its error.
     results: Receiver<Result<WriteId, String>>,
     /// The values that are not durable yet, each with its write. Deletions are not tracked, because the layout tells which
@@ -28,6 +30,22 @@ pub(super) struct Writer<B> {
     persisted: Result<WriteId, String>,
 }
 
+struct Committer<B> {
+    backend: Arc<B>,
+    context: StorageContext,
+    queue: Mutex<Queue>,
+    /// This is the last field, so the channel closes after `backend` is released.
+    results: Sender<Result<WriteId, String>>,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// Group commit: one transaction takes all writes that have arrived during the previous one.
+    merged: Option<QueuedWrite>,
+    /// Whether the pool has a task for this storage. It stays set after an error, so that no commit follows.
+    is_scheduled: bool,
+}
+
 struct QueuedWrite {
     id: WriteId,
     changes: Vec<BackendChange>,
@@ -36,15 +54,13 @@ struct QueuedWrite {
 }
 
 impl<B: BlockingBackend> Writer<B> {
-    pub(super) fn start(backend: B, waker: Waker) -> Result<Self, StorageError> {
-        let ((queue, queued), (report, results)) = (mpsc::channel(), mpsc::channel());
+    pub(super) fn new(backend: B, context: &StorageContext) -> Self {
+        let (sender, results) = mpsc::channel();
         let backend = Arc::new(backend);
-        let shared = Arc::clone(&backend);
-        let run = move || commit_all(&*shared, &queued, &report, &waker);
-        let thread = thread::Builder::new().name("raft-writer".into()).spawn(run);
-        let thread = thread.map_err(|error| StorageError::Exhausted { what: format!("start a thread: {error}") })?;
+        let committer =
+            Committer { backend: backend.clone(), context: context.clone(), queue: Mutex::default(), results: sender };
         let (pending, submitted) = (BTreeMap::new(), WriteId(0));
-        Ok(Self { backend, thread: Some((queue, thread)), results, pending, submitted, persisted: Ok(submitted) })
+        Self { backend, committer: Some(committer.into()), results, pending, submitted, persisted: Ok(submitted) }
     }
 
     pub(super) fn get(&self, key: Key) -> Result<Option<Bytes>, StorageError> {
@@ -68,19 +84,19 @@ impl<B: BlockingBackend> Writer<B> {
                 self.pending.insert(key.clone(), (self.submitted, value.clone()));
             }
         }
-        if let Some((queue, _)) = &self.thread {
-            // If the thread has ended, `persisted` reports why.
-            let _ = queue.send(QueuedWrite { id: self.submitted, changes, layout });
+        if let Some(committer) = &self.committer {
+            committer.push(QueuedWrite { id: self.submitted, changes, layout });
         }
     }
 
+    pub(super) fn queue_position(&self) -> Option<u64> {
+        let context = &self.committer.as_ref()?.context;
+        context.writers.position(context.group)
+    }
+
     pub(super) fn persisted(&mut self) -> Result<WriteId, StorageError> {
-        while self.persisted.is_ok() {
-            self.persisted = match self.results.try_recv() {
-                Ok(result) => result,
-                Err(TryRecvError::Empty) => break,
-                Err(TryRecvError::Disconnected) => Err("the backend has panicked".into()),
-            };
+        for result in self.results.try_iter() {
+            self.persisted = result;
             if let Ok(durable) = self.persisted {
                 self.pending.retain(|_, (write, _)| *write > durable);
             }
@@ -91,32 +107,45 @@ impl<B: BlockingBackend> Writer<B> {
 
 impl<B> Drop for Writer<B> {
     fn drop(&mut self) {
-        if let Some((queue, thread)) = self.thread.take() {
-            drop(queue);
-            let _ = thread.join();
-        }
+        self.committer = None;
+        self.results.iter().for_each(drop);
     }
 }
 
-/// Group commit: one transaction takes all writes that have arrived during the previous one.
-fn commit_all(
-    backend: &impl BlockingBackend,
-    queue: &Receiver<QueuedWrite>,
-    report: &Sender<Result<WriteId, String>>,
-    waker: &Waker,
-) {
-    while let Ok(mut group) = queue.recv() {
-        for next in queue.try_iter() {
-            group.changes.extend(next.changes);
-            (group.id, group.layout) = (next.id, next.layout);
+impl<B: BlockingBackend> Committer<B> {
+    fn push(self: &Arc<Self>, mut write: QueuedWrite) {
+        let mut queue = lock(&self.queue);
+        if let Some(mut earlier) = queue.merged.take() {
+            earlier.changes.append(&mut write.changes);
+            write.changes = earlier.changes;
         }
-        group.changes.push(group.layout);
-        let result = backend.commit(&group.changes).map(|()| group.id).map_err(|error| error.to_string());
+        queue.merged = Some(write);
+        if !replace(&mut queue.is_scheduled, true) {
+            drop(queue);
+            self.schedule();
+        }
+    }
+
+    fn schedule(self: &Arc<Self>) {
+        let committer = self.clone();
+        self.context.writers.run(self.context.group, Box::new(move || committer.commit()));
+    }
+
+    fn commit(self: &Arc<Self>) {
+        let Some(QueuedWrite { id, mut changes, layout }) = lock(&self.queue).merged.take() else { return };
+        changes.push(layout);
+        let commit = AssertUnwindSafe(|| self.backend.commit(&changes).map(|()| id).map_err(|error| error.to_string()));
+        let result = catch_unwind(commit).unwrap_or_else(|_| Err("the backend has panicked".into()));
         let has_failed = result.is_err();
-        let _ = report.send(result);
-        waker.wake_by_ref();
+        drop(self.results.send(result));
+        self.context.waker.wake_by_ref();
         if has_failed {
             return;
+        }
+        let mut queue = lock(&self.queue);
+        queue.is_scheduled = queue.merged.is_some();
+        if queue.is_scheduled {
+            self.schedule();
         }
     }
 }
