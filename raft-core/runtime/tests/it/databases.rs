@@ -9,11 +9,12 @@ use raft_core::error::{Fault, Refusal};
 use raft_core::machine::ApplyStep;
 use raft_core::{MemStorage, NodeId};
 use raft_runtime::{
-    Cause, Database, Error, OnDisk, OpenStorage, Raft, RaftOptions, Record, Rejection, ServerError, StorageContext,
-    TestCluster,
+    Cause, Database, Error, Group, OnDisk, OpenStorage, Raft, RaftOptions, Record, Rejection, ServerError,
+    StorageContext, TestCluster,
 };
 use raft_typed::codec;
 
+use crate::hosts::{Disks, Network};
 use crate::support::{HangingRead, PATIENCE, TAIL_ENTRIES, next, status, wait_until};
 
 /// The file of a database. Only one connection can have it open.
@@ -328,4 +329,20 @@ async fn a5_a_database_whose_deadline_panics_continues() {
     let raft = cluster.restart(1).await.with_timeout(PATIENCE);
     raft.write(DELETE).await.unwrap();
     assert_eq!(raft.read(Table::rows).await.unwrap(), []);
+}
+
+#[tokio::test]
+async fn a_delete_clears_the_database_of_an_open_or_a_closed_group() {
+    let host = Network::default().start(1, &Disks::default(), Duration::from_millis(300)).await;
+    for (id, is_closed) in [(1, false), (2, true)] {
+        let file = SharedFile::default();
+        let raft = host.open(Group::new(id, [1]), Table::on_disk(file.clone())).await.unwrap();
+        raft.with_timeout(PATIENCE).write(7).await.unwrap();
+        if is_closed {
+            raft.shutdown().await.unwrap();
+        }
+        host.force_delete(id).await.unwrap();
+        let file = file.lock().unwrap();
+        assert!(file.rows.is_empty() && file.records.is_empty() && !file.is_open);
+    }
 }

@@ -1,0 +1,117 @@
+//! A transport and a storage for many groups, as a user would write them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use raft_core::{Bytes, Message, NodeId};
+use raft_runtime::{
+    BackendChange, BlockingBackend, BlockingStorage, Cause, GroupId, Host, HostInbox, HostStorage, HostTransport,
+    OpenStorage, RaftOptions, StorageContext, StoredGroups,
+};
+
+/// The hosts by their addresses.
+#[derive(Clone, Default)]
+pub(crate) struct Network(Arc<Mutex<BTreeMap<String, HostInbox>>>);
+
+/// Sends only to the reported addresses, and only at a flush.
+struct Link {
+    network: Network,
+    peers: BTreeMap<NodeId, BTreeSet<String>>,
+    queued: Vec<(GroupId, Message)>,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Disks {
+    tables: Arc<Mutex<BTreeMap<GroupId, Table>>>,
+    deleted: Arc<Mutex<BTreeSet<GroupId>>>,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Table(pub(crate) Arc<Mutex<BTreeMap<Vec<u8>, Bytes>>>);
+
+impl Network {
+    /// Starts one of the servers 1 to 4.
+    pub(crate) async fn start(&self, id: u32, disks: &Disks, election_timeout: Duration) -> Host<Disks> {
+        let mut options = RaftOptions::new(id, (1..=4).map(|id| (id, id)));
+        options.election_timeout = election_timeout;
+        let network = self.clone();
+        let connect = move |inbox| {
+            network.0.lock().unwrap().insert(id.to_string(), inbox);
+            Ok(Link { network, peers: BTreeMap::new(), queued: Vec::new() })
+        };
+        Host::start(options, disks.clone(), connect).await.unwrap()
+    }
+}
+
+impl HostTransport for Link {
+    fn send(&mut self, group: GroupId, message: Message) {
+        self.queued.push((group, message));
+    }
+
+    fn flush(&mut self) {
+        let hosts = self.network.0.lock().unwrap();
+        for (group, message) in self.queued.drain(..) {
+            if let Some(inbox) = self.peers.get(&message.to).into_iter().flatten().find_map(|at| hosts.get(at)) {
+                inbox.receive(group, message);
+            }
+        }
+    }
+
+    fn set_peers(&mut self, peers: &BTreeMap<NodeId, BTreeSet<String>>) {
+        self.peers.clone_from(peers);
+    }
+}
+
+impl Disks {
+    pub(crate) fn table(&self, group: GroupId) -> Table {
+        self.tables.lock().unwrap().entry(group).or_default().clone()
+    }
+}
+
+impl HostStorage for Disks {
+    type Group = Self;
+
+    fn open(&mut self) -> Result<StoredGroups, Cause> {
+        let stored = self.tables.lock().unwrap().keys().copied().collect();
+        Ok(StoredGroups { stored, deleted: self.deleted.lock().unwrap().clone() })
+    }
+
+    fn group(&self, _: GroupId) -> Self {
+        self.clone()
+    }
+
+    fn delete(&self, id: GroupId) -> Result<(), Cause> {
+        self.deleted.lock().unwrap().insert(id);
+        self.tables.lock().unwrap().remove(&id);
+        Ok(())
+    }
+}
+
+impl OpenStorage for Disks {
+    type Storage = BlockingStorage<Table>;
+
+    fn open(&mut self, context: &StorageContext) -> Result<Self::Storage, Cause> {
+        Ok(BlockingStorage::open(self.table(context.group), context)?)
+    }
+}
+
+impl BlockingBackend for Table {
+    type Error = Infallible;
+
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Infallible> {
+        Ok(self.0.lock().unwrap().get(key).map(|value| value.to_vec()))
+    }
+
+    fn commit(&self, changes: &[BackendChange]) -> Result<(), Infallible> {
+        let mut values = self.0.lock().unwrap();
+        for change in changes {
+            match change {
+                BackendChange::Put { key, value } => drop(values.insert(key.clone(), value.clone())),
+                BackendChange::Delete(range) => values.retain(|key, _| !range.contains(key)),
+            }
+        }
+        Ok(())
+    }
+}
