@@ -3,7 +3,7 @@
 use raft_benches::group::NodeGroup;
 use raft_benches::material;
 use raft_core::message::Body;
-use raft_core::{Digest, LogIndex, Message, Term};
+use raft_core::{Digest, GroupId, LogIndex, Message, Term};
 use raft_kv::store::{KvReply, OperationOutcome};
 use raft_net_tcp::internals::frame::{self, FrameKind, FrameReader};
 use raft_net_tcp::internals::protocol::{ClientRequest, RequestBody, Response, ResponseBody};
@@ -68,7 +68,7 @@ impl WireMessage {
 
     fn encode(&self, out: &mut Vec<u8>) {
         let is_encoded = match self {
-            Self::Append(message) => frame::encode_message_into(message, frame::PEER_FRAME_BYTES_MAX, out),
+            Self::Append(message) => frame::encode_message_into(GroupId(0), message, frame::PEER_FRAME_BYTES_MAX, out),
             Self::Request(command) => {
                 let request = ClientRequest { number: 1, body: RequestBody::Submit(command) };
                 frame::encode_into(FrameKind::Request, &request, frame::CLIENT_FRAME_BYTES_MAX, out)

@@ -3,7 +3,7 @@
 //! panicking.
 
 use bytes::BytesMut;
-use raft_core::{Action, Config, Digest, Event, LogIndex, MemStorage, Message, Node, NodeId, Storage};
+use raft_core::{GroupId, Action, Config, Digest, Event, LogIndex, MemStorage, Message, Node, NodeId, Storage};
 use raft_net_tcp::internals::frame::{
     BufferUse, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, WireFrame, encode_into,
 };
@@ -48,7 +48,7 @@ fn frames(stream: &[u8], read_bytes: usize) -> (Vec<(FrameKind, Vec<u8>)>, Optio
 }
 
 fn check(kind: FrameKind, body: &[u8], node: &mut Node<MemStorage>) {
-    match read_body(WireFrame { kind, body, memory: BufferUse::Pool(&mut BytesMut::new()) }) {
+    match read_body(WireFrame { group: GroupId(0), kind, body, memory: BufferUse::Pool(&mut BytesMut::new()) }) {
         Ok(WireBody::Message(message)) => {
             assert_eq!(codec::decode::<Message>(&codec::encode(&message)).as_ref(), Ok(&message));
             // The server replaces the sender by the peer that was authenticated in the handshake.
@@ -87,12 +87,11 @@ fn node(id: u32) -> Node<MemStorage> {
     Node::new(Config::new(NodeId(id)), MemStorage::new(members())).expect("a new node")
 }
 
-/// Corrects the group and the checksum of each frame, up to the first invalid length.
+/// Corrects the checksum of each frame, up to the first invalid length.
 fn correct(mut stream: &mut [u8]) {
     while let Some((prefix, rest)) = stream.split_at_mut_checked(8) {
         let len = u32::from_le_bytes([prefix[0], prefix[1], prefix[2], prefix[3]]) as usize;
-        let Some((checked, rest)) = rest.split_at_mut_checked(len).filter(|_| len >= 5) else { return };
-        checked[..4].fill(0);
+        let Some((checked, rest)) = rest.split_at_mut_checked(len) else { return };
         prefix[4..].copy_from_slice(&crc32c::crc32c(checked).to_le_bytes());
         stream = rest;
     }

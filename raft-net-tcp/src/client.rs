@@ -117,7 +117,7 @@ impl Client {
             _ => rand::random::<u32>().into(),
         };
         let (cluster, tls) = (ClusterId::from_name(&options.cluster).0, options.tls.clone());
-        let identity = Identity { cluster, client, role: Role::Client, tls };
+        let identity = Identity { cluster, group: options.group, client, role: Role::Client, tls };
         let (without_id, with_id): (Vec<_>, Vec<_>) = servers
             .into_iter()
             .map(|(id, address)| (id.into(), address.to_string()))

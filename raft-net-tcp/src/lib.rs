@@ -1,7 +1,8 @@
 //! A Raft server with a durable log and TCP, and clients that find the leader of its cluster.
 //!
 //! * [`start`] replicates a Rust type, an [`Application`], within your program. Start there.
-//! * [`Tcp`] and [`BlockFiles`] are its two parts. [`Raft::builder`] combines each of them with a part of your own.
+//! * [`host`] runs many such groups with one port and one directory.
+//! * [`Tcp`] and [`BlockFiles`] are their two parts. [`Raft::builder`] combines each of them with a part of your own.
 //! * [`RaftClient`] writes and reads from another process. [`Client`] sends encoded requests, and administers a cluster.
 //!
 //! This crate exports all of `raft-runtime`, and [`raft_core`] as a module, so it is the only one that a program needs. To follow a
@@ -43,7 +44,7 @@ mod wire;
 pub use address::port_of;
 pub use client::{Client, ClientError, ClientOptions, ClientResponse, RaftClient, ServerCheck};
 pub use files::BlockFiles;
-pub use options::{Options, start};
+pub use options::{Options, host, start};
 pub use raft_core;
 pub use raft_core::machine::ApplyStep;
 pub use raft_core::status::{Readiness, Status};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft_core::{Configuration, LogIndex, NodeId, StateMachine, Storage as _};
 use raft_kv::BlockLog;
 use raft_kv::log::{ClusterId, Genesis, OpenError};
-use raft_runtime::{BackupError, Raft, RaftOptions, Replicated, ServerError, configuration_in_backup};
+use raft_runtime::{BackupError, Host, Raft, RaftOptions, Replicated, ServerError, configuration_in_backup};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
@@ -29,12 +29,21 @@ pub struct Options {
     pub tcp: TcpOptions,
 }
 
-/// Starts a server in this process, and waits until it has restored its state. See [`Builder::start`](crate::Builder::start).
+/// Starts a [`host`] with only group 0 in this process, and waits until it has restored its state. See [`Builder::start`](crate::Builder::start).
 ///
 /// On several machines, the servers need [certificates](TcpOptions::tls).
 pub async fn start<A: Replicated>(options: Options, initial: A) -> Result<Raft<A>, ServerError> {
     let tcp = Tcp::new(options.tcp);
     Raft::builder(options.raft).storage(options.files).transport(move |inbox| tcp.open(inbox)).start(initial).await
+}
+
+/// Starts a server for many groups, which share its port, its directory and its threads. [`Host::open`] creates or continues each group.
+///
+/// The members in `options` are the known servers. Each [`Group`](crate::Group) names its initial members among them.
+pub async fn host(options: Options) -> Result<Host<BlockFiles>, ServerError> {
+    options.check()?;
+    let tcp = Tcp::new(options.tcp);
+    Host::start(options.raft, options.files, move |inbox| tcp.open_host(inbox)).await
 }
 
 impl Options {

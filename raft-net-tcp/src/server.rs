@@ -1,9 +1,9 @@
-//! The TCP side of a server: a [`Transport`] to the other servers, and the service for remote clients. Both share one port.
+//! The TCP side of a server: a [`HostTransport`] to the other servers, and the service for remote clients. All groups share one port.
 //!
 //! The connections to servers run on the thread of the event loop. Those of clients move to the client thread after their handshake:
 //!
 //! ```text
-//!   listener.rs ── handshake ──┬── a server ──> peers.rs:   one task reads ──> Inbox::receive
+//!   listener.rs ── handshake ──┬── a server ──> peers.rs:   one task reads ──> HostInbox::receive
 //!   dialing.rs ─── handshake ──┘                            the event loop sends and flushes
 //!   listener.rs ── handshake ───── a client ──> clients.rs: one task per connection ──> requests.rs ──> Inbox
 //!   listener.rs ── handshake ───── a client ──> tunnel.rs:  one task per connection ──> another server
@@ -11,7 +11,7 @@
 //!
 //! Every wait has a deadline, and every queue has a budget: see [`ConnectionLimits`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -22,9 +22,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use raft_core::{Message, NodeId, Transport};
+use raft_core::{GroupId, Message, NodeId, Transport};
 use raft_kv::log::ClusterId;
-use raft_runtime::{Cause, Error, Inbox, StatusWatch};
+use raft_runtime::{Cause, Error, HostInbox, HostTransport, Inbox, OneGroup, StatusWatch};
 use tokio::net::TcpStream;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
@@ -34,13 +34,15 @@ use crate::buffer_budget::BufferBudget;
 use crate::tls::{self, CertificateOwner, PeerCertificate};
 use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 use crate::wire::handshake::{
-    self, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, Lane, PeerIdentity, Role, ServerConnection,
+    self, ClientIdentity, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, Lane, PeerIdentity, Role,
+    ServerConnection,
 };
 use crate::wire::protocol::CloseReason;
 use crate::wire::status::ServerStatus;
 
 mod accepted_socket;
 mod anonymous;
+mod backlog;
 mod clients;
 mod connection;
 mod dialing;
@@ -62,7 +64,7 @@ pub use error::TcpError;
 pub use links::Link;
 use listener::{Listener, discard};
 pub use options::{ConnectionLimits, TcpOptions};
-use peers::Peers;
+use peers::{Loss, Peers};
 use service::Extension;
 pub use service::{ClientService, ServiceError, ServiceFuture};
 
@@ -96,20 +98,33 @@ struct TcpState {
     extension: OnceLock<Extension>,
 }
 
-/// The TCP side together with its server.
+/// The TCP side together with its host.
 #[derive(Clone, Debug)]
 struct Endpoint {
+    tcp: Arc<TcpState>,
+    host: HostInbox,
+    policy: HandshakePolicy,
+}
+
+/// The TCP side together with the group that a client has named.
+#[derive(Clone, Debug)]
+struct GroupEndpoint {
     tcp: Arc<TcpState>,
     inbox: Inbox,
     status: StatusWatch,
     policy: HandshakePolicy,
 }
 
+enum Admitted {
+    Server(NodeId, Lane),
+    Client(ClientIdentity, GroupEndpoint),
+}
+
 struct TcpTransport {
     endpoint: Endpoint,
     accepting: JoinHandle<()>,
-    /// The address of each server, and the tasks that dial it.
-    dialing: BTreeMap<NodeId, (String, [JoinHandle<()>; 2])>,
+    /// The addresses of each server, and the tasks that dial it.
+    dialing: BTreeMap<NodeId, (BTreeSet<String>, [JoinHandle<()>; 2])>,
 }
 
 impl Tcp {
@@ -133,19 +148,20 @@ impl Tcp {
     /// # Errors
     /// A [`TcpError`].
     pub fn open(&self, inbox: Inbox) -> Result<impl Transport + use<>, Cause> {
-        let options = inbox.options();
+        self.open_host(inbox.host()).map(OneGroup)
+    }
+
+    /// Like [`open`](Self::open), for all groups of a host. Call it in [`Host::start`](crate::Host::start).
+    pub fn open_host(&self, host: HostInbox) -> Result<impl HostTransport + use<>, Cause> {
+        let options = host.options();
         let listener = Listener::bind(self.0.options.listen_address(options)?, self.limits())?;
         let address = *self.0.address.get_or_init(|| listener.address);
         let policy = HandshakePolicy { cluster: ClusterId::from_name(&options.cluster).0, this: options.id };
-        let endpoint = Endpoint { tcp: self.0.clone(), status: inbox.status(), inbox, policy };
+        let endpoint = Endpoint { tcp: self.0.clone(), host, policy };
         spawn_local(endpoint.clone().maintain_peers());
         let accepted = endpoint.clone();
-        let accepting = listener.accept(move |socket| accepted.clone().identify(socket));
-        // The task first runs after the storage is open, so a start that fails logs only its error.
-        let accepting = spawn_local(async move {
-            info!("listens on {address}");
-            accepting.await;
-        });
+        let accepting = spawn_local(listener.accept(move |socket| accepted.clone().identify(socket)));
+        spawn_local(log_address(address, endpoint.host.groups()));
         Ok(TcpTransport { accepting, endpoint, dialing: BTreeMap::new() })
     }
 
@@ -244,35 +260,48 @@ impl Endpoint {
         let (mut socket, certificate) = tls::accept(self.tcp.options.tls.as_ref(), socket).await?;
         let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
         let hello = handshake::receive_hello(&mut socket, &mut frames).await?;
-        let peer = match self.admit(&hello, certificate) {
-            Ok(peer) => peer,
-            Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
-        };
-        if let (PeerIdentity::Client(client), Role::Tunnel(server)) = (peer, hello.role) {
-            return self.open_tunnel(client, server, socket, hello).await;
-        }
-        handshake::send(&mut socket, FrameKind::Hello, &hello.response(self.policy.this)).await?;
-        match peer {
-            PeerIdentity::Server(server, lane) => {
+        let response = hello.response(self.policy.this);
+        match self.admit(&hello, certificate) {
+            Ok(Admitted::Server(server, lane)) => {
+                handshake::send(&mut socket, FrameKind::Hello, &response).await?;
                 let round_trip = Duration::ZERO;
                 drop(self.serve_peer(server, lane, ServerConnection { socket, frames, server, round_trip }));
             }
-            PeerIdentity::Client(client) => self.serve_client(client, socket, frames),
+            Ok(Admitted::Client(client, group)) => {
+                if let Role::Tunnel(server) = hello.role {
+                    return group.open_tunnel(client, server, socket, hello).await;
+                }
+                handshake::send(&mut socket, FrameKind::Hello, &response).await?;
+                group.serve_client(client, socket, frames);
+            }
+            Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
         }
         Ok(())
     }
 
-    fn admit(&self, hello: &Hello, certificate: Option<PeerCertificate>) -> Result<PeerIdentity, HandshakeRefusal> {
-        let peer = self.policy.admit(hello, certificate)?;
-        match peer {
-            PeerIdentity::Server(server, lane) if lock(&self.tcp.peers).has_room_for(server, lane) => Ok(peer),
+    fn admit(&self, hello: &Hello, certificate: Option<PeerCertificate>) -> Result<Admitted, HandshakeRefusal> {
+        match self.policy.admit(hello, certificate)? {
+            PeerIdentity::Server(server, lane) if lock(&self.tcp.peers).has_room_for(server, lane) => {
+                Ok(Admitted::Server(server, lane))
+            }
             PeerIdentity::Server(..) => Err(HandshakeRefusal::TooManyConnections),
-            PeerIdentity::Client(_) if self.status.borrow().is_none() => Err(HandshakeRefusal::Repairing),
-            PeerIdentity::Client(_) if matches!(hello.role, Role::Tunnel(_)) => Ok(peer),
             PeerIdentity::Client(client) => {
-                lock(&self.tcp.clients).make_room(client, &self.tcp.options.connections, Instant::now()).map(|()| peer)
+                let group = self.group(hello.group)?;
+                if !matches!(hello.role, Role::Tunnel(_)) {
+                    lock(&self.tcp.clients).make_room(client, &self.tcp.options.connections, Instant::now())?;
+                }
+                Ok(Admitted::Client(client, group))
             }
         }
+    }
+
+    fn group(&self, group: GroupId) -> Result<GroupEndpoint, HandshakeRefusal> {
+        let inbox = self.host.group(group).ok_or(HandshakeRefusal::UnknownGroup { group })?;
+        let status = inbox.status();
+        if status.borrow().is_none() {
+            return Err(HandshakeRefusal::Repairing);
+        }
+        Ok(GroupEndpoint { tcp: self.tcp.clone(), inbox, status, policy: self.policy })
     }
 
     /// Continues to send when a full socket accepts more bytes or a delayed message is due, and checks the timeouts.
@@ -301,16 +330,19 @@ impl Endpoint {
         let waker = std::mem::replace(&mut peers.waker, Waker::noop().clone());
         let due = peers.flush(&mut Context::from_waker(&waker), now);
         peers.waker = waker;
-        while let Some(peer) = peers.next_lost() {
-            self.inbox.unreachable(peer);
+        while let Some((peer, loss)) = peers.next_lost() {
+            match loss {
+                Loss::Group(group) => self.host.unreachable(group, peer),
+                Loss::AllGroups => self.host.groups().iter().for_each(|inbox| inbox.unreachable(peer)),
+            }
         }
         due
     }
 }
 
-impl Transport for TcpTransport {
-    fn send(&mut self, message: Message) {
-        lock(&self.endpoint.tcp.peers).send(&message);
+impl HostTransport for TcpTransport {
+    fn send(&mut self, group: GroupId, message: Message) {
+        lock(&self.endpoint.tcp.peers).send(group, message);
     }
 
     fn flush(&mut self) {
@@ -320,25 +352,25 @@ impl Transport for TcpTransport {
         }
     }
 
-    fn discard_data(&mut self) {
-        lock(&self.endpoint.tcp.peers).discard_data();
+    fn discard_data(&mut self, group: GroupId) {
+        lock(&self.endpoint.tcp.peers).discard_data(group);
     }
 
-    fn set_peers(&mut self, peers: &BTreeMap<NodeId, String>) {
+    fn set_peers(&mut self, peers: &BTreeMap<NodeId, BTreeSet<String>>) {
         lock(&self.endpoint.tcp.peers).set_wanted(peers.keys().copied().collect());
-        for (_, (_, tasks)) in self.dialing.extract_if(.., |peer, (address, _)| peers.get(peer) != Some(address)) {
+        for (_, (_, tasks)) in self.dialing.extract_if(.., |peer, (dialed, _)| peers.get(peer) != Some(dialed)) {
             tasks.iter().for_each(JoinHandle::abort);
         }
-        for (peer, address) in peers {
-            let dial = |lane| spawn_local(self.endpoint.clone().dial(*peer, lane, address.clone()));
-            self.dialing.entry(*peer).or_insert_with(|| (address.clone(), [Lane::Main, Lane::Control].map(dial)));
+        for (peer, addresses) in peers {
+            let dial = |lane| spawn_local(self.endpoint.clone().dial(*peer, lane, addresses.clone()));
+            self.dialing.entry(*peer).or_insert_with(|| (addresses.clone(), [Lane::Main, Lane::Control].map(dial)));
         }
     }
 
     /// Replaces port 0 by the actual one.
     fn address(&self) -> Option<String> {
         let bound = self.endpoint.tcp.address.get()?;
-        match self.endpoint.inbox.options().own_address() {
+        match self.endpoint.host.options().own_address() {
             Some(own) => own.strip_suffix(":0").map(|host| format!("{host}:{}", bound.port())),
             None => Some(bound.to_string()),
         }
@@ -350,11 +382,21 @@ impl Drop for TcpTransport {
         self.accepting.abort();
         self.dialing.values().flat_map(|(_, tasks)| tasks).for_each(JoinHandle::abort);
         // The client thread first receives the last replies.
-        let (tcp, stop) = (self.endpoint.tcp.clone(), self.endpoint.inbox.stop_guard());
-        self.endpoint.inbox.spawn(async move || lock(&tcp.clients).close_all(&stop));
+        let (tcp, stop) = (self.endpoint.tcp.clone(), self.endpoint.host.stop_guard());
+        self.endpoint.host.spawn(async move || lock(&tcp.clients).close_all(&stop));
         lock(&self.endpoint.tcp.peers).close(&CloseReason::ShuttingDown);
         self.flush();
     }
+}
+
+/// Waits for the groups that start with the host, so that a start that fails logs only its error.
+async fn log_address(address: SocketAddr, groups: Vec<Inbox>) {
+    for group in groups {
+        if group.status().wait_for(Option::is_some).await.is_err() {
+            return;
+        }
+    }
+    info!("listens on {address}");
 }
 
 /// No code panics while it holds one of these locks.

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use raft_core::replica::{Batch, Commands};
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{SnapshotChunk, WriteId};
-use raft_core::{
+use raft_core::{GroupId, 
     Action, Config, Configuration, Digest, Event, LogIndex, MemStorage, Message, Node, NodeId, Payload, Storage,
 };
 use raft_net_tcp::internals::frame::{self, FrameReader};
@@ -149,7 +149,7 @@ impl NetworkMessage for Message {
     type Reader = Frames;
 
     fn write(&self, stream: &mut Vec<u8>) {
-        assert!(frame::encode_message_into(self, frame::PEER_FRAME_BYTES_MAX, stream));
+        assert!(frame::encode_message_into(GroupId(0), self, frame::PEER_FRAME_BYTES_MAX, stream));
     }
 
     fn read(Frames(frames): &mut Frames, stream: &[u8], inbox: &mut Vec<Self>) {

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use raft_core::{LogIndex, NodeId};
+use raft_core::{GroupId, LogIndex, NodeId};
 use raft_kv::log::ClusterId;
 use raft_kv::store::{Key, KvCommand, Operation, Outcomes};
 use raft_kv::users::Access;
@@ -54,7 +54,8 @@ fn n9_a_certificate_decides_who_may_do_what() {
         (Some("client-1"), 2, Role::Client, "does not permit"),
     ] {
         let (address, tls) = (address(&cluster), owner.map(|owner| tls(&cluster, owner)));
-        let identity = Identity { cluster: ClusterId::from_name("example").0, client: id, role, tls };
+        let identity =
+            Identity { cluster: ClusterId::from_name("example").0, group: GroupId(0), client: id, role, tls };
         let connecting = ClientConnection::connect(&address, Some(NodeId(1)), &identity, Duration::from_secs(10));
         let error = runtime.block_on(connecting).unwrap_err().to_string();
         assert!(error.contains(reason), "{owner:?} as {id} {role:?}: {error}");

@@ -45,12 +45,18 @@ pub(crate) fn encode_with_tail(head: &impl Serialize, tail: &[u8]) -> Vec<u8> {
 
 /// Measures the value first, because a buffer without spare capacity becomes [`Bytes`] without a copy.
 fn encode_long<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
+    let mut buffer = Vec::with_capacity(encoded_len(value));
+    encode_into(value, &mut buffer);
+    buffer
+}
+
+/// Returns the length of the encoding of `value`, in bytes.
+#[must_use]
+pub fn encoded_len<T: Serialize + ?Sized>(value: &T) -> usize {
     let mut counter = ByteCounter(0);
     // `encode_into` reports a type without an encoding.
     _ = bincode::serde::encode_into_writer(value, &mut counter, CONFIGURATION);
-    let mut buffer = Vec::with_capacity(counter.0);
-    encode_into(value, &mut buffer);
-    buffer
+    counter.0
 }
 
 /// Appends the encoding of `value` to `buffer`. Returns `false`, and appends nothing, if `value` has none.

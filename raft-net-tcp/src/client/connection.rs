@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use raft_core::NodeId;
 use raft_core::error::Refusal;
+use raft_core::{GroupId, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::task::yield_now;
 use tokio::time::timeout;
@@ -60,6 +60,8 @@ pub(crate) struct RequestBuffer {
 pub struct Identity {
     /// The id of the cluster.
     pub cluster: [u8; 16],
+    /// The group of its requests.
+    pub group: GroupId,
     /// The client's id.
     pub client: u64,
     /// [`Role::Client`] or [`Role::Admin`].
@@ -226,7 +228,8 @@ impl ConnectionInfo {
 impl Identity {
     fn hello(&self, server: Option<NodeId>) -> Hello {
         let receiver = server.map(|id| u64::from(id.0));
-        Hello { version: PROTOCOL_VERSION, cluster: self.cluster, sender: self.client, receiver, role: self.role }
+        let Self { cluster, group, client, role, .. } = *self;
+        Hello { version: PROTOCOL_VERSION, cluster, sender: client, receiver, role, group }
     }
 }
 

@@ -230,12 +230,14 @@ impl LeaderSearch {
         {
             return Err(ClientError::Rejected { server, refusal: *refusal });
         }
+        let has_reached_none = matches!(self.last_error, ClientError::Unreachable { .. });
         if let HandshakeError::Refused(refusal) = error
             && !matches!(refusal, HandshakeRefusal::NoTunnel { .. })
+            && (has_reached_none || !matches!(refusal, HandshakeRefusal::UnknownGroup { .. }))
         {
             // This server runs and may be the leader, so its reason takes precedence.
             self.last_error = ClientError::Rejected { server, refusal: *refusal };
-        } else if matches!(self.last_error, ClientError::Unreachable { .. }) {
+        } else if has_reached_none {
             self.last_error = ClientError::Unreachable { reason: about(server, error) };
         }
         Ok(())

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use raft_core::GroupId;
+
 use crate::tls::Tls;
 
 /// Options of a client.
@@ -11,6 +13,9 @@ use crate::tls::Tls;
 pub struct ClientOptions {
     /// The [name of the cluster](crate::RaftOptions::cluster).
     pub cluster: String,
+    /// The [group](crate::Group) of all requests. If no known server has it open until the deadline, they fail with
+    /// [`UnknownGroup`](crate::HandshakeRefusal::UnknownGroup). Default: 0, the group of [`start`](crate::start).
+    pub group: GroupId,
     /// The id of the client. Several clients may have the same one. Default: that in the certificate, or a random one.
     pub id: Option<u64>,
     /// Encrypts and authenticates the connections.
@@ -26,6 +31,6 @@ pub struct ClientOptions {
 impl Default for ClientOptions {
     fn default() -> Self {
         let (deadline, attempt_max) = (Duration::from_secs(5), Duration::from_secs(1));
-        Self { cluster: "raft".into(), id: None, tls: None, deadline, attempt_max }
+        Self { cluster: "raft".into(), group: GroupId(0), id: None, tls: None, deadline, attempt_max }
     }
 }

@@ -16,8 +16,9 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use metrics::gauge;
 use raft_core::error::Refusal;
-use raft_runtime::StopGuard;
+use raft_runtime::{Inbox, StopGuard};
 use tokio::io::{AsyncReadExt as _, ReadHalf, split};
+use tokio::task::JoinSet;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Sleep, sleep};
 use tracing::info;
@@ -27,7 +28,7 @@ use super::log_limit::LogLimit;
 use super::options::ConnectionLimits;
 use super::output::SendQueue;
 use super::requests::{PendingResponse, Requester};
-use super::{Endpoint, Link, TcpState, discard, lock, malformed};
+use super::{GroupEndpoint, Link, TcpState, discard, lock, malformed};
 use crate::buffer_budget::BufferShare;
 use crate::codec;
 use crate::tls::{Socket, move_to_this_thread};
@@ -65,7 +66,7 @@ pub(super) enum Order {
 }
 
 struct ClientTask {
-    endpoint: Endpoint,
+    endpoint: GroupEndpoint,
     requester: Requester,
     place: ClientPlace,
     usage: Arc<Mutex<Usage>>,
@@ -175,7 +176,7 @@ impl Usage {
     }
 }
 
-impl Endpoint {
+impl GroupEndpoint {
     pub(super) fn reserve_client(
         &self,
         client: ClientIdentity,
@@ -230,6 +231,9 @@ impl Endpoint {
 
 impl ClientTask {
     async fn run(mut self) {
+        // In this task, the wait would cost a lock per request. Dropping the set ends it.
+        let mut waiting = JoinSet::new();
+        waiting.spawn_local(close_with_group(self.endpoint.inbox.clone(), self.usage.clone()));
         // The handshake may have read more than the hello.
         self.start_requests();
         let ended = poll_fn(|context| self.poll(context).map_or_else(Poll::Ready, |()| Poll::Pending)).await;
@@ -262,7 +266,7 @@ impl ClientTask {
         }
         self.report_progress(now, has_received);
         if is_cut && !self.is_closing {
-            self.output.discard_unsent();
+            self.output.discard_unsent(|_| true);
         }
         if has_more {
             context.waker().wake_by_ref();
@@ -400,6 +404,14 @@ impl ClientTask {
         }
         Ok(())
     }
+}
+
+/// The group may be opened again, and only a new connection reaches it then.
+async fn close_with_group(inbox: Inbox, usage: Arc<Mutex<Usage>>) {
+    inbox.closed().await;
+    let stop = inbox.stop_guard();
+    // The client thread first receives the last replies.
+    inbox.host().spawn(async move || lock(&usage).give(Order::ShutDown(stop)));
 }
 
 /// More responses wait for the next turn of the task, so that they do not delay other clients.

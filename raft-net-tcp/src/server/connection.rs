@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use raft_core::Message;
+use raft_core::{GroupId, Message};
 use serde::Serialize;
 use tokio::io::{AsyncWrite as _, WriteHalf};
 
@@ -54,13 +54,13 @@ impl OpenConnection {
         self.closing.is_none() && self.queue.push(kind, value)
     }
 
-    pub(super) fn push_message(&mut self, message: &Message) -> bool {
-        self.closing.is_none() && self.queue.push_message(message)
+    pub(super) fn push_message(&mut self, group: GroupId, message: &Message) -> bool {
+        self.closing.is_none() && self.queue.push_message(group, message)
     }
 
-    /// Drops the frames that are not sent yet, except one that is partly sent.
-    pub(super) fn discard_unsent(&mut self) {
-        self.queue.discard();
+    /// Drops the unsent frames of these groups, except one that is partly sent.
+    pub(super) fn discard_unsent(&mut self, is_discarded: impl Fn(GroupId) -> bool) {
+        self.queue.discard(is_discarded);
     }
 
     /// Sends the reason if the queue has space for it; [`flush`](Self::flush) then returns [`AfterFlush::Remove`].
@@ -99,6 +99,15 @@ impl OpenConnection {
 
     pub(super) const fn queued_bytes(&self) -> usize {
         self.queue.queued_bytes()
+    }
+
+    pub(super) const fn ready_bytes(&self) -> usize {
+        self.queue.ready_bytes()
+    }
+
+    /// Whether the socket has refused bytes in the last flush.
+    pub(super) const fn is_stalled(&self) -> bool {
+        self.stalled_since.is_some()
     }
 
     pub(super) fn timed_out(&self, now: Instant, idle_max: Duration, stall_max: Duration) -> Option<CloseReason> {

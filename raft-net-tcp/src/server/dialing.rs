@@ -3,16 +3,19 @@
 //! Two servers share their connections (`peers.rs`). The server with the higher id dials. The other one dials only if that takes too
 //! long, because the first may not know its address yet.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
-use raft_core::NodeId;
 use raft_core::message::Body;
+use raft_core::{GroupId, NodeId};
+use raft_runtime::Inbox;
 use tokio::io::{AsyncReadExt, ReadHalf, split};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 use tracing::info;
 
+use super::backlog::Backlog;
 use super::connection::OpenConnection;
 use super::output::SendQueue;
 use super::peers::PeerConnection;
@@ -28,14 +31,25 @@ use crate::wire::message;
 use crate::wire::protocol::CloseReason;
 
 impl Endpoint {
-    pub(super) async fn dial(self, peer: NodeId, lane: Lane, address: String) {
+    /// Groups may have different addresses of a server, so each failure leads to the next one. In a race, two handshakes could
+    /// succeed, and each side could keep another connection.
+    pub(super) async fn dial(self, peer: NodeId, lane: Lane, addresses: BTreeSet<String>) {
         let (this, options) = (self.policy.this, &self.tcp.options);
         let (sender, receiver) = (u64::from(this.0), Some(u64::from(peer.0)));
         let role = if lane == Lane::Main { Role::Server } else { Role::Control };
-        let hello = Hello { version: PROTOCOL_VERSION, cluster: self.policy.cluster, sender, receiver, role };
+        let hello = Hello {
+            version: PROTOCOL_VERSION,
+            cluster: self.policy.cluster,
+            sender,
+            receiver,
+            role,
+            group: GroupId(0),
+        };
         let is_needed = || lock(&self.tcp.peers).lacks(peer, lane);
-        let (mut backoff, mut reported) = (Backoff::new(REDIAL_MIN, REDIAL_MAX), None);
-        loop {
+        let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
+        let mut reported = BTreeMap::new();
+        let mut addresses = addresses.iter().cycle().peekable();
+        while let Some(&address) = addresses.peek() {
             if is_needed() && peer > this {
                 sleep(REDIAL_MAX.saturating_mul(2)).await;
             }
@@ -43,28 +57,30 @@ impl Endpoint {
                 sleep(REDIAL_MAX).await;
                 continue;
             }
-            let connecting = handshake::connect(&address, Some(peer), options.tls.as_ref(), hello);
+            let connecting = handshake::connect(address, Some(peer), options.tls.as_ref(), hello);
             // If both servers completed slow handshakes, each could keep the connection that the other one closes (fault N13).
             let superseded = async {
                 while peer < this || is_needed() {
                     sleep(REDIAL_MIN).await;
                 }
             };
-            match tokio::select! { connected = connecting => connected, () = superseded => continue } {
+            let connected = tokio::select! { connected = connecting => connected, () = superseded => continue };
+            addresses.next_if(|_| connected.is_err());
+            match connected {
                 Ok(connection) => {
-                    reported = None;
+                    reported.clear();
                     backoff.reset();
                     drop(self.serve_peer(peer, lane, connection).await);
                 }
                 // The main connection reports the reason, and carries all messages meanwhile.
                 Err(_) if lane == Lane::Control => {}
                 Err(error) => {
-                    let reason = Some(error.to_string());
-                    if std::mem::replace(&mut reported, reason.clone()) != reason {
+                    let reason = error.to_string();
+                    if reported.insert(address, reason.clone()) != Some(reason) {
                         info!("cannot connect to server {peer}: {error}");
                     }
                     if matches!(error, HandshakeError::Refused(HandshakeRefusal::WrongVersion { .. })) {
-                        self.inbox.peer_cannot_greet();
+                        self.host.groups().iter().for_each(Inbox::peer_cannot_greet);
                     }
                 }
             }
@@ -80,7 +96,12 @@ impl Endpoint {
         let queue = SendQueue::new(options.delay, PEER_FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX);
         let reader = spawn_local(self.clone().read(peer, lane, reading, frames));
         let open = OpenConnection::new(writing, queue, Instant::now());
-        lock(&self.tcp.peers).connect(peer, lane, PeerConnection { open, reader: Some(reader.abort_handle()) });
+        let backlog = Backlog::new(2 * PEER_QUEUE_BYTES_MAX);
+        lock(&self.tcp.peers).connect(
+            peer,
+            lane,
+            PeerConnection { open, backlog, reader: Some(reader.abort_handle()) },
+        );
         reader
     }
 
@@ -112,13 +133,14 @@ impl Endpoint {
         while let Some(frame) = frames.next_frame().map_err(malformed)? {
             match frame.kind {
                 FrameKind::Message if !is_cut => {
+                    let group = frame.group;
                     let mut message = message::read(frame).map_err(malformed)?;
                     // The sender is the server that the handshake has identified, whatever the message contains.
                     message.from = peer;
                     if matches!(message.body, Body::Receiving(_)) {
                         lock(&self.tcp.peers).mark_arriving(peer, Instant::now());
                     }
-                    self.inbox.receive(message);
+                    self.host.receive(group, message);
                 }
                 FrameKind::Message => {}
                 FrameKind::Ping => {
@@ -128,14 +150,14 @@ impl Endpoint {
                 _ => return Err(CloseReason::NotAllowed),
             }
         }
-        if frames.unread_bytes() > 0 && !is_cut {
-            self.inbox.receiving(peer);
+        if !is_cut && let Some(group) = frames.arriving_data() {
+            self.host.receiving(group, peer);
         }
         Ok(())
     }
 }
 
-/// Messages that do not fit are dropped; Raft sends them again.
+/// The budget of one group on a connection, and half of that of all groups. Messages that do not fit are dropped; Raft sends them again.
 const PEER_QUEUE_BYTES_MAX: usize = 32 << 20;
 
 const REDIAL_MIN: Duration = Duration::from_millis(20);

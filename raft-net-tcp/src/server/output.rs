@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use raft_core::Message;
+use raft_core::{GroupId, Message};
 use serde::Serialize;
 
 use crate::buffer_budget::IDLE_CAPACITY_MAX;
@@ -39,8 +39,8 @@ impl SendQueue {
         self.push_frame(|cap, bytes| frame::encode_into(kind, value, cap, bytes))
     }
 
-    pub(super) fn push_message(&mut self, message: &Message) -> bool {
-        self.push_frame(|cap, bytes| frame::encode_message_into(message, cap, bytes))
+    pub(super) fn push_message(&mut self, group: GroupId, message: &Message) -> bool {
+        self.push_frame(|cap, bytes| frame::encode_message_into(group, message, cap, bytes))
     }
 
     fn push_frame(&mut self, encode: impl FnOnce(usize, &mut Vec<u8>) -> bool) -> bool {
@@ -64,13 +64,30 @@ impl SendQueue {
         self.bytes.len().saturating_sub(self.sent)
     }
 
-    /// Drops all frames except one that is partly sent.
-    pub(super) fn discard(&mut self) {
-        let keep = self.frame_boundaries().find(|end| *end >= self.sent).unwrap_or(self.bytes.len());
-        self.bytes.truncate(keep);
-        // A partly sent frame was released as a whole, so `keep` is at most `released`.
-        self.released = keep;
-        self.delayed.clear();
+    /// The queued bytes that wait only for the socket.
+    pub(super) const fn ready_bytes(&self) -> usize {
+        self.released.saturating_sub(self.sent)
+    }
+
+    /// Drops the frames of these groups, except one that is partly sent.
+    pub(super) fn discard(&mut self, is_discarded: impl Fn(GroupId) -> bool) {
+        let mut end = self.frame_boundaries().find(|end| *end >= self.sent).unwrap_or(self.bytes.len());
+        // A partly sent frame was released as a whole, so `end` is at most `released`.
+        self.released = end;
+        let mut delayed = std::mem::take(&mut self.delayed);
+        let mut unsent = &*self.bytes.split_off(end);
+        while let Some(frame) = frame::front_bytes(unsent).and_then(|bytes| unsent.split_off(..bytes)) {
+            end = end.saturating_add(frame.len());
+            let delay = delayed.pop_front_if(|(_, position)| *position == end);
+            if frame::front_group(frame).is_some_and(&is_discarded) {
+                continue;
+            }
+            self.bytes.extend_from_slice(frame);
+            match delay {
+                Some((due, _)) => self.delayed.push_back((due, self.bytes.len())),
+                None => self.released = self.bytes.len(),
+            }
+        }
         self.remove_sent();
     }
 
@@ -126,7 +143,7 @@ mod tests {
     use super::*;
     use crate::wire::frame::FrameReader;
 
-    const HEADER: usize = 8 + 5 + 8;
+    const HEADER: usize = 8 + 9 + 8;
 
     fn queue(delay_ms: u64, budget_bytes: usize) -> SendQueue {
         SendQueue::new(Duration::from_millis(delay_ms), 1 << 20, budget_bytes)
@@ -153,6 +170,7 @@ mod tests {
         let before = Instant::now();
         assert!(queue.push(FrameKind::Message, &body(1, 1)));
         assert!(queue.push(FrameKind::Message, &body(2, 1)));
+        queue.discard(|group| group == GroupId(1));
         assert!(queue.ready(before).is_empty());
         let due = queue.next_due().unwrap();
         assert!(due >= before + Duration::from_secs(1));
@@ -170,7 +188,7 @@ mod tests {
             for (step, size) in steps {
                 match step {
                     0 => drop(queue.push(FrameKind::Message, &body(7, size))),
-                    1 => queue.discard(),
+                    1 => queue.discard(|_| size % 4 > 0),
                     _ => {
                         let ready = queue.ready(Instant::now());
                         let count = size.min(ready.len());

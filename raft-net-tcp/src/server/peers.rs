@@ -1,4 +1,4 @@
-//! The connections to the other servers.
+//! The connections to the other servers. All groups share them, and take turns (`backlog.rs`).
 //!
 //! Two servers have a *main* connection for all messages. While it may have a backlog, heartbeats, votes and responses use a
 //! *control* connection instead, so that they do not wait behind data (fault N12). At other times they share their system
@@ -10,19 +10,20 @@
 //! that are not members may connect too, because this server's configuration may be outdated. The replica decides what
 //! their messages may cause (fault N6).
 //!
-//! Messages that exceed the byte budget of a connection, or have no connection, are dropped and reported to the Raft
-//! node (fault N5).
+//! Messages that exceed the byte budget of a connection, or have no connection, are dropped and reported to their
+//! group (fault N5).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
 use metrics::{Counter, counter, histogram};
-use raft_core::{Message, NodeId};
+use raft_core::{GroupId, Message, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::task::AbortHandle;
 use tracing::info;
 
+use super::backlog::{Backlog, TURN_BYTES};
 use super::connection::{AfterFlush, OpenConnection};
 use super::links::Link;
 use super::options::ConnectionLimits;
@@ -60,13 +61,21 @@ struct Peer {
     /// The main connection may have a backlog for this number of calls to `keep_alive`. Most of a backlog is in the operating
     /// system and in the network, where it cannot be seen.
     busy_checks: u8,
-    has_lost_messages: bool,
+    lost: BTreeSet<Loss>,
     sent: SentMessages,
+}
+
+/// The groups whose messages to a server were lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Loss {
+    AllGroups,
+    Group(GroupId),
 }
 
 #[derive(Debug)]
 pub(super) struct PeerConnection {
     pub(super) open: OpenConnection,
+    pub(super) backlog: Backlog,
     /// The task that reads from it. It is aborted with the connection, unless it has closed it itself.
     pub(super) reader: Option<AbortHandle>,
 }
@@ -87,12 +96,13 @@ impl Peers {
         }
     }
 
-    pub(super) fn send(&mut self, message: &Message) {
-        let Some(peer) = self.peers.get_mut(&message.to) else { return };
+    pub(super) fn send(&mut self, group: GroupId, message: Message) {
+        let to = message.to;
+        let Some(peer) = self.peers.get_mut(&to) else { return };
         count_sent(&mut peer.sent, &message.body);
-        if !self.cut_links.contains(&Link::Server(message.to)) && !peer.send(message) {
-            peer.has_lost_messages = true;
-            sent_failures(message.to).increment(1);
+        if !self.cut_links.contains(&Link::Server(to)) && !peer.send(group, message) {
+            peer.lost.insert(Loss::Group(group));
+            sent_failures(to).increment(1);
         }
     }
 
@@ -174,8 +184,8 @@ impl Peers {
         }
     }
 
-    pub(super) fn next_lost(&mut self) -> Option<NodeId> {
-        self.peers.iter_mut().find_map(|(id, peer)| core::mem::take(&mut peer.has_lost_messages).then_some(*id))
+    pub(super) fn next_lost(&mut self) -> Option<(NodeId, Loss)> {
+        self.peers.iter_mut().find_map(|(id, peer)| Some((*id, peer.lost.pop_first()?)))
     }
 
     /// Also drops the messages that are queued for the link.
@@ -183,15 +193,15 @@ impl Peers {
         if let Link::Server(id) = link
             && let Some(peer) = self.peers.get_mut(&id)
         {
-            peer.all_open().for_each(OpenConnection::discard_unsent);
+            peer.connections().for_each(|connection| connection.discard(|_| true));
         }
         self.cut_links.insert(link)
     }
 
     /// Only while the control connection is in use does the main one have no other recent messages.
-    pub(super) fn discard_data(&mut self) {
+    pub(super) fn discard_data(&mut self, group: GroupId) {
         let busy = self.peers.values_mut().filter(|peer| peer.busy_checks > 0 && peer.control.is_some());
-        busy.filter_map(|peer| peer.open(Lane::Main)).for_each(OpenConnection::discard_unsent);
+        busy.filter_map(|peer| peer.main.as_mut()).for_each(|main| main.discard(|its| its == group));
     }
 
     /// Returns the time at which a delayed message is due.
@@ -199,7 +209,7 @@ impl Peers {
         let mut due = None;
         for (id, peer) in &mut self.peers {
             for lane in LANES {
-                match peer.open(lane).map(|connection| connection.flush(context, now)) {
+                match peer.flush(lane, context, now) {
                     None | Some(AfterFlush::Done) => {}
                     Some(AfterFlush::Continue(next)) => due = [due, next].into_iter().flatten().min(),
                     Some(AfterFlush::Remove(reason)) => peer.disconnect(*id, lane, &reason),
@@ -243,22 +253,44 @@ impl Peers {
     }
 
     pub(super) fn close(&mut self, reason: &CloseReason) {
-        self.peers.values_mut().flat_map(Peer::all_open).for_each(|connection| connection.close(reason));
+        self.peers.values_mut().flat_map(Peer::connections).for_each(|connection| connection.open.close(reason));
     }
 }
 
 impl Peer {
     /// Returns `false` if the message is lost.
-    fn send(&mut self, message: &Message) -> bool {
+    fn send(&mut self, group: GroupId, message: Message) -> bool {
         let Some(main) = &mut self.main else { return false };
+        let carries_data = message.body.carries_data();
         match &mut self.control {
-            Some(control) if self.busy_checks > 0 && !message.body.carries_data() => control.open.push_message(message),
+            Some(control) if self.busy_checks > 0 && !carries_data => control.push(group, message),
             _ => {
-                let is_queued = main.open.push_message(message);
-                if main.open.queued_bytes() > BUSY_BYTES_MIN {
+                let is_queued = main.push(group, message);
+                // The heartbeats of many groups alone are no backlog, so they share one write.
+                if (carries_data || main.open.is_stalled()) && main.open.queued_bytes() > BUSY_BYTES_MIN {
                     self.busy_checks = BUSY_CHECKS;
                 }
                 is_queued
+            }
+        }
+    }
+
+    /// Sends until the socket is full or the backlog is empty.
+    fn flush(&mut self, lane: Lane, context: &mut Context<'_>, now: Instant) -> Option<AfterFlush> {
+        let connection = if lane == Lane::Main { &mut self.main } else { &mut self.control };
+        let PeerConnection { open, backlog, .. } = connection.as_mut()?;
+        loop {
+            let after = open.flush(context, now);
+            if backlog.is_empty() || open.is_stalled() || matches!(after, AfterFlush::Remove(_)) {
+                return Some(after);
+            }
+            while open.ready_bytes() < TURN_BYTES
+                && let Some((group, message)) = backlog.pop()
+            {
+                if !open.push_message(group, &message) {
+                    self.lost.insert(Loss::Group(group));
+                    sent_failures(message.to).increment(1);
+                }
             }
         }
     }
@@ -274,15 +306,15 @@ impl Peer {
         self.slot(lane).as_mut().map(|connection| &mut connection.open)
     }
 
-    fn all_open(&mut self) -> impl Iterator<Item = &mut OpenConnection> {
-        self.main.iter_mut().chain(&mut self.control).map(|connection| &mut connection.open)
+    fn connections(&mut self) -> impl Iterator<Item = &mut PeerConnection> {
+        self.main.iter_mut().chain(&mut self.control)
     }
 
     /// Returns whether a main connection was removed. Raft repeats the messages of a control connection by itself.
     fn remove(&mut self, lane: Lane) -> bool {
         self.control = None;
         let was_connected = self.main.take_if(|_| lane == Lane::Main).is_some();
-        self.has_lost_messages |= was_connected;
+        self.lost.extend(was_connected.then_some(Loss::AllGroups));
         was_connected
     }
 
@@ -292,6 +324,21 @@ impl Peer {
             CloseReason::ShuttingDown => info!("server {id} is disconnected: one side shuts down"),
             reason => info!("server {id} is disconnected: {reason}"),
         }
+    }
+}
+
+impl PeerConnection {
+    fn push(&mut self, group: GroupId, message: Message) -> bool {
+        if self.backlog.is_empty() && self.open.ready_bytes() < TURN_BYTES {
+            self.open.push_message(group, &message)
+        } else {
+            self.backlog.push(group, message)
+        }
+    }
+
+    fn discard(&mut self, is_discarded: impl Fn(GroupId) -> bool) {
+        self.open.discard_unsent(&is_discarded);
+        self.backlog.discard(is_discarded);
     }
 }
 
@@ -323,16 +370,19 @@ mod tests {
     use std::future::poll_fn;
     use std::task::Poll;
 
-    use raft_core::message::Body;
+    use raft_core::message::{Body, Heartbeat};
     use raft_core::{Entry, LogIndex, Payload, Term};
+    use tokio::io::AsyncReadExt as _;
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
     use crate::server::output::SendQueue;
     use crate::tls::Socket;
-    use crate::wire::frame::PEER_FRAME_BYTES_MAX;
+    use crate::wire::frame::{FrameReader, PEER_FRAME_BYTES_MAX};
 
     const PEER: NodeId = NodeId(2);
+    const GROUP: GroupId = GroupId(7);
+    const OTHER: GroupId = GroupId(8);
     const BUDGET: usize = 1 << 20;
 
     fn message(bytes: usize) -> Message {
@@ -363,7 +413,7 @@ mod tests {
         std::mem::forget(reading);
         let queue = SendQueue::new(Duration::ZERO, PEER_FRAME_BYTES_MAX, BUDGET);
         let open = OpenConnection::new(writing, queue, Instant::now());
-        peers.connect(PEER, lane, PeerConnection { open, reader: None });
+        peers.connect(PEER, lane, PeerConnection { open, backlog: Backlog::new(2 * BUDGET), reader: None });
         far
     }
 
@@ -381,24 +431,79 @@ mod tests {
         poll_fn(|context| Poll::Ready(peers.flush(context, now))).await;
     }
 
+    /// Sends all messages, and returns their groups in the order of arrival.
+    async fn deliver(mut peers: Peers, mut far: TcpStream) -> Vec<GroupId> {
+        tokio::spawn(poll_fn(move |context| {
+            let peer = peers.peers.get_mut(&PEER).unwrap();
+            if matches!(peer.flush(Lane::Main, context, Instant::now()), Some(AfterFlush::Done)) {
+                peers.close(&CloseReason::ShuttingDown);
+                peers.flush(context, Instant::now());
+            }
+            Poll::<()>::Pending
+        }));
+        let mut frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
+        let mut groups = Vec::new();
+        loop {
+            match frames.next_frame().unwrap() {
+                Some(frame) if frame.kind == FrameKind::Goodbye => return groups,
+                Some(frame) => groups.push(frame.group),
+                None => assert!(far.read_buf(frames.read_buffer()).await.unwrap() > 0),
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn n5_groups_take_turns_and_none_uses_the_whole_budget() {
+        let (mut peers, far) = connected().await;
+        (0..20).for_each(|_| peers.send(GROUP, message(TURN_BYTES)));
+        (0..3).for_each(|_| peers.send(OTHER, message(TURN_BYTES / 2)));
+        assert_eq!((peers.next_lost(), peers.next_lost()), (Some((PEER, Loss::Group(GROUP))), None));
+        assert_eq!(deliver(peers, far).await, [GROUP, GROUP, OTHER, OTHER, GROUP, OTHER, GROUP]);
+    }
+
+    #[tokio::test]
+    async fn n12_a_group_discards_only_its_own_data() {
+        let (mut peers, far) = connected().await;
+        let _control = connect(&mut peers, Lane::Control).await;
+        for group in [GROUP, OTHER].repeat(3) {
+            peers.send(group, message(TURN_BYTES / 2));
+        }
+        peers.discard_data(GROUP);
+        assert_eq!(deliver(peers, far).await, [OTHER; 3]);
+    }
+
+    #[tokio::test]
+    async fn the_heartbeats_of_all_groups_share_one_write() {
+        let (mut peers, _main) = connected().await;
+        let _control = connect(&mut peers, Lane::Control).await;
+        let body = Body::Heartbeat(Heartbeat { leader_commit: LogIndex(1), round: 1 });
+        let heartbeat = Message { body, ..message(0) };
+        peers.send(GroupId(0), heartbeat.clone());
+        let frame_bytes = queued_bytes(&mut peers);
+        (1..1024).for_each(|group| peers.send(GroupId(group), heartbeat.clone()));
+        assert_eq!(queued_bytes(&mut peers), 1024 * frame_bytes);
+    }
+
     #[tokio::test]
     async fn n5_a_server_that_does_not_read_uses_its_budget_and_is_disconnected() {
         let (mut peers, _far) = connected().await;
         let now = Instant::now();
         let mut rounds = 0;
         while peers.next_lost().is_none() {
-            peers.send(&message(100_000));
+            peers.send(GROUP, message(100_000));
             flush(&mut peers, now).await;
             assert!(!peers.lacks(PEER, Lane::Main));
             rounds += 1;
             assert!(rounds < 1000, "the socket and the budget have no limit");
         }
-        let queued = queued_bytes(&mut peers);
+        let backlog = &mut peers.peers.get_mut(&PEER).unwrap().main.as_mut().unwrap().backlog;
+        let queued = std::iter::from_fn(|| backlog.pop()).count() * 100_000;
+        assert!(queued_bytes(&mut peers) < 2 * TURN_BYTES);
         assert!((BUDGET / 2..=BUDGET).contains(&queued), "{queued}");
         let later = now + ConnectionLimits::default().stall_max + Duration::from_secs(1);
         peers.keep_alive(later);
         assert!(peers.lacks(PEER, Lane::Main));
-        assert_eq!((peers.next_lost(), peers.next_lost()), (Some(PEER), None));
+        assert_eq!((peers.next_lost(), peers.next_lost()), (Some((PEER, Loss::AllGroups)), None));
     }
 
     #[tokio::test]
@@ -409,12 +514,12 @@ mod tests {
         let small = Message { body: Body::TimeoutNow, ..message(0) };
         let overtakes = |peers: &mut Peers, message: &Message| {
             let before = queued_bytes(peers);
-            peers.send(message);
+            peers.send(GROUP, message.clone());
             queued_bytes(peers) == before
         };
         let sent = [&message(10), &small, &message(40_000), &small, &message(10)];
         assert_eq!(sent.map(|message| overtakes(&mut peers, message)), [false, false, false, true, false]);
-        peers.discard_data();
+        peers.discard_data(GROUP);
         assert_eq!(queued_bytes(&mut peers), 0);
         (0..BUSY_CHECKS).for_each(|_| peers.keep_alive(Instant::now()));
         assert!(!overtakes(&mut peers, &small));
@@ -427,9 +532,9 @@ mod tests {
     #[tokio::test]
     async fn queued_messages_are_discarded_when_a_link_is_cut() {
         let (mut peers, _far) = connected().await;
-        peers.send(&message(10));
+        peers.send(GROUP, message(10));
         assert!(peers.cut(Link::Server(PEER)));
-        peers.send(&message(10));
+        peers.send(GROUP, message(10));
         assert_eq!(queued_bytes(&mut peers), 0);
         assert_eq!(peers.next_lost(), None, "the Raft node must not notice a cut link");
     }
@@ -437,8 +542,8 @@ mod tests {
     #[test]
     fn a_message_without_a_connection_is_reported_as_lost() {
         let mut peers = peers();
-        peers.send(&message(10));
-        assert_eq!((peers.next_lost(), peers.next_lost()), (Some(PEER), None));
+        peers.send(GROUP, message(10));
+        assert_eq!((peers.next_lost(), peers.next_lost()), (Some((PEER, Loss::Group(GROUP))), None));
     }
 
     #[tokio::test]
@@ -449,7 +554,7 @@ mod tests {
         assert_eq!(peers.connected().collect::<Vec<_>>(), [PEER]);
         peers.disconnect(PEER, Lane::Main, &CloseReason::Idle);
         peers.keep_alive(Instant::now());
-        peers.send(&message(10));
+        peers.send(GROUP, message(10));
         assert_eq!(peers.next_lost(), None, "messages to non-members are not reported");
     }
 }

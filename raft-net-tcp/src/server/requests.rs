@@ -11,7 +11,7 @@ use raft_core::{LogIndex, NodeId};
 use raft_runtime::{Error, Inbox, Rejection, ServerView};
 
 use super::service::{ClientService, PlainService, ServiceError};
-use super::{Endpoint, TcpState, lock};
+use super::{GroupEndpoint, TcpState, lock};
 use crate::client::connection::{ClientConnection, Identity};
 use crate::wire::handshake::{ClientIdentity, Role};
 use crate::wire::protocol::{RequestBody, Response, ResponseBody};
@@ -27,7 +27,7 @@ pub(super) struct Requester {
     service: Box<dyn ClientService>,
 }
 
-impl Endpoint {
+impl GroupEndpoint {
     pub(super) fn requester(&self, client: ClientIdentity) -> Requester {
         Requester {
             client,
@@ -169,7 +169,8 @@ impl Endpoint {
 
     fn check_address(&self, id: NodeId, address: String) -> impl Future<Output = Result<ResponseBody, Error>> + use<> {
         let (client, tls) = (self.policy.this.0.into(), self.tcp.options.tls.clone());
-        let identity = Identity { cluster: self.policy.cluster, client, role: Role::Admin, tls };
+        let group = self.inbox.options().group;
+        let identity = Identity { cluster: self.policy.cluster, group, client, role: Role::Admin, tls };
         async move {
             let connected = ClientConnection::connect(&address, Some(id), &identity, Duration::MAX).await;
             Ok(if connected.is_ok() { ResponseBody::Done } else { ResponseBody::Unknown })

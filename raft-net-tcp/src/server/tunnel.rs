@@ -16,14 +16,14 @@ use tokio::io::{copy, split};
 use tokio::time::sleep;
 
 use super::clients::Usage;
-use super::{Endpoint, Link, lock};
+use super::{GroupEndpoint, Link, lock};
 use crate::address::connect_tcp;
 use crate::client::deadline_after;
 use crate::tls::{Socket, move_to_this_thread};
 use crate::wire::frame::FrameKind;
 use crate::wire::handshake::{self, ClientIdentity, HandshakeError, HandshakeRefusal, Hello};
 
-impl Endpoint {
+impl GroupEndpoint {
     /// Responds to the hello, and starts the task that copies the bytes.
     pub(super) async fn open_tunnel(
         &self,

@@ -1,18 +1,18 @@
 //! Frames divide the byte stream of a connection into messages.
 //!
 //! ```text
-//!  0          4          8          12     13
+//!  0          4          8          16     17
 //!  +----------+----------+----------+------+------------------------
 //!  | length   | crc32c   | group    | kind | body ...
 //!  +----------+----------+----------+------+------------------------
 //!    little-endian; `length` counts, and `crc32c` covers, everything from `group` on
 //! ```
 //!
-//! Memory grows with the bytes received, not with the announced length (fault N1). `group` is reserved for several Raft
-//! groups on one connection, and always 0.
+//! Memory grows with the bytes received, not with the announced length (fault N1). `group` is the group of a Raft
+//! message, and 0 in all other frames.
 
 use bytes::{Buf, Bytes, BytesMut};
-use raft_core::Message;
+use raft_core::{GroupId, Message};
 use serde::Serialize;
 
 use crate::buffer_budget::shrink;
@@ -22,6 +22,8 @@ use crate::wire::message;
 /// A complete frame with a valid checksum.
 #[derive(Debug, PartialEq, Eq)]
 pub struct WireFrame<'a> {
+    /// The group of a Raft message.
+    pub group: GroupId,
     /// The type of the body.
     pub kind: FrameKind,
     /// The encoded value.
@@ -86,12 +88,6 @@ pub enum FrameError {
         /// The kind.
         kind: u8,
     },
-    /// The group is unknown.
-    #[error("a frame belongs to the unknown group {group}")]
-    UnknownGroup {
-        /// The group.
-        group: u32,
-    },
 }
 
 /// Extracts frames from a stream that arrives in pieces of any size.
@@ -139,22 +135,30 @@ impl FrameReader {
         self.buffer.len().saturating_sub(self.at)
     }
 
+    /// The group of the incomplete frame, if it may carry data. The checksum has not confirmed it yet.
+    ///
+    /// A read often ends within the heartbeats of many groups. That is no sign of a slow link.
+    pub(crate) fn arriving_data(&self) -> Option<GroupId> {
+        let frame = self.buffer.get(self.at..)?;
+        front_bytes(frame).filter(|bytes| *bytes >= DATA_BYTES_MIN).and(front_group(frame))
+    }
+
     /// Returns the next complete frame.
     pub fn next_frame(&mut self) -> Result<Option<WireFrame<'_>>, FrameError> {
-        let Some((kind, length)) = self.find_frame()? else { return Ok(None) };
+        let Some((group, kind, length)) = self.find_frame()? else { return Ok(None) };
         let end = self.at.saturating_add(PREFIX_BYTES).saturating_add(length);
         let start = self.at.saturating_add(PREFIX_BYTES.saturating_add(ADDRESS_BYTES));
         if kind != FrameKind::Message || length < SHARED_BODY_MIN || length < self.buffer.capacity() / 2 {
             self.at = end;
             let body = self.buffer.get(start..end).unwrap_or_default();
-            return Ok(Some(WireFrame { kind, body, memory: BufferUse::Pool(&mut self.pool) }));
+            return Ok(Some(WireFrame { group, kind, body, memory: BufferUse::Pool(&mut self.pool) }));
         }
         self.at = 0;
         let body = &*self.body.insert(self.buffer.split_to(end).freeze().slice(start..));
-        Ok(Some(WireFrame { kind, body, memory: BufferUse::Body(body) }))
+        Ok(Some(WireFrame { group, kind, body, memory: BufferUse::Body(body) }))
     }
 
-    fn find_frame(&self) -> Result<Option<(FrameKind, usize)>, FrameError> {
+    fn find_frame(&self) -> Result<Option<(GroupId, FrameKind, usize)>, FrameError> {
         let Some((head, rest)) = self.buffer.get(self.at..).and_then(|left| left.split_first_chunk::<PREFIX_BYTES>())
         else {
             return Ok(None);
@@ -167,35 +171,38 @@ impl FrameReader {
         let Some(checked) = rest.get(..length) else {
             return if length < ADDRESS_BYTES { Err(FrameError::TooShort { length }) } else { Ok(None) };
         };
-        let Some((&[g0, g1, g2, g3, kind], _)) = checked.split_first_chunk::<ADDRESS_BYTES>() else {
+        let Some((&[group @ .., kind], _)) = checked.split_first_chunk::<ADDRESS_BYTES>() else {
             return Err(FrameError::TooShort { length });
         };
         if checksum(checked) != u32::from_le_bytes([c0, c1, c2, c3]) {
             return Err(FrameError::Checksum);
         }
-        let group = u32::from_le_bytes([g0, g1, g2, g3]);
-        if group != GROUP {
-            return Err(FrameError::UnknownGroup { group });
-        }
-        Ok(Some((FrameKind::from_byte(kind).ok_or(FrameError::UnknownKind { kind })?, length)))
+        let kind = FrameKind::from_byte(kind).ok_or(FrameError::UnknownKind { kind })?;
+        Ok(Some((GroupId(u64::from_le_bytes(group)), kind, length)))
     }
 }
 
 /// Appends a frame with the encoded `value`. Returns `false`, without any effect, if its length exceeds `cap`.
 pub fn encode_into<T: Serialize + ?Sized>(kind: FrameKind, value: &T, cap: usize, buffer: &mut Vec<u8>) -> bool {
-    frame_into(kind, cap, buffer, |buffer| codec::encode_into(value, buffer))
+    frame_into(GroupId(0), kind, cap, buffer, |buffer| codec::encode_into(value, buffer))
 }
 
 /// Like [`encode_into`], for a Raft message.
-pub fn encode_message_into(message: &Message, cap: usize, buffer: &mut Vec<u8>) -> bool {
-    frame_into(FrameKind::Message, cap, buffer, |buffer| message::write(message, buffer))
+pub fn encode_message_into(group: GroupId, message: &Message, cap: usize, buffer: &mut Vec<u8>) -> bool {
+    frame_into(group, FrameKind::Message, cap, buffer, |buffer| message::write(message, buffer))
 }
 
-fn frame_into(kind: FrameKind, cap: usize, buffer: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>) -> bool) -> bool {
+fn frame_into(
+    group: GroupId,
+    kind: FrameKind,
+    cap: usize,
+    buffer: &mut Vec<u8>,
+    encode: impl FnOnce(&mut Vec<u8>) -> bool,
+) -> bool {
     let start = buffer.len();
-    let [g0, g1, g2, g3] = GROUP.to_le_bytes();
+    let [g0, g1, g2, g3, g4, g5, g6, g7] = group.0.to_le_bytes();
     // The length and the checksum follow later.
-    buffer.extend_from_slice(&[0, 0, 0, 0, 0, 0, 0, 0, g0, g1, g2, g3, kind as u8]);
+    buffer.extend_from_slice(&[0, 0, 0, 0, 0, 0, 0, 0, g0, g1, g2, g3, g4, g5, g6, g7, kind as u8]);
     if encode(buffer)
         && let Some((head, checked)) =
             buffer.get_mut(start..).and_then(|frame| frame.split_first_chunk_mut::<PREFIX_BYTES>())
@@ -220,6 +227,10 @@ fn checksum(bytes: &[u8]) -> u32 {
 pub(crate) fn front_bytes(stream: &[u8]) -> Option<usize> {
     let (&length, _) = stream.split_first_chunk::<4>()?;
     usize::try_from(u32::from_le_bytes(length)).ok()?.checked_add(PREFIX_BYTES)
+}
+
+pub(crate) fn front_group(stream: &[u8]) -> Option<GroupId> {
+    Some(GroupId(u64::from_le_bytes(*stream.get(PREFIX_BYTES..)?.first_chunk()?)))
 }
 
 /// Limit for frames between servers. An `AppendEntries` message has about 1 MiB, plus at most a batch of 1 MiB and the
@@ -259,13 +270,14 @@ impl FrameKind {
     }
 }
 
-const GROUP: u32 = 0;
+/// Heartbeats and their responses have shorter frames.
+const DATA_BYTES_MIN: usize = 128;
 
 /// Size of `length` and `crc32c`.
 const PREFIX_BYTES: usize = 8;
 
 /// Size of `group` and `kind`.
-const ADDRESS_BYTES: usize = 5;
+const ADDRESS_BYTES: usize = 9;
 
 /// Shorter messages are copied, so that the read buffer can be reused.
 pub const SHARED_BODY_MIN: usize = 8 << 10;
@@ -282,6 +294,8 @@ mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
     use proptest::sample::select;
+    use raft_core::message::{Body, Heartbeat};
+    use raft_core::{LogIndex, NodeId, Term};
 
     use super::*;
 
@@ -310,11 +324,23 @@ mod tests {
     #[test]
     fn the_layout_of_a_frame_is_stable() {
         let bytes = frame(FrameKind::Message, &Bytes::from_static(b"a"));
-        assert_eq!(bytes[..4], [14, 0, 0, 0]);
+        assert_eq!(bytes[..4], [18, 0, 0, 0]);
         assert_eq!(bytes[4..8], checksum(&bytes[8..]).to_le_bytes());
         assert_eq!(checksum(b"123456789"), 0xe306_9283, "the check value of CRC-32C");
-        assert_eq!(bytes[8..], [0, 0, 0, 0, 3, 1, 0, 0, 0, 0, 0, 0, 0, b'a']);
+        assert_eq!(bytes[8..], [0, 0, 0, 0, 0, 0, 0, 0, 3, 1, 0, 0, 0, 0, 0, 0, 0, b'a']);
         assert_eq!(front_bytes(&bytes), Some(bytes.len()));
+    }
+
+    #[test]
+    fn n12_a_part_of_data_is_progress_of_its_group_but_a_part_of_a_heartbeat_is_none() {
+        let group = GroupId(u64::MAX - 1);
+        let body = Body::Heartbeat(Heartbeat { leader_commit: LogIndex(1), round: 1 });
+        let mut bytes = Vec::new();
+        assert!(encode_message_into(group, &Message::new(NodeId(1), NodeId(2), Term(1), body), CAP, &mut bytes));
+        assert_eq!(reader(&bytes).next_frame().unwrap().unwrap().group, group);
+        assert_eq!(reader(&bytes[..30]).arriving_data(), None);
+        bytes[..4].copy_from_slice(&1000_u32.to_le_bytes());
+        assert_eq!(reader(&bytes[..30]).arriving_data(), Some(group));
     }
 
     #[test]
@@ -346,8 +372,7 @@ mod tests {
         };
         assert_eq!(reason(0, 4), FrameError::TooShort { length: 4 });
         assert_eq!(reason(4, !good[4]), FrameError::Checksum);
-        assert_eq!(reason(8, 9), FrameError::UnknownGroup { group: 9 });
-        assert_eq!(reason(12, 99), FrameError::UnknownKind { kind: 99 });
+        assert_eq!(reason(16, 99), FrameError::UnknownKind { kind: 99 });
     }
 
     #[test]

@@ -12,7 +12,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use raft_core::NodeId;
+use raft_core::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -23,11 +23,11 @@ use crate::tls::{self, CertificateOwner, PeerCertificate, Socket, Stream, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
-pub const PROTOCOL_VERSION: u32 = 20;
+pub const PROTOCOL_VERSION: u32 = 21;
 
 /// The oldest version that this program speaks too, so that a cluster can be upgraded server by server. A connection has the
 /// version of its dialer, which dials again with that of an older acceptor.
-pub const OLDEST_PROTOCOL_VERSION: u32 = 20;
+pub const OLDEST_PROTOCOL_VERSION: u32 = 21;
 
 /// The first frame in each direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +42,8 @@ pub struct Hello {
     pub receiver: Option<u64>,
     /// The role of the sender.
     pub role: Role,
+    /// The group of all requests of a client. Servers send 0, because all groups share their connections.
+    pub group: GroupId,
 }
 
 /// Determines which frames a connection may send, and which budget it uses.
@@ -109,6 +111,12 @@ pub enum HandshakeRefusal {
     NoTunnel {
         /// The other end of the tunnel.
         id: NodeId,
+    },
+    /// The group of the client is not open on this server.
+    #[error("group {group} is not open on this server: check the id of the group, or use one of its members")]
+    UnknownGroup {
+        /// The group.
+        group: GroupId,
     },
 }
 
@@ -371,7 +379,7 @@ mod tests {
     use super::*;
 
     fn hello(role: Role) -> Hello {
-        Hello { version: PROTOCOL_VERSION, cluster: [7; 16], sender: 2, receiver: Some(1), role }
+        Hello { version: PROTOCOL_VERSION, cluster: [7; 16], sender: 2, receiver: Some(1), role, group: GroupId(0) }
     }
 
     fn admit(hello: &Hello) -> Result<PeerIdentity, HandshakeRefusal> {

@@ -187,6 +187,7 @@ const ENTRY_BYTES_MIN: usize = 20;
 mod tests {
     use bytes::BytesMut;
     use proptest::prelude::*;
+    use raft_core::GroupId;
 
     use super::*;
     use crate::wire::frame::FrameKind;
@@ -198,11 +199,16 @@ mod tests {
     }
 
     fn read_body(body: &[u8]) -> Result<Message, CodecError> {
-        read(WireFrame { kind: FrameKind::Message, body, memory: BufferUse::Pool(&mut BytesMut::new()) })
+        read(WireFrame {
+            group: GroupId(0),
+            kind: FrameKind::Message,
+            body,
+            memory: BufferUse::Pool(&mut BytesMut::new()),
+        })
     }
 
     fn read_shared(body: &Bytes) -> Result<Message, CodecError> {
-        read(WireFrame { kind: FrameKind::Message, body, memory: BufferUse::Body(body) })
+        read(WireFrame { group: GroupId(0), kind: FrameKind::Message, body, memory: BufferUse::Body(body) })
     }
 
     fn any_entry() -> impl Strategy<Value = Entry> {

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::NodeId;
 use raft_core::status::RoleName;
+use raft_core::{GroupId, NodeId};
 use raft_kv::KvMachine;
 use raft_kv::log::{ClusterId, LogOptions};
 use raft_kv::store::{Key, Value};
@@ -302,7 +302,7 @@ pub(crate) fn within(deadline: Duration) -> ClientOptions {
 }
 
 pub(crate) fn identity(client: u64) -> Identity {
-    Identity { cluster: cluster_id(), client, role: Role::Client, tls: None }
+    Identity { cluster: cluster_id(), group: GroupId(0), client, role: Role::Client, tls: None }
 }
 
 pub(crate) fn key(name: &str) -> Key {

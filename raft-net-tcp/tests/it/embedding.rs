@@ -13,12 +13,12 @@ use tokio::time::timeout;
 use crate::cluster::{PATIENCE, within};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Counter {
+pub(crate) struct Counter {
     count: u64,
 }
 
 #[derive(Serialize, Deserialize)]
-enum CounterCommand {
+pub(crate) enum CounterCommand {
     Add(u64),
     /// Takes longer than an election timeout on the leader, which applies it first.
     AddSlowly(u64),

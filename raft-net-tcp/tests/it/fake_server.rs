@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use raft_core::GroupId;
 use raft_net_tcp::internals::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
 use raft_net_tcp::internals::handshake::{Hello, PROTOCOL_VERSION, Role};
 use raft_net_tcp::internals::protocol::{RequestBody, Response, ResponseBody};
@@ -80,7 +81,14 @@ impl FakeServer {
 
 /// The first frame of a connection.
 pub(crate) fn hello(sender: u64, receiver: u64, role: Role) -> Vec<u8> {
-    let hello = Hello { version: PROTOCOL_VERSION, cluster: cluster_id(), sender, receiver: Some(receiver), role };
+    let hello = Hello {
+        version: PROTOCOL_VERSION,
+        cluster: cluster_id(),
+        sender,
+        receiver: Some(receiver),
+        role,
+        group: GroupId(0),
+    };
     framed(FrameKind::Hello, &hello)
 }
 

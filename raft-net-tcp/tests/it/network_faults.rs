@@ -4,7 +4,7 @@ use std::net::TcpListener as StdListener;
 use std::time::{Duration, Instant};
 
 use raft_core::message::{Body, Heartbeat};
-use raft_core::{LogIndex, Message, NodeId, Term};
+use raft_core::{GroupId, LogIndex, Message, NodeId, Term};
 use raft_kv::KvMachine;
 use raft_kv::store::KvQuery;
 use raft_net_kv::KvError;
@@ -191,7 +191,7 @@ async fn n9_an_impossibly_high_term_is_refused() {
     let body = Body::Heartbeat(Heartbeat { leader_commit: LogIndex(0), round: 1 });
     let message = Message::new(NodeId(2), NodeId(1), Term(u64::MAX), body);
     let mut forged = hello(2, 1, Role::Server);
-    assert!(frame::encode_message_into(&message, frame::PEER_FRAME_BYTES_MAX, &mut forged));
+    assert!(frame::encode_message_into(GroupId(0), &message, frame::PEER_FRAME_BYTES_MAX, &mut forged));
     // The server closes the connection after the message, because a hello must not follow it.
     let socket = send_raw(&cluster, &[&forged, &hello(2, 1, Role::Server)]).await;
     assert_eq!(kinds_until_closed(socket).await.last(), Some(&FrameKind::Goodbye));

@@ -9,6 +9,7 @@ use std::future::pending;
 use std::thread::JoinHandle;
 
 use futures_util::future::join_all;
+use raft_core::GroupId;
 use raft_kv::log::ClusterId;
 use raft_kv::store::{Key, KeyRange, KvCommand, KvQuery, Operation, RangeQuery, Value};
 use raft_net_tcp::internals::handshake::Role;
@@ -188,8 +189,13 @@ impl Burst<'_> {
     }
 
     async fn native(&mut self) -> Option<()> {
-        let identity =
-            Identity { cluster: ClusterId::from_name("example").0, client: 1, role: Role::Client, tls: None };
+        let identity = Identity {
+            cluster: ClusterId::from_name("example").0,
+            group: GroupId(0),
+            client: 1,
+            role: Role::Client,
+            tls: None,
+        };
         let address = format!("127.0.0.1:{}", self.ports.native);
         let mut connection = ClientConnection::connect(&address, None, &identity, Duration::MAX).await.ok()?;
         let keys = KeyRange::prefix(&Key::of_bytes(self.group.as_bytes()).canonical);

@@ -1,0 +1,81 @@
+//! The messages that wait for a connection to a server. Groups take turns, so that one with much data does not delay the others.
+//!
+//! A message is encoded only when its turn has come. Until then, it shares its entries with the log.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound::{Excluded, Included, Unbounded};
+
+use raft_core::{GroupId, Message};
+
+use crate::codec;
+
+#[derive(Debug)]
+pub(super) struct Backlog {
+    /// Invariant: no queue is empty.
+    queues: BTreeMap<GroupId, GroupQueue>,
+    /// Invariant: the budget minus the bytes of all queues.
+    free_bytes: usize,
+    /// The group whose turn it is.
+    current: GroupId,
+    /// The bytes that it has sent in this turn.
+    turn_bytes: usize,
+}
+
+#[derive(Debug, Default)]
+struct GroupQueue {
+    /// Each with its size in bytes.
+    messages: VecDeque<(Message, usize)>,
+    bytes: usize,
+}
+
+impl Backlog {
+    pub(super) const fn new(budget_bytes: usize) -> Self {
+        Self { queues: BTreeMap::new(), free_bytes: budget_bytes, current: GroupId(0), turn_bytes: 0 }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queues.is_empty()
+    }
+
+    /// Returns `false` if the group would use more than half of the budget that the other groups leave.
+    pub(super) fn push(&mut self, group: GroupId, message: Message) -> bool {
+        let bytes = codec::encoded_len(&message).saturating_add(size_of::<Message>());
+        let group_bytes = self.queues.get(&group).map_or(0, |queue| queue.bytes).saturating_add(bytes);
+        let free_bytes = self.free_bytes.saturating_sub(bytes);
+        if group_bytes > free_bytes {
+            return false;
+        }
+        let queue = self.queues.entry(group).or_default();
+        queue.messages.push_back((message, bytes));
+        queue.bytes = group_bytes;
+        self.free_bytes = free_bytes;
+        true
+    }
+
+    /// The messages of one group keep their order.
+    pub(super) fn pop(&mut self) -> Option<(GroupId, Message)> {
+        let start = if self.turn_bytes < TURN_BYTES { Included(self.current) } else { Excluded(self.current) };
+        let group = *self.queues.range((start, Unbounded)).chain(&self.queues).next()?.0;
+        if std::mem::replace(&mut self.current, group) != group {
+            self.turn_bytes = 0;
+        }
+        let queue = self.queues.get_mut(&group)?;
+        let (message, bytes) = queue.messages.pop_front()?;
+        queue.bytes = queue.bytes.saturating_sub(bytes);
+        if queue.messages.is_empty() {
+            self.queues.remove(&group);
+        }
+        self.free_bytes = self.free_bytes.saturating_add(bytes);
+        self.turn_bytes = self.turn_bytes.saturating_add(bytes);
+        Some((group, message))
+    }
+
+    pub(super) fn discard(&mut self, is_discarded: impl Fn(GroupId) -> bool) {
+        for (_, queue) in self.queues.extract_if(.., |group, _| is_discarded(*group)) {
+            self.free_bytes = self.free_bytes.saturating_add(queue.bytes);
+        }
+    }
+}
+
+/// A turn ends with the message that reaches this size. Messages wait only while their connection has this much to send.
+pub(super) const TURN_BYTES: usize = 256 << 10;

@@ -1,0 +1,89 @@
+//! Many groups on one port: [`raft_net_tcp::host`].
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raft_core::NodeId;
+use raft_net_tcp::{
+    BlockFiles, Client, ClientError, ClientOptions, Group, GroupId, HandshakeRefusal, Host, Options, Raft, RaftClient,
+};
+
+use crate::cluster::{PATIENCE, wait_for, within};
+use crate::embedding::CounterCommand::Add;
+use crate::embedding::{Counter, options};
+
+async fn start_hosts(options: &[Options]) -> Vec<Host<BlockFiles>> {
+    join_all(options.iter().map(async |options| raft_net_tcp::host(options.clone()).await.unwrap())).await
+}
+
+async fn open(hosts: &[Host<BlockFiles>], group: u64, members: &[u32]) -> Vec<Raft<Counter>> {
+    let open = |id: &u32| hosts[*id as usize - 1].open(Group::new(group, members.to_vec()), Counter::default());
+    join_all(members.iter().map(open)).await.into_iter().map(|raft| raft.unwrap().with_timeout(PATIENCE)).collect()
+}
+
+fn client(options: &Options, group: u64, deadline: Duration) -> Client {
+    Client::new(options.raft.members.clone(), ClientOptions { group: GroupId(group), ..within(deadline) })
+}
+
+#[tokio::test]
+async fn a_remote_client_reaches_only_the_group_that_it_names() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = options(70, &[1, 2, 3], &dir);
+    let hosts = start_hosts(&options).await;
+    let _groups = [open(&hosts, 1, &[1, 2, 3]).await, open(&hosts, u64::MAX, &[2, 3]).await];
+    for (group, amount, sum) in [(1, 5, 5), (u64::MAX, 7, 7), (1, 1, 6)] {
+        let mut counter = RaftClient::<Counter>::from(client(&options[0], group, PATIENCE));
+        assert_eq!(counter.write(&Add(amount)).await, Ok(sum));
+    }
+
+    let unknown = HandshakeRefusal::UnknownGroup { group: GroupId(9) };
+    let status = client(&options[0], 9, PATIENCE).status(NodeId(1)).await;
+    assert_eq!(status, Err(ClientError::Rejected { server: NodeId(1), refusal: unknown }));
+    let mut wrong = RaftClient::<Counter>::from(client(&options[0], 9, Duration::from_millis(200)));
+    let is_refused = |result: &_| matches!(result, Err(ClientError::Rejected { refusal, .. }) if *refusal == unknown);
+    wait_for("a refusal", async || wrong.write(&Add(1)).await, is_refused).await.unwrap_err();
+    assert_eq!(hosts[0].groups(), [GroupId(1)]);
+    assert!(!options[0].files.dir.join("groups/9").exists());
+}
+
+#[tokio::test]
+async fn a_remote_client_continues_after_its_group_is_opened_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = options(71, &[1], &dir);
+    let hosts = start_hosts(&options).await;
+    let mut counter = RaftClient::<Counter>::from(client(&options[0], 1, PATIENCE));
+    for sum in 1..=2 {
+        let raft = open(&hosts, 1, &[1]).await.remove(0);
+        assert_eq!(counter.write(&Add(1)).await, Ok(sum));
+        raft.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_host_continues_the_files_of_start_as_group_0() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = options(72, &[1], &dir);
+    let raft = raft_net_tcp::start(options[0].clone(), Counter::default()).await.unwrap();
+    raft.with_timeout(PATIENCE).write(Add(5)).await.unwrap();
+    raft.shutdown().await.unwrap();
+    let hosts = start_hosts(&options).await;
+    assert_eq!(hosts[0].groups(), [GroupId(0)]);
+    assert_eq!(open(&hosts, 0, &[1]).await[0].write(Add(1)).await.unwrap(), 6);
+}
+
+#[tokio::test]
+async fn m11_a_host_tries_the_addresses_of_all_its_groups() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = options(73, &[1, 2], &dir);
+    let hosts = start_hosts(&options[..1]).await;
+    let address = &options[0].raft.members[1].1;
+    let mut groups = Vec::new();
+    // The dead address is the first in the order of the text.
+    for (group, address) in [(1, "127.0.0.1:1"), (2, address)] {
+        let raft = open(&hosts, group, &[1]).await.remove(0);
+        raft.add_learner(2, address).await.unwrap();
+        groups.push(raft);
+    }
+    let listener = tokio::net::TcpListener::bind(address).await.unwrap();
+    tokio::time::timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
+}
