@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use raft_net_tcp::{Application, Cause, Error, LogTime, Options, Raft, TestCluster};
+use raft_net_tcp::{Application, Cause, Error, Group, LogTime, Options, Raft, ServerError, TestCluster};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -130,6 +130,13 @@ impl Application for NewSeats {
     }
 }
 
+async fn open_theater(options: Options) -> Result<(Raft<Seats>, Raft<Lock>), ServerError> {
+    let host = raft_net_tcp::host(options).await?;
+    let seats = host.open(Group::new(1, [1, 2, 3]).prefer_leader(1), Seats::default()).await?;
+    let stage = host.open(Group::new(2, [1, 2, 3]).prefer_leader(2), Lock::default()).await?;
+    Ok((seats, stage))
+}
+
 async fn restore(options: Options, backup: &Path) -> Result<Raft<Seats>, Cause> {
     options.clone().restore(backup, Seats::default(), &[]).await?;
     Ok(raft_net_tcp::start(options, Seats::default()).await?)
@@ -191,6 +198,18 @@ async fn a_backup_becomes_a_new_cluster() -> Result<(), Cause> {
     cluster.server(2).backup(&backup).await?;
     let restored = restore(Options::new(1, [(1, "127.0.0.1:0")], dir.path().join("new")), &backup).await?;
     assert_eq!(guest_of(&restored, 7).await?.unwrap(), "Ada");
+    Ok(())
+}
+
+#[tokio::test]
+async fn two_groups_share_their_servers() -> Result<(), Cause> {
+    let dir = tempfile::tempdir()?;
+    let servers = [1, 2, 3].map(|id| (id, format!("127.200.{}.{id}:7000", std::process::id() % 250)));
+    let open = |id: u32| open_theater(Options::new(id, servers.clone(), dir.path().join(id.to_string())));
+    let (first, second, _third) = tokio::try_join!(open(1), open(2), open(3))?;
+    let time = Duration::from_secs(60);
+    assert!(book(&first.0.with_timeout(time), 7, "Ada").await?);
+    assert!(second.1.with_timeout(time).write(LockCommand::Acquire { owner: "Bob".into(), time }).await?);
     Ok(())
 }
 

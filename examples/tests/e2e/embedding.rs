@@ -5,6 +5,7 @@ use std::process::Command;
 
 use crate::support::{Process, http, run_program, wait_for, wait_until};
 
+mod accounts;
 mod sqlite;
 
 /// Cargo builds the examples next to the programs. `cargo test` leaves out those that have tests of their own.
