@@ -205,7 +205,7 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
             Content::Entries { first, entries } => self.on_entries(from, lineage, first, entries),
             Content::Leading(leading) => self.on_leading(from, lineage, term, leading),
             Content::Following { leader, address } => return self.on_following(lineage, leader, address),
-            Content::WhoLeads | Content::Closed => return,
+            Content::WhoLeads | Content::Closed | Content::GroupClosed => return,
         };
         self.check(result);
     }

@@ -7,8 +7,15 @@ use std::alloc::System;
 use std::collections::BTreeMap;
 
 use alloc_tracker::{Allocator, Session};
+use raft_core::error::RestoreError;
+use raft_core::host::Scheduler;
+use raft_core::machine::{FrozenState, Position, SnapshotReader};
 use raft_core::message::ReadId;
-use raft_core::{Action, Bytes, Config, Event, MemStorage, Node, NodeId, Storage};
+use raft_core::replica::Limits;
+use raft_core::{
+    Action, Bytes, Config, Configuration, Digest, Event, GroupId, MemStorage, Node, NodeId, Replica, StateMachine,
+    Storage,
+};
 use raft_suite::{BufferedStorage, Cluster, ClusterStorage, StepObserver};
 
 #[global_allocator]
@@ -144,4 +151,60 @@ fn an_append_of_several_batches_needs_two_allocations() {
     let report = cluster.observer.session.to_report();
     let others = report.operations().filter(|(name, _)| ![WARM_UP, "leader: Propose"].contains(name));
     assert_eq!(others.map(|(_, path)| path.total_allocations_count()).sum::<u64>(), 2);
+}
+
+#[test]
+fn an_idle_group_allocates_nothing() {
+    let ids = [1, 2, 3].map(NodeId);
+    let mut hosts = ids.map(|id| {
+        let addresses = ids.map(|id| (id, format!("host{id}"))).into();
+        let preferred_after_ticks = (id == NodeId(2)).then_some(20);
+        let config = Config { boot_id: Some(1), addresses, preferred_after_ticks, ..Config::new(id) };
+        let storage = MemStorage::new(Configuration::new(ids));
+        (Scheduler::default(), Replica::new(config, Limits::default(), storage, Vec::new(), Stateless).unwrap())
+    });
+    let mut messages = Vec::new();
+    let mut tick = |_| {
+        for (scheduler, replica) in &mut hosts {
+            scheduler.tick(100);
+            scheduler.visit(GroupId(1), replica);
+            replica.tick();
+            replica.poll();
+            replica.run_tasks();
+            messages.append(replica.transport_mut());
+        }
+        messages.drain(..).for_each(|message| hosts[message.to.0 as usize - 1].1.receive(message));
+    };
+    (0..WARM_ROUNDS).for_each(&mut tick);
+    let session = Session::new().no_stdout().no_file();
+    let operation = session.operation("idle");
+    let span = operation.measure_thread();
+    (0..ROUNDS).for_each(&mut tick);
+    drop(span.iterations(1));
+    assert_eq!(session.to_report().operations().map(|(_, path)| path.total_allocations_count()).sum::<u64>(), 0);
+    assert_eq!(hosts[0].1.node().leader(), Some(NodeId(2)));
+}
+
+#[derive(Default)]
+struct Stateless;
+
+impl StateMachine for Stateless {
+    fn apply(&mut self, _: &Position, _: &[u8]) -> Bytes {
+        Bytes::new()
+    }
+    fn query(&self, _: &[u8]) -> Bytes {
+        Bytes::new()
+    }
+    fn size(&self) -> Option<u64> {
+        Some(0)
+    }
+    fn snapshot(&self) -> FrozenState {
+        FrozenState::from_bytes(self, [])
+    }
+    fn restore(&mut self, _: &mut SnapshotReader) -> Result<(), RestoreError> {
+        Ok(())
+    }
+    fn digest(&self) -> Digest {
+        Digest([0; 32])
+    }
 }

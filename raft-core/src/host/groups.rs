@@ -178,5 +178,5 @@ impl<G> Groups<G> {
 #[must_use]
 pub fn cannot_greet(message: &Message) -> Option<Message> {
     matches!(&message.body, Body::Greeting(greeting) if !greeting.is_response)
-        .then(|| Message::new(message.to, message.from, Term(0), Content::Closed.into_body(0)))
+        .then(|| Message::new(message.to, message.from, Term(0), Content::GroupClosed.into_body(0)))
 }

@@ -32,7 +32,7 @@ impl<P: PartialEq, const MAX: usize> Turns<P, MAX> {
         self.queue.retain(|group| self.claims.contains_key(group));
     }
 
-    /// `progress` is `None` while the group does no such work.
+    /// `progress` is `None` while the group does no such work. Only the first visit of a claim in each tick counts.
     pub(super) fn visit(&mut self, group: GroupId, turn: &mut Turn, progress: Option<P>, stall_ticks: u64) {
         if !self.is_limited {
             *turn = Turn::Unlimited;
@@ -43,11 +43,13 @@ impl<P: PartialEq, const MAX: usize> Turns<P, MAX> {
         }
         if *turn == Turn::Requested && !self.claims.contains_key(&group) {
             self.queue.push_back(group);
-            let claim = Claim { was_visited: true, is_granted: false, progress: None, ticks_without_progress: 0 };
+            let claim = Claim { was_visited: false, is_granted: false, progress: None, ticks_without_progress: 0 };
             self.claims.insert(group, claim);
         }
         let Some(claim) = self.claims.get_mut(&group) else { return };
-        claim.was_visited = true;
+        if core::mem::replace(&mut claim.was_visited, true) {
+            return;
+        }
         let has_ended = if claim.is_granted {
             claim.record(progress);
             (*turn != Turn::Granted && claim.progress.is_none()) || claim.ticks_without_progress >= stall_ticks

@@ -87,6 +87,11 @@ pub enum Notice {
         /// The peer.
         peer: NodeId,
     },
+    /// This server is empty, and creates no group while an initial member has closed or deleted it (fault M12).
+    PeerClosed {
+        /// The peer.
+        peer: NodeId,
+    },
     /// A member responds with another disk than the recorded one (fault M10). It does not count towards a quorum until
     /// it is removed and added again.
     DiskReplaced {
@@ -265,6 +270,9 @@ impl fmt::Display for Notice {
             ),
             Self::PeerRepairing { peer } => {
                 write!(f, "waiting for server {peer}, which may have data: the server is repairing its files")
+            }
+            Self::PeerClosed { peer } => {
+                write!(f, "server {peer} has closed or deleted this group: waiting for a member that has it open")
             }
             Self::ClusterFound { peer, is_member: true } => write!(
                 f,

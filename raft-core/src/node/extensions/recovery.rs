@@ -20,10 +20,15 @@ impl<S: Storage> Node<S> {
             }
             Content::WhoLeads => self.leader().map(|leader| self.describe_leader(leader, message.from)),
             Content::Closed => {
-                self.on_peer_closed(message.from);
+                self.on_peer_closed(message.from, Notice::PeerRepairing { peer: message.from });
                 None
             }
-            Content::Entries { .. } | Content::Leading(_) | Content::Following { .. } => None,
+            // With a lineage, this server creates no cluster, and the existing one may need its vote.
+            Content::GroupClosed if !self.lineage.is_known() => {
+                self.on_peer_closed(message.from, Notice::PeerClosed { peer: message.from });
+                None
+            }
+            Content::GroupClosed | Content::Entries { .. } | Content::Leading(_) | Content::Following { .. } => None,
         };
         if let Some(response) = response {
             // Only the term of a leader is sure to be durable.
@@ -71,11 +76,11 @@ impl<S: Storage> Node<S> {
     }
 
     /// An empty server creates no cluster while an initial member may have data (fault M12).
-    fn on_peer_closed(&mut self, peer: NodeId) {
+    fn on_peer_closed(&mut self, peer: NodeId, notice: Notice) {
         if self.is_empty() && !self.is_halted() && self.peers.undiscovered().contains(&peer) {
             self.prolong_discovery();
-            if self.peers.is_first_repair_found() {
-                self.notify(Notice::PeerRepairing { peer });
+            if self.peers.is_first_closed_peer_found() {
+                self.notify(notice);
             }
         }
     }

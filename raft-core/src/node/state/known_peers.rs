@@ -14,7 +14,7 @@ pub(crate) struct KnownPeers {
     /// The tick at which an empty server stops waiting for them.
     discovery_end: u64,
     has_found_cluster: bool,
-    has_found_repair: bool,
+    has_found_closed_peer: bool,
     /// Each with the disk that the configuration recorded for it at that time.
     refused: BTreeMap<NodeId, (Mismatch, Incarnation)>,
 }
@@ -28,7 +28,7 @@ impl KnownPeers {
             undiscovered,
             discovery_end: discovery_ticks.into(),
             has_found_cluster: false,
-            has_found_repair: false,
+            has_found_closed_peer: false,
             refused: BTreeMap::new(),
         }
     }
@@ -55,8 +55,8 @@ impl KnownPeers {
     }
 
     /// Returns `true` only at the first call.
-    pub(crate) const fn is_first_repair_found(&mut self) -> bool {
-        !core::mem::replace(&mut self.has_found_repair, true)
+    pub(crate) const fn is_first_closed_peer_found(&mut self) -> bool {
+        !core::mem::replace(&mut self.has_found_closed_peer, true)
     }
 
     /// Omits a peer that a leader has added with a new disk since. Followers send each other nothing that would show this.

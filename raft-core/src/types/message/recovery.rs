@@ -33,6 +33,8 @@ pub(crate) enum Content {
     Following { leader: NodeId, address: String },
     /// The response to a greeting: the sender may have data, but cannot show it.
     Closed,
+    /// The same for a group that its host has closed or deleted, which may last forever.
+    GroupClosed,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +84,7 @@ impl fmt::Display for RecoveryMessage {
             Content::Leading(leading) => write!(f, "leading at tick {}", leading.now),
             Content::Following { leader, .. } => write!(f, "following {leader}"),
             Content::Closed => f.write_str("the storage is closed"),
+            Content::GroupClosed => f.write_str("the group is closed"),
         }
     }
 }

@@ -1,0 +1,156 @@
+//! The decisions of a host with several groups.
+
+use raft_core::error::Refusal;
+use raft_core::host::{GroupError, Groups, Route, Scheduler};
+use raft_core::replica::{ClusterRequest, Outcome};
+use raft_core::status::Notice;
+use raft_core::{Config, Event, GroupId, LogIndex, NodeId};
+
+use crate::support::servers::{Servers, poll_and_apply};
+use crate::support::sum::Sum;
+
+const GROUP: GroupId = GroupId(7);
+
+/// Runs for longer than the discovery. Server 3 is a host on which the group is not open. Returns whether server 1 has a leader.
+fn elects_beside(servers: &mut Servers, host: &mut Groups<()>) -> bool {
+    servers.cut = Some(3);
+    for _ in 0..300 {
+        servers.run(1);
+        while let Some(message) = servers.undelivered.pop_front() {
+            if let Route::Respond(response) = host.route(GROUP, &message) {
+                servers.deliver(response);
+            }
+        }
+    }
+    servers[1].node().leader().is_some()
+}
+
+fn two_empty_servers(ids: [u32; 2]) -> Servers {
+    let mut servers = Servers::stopped(|_| Sum::default());
+    ids.into_iter().for_each(|id| servers.start(id, None, |_| ()));
+    servers
+}
+
+#[test]
+fn m12_empty_servers_create_no_group_that_a_member_has_closed_or_deleted() {
+    for mut host in [Groups::new([GROUP], []), Groups::new([], [GROUP])] {
+        let mut servers = two_empty_servers([1, 2]);
+        assert!(!elects_beside(&mut servers, &mut host));
+        assert_eq!(servers.take_notices(1), [Notice::PeerClosed { peer: NodeId(3) }]);
+    }
+}
+
+#[test]
+fn a_closed_member_does_not_keep_a_late_one_from_voting() {
+    let mut servers = two_empty_servers([1, 3]);
+    servers.converge();
+    servers.stop(3);
+    servers.restart(1);
+    servers.start(2, None, |_| ());
+    assert!(elects_beside(&mut servers, &mut Groups::new([GROUP], [])));
+}
+
+#[test]
+fn no_message_creates_a_group() {
+    let mut host = Groups::new([], []);
+    assert!(elects_beside(&mut two_empty_servers([1, 2]), &mut host));
+    assert_eq!(host.stored().count(), 0);
+    assert_eq!(host.begin_delete(GROUP, true), Err(GroupError::NotFound { group: GROUP }));
+}
+
+#[test]
+fn m12_a_deleted_group_can_only_be_joined() {
+    let mut host = Groups::new([GROUP], []);
+    assert_eq!(host.begin_delete(GROUP, true), Ok(()));
+    assert_eq!(host.open(GROUP, true, ()), Err(GroupError::Deleting { group: GROUP }));
+    host.finish_delete(GROUP);
+    for mut host in [host, Groups::new([], [GROUP]), Groups::new([GROUP], [GROUP])] {
+        assert_eq!(host.open(GROUP, false, ()), Err(GroupError::Deleted { group: GROUP }));
+        assert_eq!(host.open(GROUP, true, ()), Ok(()));
+        assert_eq!(host.open(GROUP, true, ()), Err(GroupError::AlreadyOpen { group: GROUP }));
+    }
+}
+
+#[test]
+fn only_a_removed_replica_may_be_deleted() {
+    let mut servers = Servers::new();
+    servers.cut = Some(3);
+    assert_eq!(servers.call(1, ClusterRequest::Remove { id: NodeId(3) }), Outcome::Done);
+    servers.run(200);
+    assert!(!servers[3].may_be_deleted(), "no leader has confirmed the removal");
+    servers.cut = None;
+    servers.run_until(|servers| servers[3].may_be_deleted());
+
+    let mut host = Groups::<()>::new([GROUP], []);
+    assert_eq!(host.begin_delete(GROUP, false), Err(GroupError::StillMember { group: GROUP }));
+    host.record_removal(GROUP);
+    assert_eq!(host.begin_delete(GROUP, false), Ok(()));
+}
+
+/// Runs groups whose servers with this id share a host.
+fn run_host(scheduler: &mut Scheduler, id: u32, groups: &mut [Servers], ticks: u32) {
+    for _ in 0..ticks {
+        scheduler.tick(groups.len());
+        for (servers, group) in groups.iter_mut().zip(0..) {
+            scheduler.visit(GroupId(group), &mut servers[id]);
+            servers.run(1);
+        }
+    }
+}
+
+#[test]
+fn a_third_snapshot_waits_until_a_stalled_one_loses_its_turn() {
+    for is_received in [false, true] {
+        let scheduler = &mut Scheduler::default();
+        let mut groups = [(); 3].map(|()| Servers::compacting());
+        run_host(scheduler, 3, &mut groups, 3);
+        for stalled in &mut groups[..2] {
+            stalled.run_tasks = poll_and_apply;
+            stalled[3].create_snapshot();
+        }
+        groups[2].cut = is_received.then_some(3);
+        groups[2].increment(1, 30);
+        groups[2].cut = None;
+        run_host(scheduler, 3, &mut groups, 100);
+        assert!(groups[..2].iter().all(|stalled| stalled[3].status().snapshot_progress.is_some()));
+        assert_eq!(groups[2][3].status().snapshot_index, LogIndex(0));
+        run_host(scheduler, 3, &mut groups, 100);
+        assert!(groups[2][3].status().snapshot_index > LogIndex(0));
+    }
+}
+
+#[test]
+fn sixteen_preferred_leaders_ask_at_once() {
+    let scheduler = &mut Scheduler::default();
+    let mut groups = [(); 20].map(|()| {
+        Servers::plain_with(2, |config, _| config.preferred_after_ticks = (config.id == NodeId(2)).then_some(5))
+    });
+    let mut counts = Vec::new();
+    for _ in 0..20 {
+        run_host(scheduler, 2, &mut groups, 1);
+        counts.push(groups.iter().filter(|servers| servers.leader() == 2).count());
+    }
+    counts.dedup();
+    assert_eq!(counts, [0, 16, 20]);
+}
+
+#[test]
+fn the_shares_of_the_budgets_follow_the_number_of_groups() {
+    let mut servers = Servers::plain(1);
+    let mut scheduler = Scheduler::default();
+    let whole = Config::new(NodeId(1));
+    for groups in [2, 4, 1] {
+        scheduler.tick(groups);
+        scheduler.visit(GROUP, &mut servers[1]);
+        let limits = Event::SetLimits {
+            max_uncommitted_bytes: whole.max_uncommitted_bytes / groups,
+            cache_bytes: whole.cache_bytes / groups,
+            tail_bytes: whole.tail_bytes / groups,
+        };
+        assert_eq!(servers[1].storage_mut().steps.last().unwrap().0, limits);
+        let requests = [(); 5].map(|()| servers.submit(1, &[1; 100]));
+        let outcomes = requests.map(|request| servers.outcome(request));
+        let accepted = outcomes.iter().filter(|outcome| **outcome != Outcome::Refused(Refusal::Overloaded));
+        assert_eq!(accepted.count(), 4 / groups);
+    }
+}
