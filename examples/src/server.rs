@@ -112,6 +112,9 @@ pub struct ServerArgs {
     /// how to change it [default: off]
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) lease_drift_ms: Option<u32>,
+    /// This server takes over the leadership once it has been ready for 5 s. Use the same id on all servers [default: none]
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) prefer_leader: Option<u32>,
     /// Take a snapshot each time the log has grown by this size, or by that of the last snapshot if it is larger, and
     /// delete the log before the previous snapshot
     #[arg(long, value_name = "MIB", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
@@ -341,6 +344,7 @@ fn options(args: &ServerArgs) -> Result<Options, String> {
     raft.moved = shared.moved.iter().cloned().collect();
     raft.election_timeout = Duration::from_millis(args.election_timeout_ms) + delay * DELAYS_PER_ELECTION;
     raft.lease_drift = args.lease_drift_ms.map(|drift| Duration::from_millis(drift.into()));
+    raft.preferred_leader = args.prefer_leader.map(Into::into);
     raft.limits.snapshot_every_bytes = usize::try_from(u64::from(args.snapshot_mib) << 20).ok();
     raft.limits.max_state_bytes = args.quota_mib.map(|mib| u64::from(mib) << 20).or_else(memory::default_quota);
 

@@ -391,3 +391,13 @@ fn a_backup_without_a_snapshot_is_restored_under_another_name() {
     assert_eq!(client(&["get", "1099"])["result"], "1099");
     client(&["put", "1", "2"]);
 }
+
+#[test]
+fn the_preferred_server_takes_over_the_leadership() {
+    let mut cluster = Cluster::new(3);
+    cluster.options = vec!["--prefer-leader=3"];
+    (1..=2).for_each(|id| cluster.start_server(id));
+    cluster.leader();
+    cluster.start_server(3);
+    cluster.server(3).wait_for_log("leader of term");
+}
