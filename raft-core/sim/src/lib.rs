@@ -29,6 +29,7 @@
 //! | part | simulated |
 //! |---|---|
 //! | cluster | 1 to 7 initial voters, servers that join later, learners; small and large limits of every kind |
+//! | groups | up to 4 on the same hosts, which share links, disks, crashes, budgets and turns; moves, deletes and preferred leaders |
 //! | links | latency, loss, duplication, reordering, limited capacity, messages that are seconds late; one-way and two-way cuts, partitions, congestion |
 //! | processes | crashes and quick restarts, also before and after a disk write; pauses (SIGSTOP) |
 //! | clocks | drift, jumps; wrong wall clocks; another origin after each start |
@@ -76,6 +77,7 @@ mod minimize;
 pub mod network;
 pub mod oracle;
 pub mod plan;
+mod queue;
 mod report;
 mod simulation;
 mod storage;

@@ -170,7 +170,9 @@ impl<F: FnMut(&RunPlan) -> bool, P: FnMut(MinimizeProgress)> Minimizer<F, P> {
     }
 }
 
-const SIMPLIFICATIONS: [fn(&mut ClusterShape); 25] = [
+const SIMPLIFICATIONS: [fn(&mut ClusterShape); 27] = [
+    |shape| shape.hosting = None,
+    |shape| shape.hosting.iter_mut().for_each(|hosting| hosting.groups = 1),
     |shape| shape.others = 0,
     |shape| shape.network.loss = 0,
     |shape| shape.network.duplication = 0,

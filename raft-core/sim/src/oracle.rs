@@ -29,6 +29,9 @@
 //! | 22 | versions | A leader activates a version only if all members have run a release that supports it. Until then, no server stops because of its release. |
 //! | 23 | readiness | A ready server has applied everything that was committed before it started. When all faults have ended, all members become ready. |
 //! | 24 | transfers continue | While a follower accepts the chunks of a snapshot, its leader begins no other one, unless the operator requests it. |
+//! | 25 | routing | A message reaches only its own group. A closed or deleted group responds to greetings, and to nothing else (`world/group.rs`). |
+//! | 26 | deleting | A host deletes only a replica whose removal a leader has confirmed. It never creates that group again, also after a crash. |
+//! | 27 | preferred leader | When all faults have ended, a preferred voter becomes the leader. |
 //!
 //! Three cases are not violations. A server whose disk was replaced ([`wiped`](Oracle::wiped)) may vote again and lacks
 //! its old entries; what the old disk acknowledged counts only for configurations that refer to that disk. The leader

@@ -12,8 +12,11 @@ use crate::time::Time;
 mod applications;
 mod calm;
 mod draw;
+mod hosting;
 mod scenarios;
 mod steady;
+
+pub use hosting::Hosting;
 
 /// Everything that a run depends on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -79,6 +82,9 @@ pub struct ClusterShape {
     /// healthy; those of the leader are skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub steady: Option<SteadyLoad>,
+    /// `None`: one group, without deletes and without a preferred leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hosting: Option<Hosting>,
 }
 
 /// Makes the commands and snapshots of any application costly: see [`RunPlan::steady`].
@@ -93,6 +99,10 @@ pub struct SteadyLoad {
 }
 
 impl ClusterShape {
+    pub(crate) fn groups(&self) -> u32 {
+        self.hosting.map_or(1, |hosting| hosting.groups.max(1))
+    }
+
     pub(crate) fn servers(&self) -> impl Iterator<Item = NodeId> + use<> {
         (1..=self.voters.saturating_add(self.others)).map(NodeId)
     }

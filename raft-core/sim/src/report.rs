@@ -23,7 +23,7 @@ pub struct Report {
     pub fingerprint: u64,
     /// The first broken rule, if any. The run ends there.
     pub failure: Option<Failure>,
-    /// All events, if they were requested.
+    /// All events of the group that has failed, or else of group 0, if they were requested.
     pub trace: Vec<TraceEntry>,
 }
 

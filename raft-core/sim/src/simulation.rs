@@ -16,7 +16,7 @@ use crate::report::Report;
 use crate::storage::{SimStorage, SimulatedDisk};
 use crate::time::Rng;
 use crate::workload::{TypedWorkload, Workload};
-use crate::world::World;
+use crate::world;
 
 /// A cluster in a simulated world, ready to run from any seed.
 ///
@@ -170,7 +170,7 @@ impl<M: StateMachine, S: Storage, W: Workload> Simulation<M, S, W> {
     /// Runs a plan. With `with_trace`, the report contains every event of the run.
     #[must_use]
     pub fn run_plan(&self, plan: RunPlan, with_trace: bool) -> Report {
-        World::new(self, plan, with_trace).run()
+        world::run(self, plan, with_trace)
     }
 }
 

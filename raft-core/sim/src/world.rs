@@ -1,4 +1,4 @@
-//! The event loop of a run: servers, links, disks, clocks, clients and an operator in one thread.
+//! The events of one group: servers, links, disks, clocks, clients and an operator. `hosts.rs` runs all groups in one thread.
 //!
 //! ```text
 //!            queue: the next events, by simulated time
@@ -18,12 +18,13 @@ use std::time::Duration;
 
 use raft_core::error::Fault as NodeFault;
 use raft_core::status::{Notice, RoleName};
-use raft_core::{Message, Node, NodeId, StateMachine, Storage};
+use raft_core::{GroupId, Message, Node, NodeId, StateMachine, Storage};
 
-use crate::network::{Network, wire_bytes};
-use crate::oracle::{AppliedBatch, LogTimes, Oracle, Submissions, WatchedStorage};
+use crate::network::wire_bytes;
+use crate::oracle::{AppliedBatch, LogTimes, Oracle, Submissions, WatchedStorage, check};
 use crate::plan::{FaultTarget, RunPlan};
-use crate::report::{Failure, Report};
+use crate::queue::EventQueue;
+use crate::report::Failure;
 use crate::simulation::Simulation;
 use crate::time::{Rng, Time, rng};
 use crate::trace::{TraceEntry, TraceEvent};
@@ -34,14 +35,15 @@ mod clients;
 mod clocks;
 mod damage;
 mod faults;
+mod group;
 mod healing;
+mod hosts;
 mod hung;
 mod leases;
 mod machine;
 mod maintenance;
 mod operator;
 mod process;
-mod queue;
 mod quota;
 mod recovery;
 mod releases;
@@ -53,20 +55,22 @@ use clients::ClientSchedule;
 use damage::DamagedServer;
 use faults::FaultEnd;
 use healing::RunPhase;
+use hosts::Hosts;
+pub(crate) use hosts::run;
 use operator::Operator;
-use queue::EventQueue;
 use recovery::Disaster;
 use requests::MembershipRecord;
 use server::{Caller, ServerInput, ServerProcess, Servers, SimServer};
 use steady::SteadyRun;
 
-pub(crate) struct World<'a, M, S, W> {
+struct World<'a, M, S, W> {
     simulation: &'a Simulation<M, S, W>,
     plan: RunPlan,
     now: Time,
     queue: EventQueue<WorldEvent>,
     servers: Servers<S, M>,
-    network: Network,
+    hosts: &'a Hosts,
+    group: GroupId,
     clogged: Vec<(u64, Box<Message>)>,
     disk_rng: Rng,
     fault_rng: Rng,
@@ -131,15 +135,21 @@ const CLIENTS: u32 = 1_000;
 const STEPS_MAX: u64 = 20_000_000;
 
 impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
-    pub(crate) fn new(simulation: &'a Simulation<M, S, W>, plan: RunPlan, with_trace: bool) -> Self {
+    fn new(
+        simulation: &'a Simulation<M, S, W>,
+        hosts: &'a Hosts,
+        group: GroupId,
+        plan: RunPlan,
+        with_trace: bool,
+    ) -> Self {
         let (seed, shape) = (plan.seed, plan.shape.clone());
-        let count = shape.voters.saturating_add(shape.others);
         Self {
             simulation,
             now: Time::ZERO,
             queue: EventQueue::new(),
             servers: Servers(shape.servers().map(|id| SimServer::new(id, id.0 <= shape.voters, simulation)).collect()),
-            network: Network::new(shape.network.clone(), count, rng(seed, "links")),
+            hosts,
+            group,
             clogged: Vec::new(),
             disk_rng: rng(seed, "disks"),
             fault_rng: rng(seed, "faults"),
@@ -167,25 +177,6 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
         }
     }
 
-    pub(crate) fn run(mut self) -> Report {
-        let ended = self.begin().and_then(|()| self.run_events());
-        let failure = ended.err().map(|failure| Failure { at: self.now, ..failure });
-        if let Some(failure) = &failure {
-            self.record(|| TraceEvent::Violation { words: format!("{}: {}", failure.rule, failure.details) });
-        }
-        Report {
-            simulated: self.now,
-            faults: self.faults,
-            steps: self.steps,
-            operations: self.workload.completed(),
-            committed: self.oracle.committed().0,
-            fingerprint: self.fingerprint,
-            failure,
-            trace: self.trace.unwrap_or_default(),
-            plan: self.plan,
-        }
-    }
-
     fn begin(&mut self) -> Result<(), Failure> {
         for id in self.plan.shape.servers() {
             self.start(id)?;
@@ -200,17 +191,12 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
         Ok(())
     }
 
-    fn run_events(&mut self) -> Result<(), Failure> {
-        while self.phase != RunPhase::Ended {
-            let Some((at, event)) = self.queue.pop() else { break };
-            self.advance_clocks(at);
-            self.handle(event)?;
-            self.check_steady_leader()?;
-            if self.steps > STEPS_MAX {
-                return Err(Failure::new("traffic", format!("the run has not ended after {STEPS_MAX} steps")));
-            }
-        }
-        Ok(())
+    fn run_event(&mut self) -> Result<(), Failure> {
+        let Some((at, event)) = self.queue.pop() else { return Ok(()) };
+        self.advance_clocks(at);
+        self.handle(event)?;
+        self.check_steady_leader()?;
+        check(self.steps <= STEPS_MAX, "traffic", || format!("the run has not ended after {STEPS_MAX} steps"))
     }
 
     fn handle(&mut self, event: WorldEvent) -> Result<(), Failure> {
@@ -229,10 +215,7 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
             WorldEvent::RepairTick(id, boot_id) => self.tick_repair(id, boot_id)?,
             WorldEvent::Message(number, message) => {
                 self.record(|| TraceEvent::Delivered { message: number });
-                if self.is_repairing(message.to) {
-                    return self.receive_in_repair(*message);
-                }
-                self.give(message.to, ServerInput::Message(message))?;
+                self.route(message)?;
             }
             WorldEvent::Receiving(from, to) if self.is_repairing(to) => self.step_repair(|it| it.receiving(from))?,
             WorldEvent::Receiving(from, to) => self.give(to, ServerInput::Receiving(from))?,
@@ -385,7 +368,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 || Failure::new("answered once", format!("server {id} sends the reply to another kind of request"));
             let answer = |query: &_, machine: &_| self.workload.answer(id, caller.client, query, machine);
             let outcome = process.respond(reply, answer).ok_or_else(misfit)?;
-            for at in self.network.transmit(self.now, id.0, CLIENTS.saturating_add(caller.client), 100) {
+            for at in self.hosts.network().transmit(self.now, id.0, CLIENTS.saturating_add(caller.client), 100) {
                 self.queue.push(at, WorldEvent::Reply(id, caller, Box::new(outcome.clone())));
             }
         }
@@ -469,14 +452,14 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
 
     fn transmit(&mut self, number: u64, message: Box<Message>) {
         let (from, to) = (message.from.0, message.to.0);
-        if self.network.is_clogged(from, to) {
+        if self.hosts.network().is_clogged(from, to) {
             self.clogged.push((number, message));
             return;
         }
-        let arrivals = self.network.transmit_message(self.now, &message);
+        let arrivals = self.hosts.network().transmit_message(self.now, &message);
         if let Some(end) = arrivals.first().filter(|_| self.plan.shape.network.is_stream) {
             let tick = self.plan.shape.tick;
-            for before in 1..=self.network.time_for(wire_bytes(&message)).0 / tick.0.max(1) {
+            for before in 1..=self.hosts.network().time_for(wire_bytes(&message)).0 / tick.0.max(1) {
                 self.queue.push(*end - tick.times(before), WorldEvent::Receiving(message.from, message.to));
             }
         }

@@ -52,6 +52,7 @@ impl RunPlan {
             think: Time::millis(20),
             hang_ups: None,
             steady: None,
+            hosting: None,
         };
         Self { seed, shape, faults: Vec::new() }
     }

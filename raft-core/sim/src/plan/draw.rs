@@ -38,6 +38,7 @@ impl RunPlan {
         plan.add_disasters(&mut stream("disasters"));
         plan.add_routine_events(&mut stream("routine"));
         plan.change_apply(&mut stream("changed apply"));
+        plan.add_groups(&mut stream("groups"));
         plan.hang_machines(&mut stream("hung machines"));
         plan.narrow_links(&mut stream("narrow links"));
         plan.faults.sort_by_key(|timed| timed.at);
@@ -171,6 +172,7 @@ fn shape(rng: &mut Rng) -> ClusterShape {
         think: Time::millis(pick(rng, &[20, 100, 100, 400])),
         hang_ups: None,
         steady: None,
+        hosting: None,
     }
 }
 

@@ -23,7 +23,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let words = match way {
             0 | 1 if server.process.is_some() => {
                 let (target, says) = (FaultTarget::Server(id.0), way == 0);
-                let _ = self.network.apply(&InjectedFault::OneWay { target, outgoing: says, lasts: Time::ZERO });
+                let _ =
+                    self.hosts.network().apply(&InjectedFault::OneWay { target, outgoing: says, lasts: Time::ZERO });
                 if says { "can no longer send" } else { "can no longer receive" }
             }
             2 if server.process.is_some() => {

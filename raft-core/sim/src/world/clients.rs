@@ -49,7 +49,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         }
         for (server, number, call) in calls {
             let caller = Caller { client, call: number };
-            for at in self.network.transmit(self.now, CLIENTS.saturating_add(client), server.0, 100) {
+            for at in self.hosts.network().transmit(self.now, CLIENTS.saturating_add(client), server.0, 100) {
                 self.queue.push(at, WorldEvent::Call(server, caller, call.clone()));
             }
         }

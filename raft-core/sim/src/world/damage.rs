@@ -96,6 +96,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             }
             Some(Ok(outcome)) => {
                 self.record(|| TraceEvent::Server { server: id, words: outcome.to_string() });
+                self.close_group(id);
                 self.replace_disk(id);
                 self.queue.push(self.now, WorldEvent::Start(id));
             }

@@ -1,6 +1,6 @@
 use raft_core::config::MembershipChange;
 use raft_core::replica::ClusterRequest;
-use raft_core::{NodeId, StateMachine, Storage};
+use raft_core::{GroupId, NodeId, StateMachine, Storage};
 
 use super::clocks::Clocks;
 use super::maintenance::PartialBackup;
@@ -32,7 +32,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         if !self.phase.has_faults() {
             return Ok(());
         }
-        if self.inject(&fault)? {
+        if self.inject(number, &fault)? {
             *self.faults.entry(fault.kind()).or_default() += 1;
             self.record(|| TraceEvent::Fault { words: fault.to_string() });
         }
@@ -40,9 +40,12 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     }
 
     /// Returns `false` if the fault is skipped.
-    fn inject(&mut self, fault: &InjectedFault) -> Result<bool, Failure> {
+    fn inject(&mut self, number: usize, fault: &InjectedFault) -> Result<bool, Failure> {
         // The operator sends requests without a target to the leader.
-        let target = self.resolve(fault.target().unwrap_or(FaultTarget::Leader));
+        let mut target = self.resolve(fault.target().unwrap_or(FaultTarget::Leader));
+        if fault.affects_host() {
+            target = *self.hosts.targets.borrow_mut().entry(number).or_insert(target);
+        }
         match (fault.category(), target) {
             _ if self.plan.shape.steady.is_some() && fault.target().is_some() && target == self.leader() => Ok(false),
             (FaultCategory::Network, _) => Ok(self.inject_link_fault(target, fault.clone())),
@@ -59,7 +62,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             let Some(id) = resolved else { return false };
             *target = FaultTarget::Server(id.0);
         }
-        let (Some(id), Some(lasts)) = (self.network.apply(&fault), fault.duration()) else { return false };
+        // Group 0 changes the shared links. The others only release their clogged messages at the end.
+        let id = if self.group == GroupId(0) { self.hosts.network().apply(&fault) } else { Some(FaultId::default()) };
+        let (Some(id), Some(lasts)) = (id, fault.duration()) else { return false };
         self.queue.push(self.now + lasts, WorldEvent::FaultEnd(FaultEnd::Links(id)));
         true
     }
@@ -74,7 +79,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let Some(server) = self.servers.get_mut(id) else { return Ok(false) };
         let Some(process) = &mut server.process else { return Ok(false) };
         match fault {
-            InjectedFault::Crash { down, .. } => self.restart(id, *down),
+            InjectedFault::Crash { down, .. } => self.crash_host(id, *down),
             InjectedFault::CrashAtWrite { writes: nth, durable, down, .. } => {
                 let writes = server.device.disk.writes().saturating_add(u64::from(*nth));
                 process.crash_at = Some(CrashAt { writes, durable: *durable, down: *down });
@@ -187,7 +192,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     pub(super) fn end_fault(&mut self, end: FaultEnd) {
         match end {
             FaultEnd::Links(fault) => {
-                self.network.end_fault(fault);
+                self.hosts.network().end_fault(fault);
                 self.release_clogged();
             }
             FaultEnd::Restart(id) => self.restart_if_halted(id),

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   Faults ── duration ──> Leader ── a leader is elected ──> Pending ── all operations have ended ──> Last
-//!          ── every client has written and read once more ──> Equal ── all logs and states are equal ──> Ended
+//!          ── every client has written and read once more ──> Equal ── all logs and states are equal ──> Preferred
+//!          ── the preferred server leads, if there is one ──> Ended
 //! ```
 
 use std::time::Duration;
@@ -25,7 +26,7 @@ pub(super) enum RunPhase {
     /// Faults are injected.
     Faults,
     /// A leader must be elected by `until`. If a broken server leads, the deadline is `at_last`: another election can
-    /// only begin after that server has failed.
+    /// only begin after that server has failed. The same applies if a preferred leader may begin an election at any time.
     Leader {
         until: Time,
         at_last: Time,
@@ -39,6 +40,7 @@ pub(super) enum RunPhase {
         applied: u64,
         timer: Option<Duration>,
     },
+    Preferred(Time),
     Ended,
 }
 
@@ -67,7 +69,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 let until = last_message.max(now) + self.election_deadline();
                 self.phase = RunPhase::Leader { until, at_last: until };
             }
-            RunPhase::Leader { until, .. } if now < until && self.leader().is_some_and(|id| self.is_broken(id)) => {
+            RunPhase::Leader { until, .. }
+                if now < until && self.leader().is_some_and(|id| self.may_be_replaced(id)) =>
+            {
                 self.phase = RunPhase::Leader { until, at_last: now + self.election_deadline() };
             }
             RunPhase::Leader { until, .. } if now < until => {}
@@ -99,9 +103,15 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             RunPhase::Equal { until, applied, timer } => match self.check_equal(timer) {
                 Ok(()) => {
                     self.workload.check().map_err(|what| Failure::new("linearizable", what))?;
-                    self.phase = RunPhase::Ended;
+                    self.phase = RunPhase::Preferred(now + self.preference_timeout());
+                    return self.heal();
                 }
                 Err(_) if self.applied() > applied => self.await_equal(timer),
+                Err(failure) if now >= until => return Err(failure),
+                Err(_) => {}
+            },
+            RunPhase::Preferred(until) => match self.check_preferred_leader() {
+                Ok(()) => self.phase = RunPhase::Ended,
                 Err(failure) if now >= until => return Err(failure),
                 Err(_) => {}
             },
@@ -123,8 +133,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         election.max(shape.disk.sync_min.times(2)).times(20)
     }
 
-    fn is_broken(&self, id: NodeId) -> bool {
-        self.servers.iter().any(|server| server.id == id && server.is_broken)
+    fn may_be_replaced(&self, id: NodeId) -> bool {
+        self.preference().is_some_and(|(preferred, _)| preferred != id)
+            || self.servers.iter().any(|server| server.id == id && server.is_broken)
     }
 
     fn have_ended(&self, until: Time, operations: &str) -> Result<bool, Failure> {
@@ -143,8 +154,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         (network.loss, network.duplication, network.late, network.capacity) = (0, 0, 0, None);
         network.latency_min = network.latency_min.min(latency_max);
         network.latency_mean = network.latency_mean.min(latency_max);
-        self.network.set_shape(network);
-        self.network.heal();
+        self.hosts.network().set_shape(network);
+        self.hosts.network().heal();
         self.release_clogged();
         self.recover(false, Time::ZERO)?;
         self.record(|| TraceEvent::Healed);
@@ -156,7 +167,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             self.install(id, Release::New, Time::ZERO);
             self.restart_if_needed(id)?;
         }
-        self.break_minority();
+        // A minority of one group may be a majority of another.
+        if self.plan.shape.groups() == 1 {
+            self.break_minority();
+        }
         Ok(())
     }
 

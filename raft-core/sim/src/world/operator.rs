@@ -28,10 +28,15 @@ const CHECK_INTERVAL: Time = Time::millis(300);
 
 impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     pub(super) fn may_lose_disk(&self, id: NodeId) -> bool {
+        self.agreed_members().is_some_and(|members| members.is_member(id) && members.voters().len() >= 3)
+    }
+
+    /// The committed configuration, if all its members run with it, and nothing is about to change it.
+    pub(super) fn agreed_members(&self) -> Option<&Configuration> {
         if self.operator.damaged.is_some() || self.operator.replacing.is_some() || self.disaster.is_some() {
-            return false;
+            return None;
         }
-        let Some(node) = self.leader_node() else { return false };
+        let node = self.leader_node()?;
         let current = node.configuration();
         let is_settled = !current.is_joint() && node.configuration_index() <= node.commit_index();
         let agrees = |process: &ServerProcess<S, M>| process.replica.node().configuration() == current;
@@ -40,7 +45,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         });
         // A change that waits for new voters to catch up may need this server.
         let has_pending_change = node.status().promotion.is_some() || self.has_open_request();
-        is_settled && !has_pending_change && all_agree && current.is_member(id) && current.voters().len() >= 3
+        (is_settled && !has_pending_change && all_agree).then_some(current)
     }
 
     pub(super) fn replace_disk(&mut self, id: NodeId) {

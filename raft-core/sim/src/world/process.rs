@@ -16,24 +16,25 @@ use crate::workload::{Call, Workload};
 
 impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     pub(super) fn start(&mut self, id: NodeId) -> Result<(), Failure> {
-        if self.is_repairing(id) {
+        if self.is_open(id) || self.servers.get(id).is_none_or(|server| server.is_retired) {
             return Ok(());
         }
+        self.open_group(id)?;
+        let preferred_after_ticks = self.preference().filter(|(preferred, _)| *preferred == id).map(|(_, ticks)| ticks);
         let (now, shape, seed) = (self.now, &self.plan.shape, self.plan.seed);
         let Some(server) = self.servers.get_mut(id) else { return Ok(()) };
-        if server.process.is_some() || server.is_retired {
-            return Ok(());
-        }
         server.boot_id = server.boot_id.saturating_add(1);
         let boot_id = server.boot_id;
         let (is_initial_member, rejoin) = (server.is_initial_member, server.rejoins);
         // The initial members may all be gone, so a server that rejoins needs the addresses of the others.
         let addresses = shape.servers().filter(|_| rejoin.is_some()).map(|id| (id, address(id))).collect();
-        let config = Config { is_initial_member, rejoin, addresses, ..config(shape, id, seed, boot_id) };
+        let config =
+            Config { is_initial_member, rejoin, addresses, preferred_after_ticks, ..config(shape, id, seed, boot_id) };
         let storage = server.open_storage(shape);
         if std::mem::take(&mut server.crashes_at_creation) {
             drop(storage);
             server.device.disk.crash_during_creation(&mut self.disk_rng);
+            self.close_group(id);
             self.record(|| TraceEvent::Crashed { server: id });
             self.queue.push(now + Time::millis(20), WorldEvent::Start(id));
             return Ok(());
@@ -89,11 +90,13 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         if is_disk_failure && self.operator.damaged == Some(id) {
             return self.begin_repair(id, boot_id, error);
         }
+        self.close_group(id);
         self.queue.push(self.now + Time::millis(500), WorldEvent::Start(id));
         Ok(())
     }
 
     pub(super) fn crash(&mut self, id: NodeId) {
+        self.close_group(id);
         self.damaged.take_if(|damaged| damaged.id == id);
         let Some(server) = self.servers.get_mut(id) else { return };
         if server.process.take().is_some() {
@@ -107,7 +110,11 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     /// Ticks during a pause are lost.
     pub(super) fn tick(&mut self, id: NodeId) -> Result<(), Failure> {
         self.schedule_tick(id);
-        if self.servers.get(id).is_some_and(SimServer::is_paused) { Ok(()) } else { self.give(id, ServerInput::Tick) }
+        if self.servers.get(id).is_some_and(SimServer::is_paused) {
+            return Ok(());
+        }
+        self.give(id, ServerInput::Tick)?;
+        self.try_delete(id)
     }
 
     fn schedule_tick(&mut self, id: NodeId) {
@@ -283,7 +290,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             // A disk is slow only until the faults end.
             let until_healed = self.plan.shape.duration - self.now;
             let takes = normal.times(u64::from(server.slowness)).min(until_healed + normal);
-            self.schedule(id, takes, ProcessEvent::Synced);
+            self.schedule(id, self.queue_sync(id, takes), ProcessEvent::Synced);
         }
     }
 
@@ -291,7 +298,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     pub(super) fn crash_at_write(&mut self, id: NodeId, durable: bool) {
         let Some(SimServer { device, process: Some(process), .. }) = self.servers.get(id) else { return };
         if let Some(crash) = process.crash_at.filter(|at| at.durable == durable && at.writes <= device.disk.writes()) {
-            self.restart(id, crash.down);
+            self.crash_host(id, crash.down);
         }
     }
 

@@ -40,7 +40,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     /// Returns the number of bytes that are added to a command, or `None` if it is lost.
     pub(super) fn padding_for(&mut self, bytes: usize) -> Option<usize> {
         let Some(load) = self.plan.shape.steady.filter(|_| self.phase.has_faults()) else { return Some(0) };
-        let share = |bytes: usize| Time(self.network.time_for(bytes as u64).0.saturating_mul(100) / LOAD_PERCENT);
+        let share =
+            |bytes: usize| Time(self.hosts.network().time_for(bytes as u64).0.saturating_mul(100) / LOAD_PERCENT);
         let backlog = self.steady.loaded_until - self.now;
         if backlog > share(load.command_bytes) + Time::secs(1) {
             return None;

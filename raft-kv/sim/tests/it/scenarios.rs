@@ -4,6 +4,7 @@
 mod applications;
 mod coordination;
 mod disks;
+mod groups;
 mod narrow_links;
 mod processes;
 mod sessions;

@@ -689,6 +689,18 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A leader whose state machine hangs keeps its leadership: no timer fires, and its clients wait.")
             .in_file("raft-core/src/replica/members/stall.rs")
             .replace("self.handle(Event::TransferLeadership(target));", ""),
+        SeededBug::new("MessageForNextGroup", "I25")
+            .effect("A host passes the messages of a closed group to the next open one.")
+            .in_file("raft-core/src/host/groups.rs")
+            .replace("Some(open) = self.open.get_mut(&group)", "Some((_, open)) = self.open.range_mut(group..).next()"),
+        SeededBug::new("DeletedGroupCreatedAgain", "I26")
+            .effect("A host forgets its deletes when it restarts: former members can create the group a second time.")
+            .in_file("raft-core/src/host/groups.rs")
+            .replace("or_default().was_deleted = true;", "or_default().is_stored = true;"),
+        SeededBug::new("PreferredLeaderGivesUp", "I27")
+            .effect("After a failed transfer or a short leadership, the preferred leader never asks again.")
+            .in_file("raft-core/src/replica/members/preferred.rs")
+            .replace("if own.fit_ticks >= wait &&", "if own.requests == 0 && own.fit_ticks >= wait &&"),
     ]
 });
 

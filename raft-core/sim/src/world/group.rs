@@ -1,0 +1,168 @@
+//! One group on its hosts: opening, routing, deleting and the preferred leader (invariants 25 to 27).
+
+use raft_core::host::Route;
+use raft_core::message::Body;
+use raft_core::{Message, NodeId, StateMachine, Storage};
+
+use super::server::ServerInput;
+use super::{World, WorldEvent};
+use crate::oracle::check;
+use crate::report::Failure;
+use crate::time::{Time, between, chance};
+use crate::trace::TraceEvent;
+use crate::workload::Workload;
+
+impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
+    /// An application with an old configuration first tries to create a deleted group again.
+    pub(super) fn open_group(&mut self, id: NodeId) -> Result<(), Failure> {
+        let Some(server) = self.servers.get_mut(id) else { return Ok(()) };
+        let mut host = self.hosts.host(id);
+        if host.deleted.contains(&self.group) {
+            check(host.groups.open(self.group, false, self.group).is_err(), "deleting", || {
+                format!("server {id} creates the group again after it was deleted")
+            })?;
+            server.is_initial_member = false;
+        }
+        host.stored.insert(self.group);
+        let opened = host.groups.open(self.group, !server.is_initial_member, self.group);
+        opened.map_err(|error| Failure::new("starts", format!("server {id} does not start: {error}")))
+    }
+
+    pub(super) fn close_group(&self, id: NodeId) {
+        self.hosts.host(id).groups.close(self.group);
+    }
+
+    pub(super) fn route(&mut self, message: Box<Message>) -> Result<(), Failure> {
+        let to = message.to;
+        let mut host = self.hosts.host(to);
+        if host.open_groups() == 0 {
+            return Ok(());
+        }
+        let (receiver, response) = match host.groups.route(self.group, &message) {
+            Route::Deliver(group) => (Some(*group), None),
+            Route::Respond(response) => (None, Some(response)),
+            Route::Drop => (None, None),
+        };
+        drop(host);
+        let is_open = self.is_open(to);
+        check(receiver == is_open.then_some(self.group), "routing", || {
+            format!("server {to} passes a message to {receiver:?}: {}", message.body)
+        })?;
+        let is_greeting = matches!(&message.body, Body::Greeting(greeting) if !greeting.is_response);
+        check(response.is_some() == (is_greeting && !is_open), "routing", || {
+            format!("the group is closed on server {to}, which responds to {} with {response:?}", message.body)
+        })?;
+        match response {
+            Some(response) => self.send(response),
+            None if self.is_repairing(to) => self.receive_in_repair(*message)?,
+            None => self.give(to, ServerInput::Message(message))?,
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_open(&self, id: NodeId) -> bool {
+        self.is_repairing(id) || self.servers.get(id).is_some_and(|server| server.process.is_some())
+    }
+
+    /// The other groups of the host crash after the current event.
+    pub(super) fn crash_host(&mut self, id: NodeId, down: Time) {
+        self.restart(id, down);
+        if self.now < self.plan.shape.duration {
+            self.hosts.crashes.borrow_mut().push((id, down));
+        }
+    }
+
+    pub(super) fn crash_with_host(&mut self, id: NodeId, now: Time, down: Time) {
+        if self.is_open(id) {
+            self.advance_clocks(now);
+            self.restart(id, down);
+        }
+    }
+
+    /// Returns the time until a sync ends. Until the faults end, it first waits for the syncs of other groups.
+    pub(super) fn queue_sync(&self, id: NodeId, takes: Time) -> Time {
+        let mut host = self.hosts.host(id);
+        let (group, busy_until) = host.last_sync;
+        let latest_start = self.plan.shape.duration - takes;
+        let wait = if group == self.group { Time::ZERO } else { busy_until.min(latest_start) - self.now };
+        host.last_sync = (self.group, self.now + wait + takes);
+        wait + takes
+    }
+
+    /// Now and then, the operator tries to delete a replica, also that of a member.
+    pub(super) fn try_delete(&mut self, id: NodeId) -> Result<(), Failure> {
+        if self.plan.shape.hosting.is_none()
+            || !self.phase.has_faults()
+            || !chance(&mut self.fault_rng, DELETE_PERMILLE)
+        {
+            return Ok(());
+        }
+        let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
+        let is_removed = process.replica.may_be_deleted();
+        if is_removed {
+            // The operator deletes no server that it has added again. That would be a lost disk.
+            let is_quiet = self.servers.iter().all(|server| !server.is_lost);
+            if !is_quiet || self.agreed_members().is_none_or(|members| members.is_member(id)) {
+                return Ok(());
+            }
+            self.hosts.host(id).groups.record_removal(self.group);
+        }
+        let result = self.hosts.host(id).groups.begin_delete(self.group, false);
+        check(result.is_ok() == is_removed, "deleting", || {
+            format!("a delete on server {id} returns {result:?}; its removal is confirmed: {is_removed}")
+        })?;
+        if is_removed {
+            self.delete(id);
+        }
+        Ok(())
+    }
+
+    /// The server joins later, because the plan may add it again.
+    fn delete(&mut self, id: NodeId) {
+        let down = between(&mut self.fault_rng, Time::millis(10), Time::secs(4));
+        self.restart(id, down);
+        self.change(id, |server| {
+            server.replace_disk();
+            server.is_lost = false;
+        });
+        self.oracle.wiped(id);
+        // After a late response, a leader would add the old disk. `operator.rs` covers that case.
+        self.clogged.retain(|(_, sent)| sent.from != id);
+        self.queue.retain(|event| !matches!(event, WorldEvent::Message(_, sent) if sent.from == id));
+        let mut host = self.hosts.host(id);
+        host.stored.remove(&self.group);
+        host.deleted.insert(self.group);
+        host.groups.finish_delete(self.group);
+        *self.faults.entry("deleted replica").or_default() += 1;
+        self.record(|| TraceEvent::Fault { words: format!("the operator deletes the replica of server {id}") });
+    }
+
+    /// The preferred leader, and its first wait in ticks.
+    pub(super) fn preference(&self) -> Option<(NodeId, u32)> {
+        let shape = &self.plan.shape;
+        let position = self.group.0.checked_rem(shape.voters.into())?;
+        shape.servers().nth(usize::try_from(position).ok()?).zip(shape.hosting?.preferred_after_ticks)
+    }
+
+    /// The time within which a ready voter that is preferred must lead.
+    pub(super) fn preference_timeout(&self) -> Time {
+        let ticks = self.preference().map_or(0, |(_, ticks)| ticks);
+        self.plan.shape.tick.times(ticks.into()).times(PREFERRED_WAITS)
+    }
+
+    /// Call this after all members have become ready.
+    pub(super) fn check_preferred_leader(&self) -> Result<(), Failure> {
+        let Some(server) = self.preference().and_then(|(id, _)| self.servers.get(id)) else { return Ok(()) };
+        let is_voter = self.leader_node().is_none_or(|node| node.configuration().is_voter(server.id));
+        let is_able = is_voter && !server.is_lost && self.servers.iter().all(|server| !server.is_broken);
+        check(!is_able || self.leader() == Some(server.id), "preferred leader", || {
+            format!("server {} is preferred and ready, but does not become the leader", server.id)
+        })
+    }
+}
+
+/// Per tick of a server.
+const DELETE_PERMILLE: u32 = 50;
+
+/// A wait doubles up to 64 times the first one. This allows for a failed attempt.
+const PREFERRED_WAITS: u64 = 160;
