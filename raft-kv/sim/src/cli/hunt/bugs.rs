@@ -144,8 +144,8 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A leader with a stalled disk continues to send heartbeats: no request is answered.")
             .in_file("raft-core/src/node/state/disk_latency.rs")
             .replace(
-                "self.waiting >= self.time_for_writes(3, election_timeout)",
-                "self.waiting == u32::MAX && election_timeout > 0",
+                "self.stalled >= self.time_for_writes(3, election_timeout)",
+                "self.stalled == u32::MAX && election_timeout > 0",
             ),
         SeededBug::new("OlderTermCommits", "L1")
             .effect("Entries of earlier terms are committed by counting replicas (Figure 8): a later leader overwrites them.")
