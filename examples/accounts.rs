@@ -70,6 +70,7 @@ async fn run_all() -> Result<(), Cause> {
         while !dir.path().join(format!("data/accounts-{}/deleted/{group}", first_leader(group))).exists() {
             tokio::time::sleep(PAUSE).await;
         }
+        println!("server {} has deleted group {group}", first_leader(group));
     }
     Ok(servers.into_iter().try_for_each(|mut server| server.wait().map(drop))?)
 }
