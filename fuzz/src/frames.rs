@@ -3,7 +3,7 @@
 //! panicking.
 
 use bytes::BytesMut;
-use raft_core::{GroupId, Action, Config, Digest, Event, LogIndex, MemStorage, Message, Node, NodeId, Storage};
+use raft_core::{Action, Config, Digest, Event, GroupId, LogIndex, MemStorage, Message, Node, NodeId, Storage};
 use raft_net_tcp::internals::frame::{
     BufferUse, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, WireFrame, encode_into,
 };

@@ -12,6 +12,7 @@ mod embedding;
 mod failover;
 mod fake_server;
 mod files;
+mod group_files;
 mod groups;
 mod leader_hints;
 mod members;

@@ -72,7 +72,7 @@ where
 }
 
 /// The files with data.
-fn files(dir: &Path) -> BTreeMap<OsString, Vec<u8>> {
+pub(crate) fn files(dir: &Path) -> BTreeMap<OsString, Vec<u8>> {
     let entries = std::fs::read_dir(dir).unwrap().map(Result::unwrap).filter(|entry| entry.file_name() != "LOCK");
     entries.map(|entry| (entry.file_name(), std::fs::read(entry.path()).unwrap())).collect()
 }

@@ -1,0 +1,57 @@
+//! The directories of a host's groups.
+
+use std::fs;
+
+use raft_kv::log::OpenError;
+use raft_net_tcp::{BlockFiles, Group, GroupId, Host, ServerError, host};
+
+use crate::cluster::PATIENCE;
+use crate::embedding::CounterCommand::Add;
+use crate::embedding::{Counter, options};
+use crate::unreadable::files;
+
+/// Opens a group of one server, adds 1, checks the sum, and closes the group.
+async fn count(host: &Host<BlockFiles>, group: u64, sum: u64) -> Result<(), ServerError> {
+    let raft = host.open(Group::new(group, [1]), Counter::default()).await?.with_timeout(PATIENCE);
+    assert_eq!(raft.write(Add(1)).await.unwrap(), sum);
+    raft.shutdown().await
+}
+
+#[tokio::test]
+async fn n3_a_misplaced_directory_is_refused_and_no_file_changes() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = options(90, &[1], &dir).remove(0);
+    let [own, misplaced] = ["groups/1", "groups/2"].map(|below| options.files.dir.join(below));
+    let host = host(options).await.unwrap();
+    count(&host, 1, 1).await.unwrap();
+    fs::rename(own, &misplaced).unwrap();
+    for leftover in ["spare-9.new", "starting-over"] {
+        fs::write(misplaced.join(leftover), "").unwrap();
+    }
+    let before = files(&misplaced);
+    let Err(ServerError::Storage(cause)) = count(&host, 2, 0).await else { panic!() };
+    assert!(matches!(cause.downcast_ref(), Some(OpenError::OtherGroup { found: GroupId(1), .. })), "{cause}");
+    assert!(files(&misplaced) == before, "the files have changed");
+}
+
+#[tokio::test]
+async fn one_group_is_restored_from_its_backup_and_the_others_stay_as_they_are() {
+    let dir = tempfile::tempdir().unwrap();
+    let (options, backup) = (options(91, &[1], &dir).remove(0), dir.path().join("backup"));
+    let before = host(options.clone()).await.unwrap();
+    tokio::try_join!(count(&before, 0, 1), count(&before, 1, 1), count(&before, 2, 1)).unwrap();
+    before.force_delete(2).await.unwrap();
+    let raft = before.open(Group::new(1, [1]), Counter::default()).await.unwrap().with_timeout(PATIENCE);
+    raft.backup(&backup).await.unwrap();
+    raft.write(Add(10)).await.unwrap();
+    before.shutdown().await.unwrap();
+
+    fs::remove_dir_all(options.files.dir.join("groups/1")).unwrap();
+    let mut of_group = options.clone();
+    of_group.raft.group = GroupId(1);
+    of_group.restore(&backup, Counter::default(), &[]).await.unwrap();
+    let after = host(options).await.unwrap();
+    assert_eq!(after.groups(), [0, 1].map(GroupId));
+    tokio::try_join!(count(&after, 0, 2), count(&after, 1, 2)).unwrap();
+    assert!(matches!(count(&after, 2, 0).await, Err(ServerError::Group(_))), "it stays deleted");
+}
