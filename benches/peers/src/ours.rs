@@ -5,8 +5,9 @@ use bytes::Bytes;
 use raft_core::replica::{Batch, Commands};
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{SnapshotChunk, WriteId};
-use raft_core::{GroupId, 
-    Action, Config, Configuration, Digest, Event, LogIndex, MemStorage, Message, Node, NodeId, Payload, Storage,
+use raft_core::{
+    Action, Config, Configuration, Digest, Event, GroupId, LogIndex, MemStorage, Message, Node, NodeId, Payload,
+    Storage,
 };
 use raft_net_tcp::internals::frame::{self, FrameReader};
 use raft_net_tcp::internals::{WireBody, read_body};
