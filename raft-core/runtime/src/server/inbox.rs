@@ -247,7 +247,7 @@ impl Inbox {
     }
 
     /// Runs a task on the *client thread* until the host stops. That thread serves all remote clients, and has a Tokio runtime of its
-    /// own. The task may call [`spawn_local`]. If it blocks, it delays the other clients, but no heartbeat (fault P9).
+    /// own. The task may call [`tokio::task::spawn_local`]. If it blocks, it delays the other clients, but no heartbeat (fault P9).
     ///
     /// The writes and reads of these tasks reach the server in batches, and fail while it is [unavailable](Self::check_available).
     pub fn spawn<F: Future<Output = ()> + 'static>(&self, task: impl FnOnce() -> F + Send + 'static) {
