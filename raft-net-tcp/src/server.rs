@@ -148,7 +148,10 @@ impl Tcp {
     /// # Errors
     /// A [`TcpError`].
     pub fn open(&self, inbox: Inbox) -> Result<impl Transport + use<>, Cause> {
-        self.open_host(inbox.host()).map(OneGroup)
+        match inbox.options().group {
+            GroupId(0) => self.open_host(inbox.host()).map(OneGroup),
+            group => Err(TcpError::NeedsHost { group }.into()),
+        }
     }
 
     /// Like [`open`](Self::open), for all groups of a host. Call it in [`Host::start`](crate::Host::start).

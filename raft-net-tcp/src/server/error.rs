@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use raft_core::NodeId;
+use raft_core::{GroupId, NodeId};
 use raft_runtime::Cause;
 
 use crate::tls::CertificateOwner;
@@ -20,6 +20,12 @@ pub enum TcpError {
     NoAddress {
         /// This server.
         id: NodeId,
+    },
+    /// A server without a [`Host`](crate::Host) sends and receives only the messages of group 0.
+    #[error("only a host can run group {group}: start one, and open the group there")]
+    NeedsHost {
+        /// The group in the options.
+        group: GroupId,
     },
     /// An address is not `HOST:PORT`.
     #[error("{address} is not a valid address: write it as HOST:PORT, for example db1.example:8001 or [::1]:8001")]

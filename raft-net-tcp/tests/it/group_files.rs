@@ -3,7 +3,7 @@
 use std::fs;
 
 use raft_kv::log::OpenError;
-use raft_net_tcp::{BlockFiles, Group, GroupId, Host, ServerError, host};
+use raft_net_tcp::{BlockFiles, Group, GroupId, Host, ServerError, TcpError, host, start};
 
 use crate::cluster::PATIENCE;
 use crate::embedding::CounterCommand::Add;
@@ -49,7 +49,9 @@ async fn one_group_is_restored_from_its_backup_and_the_others_stay_as_they_are()
     fs::remove_dir_all(options.files.dir.join("groups/1")).unwrap();
     let mut of_group = options.clone();
     of_group.raft.group = GroupId(1);
-    of_group.restore(&backup, Counter::default(), &[]).await.unwrap();
+    of_group.clone().restore(&backup, Counter::default(), &[]).await.unwrap();
+    let Err(ServerError::Transport(cause)) = start(of_group, Counter::default()).await else { panic!() };
+    assert!(matches!(cause.downcast_ref(), Some(TcpError::NeedsHost { .. })), "{cause}");
     let after = host(options).await.unwrap();
     assert_eq!(after.groups(), [0, 1].map(GroupId));
     tokio::try_join!(count(&after, 0, 2), count(&after, 1, 2)).unwrap();
