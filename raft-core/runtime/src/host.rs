@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, Weak};
 
 use raft_core::GroupId;
+use raft_core::error::Fault;
 use raft_core::host::Groups;
 use tokio::sync::oneshot;
 
@@ -12,7 +13,7 @@ use crate::Replicated;
 use crate::error::{Cause, ServerError};
 use crate::handle::raft::Raft;
 use crate::options::RaftOptions;
-use crate::server::inbox::lock;
+use crate::server::inbox::{ServerState, lock};
 use crate::server::supervisor::{self, Parts};
 use crate::storage::{HostStorage, StoredGroups};
 
@@ -81,7 +82,7 @@ impl<S: HostStorage> Host<S> {
     ///
     /// # Errors
     /// The group is [open or deleted](ServerError::Group), its [storage](ServerError::Storage) belongs to another group, or `A`
-    /// [cannot decode](ServerError::Start) its log.
+    /// is not its type: it [cannot decode](ServerError::Start) the log, or computes [other results](Fault::ReplayDiffers) from it.
     pub async fn open<A: Replicated>(&self, group: Group, initial: A) -> Result<Raft<A>, ServerError> {
         let options = group.options(&self.inbox.0)?;
         let id = options.group;
@@ -94,14 +95,17 @@ impl<S: HostStorage> Host<S> {
         let parts = Parts::new(initial, self.storage.upgrade().ok_or(ServerError::ShutDown)?.group(id))?;
         let initial = parts.initial.clone();
         let raft = Raft::new(supervisor::open(&self.inbox.0, options, parts)?, self.running.clone());
-        let previous = lock(&self.last_opens).insert(id, LastOpen::new(&raft, initial));
-        if let Err(error) = raft.started().await {
-            // The database in `initial` may belong to another group, so a delete must not clear it.
-            let mut last_opens = lock(&self.last_opens);
-            last_opens.remove(&id);
-            last_opens.extend(previous.map(|previous| (id, previous)));
+        raft.started().await?;
+        let differs = match &*raft.inbox.shared.state.borrow() {
+            ServerState::Halted(error @ ServerError::Halted(Fault::ReplayDiffers { .. })) => Some(error.clone()),
+            _ => None,
+        };
+        if let Some(error) = differs {
+            drop(raft.shutdown().await);
             return Err(error);
         }
+        // Only now is the database in `initial` known to belong to this group, so that a delete may clear it.
+        lock(&self.last_opens).insert(id, LastOpen::new(&raft, initial));
         Ok(raft)
     }
 }

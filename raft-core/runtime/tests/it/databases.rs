@@ -346,3 +346,21 @@ async fn a_delete_clears_the_database_of_an_open_or_a_closed_group() {
         assert!(file.rows.is_empty() && file.records.is_empty() && !file.is_open);
     }
 }
+
+#[tokio::test]
+async fn a_delete_keeps_the_foreign_database_of_a_cancelled_open() {
+    let host = Network::default().start(1, &Disks::default(), Duration::from_millis(300)).await;
+    let [own, foreign]: [SharedFile; 2] = Default::default();
+    for (id, file) in [(1, &own), (2, &foreign)] {
+        let raft = host.open(Group::new(id, [1]), Table::on_disk(file.clone())).await.unwrap();
+        raft.with_timeout(PATIENCE).write(7).await.unwrap();
+        raft.shutdown().await.unwrap();
+    }
+    tokio::select! {
+        biased;
+        opened = host.open(Group::new(1, [1]), Table::on_disk(foreign.clone())) => assert!(opened.is_err()),
+        () = async {} => {}
+    }
+    host.force_delete(1).await.unwrap();
+    assert_eq!([own, foreign].map(|file| file.lock().unwrap().rows.len()), [0, 1]);
+}

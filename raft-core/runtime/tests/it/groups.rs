@@ -4,6 +4,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use raft_core::Message;
+use raft_core::error::Fault;
 use raft_core::message::Body;
 use raft_runtime::{Application, Group, GroupError, GroupId, Host, HostTransport, Raft, RaftOptions, ServerError};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -95,6 +96,25 @@ async fn each_mistake_has_its_error_and_changes_no_data() {
     assert_eq!((data(), host.groups()), (before, vec![GroupId(1)]));
     drop(open(&host, group()).await);
     assert_eq!(journal(&open(&host, group()).await).await, [1], "a dropped group opens again at once");
+}
+
+#[tokio::test]
+async fn another_type_with_the_same_encoding_is_refused() {
+    #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    struct Forgetful(Vec<u64>);
+    impl Application for Forgetful {
+        type Command = Command;
+        type Reply = ();
+        fn apply(&mut self, _: Command) {}
+    }
+    let host = Network::default().start(1, &Disks::default(), TIMEOUT).await;
+    let group = || Group::new(1, [1]);
+    let raft = open(&host, group()).await;
+    raft.write(Command::Push(1)).await.unwrap();
+    raft.shutdown().await.unwrap();
+    let opened = host.open(group(), Forgetful::default()).await;
+    assert!(matches!(opened, Err(ServerError::Halted(Fault::ReplayDiffers { .. }))), "{opened:?}");
+    assert_eq!(journal(&open(&host, group()).await).await, [1]);
 }
 
 #[tokio::test]
