@@ -259,7 +259,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.tick_readiness();
         self.tick_members();
         self.tick_comparisons();
-        let is_writing = self.durable != self.begun || self.proposal_bytes() > 0;
+        let is_writing = self.is_writing() || self.shares.is_disk_busy;
         if self.seal.tick((self.durable, self.node.commit_index()), is_writing) && !self.is_halted() {
             self.seal();
         }

@@ -14,9 +14,14 @@ use crate::types::GroupId;
 ///   a snapshot is due. Start each replica with the limits of the whole host.
 /// * Two groups at once create or receive a snapshot. A sender needs no turn, so hosts never wait for each other in a cycle.
 /// * Sixteen [preferred leaders](crate::Config::preferred_after_ticks) at once ask for a transfer.
+/// * While several groups write, all groups delay their [seals](Replica::seal) as a busy group does. Otherwise each batch would cost up to
+///   three syncs once the disk is overloaded, because the pauses between the batches of a group grow.
 #[derive(Debug, Default)]
 pub struct Scheduler {
     groups: usize,
+    /// The number of groups that were writing at their visit in this tick.
+    writing_groups: usize,
+    is_disk_busy: bool,
     snapshots: Turns<SnapshotProgress, SNAPSHOTS_MAX>,
     transfers: Turns<(), TRANSFERS_MAX>,
 }
@@ -25,6 +30,7 @@ impl Scheduler {
     /// Begins a tick of the host. A group that had no [visit](Self::visit) during the previous tick loses its turns.
     pub fn tick(&mut self, open_groups: usize) {
         self.groups = open_groups;
+        self.is_disk_busy = core::mem::take(&mut self.writing_groups) > 1;
         self.snapshots.tick(open_groups);
         self.transfers.tick(open_groups);
     }
@@ -32,6 +38,8 @@ impl Scheduler {
     /// Updates the turns and shares of a replica. Call it before each [`Replica::tick`].
     pub fn visit<S: Storage, T: Transport, M: StateMachine>(&mut self, group: GroupId, replica: &mut Replica<S, T, M>) {
         replica.share_budgets(self.groups);
+        replica.shares.is_disk_busy = self.is_disk_busy;
+        self.writing_groups = self.writing_groups.saturating_add(replica.is_writing().into());
         let stall_ticks = replica.election_timeouts(STALL_TIMEOUTS);
         let snapshot = replica.snapshot_progress();
         self.snapshots.visit(group, &mut replica.shares.snapshot_turn, snapshot, stall_ticks);

@@ -13,6 +13,8 @@ use crate::types::message::Body;
 pub(crate) struct Shares {
     pub(crate) snapshot_turn: Turn,
     pub(crate) transfer_turn: Turn,
+    /// Whether several groups were writing at the previous tick.
+    pub(crate) is_disk_busy: bool,
     /// The share of [`Limits::max_queued_bytes`]. Forwarded commands count at their origin.
     pub(super) queued_bytes: usize,
     groups: usize,
@@ -45,6 +47,7 @@ impl Shares {
         Self {
             snapshot_turn: Turn::Unlimited,
             transfer_turn: Turn::Unlimited,
+            is_disk_busy: false,
             queued_bytes: max_queued_bytes,
             groups: 1,
             whole: Budgets { max_uncommitted_bytes, cache_bytes, tail_bytes, snapshot_every_bytes },
@@ -82,6 +85,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             cache_bytes: share(whole.cache_bytes, groups),
             tail_bytes: share(whole.tail_bytes, groups),
         });
+    }
+
+    /// Whether a write is in progress, or is about to begin.
+    pub(crate) fn is_writing(&self) -> bool {
+        (self.durable != self.begun || self.proposal_bytes() > 0) && !self.is_halted()
     }
 
     /// Returns whether a snapshot may begin now. A follower that awaits it may hold a turn of its own host, so it must not wait.

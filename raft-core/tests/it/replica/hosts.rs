@@ -120,6 +120,27 @@ fn a_third_snapshot_waits_until_a_stalled_one_loses_its_turn() {
 }
 
 #[test]
+fn d15_a_seal_waits_for_a_limited_time_while_several_other_groups_write() {
+    let seals = [0, 1, 2].map(|writing| {
+        let scheduler = &mut Scheduler::default();
+        let mut groups = [(); 3].map(|()| Servers::plain(1));
+        for servers in &mut groups[..writing] {
+            servers[1].storage_mut().hangs = true;
+            servers.submit(1, &[1]);
+        }
+        run_host(scheduler, 1, &mut groups, 2);
+        groups[2][1].storage_mut().seals = 0;
+        for _ in 0..40 {
+            groups[2].submit(1, &[1]);
+            groups[2].settle();
+            run_host(scheduler, 1, &mut groups, 1);
+        }
+        groups[2][1].storage_mut().seals
+    });
+    assert_eq!(seals, [10, 10, 1]);
+}
+
+#[test]
 fn sixteen_preferred_leaders_ask_at_once() {
     let scheduler = &mut Scheduler::default();
     let mut groups = [(); 20].map(|()| {

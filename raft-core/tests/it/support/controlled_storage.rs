@@ -23,6 +23,7 @@ pub struct ControlledStorage {
     pub snapshot_error: Option<StorageError>,
     /// The events and the actions of all steps of the node. `None` until a step has ended.
     pub steps: Vec<(Event, Option<Vec<Action>>)>,
+    pub seals: usize,
     reported: WriteId,
 }
 
@@ -39,6 +40,7 @@ impl ControlledStorage {
             poisoned: false,
             snapshot_error: None,
             steps,
+            seals: 0,
             reported,
         }
     }
@@ -75,6 +77,9 @@ impl Storage for ControlledStorage {
     }
     fn has_space_for_growth(&self, bytes: u64) -> bool {
         bytes < self.growth_bytes
+    }
+    fn seal(&mut self, _: LogIndex) {
+        self.seals += 1;
     }
     fn step_begins(&mut self, event: &Event) {
         self.steps.push((event.clone(), None));
