@@ -5,14 +5,14 @@ use alloc::collections::{BTreeMap, VecDeque};
 use crate::replica::shares::Turn;
 use crate::types::GroupId;
 
-/// Grants `MAX` turns in the order of the requests. A value of `P` describes the progress of the work.
+/// Grants `MAX` turns in the order of the requests, except for urgent ones. A value of `P` describes the progress of the work.
 ///
 /// Work that has lost its turn continues, but no longer delays other groups.
 #[derive(Debug)]
 pub(super) struct Turns<P, const MAX: usize> {
     /// Whether there are more groups than turns.
     is_limited: bool,
-    /// The groups with a claim, oldest first. The first `MAX` have a turn.
+    /// The groups with a claim. The first `MAX` have a turn.
     queue: VecDeque<GroupId>,
     claims: BTreeMap<GroupId, Claim<P>>,
 }
@@ -21,6 +21,7 @@ pub(super) struct Turns<P, const MAX: usize> {
 struct Claim<P> {
     was_visited: bool,
     is_granted: bool,
+    is_urgent: bool,
     progress: Option<P>,
     ticks_without_progress: u64,
 }
@@ -41,9 +42,15 @@ impl<P: PartialEq, const MAX: usize> Turns<P, MAX> {
         if *turn == Turn::Unlimited {
             *turn = Turn::Idle;
         }
-        if *turn == Turn::Requested && !self.claims.contains_key(&group) {
+        if turn.is_waiting() && !self.claims.contains_key(&group) {
             self.queue.push_back(group);
-            let claim = Claim { was_visited: false, is_granted: false, progress: None, ticks_without_progress: 0 };
+            let claim = Claim {
+                was_visited: false,
+                is_granted: false,
+                is_urgent: false,
+                progress: None,
+                ticks_without_progress: 0,
+            };
             self.claims.insert(group, claim);
         }
         let Some(claim) = self.claims.get_mut(&group) else { return };
@@ -54,7 +61,7 @@ impl<P: PartialEq, const MAX: usize> Turns<P, MAX> {
             claim.record(progress);
             (*turn != Turn::Granted && claim.progress.is_none()) || claim.ticks_without_progress >= stall_ticks
         } else {
-            *turn != Turn::Requested
+            !turn.is_waiting()
         };
         if has_ended {
             self.claims.remove(&group);
@@ -62,7 +69,19 @@ impl<P: PartialEq, const MAX: usize> Turns<P, MAX> {
         } else if !claim.is_granted && self.queue.iter().take(MAX).any(|first| *first == group) {
             claim.is_granted = true;
             *turn = Turn::Granted;
+        } else if *turn == Turn::Urgent && !core::mem::replace(&mut claim.is_urgent, true) {
+            self.move_forward(group);
         }
+    }
+
+    /// One routine claim stays behind the previous urgent one, so that routine work does not starve.
+    fn move_forward(&mut self, group: GroupId) {
+        let Some(from) = self.queue.iter().position(|other| *other == group) else { return };
+        let is_urgent = |other| self.claims.get(other).is_some_and(|claim| claim.is_urgent);
+        let previous = self.queue.iter().take(from).rposition(is_urgent);
+        let to = previous.map_or(0, |position| position.saturating_add(2)).max(MAX).min(from);
+        self.queue.remove(from);
+        self.queue.insert(to, group);
     }
 }
 
@@ -83,7 +102,7 @@ impl<P, const MAX: usize> Default for Turns<P, MAX> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Turn::{Granted, Idle, Requested, Unlimited};
+    use Turn::{Granted, Idle, Requested, Unlimited, Urgent};
 
     /// One tick of a host with three groups and one turn, which visits the given groups.
     fn tick<const N: usize>(turns: &mut Turns<u8, 1>, groups: [(u64, Turn, Option<u8>); N]) -> [Turn; N] {
@@ -101,6 +120,13 @@ mod tests {
         assert_eq!(first, [Granted, Idle, Requested]);
         let all = [1, 2, 3].map(|group| (group, Requested, None));
         assert_eq!(tick(turns, all), [Requested, Requested, Granted]);
+    }
+
+    #[test]
+    fn urgent_requests_get_every_second_turn() {
+        let turns = &mut Turns::default();
+        tick(turns, [1, 2, 3, 4, 5, 6].map(|group| (group, if group < 5 { Requested } else { Urgent }, None)));
+        assert_eq!(turns.queue, [1, 5, 2, 6, 3, 4].map(GroupId));
     }
 
     #[test]

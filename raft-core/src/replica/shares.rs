@@ -37,6 +37,8 @@ pub(crate) enum Turn {
     Unlimited,
     Idle,
     Requested,
+    /// Requested for work that a caller or another server waits for.
+    Urgent,
     Granted,
 }
 
@@ -61,7 +63,18 @@ impl Turn {
         if *self == Self::Idle {
             *self = Self::Requested;
         }
-        *self != Self::Requested
+        !self.is_waiting()
+    }
+
+    /// Lets a waiting request pass routine ones.
+    pub(super) const fn make_urgent(&mut self) {
+        if self.is_waiting() {
+            *self = Self::Urgent;
+        }
+    }
+
+    pub(crate) const fn is_waiting(self) -> bool {
+        matches!(self, Self::Requested | Self::Urgent)
     }
 
     /// The work has begun, or is no longer needed.
@@ -107,6 +120,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return true;
         }
         let has_turn = self.shares.snapshot_turn.request();
+        self.shares.snapshot_turn.make_urgent();
         if has_turn && chunk.offset == 0 {
             self.shares.snapshot_turn.clear();
         }

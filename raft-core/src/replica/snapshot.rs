@@ -69,7 +69,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         self.is_snapshot_requested = self.is_machine_away() || self.is_starting() || !self.request_snapshot_turn();
         if self.is_snapshot_requested {
-            return;
+            return self.shares.snapshot_turn.make_urgent();
         }
         self.shares.snapshot_turn.clear();
         self.compaction.begin_interval();

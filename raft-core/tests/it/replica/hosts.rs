@@ -120,6 +120,28 @@ fn a_third_snapshot_waits_until_a_stalled_one_loses_its_turn() {
 }
 
 #[test]
+fn a_requested_or_received_snapshot_passes_routine_ones() {
+    for is_received in [false, true] {
+        let scheduler = &mut Scheduler::default();
+        let mut groups = [(); 7].map(|()| Servers::compacting());
+        run_host(scheduler, 3, &mut groups, 3);
+        for stalled in &mut groups[..6] {
+            stalled.run_tasks = poll_and_apply;
+            stalled.increment(1, 30);
+        }
+        groups[6].cut = is_received.then_some(3);
+        groups[6].increment(1, 30);
+        groups[6].cut = None;
+        if !is_received {
+            groups[6][3].create_snapshot();
+        }
+        run_host(scheduler, 3, &mut groups, 200);
+        assert!(groups[6][3].status().snapshot_index > LogIndex(0));
+        assert_eq!(groups[5][3].status().snapshot_progress, None);
+    }
+}
+
+#[test]
 fn d15_a_seal_waits_for_a_limited_time_while_several_other_groups_write() {
     let seals = [0, 1, 2].map(|writing| {
         let scheduler = &mut Scheduler::default();
