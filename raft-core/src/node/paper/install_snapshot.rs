@@ -25,6 +25,7 @@ use crate::node::state::role::Role;
 use crate::node::state::snapshot_transfer::{IncomingSnapshot, ReceivePhase};
 use crate::traits::storage::Storage;
 use crate::types::action::{Action, WriteOp};
+use crate::types::config::Config;
 use crate::types::error::{Fault, PeerFault, Refusal, StorageError};
 use crate::types::message::{AppendEntriesResponse, Body, InstallSnapshotResponse, SnapshotChunk, SnapshotMeta};
 use crate::types::notice::Notice;
@@ -51,16 +52,16 @@ impl<S: Storage> Node<S> {
             return Ok(());
         }
         let offset = progress.snapshot_offset();
-        let data = match self.storage.snapshot_chunk(index, offset, self.config.max_chunk_bytes) {
+        let data = match self.storage.snapshot_chunk(index, offset, self.config.chunk_bytes_at(offset)) {
             // The follower claims to have more bytes than the snapshot has: start again.
             Err(StorageError::NoSnapshot { .. }) if offset > 0 => {
                 progress.chunk_received(index, offset, 0, now);
-                self.storage.snapshot_chunk(index, 0, self.config.max_chunk_bytes)?
+                self.storage.snapshot_chunk(index, 0, self.config.chunk_bytes_at(0))?
             }
             result => result?,
         };
         let offset = progress.snapshot_offset();
-        let done = data.len() < self.config.max_chunk_bytes;
+        let done = data.len() < self.config.chunk_bytes_at(offset);
         progress.chunk_sent(now, data.len(), done);
         let chunk = SnapshotChunk { meta, offset, data, done };
         self.send(to, Body::InstallSnapshot(Box::new(chunk)));
@@ -288,6 +289,15 @@ impl<S: Storage> Node<S> {
             let response = AppendEntriesResponse::SnapshotRejected { last_included_index: index };
             self.send(incoming.from, Body::AppendEntriesResponse(self.identity.incarnation, response));
         }
+    }
+}
+
+impl Config {
+    /// Each chunk costs a round trip, so a long transfer needs large ones. The first chunk may be sent many times, and is small.
+    pub(super) fn chunk_bytes_at(&self, offset: u64) -> usize {
+        const SMALL_BYTES: usize = 256 << 10;
+        const LARGE_FROM_OFFSET: u64 = 16 << 20;
+        if offset < LARGE_FROM_OFFSET { self.max_chunk_bytes.min(SMALL_BYTES) } else { self.max_chunk_bytes }
     }
 }
 

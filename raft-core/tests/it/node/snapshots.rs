@@ -13,7 +13,7 @@ use raft_suite::{BufferedStorage, short_hash};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use crate::support::cluster::{change, digest, entries, storage};
+use crate::support::cluster::{change, digest, entries, snapshot_chunks, storage};
 use crate::support::messages::{
     accepted, append_entries, diverged, from_disk, heartbeat_response, message, pre_vote_response, rejected, send, vote,
 };
@@ -186,6 +186,21 @@ fn l11_a_follower_that_needs_compacted_entries_gets_the_snapshot_in_chunks() {
     assert_eq!(sent(&solo.step(message(3, 1, 3, received(3, 8, 9))), 3), [r#"snapshot 3 from 9: b"" done"#]);
     assert_eq!(sent(&solo.step(message(3, 1, 3, accepted(3))), 3), ["append after 3: 1"]);
     assert_eq!(state(&solo), ProgressState::Replicate);
+}
+
+#[test]
+fn a_long_transfer_continues_with_larger_chunks() {
+    let mut solo = SingleNode::leader(Config { tail_entries: 0, ..Config::new(NodeId(1)) }, &[1, 2]);
+    let snapshot = Snapshot { state: vec![0; (18 << 20) + (512 << 10)].into(), ..solo.describe("") };
+    snapshot_chunks(snapshot, 1 << 20).for_each(|chunk| drop(solo.step(chunk)));
+    let mut response = reject_without_entries(2);
+    let mut sizes_kib = Vec::new();
+    while let [Action::Send(Message { body: Body::InstallSnapshot(chunk), .. })] = &solo.step(response)[..] {
+        sizes_kib.push(chunk.data.len() >> 10);
+        let end = chunk.offset + chunk.data.len() as u64;
+        response = message(3, 1, 3, if chunk.done { accepted(3) } else { received(3, chunk.offset, end) });
+    }
+    assert_eq!(sizes_kib, [&[256; 64][..], &[1024, 1024, 512]].concat());
 }
 
 #[test]
