@@ -12,6 +12,8 @@ use crate::types::GroupId;
 ///
 /// * Each group gets an equal [share](super::share) of the queued and uncommitted bytes, of the cache, and of the size of log after which
 ///   a snapshot is due. Start each replica with the limits of the whole host.
+/// * A group is *heavy* while its commands fill a quarter of its equal share. If less than half of the groups are heavy, these share one
+///   half of the queued and uncommitted bytes. The shares of the others are halved.
 /// * Two groups at once create or receive a snapshot. A sender needs no turn, so hosts never wait for each other in a cycle.
 ///   A snapshot that is received, or that a caller has requested, passes those that only compact a log.
 /// * Sixteen [preferred leaders](crate::Config::preferred_after_ticks) at once ask for a transfer.
@@ -20,32 +22,48 @@ use crate::types::GroupId;
 #[derive(Debug, Default)]
 pub struct Scheduler {
     groups: usize,
-    /// The number of groups that were writing at their visit in this tick.
-    writing_groups: usize,
-    is_disk_busy: bool,
+    this_tick: Demand,
+    previous_tick: Demand,
     snapshots: Turns<SnapshotProgress, SNAPSHOTS_MAX>,
     transfers: Turns<(), TRANSFERS_MAX>,
+}
+
+/// Numbers of groups, as of their visits during one tick.
+#[derive(Debug, Default)]
+struct Demand {
+    writing: usize,
+    heavy: usize,
 }
 
 impl Scheduler {
     /// Begins a tick of the host. A group that had no [visit](Self::visit) during the previous tick loses its turns.
     pub fn tick(&mut self, open_groups: usize) {
         self.groups = open_groups;
-        self.is_disk_busy = core::mem::take(&mut self.writing_groups) > 1;
+        self.previous_tick = core::mem::take(&mut self.this_tick);
         self.snapshots.tick(open_groups);
         self.transfers.tick(open_groups);
     }
 
     /// Updates the turns and shares of a replica. Call it before each [`Replica::tick`].
     pub fn visit<S: Storage, T: Transport, M: StateMachine>(&mut self, group: GroupId, replica: &mut Replica<S, T, M>) {
-        replica.share_budgets(self.groups);
-        replica.shares.is_disk_busy = self.is_disk_busy;
-        self.writing_groups = self.writing_groups.saturating_add(replica.is_writing().into());
+        replica.share_budgets(self.groups, self.write_divisor(replica.shares.was_heavy));
+        replica.shares.was_heavy = replica.is_heavy(self.groups);
+        self.this_tick.heavy = self.this_tick.heavy.saturating_add(replica.shares.was_heavy.into());
+        replica.shares.is_disk_busy = self.previous_tick.writing > 1;
+        self.this_tick.writing = self.this_tick.writing.saturating_add(replica.is_writing().into());
         let stall_ticks = replica.election_timeouts(STALL_TIMEOUTS);
         let snapshot = replica.snapshot_progress();
         self.snapshots.visit(group, &mut replica.shares.snapshot_turn, snapshot, stall_ticks);
         let transfer = replica.is_seeking_leadership().then_some(());
         self.transfers.visit(group, &mut replica.shares.transfer_turn, transfer, stall_ticks);
+    }
+
+    fn write_divisor(&self, was_heavy: bool) -> usize {
+        let for_heavy = self.previous_tick.heavy.saturating_mul(2);
+        if !(1..self.groups).contains(&for_heavy) {
+            return self.groups;
+        }
+        if was_heavy { for_heavy } else { self.groups.saturating_mul(2) }
     }
 }
 

@@ -17,7 +17,10 @@ pub(crate) struct Shares {
     pub(crate) is_disk_busy: bool,
     /// The share of [`Limits::max_queued_bytes`]. Forwarded commands count at their origin.
     pub(super) queued_bytes: usize,
-    groups: usize,
+    /// Whether the group was counted as heavy at its last visit.
+    pub(crate) was_heavy: bool,
+    /// The arguments of the last call of `share_budgets`.
+    divisors: (usize, usize),
     whole: Budgets,
 }
 
@@ -51,7 +54,8 @@ impl Shares {
             transfer_turn: Turn::Unlimited,
             is_disk_busy: false,
             queued_bytes: max_queued_bytes,
-            groups: 1,
+            was_heavy: false,
+            divisors: (1, 1),
             whole: Budgets { max_uncommitted_bytes, cache_bytes, tail_bytes, snapshot_every_bytes },
         }
     }
@@ -86,18 +90,24 @@ impl Turn {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    pub(crate) fn share_budgets(&mut self, groups: usize) {
-        if core::mem::replace(&mut self.shares.groups, groups) == groups {
+    /// Divides the queued and uncommitted bytes by `write_divisor`, and the other budgets by `groups`.
+    pub(crate) fn share_budgets(&mut self, groups: usize, write_divisor: usize) {
+        if core::mem::replace(&mut self.shares.divisors, (groups, write_divisor)) == (groups, write_divisor) {
             return;
         }
         let whole = self.shares.whole;
-        self.shares.queued_bytes = share(self.limits.max_queued_bytes, groups);
+        self.shares.queued_bytes = share(self.limits.max_queued_bytes, write_divisor);
         self.limits.snapshot_every_bytes = whole.snapshot_every_bytes.map(|bytes| share(bytes, groups));
         self.handle(Event::SetLimits {
-            max_uncommitted_bytes: share(whole.max_uncommitted_bytes, groups),
+            max_uncommitted_bytes: share(whole.max_uncommitted_bytes, write_divisor),
             cache_bytes: share(whole.cache_bytes, groups),
             tail_bytes: share(whole.tail_bytes, groups),
         });
+    }
+
+    /// Whether the waiting commands fill half of the smallest share that this group can get.
+    pub(crate) fn is_heavy(&self, groups: usize) -> bool {
+        self.own_writes.bytes().max(self.proposal_bytes()) > share(self.limits.max_queued_bytes, groups) / 4
     }
 
     /// Whether a write is in progress, or is about to begin.

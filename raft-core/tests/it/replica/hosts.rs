@@ -4,7 +4,7 @@ use raft_core::error::Refusal;
 use raft_core::host::{GroupError, Groups, Route, Scheduler};
 use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::status::Notice;
-use raft_core::{Config, Event, GroupId, LogIndex, NodeId};
+use raft_core::{Config, Event, GroupId, LogIndex, NodeId, StateMachine as _};
 
 use crate::support::servers::{Servers, poll_and_apply};
 use crate::support::sum::Sum;
@@ -195,5 +195,24 @@ fn the_shares_of_the_budgets_follow_the_number_of_groups() {
         let outcomes = requests.map(|request| servers.outcome(request));
         let accepted = outcomes.iter().filter(|outcome| **outcome != Outcome::Refused(Refusal::Overloaded));
         assert_eq!(accepted.count(), 4 / groups);
+    }
+}
+
+#[test]
+fn a_few_heavy_groups_share_half_of_the_queued_bytes() {
+    let scheduler = &mut Scheduler::default();
+    let mut groups = [(); 5].map(|()| Servers::plain_with(1, |_, limits| limits.max_queued_bytes = 2200));
+    let needs = Sum::check_command(&[1]).unwrap();
+    for servers in &mut groups {
+        servers[1].storage_mut().hangs = true;
+        servers.submit(1, &[1]);
+    }
+    // The free part of each share, in units of 100 bytes.
+    for (heavy, expected) in [[9, 2, 2, 2, 2], [3, 3, 2, 2, 2], [2, 2, 2, 4, 4]].into_iter().enumerate() {
+        groups[heavy].submit(1, &[1; 80]);
+        groups[heavy].submit(1, &[1; 80]);
+        run_host(scheduler, 1, &mut groups, 2);
+        let room = |servers: &Servers| (1..22).filter(|units| servers[1].has_room(units * 100, &needs)).count();
+        assert_eq!(groups.each_ref().map(room), expected);
     }
 }
