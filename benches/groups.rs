@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use futures_util::future::{join_all, try_join_all};
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use raft_core::Bytes;
 use raft_net_tcp::{Application, BlockFiles, Group, Host, Options, Raft};
@@ -130,9 +131,8 @@ impl Server {
             }
             Request::Transfer { group, megabytes, to } => {
                 let raft = self.group(group)?.with_timeout(TRANSFER_TIME_MAX);
-                for key in 0..megabytes {
-                    raft.write(Command::Put(key.to_string(), vec![7; 1_000_000].into())).await?;
-                }
+                let write = |key: u32| raft.write(Command::Put(key.to_string(), vec![7; 1_000_000].into()));
+                stream::iter(0..megabytes).map(Ok).try_for_each_concurrent(TRANSFER_CALLERS, write).await?;
                 raft.snapshot().await?;
                 raft.add_member(to, &address(self.base_port, to)).await?;
             }
@@ -228,5 +228,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Longer than the timeout of a write in another group.
 const FAULT_TIME: Duration = Duration::from_secs(6);
+
+/// Each batch waits for those of all other groups, so a single caller would need minutes.
+const TRANSFER_CALLERS: usize = 8;
 
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(120);
