@@ -8,7 +8,7 @@ use serde::de::{
     MapAccess, SeqAccess, VariantAccess, Visitor,
 };
 
-use super::token::{END, MAP, NULL, SEQUENCE, SOME, Token, UNUSED, read_short_text};
+use super::token::{END, MAP, NULL, SEQUENCE, SOME, Token, UNUSED, read_bytes, read_short_text};
 use super::{DEPTH_MAX, Result, ValueError, catch_panic};
 
 pub(crate) struct Decoder<'de> {
@@ -56,8 +56,11 @@ impl<'de> Decoder<'de> {
     /// Decodes all of the input.
     #[inline]
     pub(crate) fn decode<T: DeserializeOwned>(&mut self) -> Result<T> {
-        let value = catch_panic(|| T::deserialize(&mut *self))?;
-        if self.position == self.chunk.len() { Ok(value) } else { Err(ValueError::Malformed) }
+        let mut result = catch_panic(|| T::deserialize(&mut *self));
+        if result.is_ok() && self.position != self.chunk.len() {
+            result = Err(ValueError::Malformed);
+        }
+        result
     }
 
     /// Advances to the next token, and returns its first byte.
@@ -109,8 +112,12 @@ impl<'de> Decoder<'de> {
 
     #[inline]
     fn container<T>(&mut self, decode: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
-        let value = self.nested(decode)?;
-        if self.take(END)? { Ok(value) } else { Err(ValueError::custom("it has more elements than its type")) }
+        // Unpacking the result would copy the value twice.
+        let mut result = self.nested(decode);
+        if result.is_ok() && !self.take(END)? {
+            result = Err(ValueError::custom("it has more elements than its type"));
+        }
+        result
     }
 
     /// Unless the type `wants_bytes`, a byte string is a sequence: serde cannot read a `Vec<u8>` from a buffered byte string.
@@ -146,9 +153,9 @@ impl<'de> Decoder<'de> {
 }
 
 macro_rules! visit {
-    (wants_bytes: $wants_bytes:literal, $($method:ident($($kind:ty),*))*) => {$(
+    ($($method:ident($($kind:ty),*))*) => {$(
         fn $method<V: Visitor<'de>>(self, $(_: $kind,)* visitor: V) -> Result<V::Value> {
-            self.visit(visitor, $wants_bytes)
+            self.visit(visitor, false)
         }
     )*};
 }
@@ -156,10 +163,7 @@ macro_rules! visit {
 impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     type Error = ValueError;
 
-    visit! { wants_bytes: true, deserialize_bytes() deserialize_byte_buf() }
-
     visit! {
-        wants_bytes: false,
         deserialize_bool() deserialize_char() deserialize_f32() deserialize_f64()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
@@ -168,7 +172,22 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 
     // The most frequent types try their usual token first, which is faster than `visit`.
 
-    #[inline]
+    #[inline(always)]
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        if let Cow::Borrowed(input) = self.chunk
+            && let Some(bytes) = read_bytes(input, &mut self.position)
+        {
+            return visitor.visit_borrowed_bytes(bytes);
+        }
+        self.visit(visitor, true)
+    }
+
+    #[inline(always)]
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        self.deserialize_bytes(visitor)
+    }
+
+    #[inline(always)]
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         if let Cow::Borrowed(input) = self.chunk
             && let Some(text) = read_short_text(input, &mut self.position)
@@ -178,6 +197,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         self.visit(visitor, false)
     }
 
+    #[inline(always)]
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         self.deserialize_str(visitor)
     }
@@ -247,7 +267,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 impl<'de> SeqAccess<'de> for Decoder<'de> {
     type Error = ValueError;
 
-    #[inline]
+    #[inline(always)]
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {
         if self.peek_tag()? == END { Ok(None) } else { seed.deserialize(self).map(Some) }
     }
@@ -282,7 +302,7 @@ impl<'de> EnumAccess<'de> for &mut Decoder<'de> {
 impl<'de> VariantAccess<'de> for &mut Decoder<'de> {
     type Error = ValueError;
 
-    visit! { wants_bytes: false, tuple_variant(usize) }
+    visit! { tuple_variant(usize) }
 
     fn unit_variant(self) -> Result {
         Deserialize::deserialize(self)

@@ -98,6 +98,15 @@ pub(super) fn read_short_text<'a>(bytes: &'a [u8], position: &mut usize) -> Opti
     Some(text)
 }
 
+/// Like [`read_short_text`], for a byte string.
+#[inline]
+pub(super) fn read_bytes<'a>(bytes: &'a [u8], position: &mut usize) -> Option<&'a [u8]> {
+    let (tag @ BYTES..UNSIGNED, mut rest) = bytes.get(*position..)?.split_first()? else { return None };
+    let string = read_string(tag - BYTES, &mut rest)?;
+    *position = bytes.len() - rest.len();
+    Some(string)
+}
+
 /// Returns `bytes` with `replacement` in place of each range. A range within another one has no effect.
 pub(super) fn replace(bytes: &[u8], ranges: impl IntoIterator<Item = Range<usize>>, replacement: &[u8]) -> Vec<u8> {
     let mut ranges = Vec::from_iter(ranges);
