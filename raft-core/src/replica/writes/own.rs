@@ -45,6 +45,8 @@ pub(crate) struct OwnWrites {
     trials_ended: usize,
     /// Size of the commands in `unsent` and `sent`.
     bytes: usize,
+    /// The next batch probably gets this size too. Growing it step by step would copy it.
+    last_batch_bytes: usize,
     pub(crate) window: SendWindow,
     pub(crate) load: PendingLoad,
 }
@@ -72,6 +74,7 @@ impl OwnWrites {
             trials_begun: 0,
             trials_ended: 0,
             bytes: 0,
+            last_batch_bytes: 0,
             window,
             load: PendingLoad::new(limits),
         }
@@ -98,7 +101,7 @@ impl OwnWrites {
             batch.len().saturating_add(cost) <= max_batch_bytes && sum.work.saturating_add(work) <= BATCH_WORK_MAX
         };
         if self.unsent.len() == self.trials_begun || !self.unsent.back().is_some_and(has_room) {
-            self.unsent.push_back((Batch::default(), Vec::new(), Cost::default()));
+            self.unsent.push_back((Batch::with_capacity(self.last_batch_bytes), Vec::new(), Cost::default()));
         }
         if let Some((batch, requests, sum)) = self.unsent.back_mut() {
             *sum = Cost { work: sum.work.saturating_add(work), load: sum.load.saturating_add(load) };
@@ -106,6 +109,7 @@ impl OwnWrites {
             let before = batch.len();
             batch.push_with(condition, command);
             requests.push(Some(request));
+            self.last_batch_bytes = batch.len();
             self.bytes = self.bytes.saturating_add(batch.len().saturating_sub(before));
         }
     }

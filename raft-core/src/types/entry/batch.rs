@@ -61,13 +61,19 @@ pub(crate) struct Condition {
 
 impl Default for Batch {
     fn default() -> Self {
-        Self(alloc::vec![0; Self::HEADER_LEN])
+        Self::with_capacity(0)
     }
 }
 
 impl Batch {
     /// The size of a payload without commands.
     pub(crate) const HEADER_LEN: usize = BatchHeader::LEN + Stamp::LEN;
+
+    pub(crate) fn with_capacity(command_bytes: usize) -> Self {
+        let mut bytes = Vec::with_capacity(Self::HEADER_LEN.saturating_add(command_bytes));
+        bytes.resize(Self::HEADER_LEN, 0);
+        Self(bytes)
+    }
 
     pub(crate) const COMMAND_BYTES_MAX: u32 = HAS_CONDITION - 1;
 
@@ -117,7 +123,8 @@ impl Batch {
 
     /// The payload of a log entry.
     #[must_use]
-    pub fn into_payload(self) -> Bytes {
+    pub fn into_payload(mut self) -> Bytes {
+        self.0.shrink_to(self.0.len().saturating_mul(2));
         self.0.into()
     }
 
