@@ -39,7 +39,8 @@ pub async fn start<A: Replicated>(options: Options, initial: A) -> Result<Raft<A
 
 /// Starts a server for many groups, which share its port, its directory and its threads. [`Host::open`] creates or continues each group.
 ///
-/// The members in `options` are the known servers. Each [`Group`](crate::Group) names its initial members among them.
+/// The members in `options` are the known servers. Each [`Group`](crate::Group) names its initial members among them. A server that
+/// is added later lists itself too: with [`Options::join`], it could only join groups, and never create one.
 pub async fn host(options: Options) -> Result<Host<BlockFiles>, ServerError> {
     options.check()?;
     let tcp = Tcp::new(options.tcp);

@@ -120,7 +120,9 @@ pub enum ServerError {
     )]
     DatabaseBusy,
     /// The server is no longer a member.
-    #[error("removed from the cluster. To use this server again, delete its files, and let it join the cluster")]
+    #[error(
+        "removed from the cluster. To use this server again, delete its files (on a host: only this group), and let it join the cluster"
+    )]
     Removed,
     /// The application has stopped the server.
     #[error("the server has stopped")]

@@ -41,8 +41,8 @@ pub struct RaftOptions {
     /// Lets the leader answer reads without a round of messages. The clocks of two servers must not drift apart by more
     /// than this time within an election timeout ([`LeaderLease`]). Default: `None`.
     pub lease_drift: Option<Duration>,
-    /// This server asks for the leadership once it has been a ready voter for 5 s, unless its disk is low. The wait doubles after a failure
-    /// or a short leadership. Use the same value on all servers. Default: `None`.
+    /// The named server asks for the leadership once it has been a ready voter for 5 s, unless its disk is low. The wait doubles after a failure
+    /// or a short leadership. Use the same value on all servers. An id that is not a voter has no effect. Default: `None`.
     pub preferred_leader: Option<NodeId>,
     /// Sizes of commands and queues, and the intervals of snapshots and of comparisons of the states.
     pub limits: Limits,

@@ -59,7 +59,8 @@ pub enum GroupError {
     #[error("this server has no group {group}")]
     NotFound { group: GroupId },
     #[error(
-        "this server may still be a member of group {group}: remove it while the group is open, or force the delete"
+        "this server may still be a member of group {group}: remove the server from the open group and wait until \
+         the group stops here, or force the delete"
     )]
     StillMember { group: GroupId },
 }

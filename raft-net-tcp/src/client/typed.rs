@@ -30,7 +30,7 @@ pub struct RaftClient<A> {
 }
 
 impl<A: Replicated<Command: Serialize + DeserializeOwned, Reply: DeserializeOwned>> RaftClient<A> {
-    /// Creates a client from the address of any server, `HOST:PORT`. It learns the other members from that server.
+    /// Creates a client from the address of any member, `HOST:PORT`. It learns the other members from that server.
     pub fn new(address: impl ToString, options: ClientOptions) -> Self {
         Client::new([(Client::ANY_SERVER, address)], options).into()
     }

@@ -15,7 +15,7 @@ use crate::tls::CertificateOwner;
 pub enum TcpError {
     /// The options have no address for this server.
     #[error(
-        "server {id} is not an initial member: add it to the list of a new cluster, or let it join with its address"
+        "server {id} is not an initial member: add it to the list of a new cluster or of a host, or let it join with its address"
     )]
     NoAddress {
         /// This server.

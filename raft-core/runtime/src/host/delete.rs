@@ -29,7 +29,8 @@ impl<S: HostStorage> Host<S> {
     /// Deletes a group on this server, after the server was [removed](Raft::remove_member) from it. This stops the replica, clears its
     /// [`Database`](crate::Database), and deletes its storage. From then on, this server can only [join](crate::Group::join) the group.
     ///
-    /// After a restart, open the group first: only a running replica learns of its removal.
+    /// Wait until [`Raft::stopped`] returns [`ServerError::Removed`]. After a restart, open the group first:
+    /// only a running replica learns of its removal.
     ///
     /// # Errors
     /// The host [refuses](ServerError::Group), because it lacks the group or may still be a member. After a

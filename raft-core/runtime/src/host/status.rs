@@ -46,10 +46,10 @@ impl HostStatus {
     }
 }
 
-/// For example `16 groups are open, this server leads 5, not ready: 3 7`.
+/// For example `open groups: 16, led by this server: 5, not ready: 3 7`.
 impl fmt::Display for HostStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} groups are open, this server leads {}", self.open, self.leading)?;
+        write!(f, "open groups: {}, led by this server: {}", self.open, self.leading)?;
         if !self.not_ready.is_empty() {
             f.write_str(", not ready:")?;
         }
