@@ -31,7 +31,7 @@ mod lock;
 mod mem;
 mod read_only;
 
-pub(crate) use file::{DELETED, GROUPS, create_dir};
+pub(crate) use file::{DELETED, GROUPS, TYPE, create_dir};
 pub use file::{FileDisk, HostDirectory};
 pub(crate) use lock::LOCK_NAME;
 pub use mem::MemDisk;

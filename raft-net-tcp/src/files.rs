@@ -11,7 +11,7 @@ use raft_core::{GroupId, LogIndex, Storage as _};
 use raft_kv::BlockLog;
 use raft_kv::log::inspect::Inspection;
 use raft_kv::log::{ClusterId, DiskError, FileDisk, Genesis, HostDirectory, LogOptions, OpenError, repair};
-use raft_runtime::{Cause, HostStorage, OpenStorage, StorageContext, StoredGroups};
+use raft_runtime::{Cause, GroupError, HostStorage, OpenStorage, StorageContext, StoredGroups};
 use tracing::{debug, info, warn};
 
 mod damaged;
@@ -107,11 +107,20 @@ impl HostStorage for BlockFiles {
 
     fn open(&mut self) -> Result<StoredGroups, Cause> {
         let host = self.host.insert(self.host_directory()?);
-        Ok(StoredGroups { stored: host.stored_groups(), deleted: host.deleted_groups()? })
+        for (group, error) in host.failed_deletes() {
+            warn!("group {group} is deleted, but some of its files remain: {error}");
+        }
+        let stored = host.stored_groups();
+        let types = stored.iter().filter_map(|group| Some((*group, host.stored_type(*group)?))).collect();
+        Ok(StoredGroups { stored, deleted: host.deleted_groups()?, types })
     }
 
     fn group(&self, group: GroupId) -> Self {
         Self { host: self.host.clone(), scrubber: Arc::clone(&self.scrubber), group, ..self.clone() }
+    }
+
+    fn store_type(&self, group: GroupId, text: &str) -> Result<(), Cause> {
+        Ok(self.host_directory()?.store_type(group, text)?)
     }
 
     fn delete(&self, group: GroupId) -> Result<(), Cause> {
@@ -124,6 +133,10 @@ impl OpenStorage for BlockFiles {
 
     fn open(&mut self, context: &StorageContext) -> Result<Self::Storage, Cause> {
         self.group = context.group;
+        // A server without a `Host` has no list of the deleted groups (fault M12).
+        if !context.join && HostDirectory::was_deleted(&self.dir, self.group) {
+            return Err(GroupError::Deleted { group: self.group }.into());
+        }
         if !context.join && !context.configuration.is_member(context.id) && !self.group_dir().exists() {
             // The replica would refuse too, but only after the files are created.
             return Err(raft_core::error::StartError::NoMember { id: context.id }.into());

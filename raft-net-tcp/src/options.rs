@@ -68,10 +68,12 @@ impl Options {
     /// Makes this server the only member, as [`Builder::force_new_cluster`](crate::Builder::force_new_cluster) does, after it
     /// has checked that the other members are stopped. `assume_stopped` lists those that neither accept nor refuse a
     /// connection, and that the operator has shut down or locked out for good (fault C7).
-    pub async fn force_new_cluster(self, assume_stopped: &[NodeId]) -> Result<Option<LogIndex>, ServerError> {
+    pub async fn force_new_cluster(mut self, assume_stopped: &[NodeId]) -> Result<Option<LogIndex>, ServerError> {
         self.check()?;
         let newest = self.newest_configuration().map_err(|error| ServerError::Storage(Arc::new(error)))?;
         self.check_stopped(Some(&newest), assume_stopped).await.map_err(transport_error)?;
+        // The log exists, so it may also be that of a deleted group which has joined again.
+        self.raft.join = true;
         Raft::<()>::builder(self.raft).storage(self.files).force_new_cluster().await
     }
 

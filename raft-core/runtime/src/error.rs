@@ -78,6 +78,28 @@ pub enum ServerError {
     /// The host refuses to open or delete a group.
     #[error(transparent)]
     Group(#[from] GroupError),
+    /// The group was first opened with another [type](crate::Group::type_name). Nothing has changed.
+    #[error(
+        "group {group} has the type `{stored}`, not `{given}`: check its id. If the type was renamed, open the group with \
+         `.type_name({stored:?})`"
+    )]
+    OtherType {
+        /// The group.
+        group: GroupId,
+        /// The name of its type.
+        stored: String,
+        /// The name in the refused call.
+        given: String,
+    },
+    /// A delete cannot clear the database of a group that was not open since the start of the host. Nothing has changed.
+    #[error("group {group} has a database: open the group before you delete it, or use `force_delete_storage`")]
+    DatabaseUnknown {
+        /// The group.
+        group: GroupId,
+    },
+    /// The shutdown of a host makes no progress. It continues once the storage returns.
+    #[error("timeout: the host has not stopped yet, because a storage does not return: try again, or end the process")]
+    ShutdownTimeout,
     /// A delete has not completed in time. It continues once the state machine or the storage returns.
     #[error("timeout: group {group} is not deleted yet, because its state machine or its storage does not return")]
     DeleteTimeout {
@@ -134,6 +156,10 @@ impl ServerError {
     #[must_use]
     pub const fn panicked_step(&self) -> Option<ApplyStep> {
         if let Self::Halted(Fault::Panicked(panic)) = self { Some(panic.step) } else { None }
+    }
+
+    pub(crate) fn from_storage(cause: Cause) -> Self {
+        cause.downcast().map_or_else(|cause| Self::Storage(cause.into()), |error| Self::Group(*error))
     }
 
     /// The result of a shutdown that has ended for this reason.

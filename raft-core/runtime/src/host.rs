@@ -8,6 +8,7 @@ use raft_core::GroupId;
 use raft_core::error::Fault;
 use raft_core::host::Groups;
 use tokio::sync::oneshot;
+use tokio::time::sleep;
 
 use crate::Replicated;
 use crate::error::{Cause, ServerError};
@@ -20,6 +21,7 @@ use crate::storage::{HostStorage, StoredGroups};
 mod delete;
 pub(crate) mod event_loop;
 pub(crate) mod group;
+mod group_type;
 pub(crate) mod inbox;
 pub(crate) mod pool;
 pub(crate) mod status;
@@ -43,6 +45,7 @@ pub struct Host<S> {
     running: Arc<RunningHost>,
     /// The thread of the host owns the storage, so that a shutdown releases it.
     storage: Weak<S>,
+    types: Arc<Mutex<BTreeMap<GroupId, String>>>,
     last_opens: Arc<Mutex<BTreeMap<GroupId, LastOpen>>>,
     deletions: Arc<Mutex<BTreeMap<GroupId, Deletion>>>,
 }
@@ -64,15 +67,22 @@ impl<S: HostStorage> Host<S> {
         let (host, tasks) = HostShared::new(options, HostKind::ManyGroups);
         let (sender, opened) = oneshot::channel();
         let open_storage = move |host: &HostShared| {
-            let StoredGroups { stored, deleted } = storage.open()?;
+            let StoredGroups { stored, deleted, types } = storage.open()?;
             *host.groups() = Groups::new(stored, deleted);
             let storage = Arc::new(storage);
-            drop(sender.send(Arc::downgrade(&storage)));
+            drop(sender.send((Arc::downgrade(&storage), Arc::new(Mutex::new(types)))));
             Ok(storage)
         };
         let running = thread::spawn(host.clone(), tasks, transport, open_storage)?;
-        let Ok(storage) = opened.await else { return Err(host.stopped().await) };
-        Ok(Self { inbox: HostInbox(host), running, storage, last_opens: Arc::default(), deletions: Arc::default() })
+        let Ok((storage, types)) = opened.await else { return Err(host.stopped().await) };
+        Ok(Self {
+            inbox: HostInbox(host),
+            running,
+            storage,
+            types,
+            last_opens: Arc::default(),
+            deletions: Arc::default(),
+        })
     }
 
     /// Creates a group or continues it, and waits until it has restored its state. `initial` is as for
@@ -82,8 +92,10 @@ impl<S: HostStorage> Host<S> {
     ///
     /// # Errors
     /// The group is [open or deleted](ServerError::Group), its [storage](ServerError::Storage) belongs to another group, or `A`
-    /// is not its type: it [cannot decode](ServerError::Start) the log, or computes [other results](Fault::ReplayDiffers) from it.
+    /// is not its type: it has [another name](Group::type_name), [cannot decode](ServerError::Start) the log, or computes
+    /// [other results](Fault::ReplayDiffers) from it.
     pub async fn open<A: Replicated>(&self, group: Group, initial: A) -> Result<Raft<A>, ServerError> {
+        let type_name = group.type_name.clone().unwrap_or_else(group_type::default_name::<A>);
         let options = group.options(&self.inbox.0)?;
         let id = options.group;
         // A group whose handles were dropped stops in the background.
@@ -92,6 +104,7 @@ impl<S: HostStorage> Host<S> {
         {
             drop(previous.shared.shutdown().await);
         }
+        self.check_type(id, &type_name)?;
         let parts = Parts::new(initial, self.storage.upgrade().ok_or(ServerError::ShutDown)?.group(id))?;
         let initial = parts.initial.clone();
         let raft = Raft::new(supervisor::open(&self.inbox.0, options, parts)?, self.running.clone());
@@ -105,8 +118,21 @@ impl<S: HostStorage> Host<S> {
             return Err(error);
         }
         // Only now is the database in `initial` known to belong to this group, so that a delete may clear it.
-        lock(&self.last_opens).insert(id, LastOpen::new(&raft, initial));
+        lock(&self.last_opens).insert(id, LastOpen::new(&raft, initial.clone()));
+        self.store_type(raft.inbox.shared.clone(), type_name, initial).await;
         Ok(raft)
+    }
+
+    /// Runs work that may block. A shutdown waits for it if it has begun, and cancels it otherwise.
+    async fn with_storage(
+        &self,
+        group: GroupId,
+        work: impl FnOnce(&S) -> Result<(), ServerError> + Send + 'static,
+    ) -> Result<(), ServerError> {
+        let host = self.inbox.0.clone();
+        let storage = self.storage.clone();
+        let run = move || work(&*storage.upgrade().filter(|_| !host.is_stopping()).ok_or(ServerError::ShutDown)?);
+        self.inbox.0.pools.storage.call(group, run).await?
     }
 }
 
@@ -138,9 +164,29 @@ impl<S> Host<S> {
     /// [Shuts down](Raft::shutdown) all groups at once, and waits until the storage and the transport are closed.
     ///
     /// # Errors
-    /// The host had stopped before, for this reason. Or the database of a group stays [busy](ServerError::DatabaseBusy).
+    /// The host had stopped before, for this reason. Or the database of a group stays [busy](ServerError::DatabaseBusy). Or no group
+    /// has closed for 60 election timeouts: after this [timeout](ServerError::ShutdownTimeout), the shutdown continues.
     pub async fn shutdown(&self) -> Result<(), ServerError> {
         self.inbox.0.stop();
+        let host = self.inbox.0.clone();
+        let (expire, expired) = oneshot::channel();
+        // The caller's runtime may have no timers.
+        self.inbox.spawn(async move || {
+            let mut open = None;
+            while open.replace(host.open_groups()) != open {
+                // A busy database is reported first.
+                sleep(host.options.close_timeout().saturating_mul(2)).await;
+            }
+            drop(expire.send(ServerError::ShutdownTimeout));
+        });
+        tokio::select! {
+            biased;
+            result = self.closed() => result,
+            Ok(error) = expired => Err(error),
+        }
+    }
+
+    async fn closed(&self) -> Result<(), ServerError> {
         for group in self.inbox.groups() {
             if let busy @ Err(ServerError::DatabaseBusy) = group.shared.shutdown().await {
                 return busy;
@@ -156,6 +202,7 @@ impl<S> Clone for Host<S> {
             inbox: self.inbox.clone(),
             running: self.running.clone(),
             storage: self.storage.clone(),
+            types: self.types.clone(),
             last_opens: self.last_opens.clone(),
             deletions: self.deletions.clone(),
         }

@@ -1,6 +1,6 @@
 //! How a server opens its storage.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::task::Waker;
@@ -86,8 +86,11 @@ pub trait HostStorage: Send + Sync + 'static {
     /// Returns the opener for a group. It must not block, and must create nothing yet.
     fn group(&self, id: GroupId) -> Self::Group;
 
-    /// Records durably that this closed group is deleted, and frees its data. A crash must keep either all data or the record. May block,
-    /// and may be repeated after an error.
+    /// Stores a short text durably, which describes the [type](crate::Group::type_name) of this open group. May block.
+    fn store_type(&self, id: GroupId, text: &str) -> Result<(), Cause>;
+
+    /// Records durably that this closed group is deleted, and frees its data and its type. A crash must keep either all data or the record.
+    /// May block, and may be repeated after an error.
     fn delete(&self, id: GroupId) -> Result<(), Cause>;
 }
 
@@ -98,6 +101,8 @@ pub struct StoredGroups {
     pub stored: BTreeSet<GroupId>,
     /// All groups that were ever deleted, also if they have a storage again.
     pub deleted: BTreeSet<GroupId>,
+    /// The last text that [`store_type`](HostStorage::store_type) has received for each group.
+    pub types: BTreeMap<GroupId, String>,
 }
 
 /// The parameters of a storage.

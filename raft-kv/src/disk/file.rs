@@ -23,7 +23,7 @@ pub(crate) use directory::create_dir;
 use directory::{Directory, FileSystem as _, sync_dir};
 use host::GroupLock;
 pub use host::HostDirectory;
-pub(crate) use host::{DELETED, GROUPS};
+pub(crate) use host::{DELETED, GROUPS, TYPE};
 use open_files::Inode;
 use queue::{Notify, PreparedFile, QueuedOperation, WriteQueue};
 

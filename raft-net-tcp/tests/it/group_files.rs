@@ -3,7 +3,7 @@
 use std::fs;
 
 use raft_kv::log::OpenError;
-use raft_net_tcp::{BlockFiles, Group, GroupId, Host, ServerError, TcpError, host, start};
+use raft_net_tcp::{Application, BlockFiles, Group, GroupError, GroupId, Host, ServerError, TcpError, host, start};
 
 use crate::cluster::PATIENCE;
 use crate::embedding::CounterCommand::Add;
@@ -56,4 +56,47 @@ async fn one_group_is_restored_from_its_backup_and_the_others_stay_as_they_are()
     assert_eq!(after.groups(), [0, 1].map(GroupId));
     tokio::try_join!(count(&after, 0, 2), count(&after, 1, 2)).unwrap();
     assert!(matches!(count(&after, 2, 0).await, Err(ServerError::Group(_))), "it stays deleted");
+}
+
+#[tokio::test]
+async fn an_empty_group_refuses_another_type_until_it_is_named_or_deleted() {
+    #[derive(Clone, serde::Serialize, serde::Deserialize)]
+    struct Other;
+    impl Application for Other {
+        type Command = ();
+        type Reply = ();
+        fn apply(&mut self, (): ()) {}
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let options = options(92, &[1], &dir).remove(0);
+    let group_dir = options.files.dir.join("groups/1");
+    let group = || Group::new(1, [1]);
+    let first = host(options.clone()).await.unwrap();
+    first.open(group(), Counter::default()).await.unwrap();
+    first.shutdown().await.unwrap();
+
+    let before = files(&group_dir);
+    let host = host(options).await.unwrap();
+    let Err(error @ ServerError::OtherType { .. }) = host.open(group(), Other).await else { panic!() };
+    assert!(error.to_string().contains(r#".type_name("Counter")"#), "{error}");
+    assert!(files(&group_dir) == before, "the files have changed");
+    host.open(group().type_name("Counter"), Other).await.unwrap();
+    host.force_delete(1).await.unwrap();
+    host.open(group().join(), Other).await.unwrap();
+    host.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn m12_start_only_joins_a_deleted_group_0() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = options(93, &[1], &dir).remove(0);
+    let host = host(options.clone()).await.unwrap();
+    count(&host, 0, 1).await.unwrap();
+    host.force_delete(0).await.unwrap();
+    host.shutdown().await.unwrap();
+    assert!(!options.files.dir.join("type").exists());
+    let started = start(options.clone(), Counter::default()).await;
+    assert!(matches!(started, Err(ServerError::Group(GroupError::Deleted { .. }))), "{started:?}");
+    options.raft.join = true;
+    start(options, Counter::default()).await.unwrap().shutdown().await.unwrap();
 }

@@ -39,9 +39,20 @@ impl<S: HostStorage> Host<S> {
         self.delete_in_time(group.into(), false).await
     }
 
-    /// Like [`delete`](Self::delete), but also for a member. Call it on all members to end a group. It clears a database only if this
-    /// host has opened the group since its start.
+    /// Like [`delete`](Self::delete), but also for a member. Call it on all members to end a group.
+    ///
+    /// # Errors
+    /// Also fails if the group [has a database](ServerError::DatabaseUnknown), and was not open since the start of this host.
     pub async fn force_delete(&self, group: impl Into<GroupId>) -> Result<(), ServerError> {
+        let group = group.into();
+        if !lock(&self.last_opens).contains_key(&group) && self.has_database(group) {
+            return Err(ServerError::DatabaseUnknown { group });
+        }
+        self.force_delete_storage(group).await
+    }
+
+    /// Like [`force_delete`](Self::force_delete), but also for a group that cannot be opened. Delete its database yourself then.
+    pub async fn force_delete_storage(&self, group: impl Into<GroupId>) -> Result<(), ServerError> {
         self.delete_in_time(group.into(), true).await
     }
 
@@ -93,13 +104,13 @@ impl<S: HostStorage> Host<S> {
             replica.workers.closed().await;
         }
         let last = lock(&self.last_opens).get(&group).cloned();
-        let storage = self.storage.upgrade().ok_or(ServerError::ShutDown)?;
-        let erase = move || {
+        let erase = move |storage: &S| {
             // In this order, a crash leaves no database without its group.
             last.map_or(Ok(()), |last| (last.clear_database)()).map_err(StartError::from)?;
-            storage.delete(group).map_err(|cause| ServerError::Storage(cause.into()))
+            storage.delete(group).map_err(ServerError::from_storage)
         };
-        self.inbox.0.pools.storage.call(group, erase).await??;
+        self.with_storage(group, erase).await?;
+        lock(&self.types).remove(&group);
         lock(&self.last_opens).remove(&group);
         self.inbox.0.groups().finish_delete(group);
         info!("deleted group {group}");

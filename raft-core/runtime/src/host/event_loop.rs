@@ -94,7 +94,8 @@ impl EventLoop {
             if let Some(reason) = self.visit_ready_groups() {
                 return reason;
             }
-            if self.host.is_stopping() && self.host.groups().iter_mut().len() == 0 {
+            if self.host.is_stopping() && self.host.groups().iter_mut().len() == 0 && self.host.pools.storage.is_idle()
+            {
                 return ServerError::ShutDown;
             }
             // Lets the ready tasks read their sockets, so that their requests share one disk write.

@@ -13,13 +13,14 @@ pub struct Group {
     members: Vec<NodeId>,
     preferred_leader: Option<NodeId>,
     join: bool,
+    pub(super) type_name: Option<String>,
 }
 
 impl Group {
     /// A group with these initial members. They must be the same on every server, also on those that join, and at every start.
     pub fn new(id: impl Into<GroupId>, members: impl IntoIterator<Item = impl Into<NodeId>>) -> Self {
         let members = members.into_iter().map(Into::into).collect();
-        Self { id: id.into(), members, preferred_leader: None, join: false }
+        Self { id: id.into(), members, preferred_leader: None, join: false, type_name: None }
     }
 
     /// Sets the [preferred leader](RaftOptions::preferred_leader). Prefer different servers to balance the leaders.
@@ -32,6 +33,15 @@ impl Group {
     #[must_use]
     pub fn join(self) -> Self {
         Self { join: true, ..self }
+    }
+
+    /// Names the type of the state. A host stores the name when it first opens the group, and [refuses](ServerError::OtherType)
+    /// any other from then on. After you rename the type, pass its former name here.
+    ///
+    /// Default: the name of the Rust type without its modules, such as `Counter` or `OnDisk<Users>`.
+    #[must_use]
+    pub fn type_name(self, name: impl Into<String>) -> Self {
+        Self { type_name: Some(name.into()), ..self }
     }
 
     pub(super) fn options(self, host: &HostShared) -> Result<RaftOptions, ServerError> {

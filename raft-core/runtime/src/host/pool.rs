@@ -127,6 +127,11 @@ impl Pool {
         lock(&self.state).queue.iter().position(|(owner, _)| *owner == group).map(|position| position as u64)
     }
 
+    pub(super) fn is_idle(&self) -> bool {
+        let state = lock(&self.state);
+        state.queue.is_empty() && state.running.is_empty()
+    }
+
     fn tick(self: &Arc<Self>, now: Instant, groups: usize) {
         let state = &mut *lock(&self.state);
         state.groups = groups;

@@ -72,7 +72,7 @@ impl<A: Replicated, S: OpenStorage> Parts<A, S> {
 
     fn open(&self, shared: Arc<Shared>, config: Config) -> Result<Box<Run<A, S::Storage>>, ServerError> {
         let mut opener = lock(&self.opener);
-        let storage = opener.open(&shared.storage_context()).map_err(|cause| ServerError::Storage(cause.into()))?;
+        let storage = opener.open(&shared.storage_context()).map_err(ServerError::from_storage)?;
         shared.has_storage.store(true, Relaxed);
         let config = Config { rejoin: opener.former_membership(&storage), ..config };
         Run::new(shared, config, storage, &*lock(&self.initial), self.initial_command.clone()).map(Box::new)

@@ -364,3 +364,22 @@ async fn a_delete_keeps_the_foreign_database_of_a_cancelled_open() {
     host.force_delete(1).await.unwrap();
     assert_eq!([own, foreign].map(|file| file.lock().unwrap().rows.len()), [0, 1]);
 }
+
+#[tokio::test]
+async fn a_delete_after_a_restart_leaves_a_database_only_on_request() {
+    let disks = Disks::default();
+    let start = async || Network::default().start(1, &disks, Duration::from_millis(300)).await;
+    let host = start().await;
+    let [cleared, kept]: [SharedFile; 2] = Default::default();
+    for (id, file) in [(1, &cleared), (2, &kept)] {
+        let raft = host.open(Group::new(id, [1]), Table::on_disk(file.clone())).await.unwrap();
+        raft.with_timeout(PATIENCE).write(7).await.unwrap();
+    }
+    host.shutdown().await.unwrap();
+    let host = start().await;
+    assert!(matches!(host.force_delete(1).await, Err(ServerError::DatabaseUnknown { .. })));
+    host.open(Group::new(1, [1]), Table::on_disk(cleared.clone())).await.unwrap();
+    tokio::try_join!(host.force_delete(1), host.force_delete_storage(2)).unwrap();
+    assert_eq!([cleared, kept].map(|file| file.lock().unwrap().rows.len()), [0, 1]);
+    assert_eq!(host.groups(), []);
+}

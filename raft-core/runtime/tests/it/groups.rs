@@ -6,7 +6,9 @@ use std::time::Duration;
 use raft_core::Message;
 use raft_core::error::Fault;
 use raft_core::message::Body;
-use raft_runtime::{Application, Group, GroupError, GroupId, Host, HostTransport, Raft, RaftOptions, ServerError};
+use raft_runtime::{
+    Application, Group, GroupError, GroupId, Host, HostStorage as _, HostTransport, Raft, RaftOptions, ServerError,
+};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::timeout;
 
@@ -91,7 +93,8 @@ async fn each_mistake_has_its_error_and_changes_no_data() {
     raft.shutdown().await.unwrap();
     let data = || disks.table(GroupId(1)).0.lock().unwrap().clone();
     let before = data();
-    assert!(matches!(host.open(group(), Text::default()).await, Err(ServerError::Start(_))));
+    assert!(matches!(host.open(group(), Text::default()).await, Err(ServerError::OtherType { .. })));
+    assert!(matches!(host.open(group().type_name("Journal"), Text::default()).await, Err(ServerError::Start(_))));
     assert!(matches!(host.delete(1).await, Err(ServerError::Group(GroupError::StillMember { .. }))));
     assert_eq!((data(), host.groups()), (before, vec![GroupId(1)]));
     drop(open(&host, group()).await);
@@ -112,7 +115,7 @@ async fn another_type_with_the_same_encoding_is_refused() {
     let raft = open(&host, group()).await;
     raft.write(Command::Push(1)).await.unwrap();
     raft.shutdown().await.unwrap();
-    let opened = host.open(group(), Forgetful::default()).await;
+    let opened = host.open(group().type_name("Journal"), Forgetful::default()).await;
     assert!(matches!(opened, Err(ServerError::Halted(Fault::ReplayDiffers { .. }))), "{opened:?}");
     assert_eq!(journal(&open(&host, group()).await).await, [1]);
 }
@@ -160,15 +163,32 @@ async fn a6_groups_that_hang_stop_no_other_and_their_delete_times_out() {
 async fn a6_a_storage_that_hangs_while_it_opens_stops_no_other_group() {
     let disks = Disks::default();
     let host = Network::default().start(1, &disks, TIMEOUT).await;
-    let (step, steps) = mpsc::sync_channel(0);
-    let table = disks.table(GroupId(1));
-    std::thread::spawn(move || table.0.lock().map(|_locked| steps.iter().count()).is_ok());
-    step.send(()).unwrap();
+    let hang = hang_group_1(&disks);
     let meanwhile = async {
         open(&host, Group::new(2, [1])).await.write(Command::Push(1)).await.unwrap();
-        drop(step);
+        drop(hang);
     };
     timeout(PATIENCE, async { tokio::join!(biased; open(&host, Group::new(1, [1])), meanwhile) }).await.unwrap();
+}
+
+#[tokio::test]
+async fn a8_a_shutdown_waits_for_an_open_or_a_delete_and_reports_one_that_hangs() {
+    let scenario = async |deletes| {
+        let mut disks = Disks::default();
+        let hang = hang_group_1(&disks);
+        let host = Network::default().start(1, &disks, Duration::from_millis(15)).await;
+        if deletes {
+            host.force_delete(1).await.unwrap_err();
+            wait_until("the delete begins", async || !disks.open().unwrap().deleted.is_empty()).await;
+        } else {
+            timeout(Duration::ZERO, open(&host, Group::new(1, [1]))).await.unwrap_err();
+        }
+        assert!(matches!(timeout(PATIENCE, host.shutdown()).await, Ok(Err(ServerError::ShutdownTimeout))));
+        drop(hang);
+        wait_until("the host stops", async || host.shutdown().await.is_ok()).await;
+        assert_eq!(disks.open().unwrap().stored.is_empty(), deletes);
+    };
+    tokio::join!(scenario(false), scenario(true));
 }
 
 #[tokio::test]
@@ -196,6 +216,15 @@ async fn m12_no_message_creates_a_group_and_a_deleted_one_cannot_greet() {
     host.inbox().receive(GroupId(1), greeting);
     assert_eq!(next(|body| matches!(body, Body::Recovery(_))).await.0, GroupId(1));
     assert_eq!(host.groups(), []);
+}
+
+/// The storage hangs until the result is dropped.
+fn hang_group_1(disks: &Disks) -> mpsc::SyncSender<()> {
+    let (step, steps) = mpsc::sync_channel(0);
+    let table = disks.table(GroupId(1));
+    std::thread::spawn(move || table.0.lock().map(|_locked| steps.iter().count()).is_ok());
+    step.send(()).unwrap();
+    step
 }
 
 async fn open(host: &Host<Disks>, group: Group) -> Raft<Journal> {

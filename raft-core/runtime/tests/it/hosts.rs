@@ -26,6 +26,7 @@ struct Link {
 pub(crate) struct Disks {
     tables: Arc<Mutex<BTreeMap<GroupId, Table>>>,
     deleted: Arc<Mutex<BTreeSet<GroupId>>>,
+    types: Arc<Mutex<BTreeMap<GroupId, String>>>,
 }
 
 #[derive(Clone, Default)]
@@ -75,15 +76,23 @@ impl HostStorage for Disks {
 
     fn open(&mut self) -> Result<StoredGroups, Cause> {
         let stored = self.tables.lock().unwrap().keys().copied().collect();
-        Ok(StoredGroups { stored, deleted: self.deleted.lock().unwrap().clone() })
+        let types = self.types.lock().unwrap().clone();
+        Ok(StoredGroups { stored, types, deleted: self.deleted.lock().unwrap().clone() })
     }
 
     fn group(&self, _: GroupId) -> Self {
         self.clone()
     }
 
+    fn store_type(&self, id: GroupId, text: &str) -> Result<(), Cause> {
+        self.types.lock().unwrap().insert(id, text.into());
+        Ok(())
+    }
+
     fn delete(&self, id: GroupId) -> Result<(), Cause> {
         self.deleted.lock().unwrap().insert(id);
+        self.types.lock().unwrap().remove(&id);
+        self.table(id).0.lock().unwrap().clear();
         self.tables.lock().unwrap().remove(&id);
         Ok(())
     }

@@ -11,7 +11,7 @@ use super::super::segments::ARCHIVE;
 use super::super::{BlockLog, LogOptions, OpenError};
 use super::{DAMAGED, REPAIRING};
 use crate::block::Genesis;
-use crate::disk::{Disk as _, DiskError, FileDisk, FileOperation, create_dir};
+use crate::disk::{Disk as _, DiskError, FileDisk, FileOperation, TYPE, create_dir};
 
 /// Marker file: a reset must be completed.
 const RESET_PENDING: &str = "starting-over";
@@ -89,7 +89,7 @@ pub fn reset(
     let files = disk.files();
     let moved: Vec<(&String, String)> = files
         .iter()
-        .filter(|name| !marks.contains(&name.as_str()))
+        .filter(|name| !marks.contains(&name.as_str()) && *name != TYPE)
         .map(|name| (name, format!("{aside}/{name}")))
         .collect();
     let moves: Vec<FileOperation<'_>> = moved.iter().map(|(from, to)| FileOperation::Rename { from, to }).collect();
@@ -110,9 +110,9 @@ pub fn reset(
     Ok(to)
 }
 
-/// Whether a log, or its repair, reset or restore, creates a file or a directory with this name.
+/// Whether a log, or its host, repair, reset or restore, creates a file or a directory with this name.
 pub(crate) fn belongs_to_log(name: &str) -> bool {
     is_part_of_log(name)
-        || [ARCHIVE, DAMAGED, REPAIRING, RESET_PENDING, RESTORING].contains(&name)
+        || [ARCHIVE, DAMAGED, REPAIRING, RESET_PENDING, RESTORING, TYPE].contains(&name)
         || [REJOINING, ASIDE_PREFIX].iter().any(|prefix| name.starts_with(prefix))
 }

@@ -9,9 +9,10 @@
 //!
 //! A delete takes effect with one rename, from `groups` to `deleted`. It is unfinished while that directory is not empty.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -23,6 +24,7 @@ use super::pool::Pool;
 use super::queue::WriteQueue;
 use super::{DiskError, FileDisk, entries, lock};
 use crate::block_log::belongs_to_log;
+use crate::crc::crc32c;
 use crate::disk::lock::DirectoryLock;
 
 /// The directory of a host. Its groups share a lock, 16 writer threads, 128 open files and the free space.
@@ -32,6 +34,7 @@ use crate::disk::lock::DirectoryLock;
 pub struct HostDirectory {
     root: PathBuf,
     groups: Mutex<Groups>,
+    failed_deletes: BTreeMap<GroupId, DiskError>,
     pub(super) device: Arc<Device>,
     pub(super) writers: Arc<Pool>,
     /// A long spare segment takes much longer than a batch, so it must not occupy a writer.
@@ -69,17 +72,39 @@ impl HostDirectory {
         let preparers = Pool::start("block-log-spare", PREPARERS_MAX, WriteQueue::write_spare);
         let preparers = preparers.inspect_err(|_| writers.close()).map_err(no_thread)?;
         let device = Arc::new(Device::new(root.into()));
-        let host = Self { root: root.into(), groups: Mutex::default(), device, writers, preparers, _lock };
-        host.deleted_groups()?.into_iter().try_for_each(|group| host.finish_delete(group))?;
+        let mut host = Self {
+            root: root.into(),
+            groups: Mutex::default(),
+            failed_deletes: BTreeMap::new(),
+            device,
+            writers,
+            preparers,
+            _lock,
+        };
+        let failure = |group| Some((group, host.finish_delete(group).err()?));
+        host.failed_deletes = host.deleted_groups()?.into_iter().filter_map(failure).collect();
         host.groups_in(GROUPS)?.into_iter().for_each(|group| host.set_stored(group, true));
-        host.set_stored(GroupId(0), names_in(root)?.iter().any(|name| belongs_to_log(name)));
+        let has_log = names_in(root)?.iter().any(|name| belongs_to_log(name));
+        host.set_stored(GroupId(0), has_log && !host.failed_deletes.contains_key(&GroupId(0)));
         Ok(Arc::new(host))
+    }
+
+    /// The interrupted deletes that [`open`](Self::open) could not finish. The next use of such a group tries again.
+    #[must_use]
+    pub const fn failed_deletes(&self) -> &BTreeMap<GroupId, DiskError> {
+        &self.failed_deletes
     }
 
     /// The directory of a group, if `root` is that of its host.
     #[must_use]
     pub fn group_dir(root: &Path, group: GroupId) -> PathBuf {
         if group == GroupId(0) { root.into() } else { below(root, GROUPS, group) }
+    }
+
+    /// Whether a group was ever deleted, if `root` is the directory of its host.
+    #[must_use]
+    pub fn was_deleted(root: &Path, group: GroupId) -> bool {
+        below(root, DELETED, group).exists()
     }
 
     /// Opens the directory of a group, and creates it if necessary. A writer calls `notify` after each durable batch and after a
@@ -116,6 +141,26 @@ impl HostDirectory {
     /// The directory cannot be listed.
     pub fn deleted_groups(&self) -> Result<BTreeSet<GroupId>, DiskError> {
         self.groups_in(DELETED)
+    }
+
+    /// Stores a text that describes the type of a stored group.
+    ///
+    /// # Errors
+    /// The file cannot be written. The group may have no type then.
+    pub fn store_type(&self, group: GroupId, text: &str) -> Result<(), DiskError> {
+        let path = Self::group_dir(&self.root, group).join(TYPE);
+        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
+        file.and_then(|mut file| file.write_all(with_checksum(text).as_bytes()).and_then(|()| file.sync_data()))
+            .map_err(|error| DiskError::io("write", &path, &error))?;
+        sync_dir(parent(&path))
+    }
+
+    /// The text from [`store_type`](Self::store_type). A damaged file counts as missing, so it keeps no group from opening.
+    #[must_use]
+    pub fn stored_type(&self, group: GroupId) -> Option<String> {
+        let content = fs::read_to_string(Self::group_dir(&self.root, group).join(TYPE)).ok()?;
+        let (_, text) = content.split_once(' ')?;
+        (with_checksum(text) == content).then(|| text.into())
     }
 
     /// Records for ever that a group is deleted, and removes its files, if it has any.
@@ -185,6 +230,10 @@ impl Drop for GroupLock {
     }
 }
 
+fn with_checksum(text: &str) -> String {
+    format!("{:08x} {text}", crc32c(text.as_bytes()))
+}
+
 fn below(root: &Path, folder: &str, group: GroupId) -> PathBuf {
     root.join(folder).join(group.0.to_string())
 }
@@ -220,6 +269,7 @@ fn remove(path: &Path) -> io::Result<()> {
 
 pub(crate) const GROUPS: &str = "groups";
 pub(crate) const DELETED: &str = "deleted";
+pub(crate) const TYPE: &str = "type";
 const DELETING: &str = "deleting";
 
 pub(super) const WRITERS_MAX: usize = 16;

@@ -146,3 +146,26 @@ fn a_start_finishes_an_interrupted_delete() {
     assert_eq!(names(dir.path()), ["LOCK", "deleted"]);
     assert!(["deleted/0", "deleted/1"].iter().all(|below| names(&dir.path().join(below)).is_empty()));
 }
+
+#[test]
+fn a_delete_that_cannot_be_finished_blocks_only_its_group() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join("deleted")).unwrap();
+    for file in ["seal", "deleted/0"] {
+        fs::write(dir.path().join(file), "").unwrap();
+    }
+    let host = HostDirectory::open(dir.path()).unwrap();
+    assert_eq!(host.disk(GroupId(0), || ()).unwrap_err(), host.failed_deletes()[&GroupId(0)]);
+    drop(disk_with(&host, 1, "a"));
+    assert_eq!(host.stored_groups(), [GroupId(1)].into());
+}
+
+#[test]
+fn a_damaged_type_counts_as_missing() {
+    let (dir, host) = host();
+    host.store_type(GroupId(0), "Pair<A, B>").unwrap();
+    assert_eq!(host.stored_type(GroupId(0)).unwrap(), "Pair<A, B>");
+    let path = dir.path().join("type");
+    fs::write(&path, fs::read_to_string(&path).unwrap().replace('B', "C")).unwrap();
+    assert_eq!(host.stored_type(GroupId(0)), None);
+}

@@ -1,0 +1,65 @@
+//! The stored type of a group.
+//!
+//! The host stores it after the first open that succeeds. So a type that cannot decode a restored log is never stored.
+
+use std::sync::{Arc, Mutex};
+
+use raft_core::{GroupId, StateMachine as _};
+use tracing::warn;
+
+use super::Host;
+use crate::Replicated;
+use crate::error::ServerError;
+use crate::server::inbox::{Shared, lock};
+use crate::storage::HostStorage;
+
+impl<S: HostStorage> Host<S> {
+    pub(super) fn check_type(&self, group: GroupId, name: &str) -> Result<(), ServerError> {
+        match lock(&self.types).get(&group).map(|text| text.strip_suffix(DATABASE_SUFFIX).unwrap_or(text)) {
+            Some(stored) if stored != name => {
+                Err(ServerError::OtherType { group, stored: stored.into(), given: name.into() })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn has_database(&self, group: GroupId) -> bool {
+        lock(&self.types).get(&group).is_some_and(|text| text.ends_with(DATABASE_SUFFIX))
+    }
+
+    /// A failure is only logged, because a group must also open on a full disk (fault D6).
+    pub(super) async fn store_type(&self, replica: Arc<Shared>, name: String, initial: Arc<Mutex<impl Replicated>>) {
+        let group = replica.options.group;
+        let types = self.types.clone();
+        let store = move |storage: &S| {
+            // A delete stops the replica, and then waits for its workers.
+            let _worker = replica.workers.subscribe();
+            let text = name + lock(&initial).machine().durable().map_or("", |_| DATABASE_SUFFIX);
+            if replica.is_stopping() || lock(&types).insert(group, text.clone()).as_ref() == Some(&text) {
+                return Ok(());
+            }
+            storage.store_type(group, &text).map_err(ServerError::from_storage)
+        };
+        if let Err(error) = self.with_storage(group, store).await {
+            warn!("the type of group {group} is not stored: {error}");
+        }
+    }
+}
+
+/// The name of a type without any modules, so that it stays the same if the type moves.
+pub(super) fn default_name<A>() -> String {
+    let paths = std::any::type_name::<A>().split_inclusive(['<', '(', '[', ' ', '&']);
+    paths.filter_map(|path| path.rsplit("::").next()).collect()
+}
+
+const DATABASE_SUFFIX: &str = " (database)";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_name_has_parameters_but_no_modules() {
+        assert_eq!(default_name::<Option<(String, [GroupId; 2])>>(), "Option<(String, [GroupId; 2])>");
+    }
+}
