@@ -299,7 +299,10 @@ impl Endpoint {
     }
 
     fn group(&self, group: GroupId) -> Result<GroupEndpoint, HandshakeRefusal> {
-        let inbox = self.host.group(group).ok_or(HandshakeRefusal::UnknownGroup { group })?;
+        let inbox = self.host.group(group).ok_or_else(|| match self.host.is_stored(group) {
+            true => HandshakeRefusal::ClosedGroup { group },
+            false => HandshakeRefusal::UnknownGroup { group },
+        })?;
         let status = inbox.status();
         if status.borrow().is_none() {
             return Err(HandshakeRefusal::Repairing);

@@ -33,6 +33,8 @@ pub(super) struct LeaderSearch {
     last_in_order: Option<NodeId>,
     followed_hints: BTreeSet<NodeId>,
     failed: BTreeSet<NodeId>,
+    /// The servers that did not have the group at their last attempt.
+    without_group: BTreeSet<NodeId>,
     pub(super) connections: PendingConnections,
     /// The number of attempts whose transfer has postponed the deadline.
     long_transfers: u32,
@@ -91,7 +93,10 @@ impl Client {
                         return Err(search.final_error());
                     }
                 }
-                Err(AttemptError::NotSent(error)) => search.on_not_sent(server, &error)?,
+                Err(AttemptError::NotSent(error)) => {
+                    search.on_not_sent(server, &error)?;
+                    self.check_group_exists(server, &error, search)?;
+                }
                 Err(AttemptError::CheckFailed(reason)) => {
                     search.last_error = ClientError::CheckFailed { reason };
                     if !search.outcome_unknown && self.check.as_ref().is_some_and(|check| check.is_final()) {
@@ -103,6 +108,21 @@ impl Client {
             search.log_long_wait();
             search.pause().await;
         }
+    }
+
+    /// Fails once all servers have denied the group. An address without an id may lead to any number of further servers.
+    fn check_group_exists(
+        &self,
+        server: NodeId,
+        error: &HandshakeError,
+        search: &mut LeaderSearch,
+    ) -> Result<(), ClientError> {
+        let HandshakeError::Refused(refusal @ HandshakeRefusal::UnknownGroup { .. }) = *error else { return Ok(()) };
+        search.without_group.insert(server);
+        if self.has_address_without_id() || self.servers.keys().any(|id| !search.without_group.contains(id)) {
+            return Ok(());
+        }
+        Err(search.unless_unknown(ClientError::Rejected { server, refusal }))
     }
 
     fn search_order(&self) -> impl Iterator<Item = NodeId> + Clone {
@@ -197,6 +217,7 @@ impl LeaderSearch {
             last_in_order: None,
             followed_hints: BTreeSet::new(),
             failed: BTreeSet::new(),
+            without_group: BTreeSet::new(),
             connections: PendingConnections::default(),
             long_transfers: 0,
             started: Instant::now(),
@@ -213,6 +234,7 @@ impl LeaderSearch {
         if deadline > self.deadline && self.long_transfers < LONG_TRANSFERS_MAX {
             (self.deadline, self.long_transfers) = (deadline, self.long_transfers + 1);
         }
+        self.without_group.remove(&server);
         if has_responded {
             self.failed.remove(&server);
         } else {

@@ -13,8 +13,9 @@ use crate::tls::Tls;
 pub struct ClientOptions {
     /// The [name of the cluster](crate::RaftOptions::cluster).
     pub cluster: String,
-    /// The [group](crate::Group) of all requests. If no known server has it open until the deadline, they fail with
-    /// [`UnknownGroup`](crate::HandshakeRefusal::UnknownGroup). Default: 0, the group of [`start`](crate::start).
+    /// The [group](crate::Group) of all requests. They fail with [`UnknownGroup`](crate::HandshakeRefusal::UnknownGroup) as soon as
+    /// all servers have denied it. A client with an address without an id tries until its deadline.
+    /// Default: 0, the group of [`start`](crate::start).
     pub group: GroupId,
     /// The id of the client. Several clients may have the same one. Default: that in the certificate, or a random one.
     pub id: Option<u64>,

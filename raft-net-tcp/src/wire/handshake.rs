@@ -112,9 +112,15 @@ pub enum HandshakeRefusal {
         /// The other end of the tunnel.
         id: NodeId,
     },
-    /// The group of the client is not open on this server.
-    #[error("group {group} is not open on this server: check the id of the group, or use one of its members")]
+    /// The server does not have the group of the client.
+    #[error("this server has no group {group}: check the id of the group, or use one of its members")]
     UnknownGroup {
+        /// The group.
+        group: GroupId,
+    },
+    /// The server stores the group of the client, but has not opened it, for example just after a restart.
+    #[error("group {group} is not open on this server: try again, or use another member")]
+    ClosedGroup {
         /// The group.
         group: GroupId,
     },

@@ -8,7 +8,7 @@ use raft_net_tcp::{
     BlockFiles, Client, ClientError, ClientOptions, Group, GroupId, HandshakeRefusal, Host, Options, Raft, RaftClient,
 };
 
-use crate::cluster::{PATIENCE, wait_for, within};
+use crate::cluster::{PATIENCE, within};
 use crate::embedding::CounterCommand::Add;
 use crate::embedding::{Counter, options};
 
@@ -39,9 +39,9 @@ async fn a_remote_client_reaches_only_the_group_that_it_names() {
     let unknown = HandshakeRefusal::UnknownGroup { group: GroupId(9) };
     let status = client(&options[0], 9, PATIENCE).status(NodeId(1)).await;
     assert_eq!(status, Err(ClientError::Rejected { server: NodeId(1), refusal: unknown }));
-    let mut wrong = RaftClient::<Counter>::from(client(&options[0], 9, Duration::from_millis(200)));
-    let is_refused = |result: &_| matches!(result, Err(ClientError::Rejected { refusal, .. }) if *refusal == unknown);
-    wait_for("a refusal", async || wrong.write(&Add(1)).await, is_refused).await.unwrap_err();
+    let mut wrong = RaftClient::<Counter>::from(client(&options[0], 9, 10 * PATIENCE));
+    let written = tokio::time::timeout(PATIENCE, wrong.write(&Add(1))).await.unwrap();
+    assert!(matches!(written, Err(ClientError::Rejected { refusal, .. }) if refusal == unknown), "{written:?}");
     assert_eq!(hosts[0].groups(), [GroupId(1)]);
     assert!(!options[0].files.dir.join("groups/9").exists());
 }
@@ -57,6 +57,13 @@ async fn a_remote_client_continues_after_its_group_is_opened_again() {
         assert_eq!(counter.write(&Add(1)).await, Ok(sum));
         raft.shutdown().await.unwrap();
     }
+    let status = client(&options[0], 1, PATIENCE).status(NodeId(1)).await;
+    assert!(matches!(status, Err(ClientError::Rejected { refusal: HandshakeRefusal::ClosedGroup { .. }, .. })));
+    let open_later = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        open(&hosts, 1, &[1]).await
+    };
+    assert_eq!(tokio::join!(counter.write(&Add(1)), open_later).0, Ok(3));
 }
 
 #[tokio::test]

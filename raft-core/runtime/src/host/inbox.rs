@@ -84,6 +84,12 @@ impl HostInbox {
         self.0.groups().get(group).cloned().map(Inbox::new)
     }
 
+    /// Whether the host has this group, open or not.
+    #[must_use]
+    pub fn is_stored(&self, group: GroupId) -> bool {
+        self.0.groups().stored().any(|stored| stored == group)
+    }
+
     /// The inboxes of all open groups.
     #[must_use]
     pub fn groups(&self) -> Vec<Inbox> {
