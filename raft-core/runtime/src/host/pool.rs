@@ -1,7 +1,8 @@
 //! Threads that all groups of a host share. They start on demand, and end when they are unused.
 //!
 //! A thread whose task is *slow* no longer counts towards the size of its pool, so another one replaces it. A group that hangs
-//! therefore delays the others only briefly.
+//! therefore delays the others only briefly. If slow tasks have just filled a pool, the waiting ones may hang too. So all replacements are
+//! available at once for a while, and the delay does not grow with the number of groups that hang.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -47,6 +48,8 @@ struct State {
     threads: usize,
     /// The number of running tasks that are slow.
     slow: usize,
+    /// Whether a running task has become slow recently.
+    has_newly_slow: bool,
     /// The number of open groups at the last tick. More threads would have no work.
     groups: usize,
     is_closed: bool,
@@ -135,8 +138,11 @@ impl Pool {
     fn tick(self: &Arc<Self>, now: Instant, groups: usize) {
         let state = &mut *lock(&self.state);
         state.groups = groups;
+        state.has_newly_slow = false;
         for (_, task) in &mut state.running {
-            if !task.is_slow && now - *task.since.get_or_insert(now) > SLOW_AFTER {
+            let age = now - *task.since.get_or_insert(now);
+            state.has_newly_slow |= (SLOW_AFTER..3 * SLOW_AFTER).contains(&age);
+            if !task.is_slow && age > SLOW_AFTER {
                 task.is_slow = true;
                 state.slow += 1;
                 if groups > 1 {
@@ -165,7 +171,8 @@ impl Pool {
     }
 
     fn threads_max(&self, state: &State) -> usize {
-        state.groups.clamp(1, self.size_max) + state.slow.min(REPLACED_MAX)
+        let size = state.groups.clamp(1, self.size_max);
+        size + if state.has_newly_slow && state.slow >= size { REPLACED_MAX } else { state.slow.min(REPLACED_MAX) }
     }
 
     fn work(&self) {
@@ -230,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn threads_that_hang_are_replaced_up_to_a_limit() {
+    fn threads_that_hang_are_replaced_at_once_up_to_a_limit() {
         let pool = Pool::new(NodeId(1), "test", 1);
         let gate = Arc::new(RwLock::new(()));
         let closed = gate.write().unwrap();
@@ -241,13 +248,14 @@ mod tests {
         }
         drop(begin);
         let now = Instant::now();
-        for threads in 1..=1 + REPLACED_MAX {
-            begun.recv().unwrap();
-            pool.tick(now, 100);
-            assert_eq!(lock(&pool.state).threads, threads);
-            pool.tick(now + 2 * SLOW_AFTER, 100);
-        }
-        assert_eq!(lock(&pool.state).threads, 1 + REPLACED_MAX);
+        let threads_after = |periods: u32| {
+            pool.tick(now + periods * SLOW_AFTER, 100);
+            lock(&pool.state).threads
+        };
+        begun.recv().unwrap();
+        assert_eq!([0, 2].map(threads_after), [1, 1 + REPLACED_MAX]);
+        begun.iter().take(REPLACED_MAX).for_each(drop);
+        assert_eq!([2, 4, 9].map(threads_after), [1 + REPLACED_MAX; 3]);
         drop(closed);
         pool.close();
         assert_eq!(begun.iter().count(), 99 - REPLACED_MAX);
