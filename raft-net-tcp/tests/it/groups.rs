@@ -94,3 +94,21 @@ async fn m11_a_host_tries_the_addresses_of_all_its_groups() {
     let listener = tokio::net::TcpListener::bind(address).await.unwrap();
     tokio::time::timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
 }
+
+#[tokio::test]
+async fn m11_a_host_returns_at_a_new_address_in_all_its_groups() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = options(74, &[1, 2], &dir);
+    let mut hosts = start_hosts(&options).await;
+    let groups = [open(&hosts, 1, &[1, 2]).await, open(&hosts, 2, &[1, 2]).await];
+    tokio::try_join!(groups[0][1].write(Add(1)), groups[1][1].write(Add(1))).unwrap();
+    hosts[0].shutdown().await.unwrap();
+    // Server 2 usually dials, and has only the old address.
+    options[0].raft.address = Some(options[0].raft.members[0].1.replace(":7000", ":7001"));
+    hosts[0] = raft_net_tcp::host(options[0].clone()).await.unwrap();
+    let write = async |group| {
+        let raft = hosts[0].open(Group::new(group, [1, 2]), Counter::default()).await.unwrap();
+        raft.with_timeout(PATIENCE).write(Add(1)).await.unwrap()
+    };
+    assert_eq!(tokio::join!(write(1), write(2)), (2, 2));
+}
