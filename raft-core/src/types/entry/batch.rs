@@ -69,13 +69,13 @@ impl Batch {
     /// The size of a payload without commands.
     pub(crate) const HEADER_LEN: usize = BatchHeader::LEN + Stamp::LEN;
 
+    pub(crate) const COMMAND_BYTES_MAX: u32 = HAS_CONDITION - 1;
+
     pub(crate) fn with_capacity(command_bytes: usize) -> Self {
         let mut bytes = Vec::with_capacity(Self::HEADER_LEN.saturating_add(command_bytes));
         bytes.resize(Self::HEADER_LEN, 0);
         Self(bytes)
     }
-
-    pub(crate) const COMMAND_BYTES_MAX: u32 = HAS_CONDITION - 1;
 
     /// Adds a command. Returns `false` if it has 2 GiB or more.
     pub fn push(&mut self, command: &[u8]) -> bool {
