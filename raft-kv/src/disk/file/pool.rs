@@ -41,8 +41,12 @@ impl Pool {
         if state.threads < state.running.saturating_add(state.waiting.len()).min(self.threads_max) {
             let _ = self.add_thread(&mut state);
         }
+        // A signal costs a system call, even if no thread waits for it.
+        let has_free_thread = state.running.saturating_add(state.waiting.len()) <= state.threads;
         drop(state);
-        self.wake.notify_one();
+        if has_free_thread {
+            self.wake.notify_one();
+        }
     }
 
     /// Comes before the result of the turn is visible, so that the next request of its group starts no further thread.
