@@ -276,6 +276,7 @@ impl<S: Storage> Node<S> {
             Event::SnapshotUnreadable(reason) => self.on_snapshot_unreadable(reason),
             Event::Restored(index) => self.on_restored(index)?,
             Event::RestoreFailed(index) => self.on_restore_failed(index),
+            Event::TicksSkipped(count) => self.on_ticks_skipped(count),
             Event::Unreachable(peer) => self.on_unreachable(peer),
             Event::Receiving(peer) => self.on_receiving(peer),
             Event::PeerCannotGreet => self.prolong_discovery(),

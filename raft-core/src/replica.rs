@@ -312,6 +312,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.handle(Event::Unreachable(peer));
     }
 
+    /// Reports that the next tick is late: see [`Event::TicksSkipped`].
+    pub fn skip_ticks(&mut self, count: u32) {
+        self.handle(Event::TicksSkipped(count));
+    }
+
     /// Reports that a part of a message from `peer` has arrived: see [`Event::Receiving`].
     pub fn receiving(&mut self, peer: NodeId) {
         // Data that will be dropped is no progress. The leader would keep its log for this server.

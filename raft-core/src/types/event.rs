@@ -20,6 +20,9 @@ use crate::types::{LogIndex, NodeId, ReadId, Term, WriteId};
 pub enum Event {
     /// One tick has passed.
     Tick,
+    /// The process was too busy for this number of ticks. They count only towards the next heartbeat: the timers of the followers have
+    /// run (fault P4), but messages that prevent an election may still wait here (fault P1).
+    TicksSkipped(u32),
     /// A message from a peer.
     Message(Message),
     /// Append these payloads, each as an entry. The same step returns

@@ -40,6 +40,7 @@ pub(super) struct EventLoop {
     /// Empty between passes. It is swapped with that of the host, to reuse its memory.
     work: Work,
     reported: HostStatus,
+    last_tick: Instant,
 }
 
 struct OpenGroup {
@@ -55,6 +56,8 @@ pub(crate) struct LoopContext {
     pub(crate) scheduler: RefCell<Scheduler>,
     /// The number of ticks since the start.
     pub(crate) ticks: Cell<u64>,
+    /// The ticks that were missed just before the last one.
+    pub(crate) skipped_ticks: Cell<u32>,
     /// A group sets this if it expects more writes for its batch (`open_batch.rs`).
     pub(crate) pause: Cell<Option<Duration>>,
     is_last_visit: Cell<bool>,
@@ -72,12 +75,13 @@ impl EventLoop {
             transport: SharedTransport::new(transport).into(),
             scheduler: RefCell::default(),
             ticks: 0.into(),
+            skipped_ticks: 0.into(),
             pause: None.into(),
             is_last_visit: false.into(),
             busy: BusyWarning::new().into(),
         });
         let reported = HostStatus::default();
-        Self { host, groups: BTreeMap::new(), context, work: Work::default(), reported }
+        Self { host, groups: BTreeMap::new(), context, work: Work::default(), reported, last_tick: Instant::now() }
     }
 
     /// Ticks that are missed while the process is stopped are skipped (fault P1).
@@ -131,7 +135,10 @@ impl EventLoop {
         self.context.busy.borrow_mut().tick(options);
         self.context.ticks.update(|ticks| ticks + 1);
         self.context.scheduler.borrow_mut().tick(self.groups.len());
-        pools.tick(Instant::now(), self.groups.len());
+        let now = Instant::now();
+        let elapsed_ticks = (now - replace(&mut self.last_tick, now)).div_duration_f32(options.tick()) as u32;
+        self.context.skipped_ticks.set(elapsed_ticks.saturating_sub(1));
+        pools.tick(now, self.groups.len());
         self.work.ready.clear();
         self.work.ready.extend(self.groups.keys());
         if *kind == HostKind::ManyGroups

@@ -201,6 +201,9 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         loop {
             if is_tick {
                 context.scheduler.borrow_mut().visit(self.shared.options.group, &mut self.replica);
+                if let count @ 1.. = context.skipped_ticks.get() {
+                    self.replica.skip_ticks(count);
+                }
                 self.tick();
             }
             self.iterate(context)?;

@@ -107,11 +107,11 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         }
     }
 
-    /// Ticks during a pause are lost.
+    /// Ticks during a pause are skipped.
     pub(super) fn tick(&mut self, id: NodeId) -> Result<(), Failure> {
         self.schedule_tick(id);
         if self.servers.get(id).is_some_and(SimServer::is_paused) {
-            return Ok(());
+            return self.give(id, ServerInput::SkippedTick);
         }
         self.give(id, ServerInput::Tick)?;
         self.try_delete(id)
@@ -197,6 +197,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                     process.replica.finish_receive(task.run());
                 }
             }
+            ServerInput::SkippedTick => process.replica.skip_ticks(1),
             ServerInput::Receiving(from) => process.replica.receiving(from),
             ServerInput::Unreachable(peer) => process.replica.unreachable(peer),
             ServerInput::Resign => {

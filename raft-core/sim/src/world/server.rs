@@ -109,6 +109,7 @@ pub(super) enum ServerInput {
     Receiving(NodeId),
     Unreachable(NodeId),
     PeerCannotGreet,
+    SkippedTick,
     Resign,
     Call(Caller, Call),
     MachineTaskDone,

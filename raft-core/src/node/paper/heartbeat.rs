@@ -39,6 +39,12 @@ impl<S: Storage> Node<S> {
         }
     }
 
+    pub(in crate::node) fn on_ticks_skipped(&mut self, count: u32) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.heartbeat_elapsed = leader.heartbeat_elapsed.saturating_add(count);
+        }
+    }
+
     /// Returns whether heartbeats are due: the interval has passed, or reads wait for a round that went to some followers
     /// only. The next interval then begins.
     fn advance_heartbeat_timer(&mut self) -> bool {

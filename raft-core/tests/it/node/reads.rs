@@ -178,6 +178,18 @@ fn a_follower_repeats_its_request_every_heartbeat_interval() {
     }
 }
 
+#[test]
+fn p4_skipped_ticks_count_towards_heartbeats_but_not_towards_elections() {
+    let mut cluster = idle();
+    for _ in 0..2 {
+        for (id, heartbeats) in [(1, 2), (2, 0)] {
+            assert_eq!(cluster.step(id, Event::TicksSkipped(1000)), []);
+            assert_eq!(cluster.step(id, Event::Tick).len(), heartbeats);
+        }
+    }
+    assert_eq!(cluster.leaders(), [1]);
+}
+
 /// Advances the time of a node that receives heartbeats, and returns its actions on the last tick.
 fn tick_with_heartbeats(cluster: &mut Cluster, id: u32, times: u32) -> Vec<Action> {
     let mut actions = Vec::new();
