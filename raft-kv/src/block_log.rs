@@ -89,7 +89,7 @@ use free_space::FreeSpace;
 use reclaim::PendingReclaim;
 pub(crate) use repair::belongs_to_log;
 use seal::{LogEnd, SEAL, Seal, StoredSeal};
-pub(crate) use segments::RECEIVING;
+pub(crate) use segments::{RECEIVING, SEGMENT};
 use segments::{Segment, Segments, is_snapshot, segment_name, segment_number};
 use write::PendingWrite;
 

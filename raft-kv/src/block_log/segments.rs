@@ -17,7 +17,7 @@ pub(crate) const RECEIVING: &str = "receiving-";
 
 pub(super) const ARCHIVE: &str = "archive";
 
-const SEGMENT: &str = "segment-";
+pub(crate) const SEGMENT: &str = "segment-";
 const SNAPSHOT: &str = "snapshot-";
 
 pub(super) fn segment_name(number: u64) -> String {

@@ -13,7 +13,7 @@ use super::device::Device;
 use super::directory::FileSystem;
 use super::pool::Pool;
 use super::{DiskError, HostDirectory, lock};
-use crate::block_log::RECEIVING;
+use crate::block_log::{RECEIVING, SEGMENT};
 use crate::disk::clear_buffer;
 
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
@@ -24,6 +24,10 @@ const ZEROS_WRITTEN: usize = 64 << 10;
 
 /// Short syncs do not delay the syncs of the log.
 const ZEROS_SYNCED: u64 = 1 << 20;
+
+/// The first write to an allocated block also changes the metadata of its file, which makes a sync slower. Writing zeros in advance
+/// avoids that, but writes each block twice. From this number of bytes per sync on, that costs more than it saves.
+const LARGE_BATCH_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]
 pub(super) enum QueuedOperation {
@@ -61,6 +65,8 @@ struct QueueState {
     prepared: Option<PreparedFile>,
     full_since: Option<Instant>,
     spare_buffer: Vec<u8>,
+    /// Moving average of the bytes that a batch appends to the log.
+    batch_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -200,6 +206,10 @@ impl WriteQueue {
                 queue.failed.get_or_insert(error);
             }
         }
+        let log_bytes: usize = batch.iter().map(QueuedOperation::log_bytes).sum();
+        if log_bytes > 0 {
+            queue.batch_bytes = queue.batch_bytes.saturating_mul(15).saturating_add(log_bytes) / 16;
+        }
         if let Some(QueuedOperation::Write { mut bytes, .. }) = batch.into_iter().next_back() {
             clear_buffer(&mut bytes, self.device.groups());
             queue.spare_buffer = bytes;
@@ -251,6 +261,9 @@ impl WriteQueue {
         let reserved = self.file_system.create(file, name).and_then(|()| self.file_system.reserve(file, name, len));
         self.device.release(len);
         reserved?;
+        if self.lock().batch_bytes >= LARGE_BATCH_BYTES {
+            return self.file_system.sync(file, name);
+        }
         let zeros = vec![0; ZEROS_WRITTEN];
         let mut at = 0;
         while at < len {
@@ -277,6 +290,10 @@ impl fmt::Debug for WriteQueue {
 impl QueuedOperation {
     const fn bytes(&self) -> usize {
         if let Self::Write { bytes, .. } = self { bytes.len() } else { 0 }
+    }
+
+    fn log_bytes(&self) -> usize {
+        if matches!(self, Self::Write { name, .. } if name.starts_with(SEGMENT)) { self.bytes() } else { 0 }
     }
 }
 

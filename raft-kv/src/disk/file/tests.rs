@@ -296,6 +296,22 @@ fn a_prepared_file_contains_zeros_and_is_then_like_any_other() {
     assert_eq!(open(dir.path()).0.files(), ["file 0", "file 1", "file 2"], "one that was not ready is gone");
 }
 
+#[test]
+fn a_prepared_file_is_only_allocated_while_the_log_has_large_batches() {
+    for (file, bytes, has_zeros) in [("segment-1", 100, true), ("segment-1", 2 << 20, false), ("receiving-1", 2 << 20, true)] {
+        let mut test_disk = test_disk();
+        test_disk.disk.settle(&[FileOperation::Create { file }]).unwrap();
+        test_disk.disk.submit(write(file, 0, &vec![1; bytes])).unwrap();
+        test_disk.allow(&[&format!("write {bytes} at 0 of {file}"), &format!("sync {file}")]);
+        wait_durable(&mut test_disk.disk, &test_disk.notified, 1);
+        test_disk.disk.prepare("spare", 9);
+        test_disk.allow(&["create spare-4.new", "reserve 9 for spare-4.new"]);
+        test_disk.allow(has_zeros.then_some("write 9 at 0 of spare-4.new").as_slice());
+        test_disk.allow(&["sync spare-4.new"]);
+        wait_until(|| test_disk.disk.holds("spare"));
+    }
+}
+
 /// Otherwise a write to this name would go to another file than the one that is read after a restart.
 #[test]
 fn d6_a_prepared_file_never_replaces_another_file() {
