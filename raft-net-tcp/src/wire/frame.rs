@@ -126,7 +126,13 @@ impl FrameReader {
         } else if self.buffer.is_empty() && self.buffer.capacity() > PEER_IDLE_CAPACITY_MAX {
             self.buffer = BytesMut::new();
         }
-        self.buffer.reserve(READ_BYTES_MIN.max(self.buffer.len()));
+        let missing = match front_bytes(&self.buffer) {
+            Some(frame_bytes @ ..=PEER_RESERVED_MAX) if self.cap > CLIENT_FRAME_BYTES_MAX => {
+                frame_bytes.saturating_add(READ_BYTES_MIN).saturating_sub(self.buffer.len())
+            }
+            _ => self.buffer.len(),
+        };
+        self.buffer.reserve(READ_BYTES_MIN.max(missing));
         &mut self.buffer
     }
 
@@ -285,6 +291,9 @@ pub const SHARED_BODY_MIN: usize = 8 << 10;
 const POOL_BYTES: usize = 16 << 10;
 
 const READ_BYTES_MIN: usize = 16 << 10;
+
+/// A peer's frame up to this size gets its memory at once, which saves copies. Otherwise the buffer doubles as the bytes arrive.
+const PEER_RESERVED_MAX: usize = 2 << 20;
 
 /// A larger read buffer is freed when it is empty.
 const PEER_IDLE_CAPACITY_MAX: usize = 256 << 10;
