@@ -102,13 +102,14 @@ impl EventLoop {
             {
                 return ServerError::ShutDown;
             }
-            // Lets the ready tasks read their sockets, so that their requests share one disk write.
-            yield_now().await;
-            is_tick = tokio::select! {
-                biased;
-                _ = ticks.tick() => true,
-                () = self.host.woken.notified() => false,
-            };
+            is_tick = yield_until(async {
+                tokio::select! {
+                    biased;
+                    _ = ticks.tick() => true,
+                    () = self.host.woken.notified() => false,
+                }
+            })
+            .await;
         }
     }
 
@@ -214,6 +215,16 @@ impl LoopContext {
             transport.flush();
         }
     }
+}
+
+/// Lets the other tasks read their sockets even if `event` is ready, so that their requests share one disk write.
+async fn yield_until<R>(event: impl Future<Output = R>) -> R {
+    let mut event = pin!(event);
+    let Poll::Ready(result) = poll_fn(|context| Poll::Ready(event.as_mut().poll(context))).await else {
+        return event.await;
+    };
+    yield_now().await;
+    result
 }
 
 /// Turns a panic into the reason for which a group stops.

@@ -298,7 +298,9 @@ fn a_prepared_file_contains_zeros_and_is_then_like_any_other() {
 
 #[test]
 fn a_prepared_file_is_only_allocated_while_the_log_has_large_batches() {
-    for (file, bytes, has_zeros) in [("segment-1", 100, true), ("segment-1", 2 << 20, false), ("receiving-1", 2 << 20, true)] {
+    for (file, bytes, has_zeros) in
+        [("segment-1", 100, true), ("segment-1", 2 << 20, false), ("receiving-1", 2 << 20, true)]
+    {
         let mut test_disk = test_disk();
         test_disk.disk.settle(&[FileOperation::Create { file }]).unwrap();
         test_disk.disk.submit(write(file, 0, &vec![1; bytes])).unwrap();
