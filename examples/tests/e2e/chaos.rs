@@ -1,7 +1,7 @@
 //! Five servers under random faults, while clients check that every read is linearizable.
 //!
 //! ```text
-//! cargo test --release -p raft-examples --test e2e chaos -- --ignored --nocapture    # MINUTES=30, as root
+//! .ci/long chaos    # MINUTES=30, as root
 //! ```
 //!
 //! The servers are killed, paused and disconnected. Their disks become full (each has a small file system of its own) or
@@ -121,7 +121,7 @@ fn inject_fault(cluster: &mut Cluster, disks: &[SmallDisk], counts: &mut [u64; 5
 }
 
 #[test]
-#[ignore = "takes half an hour, see the comment at the beginning of this file"]
+#[ignore = "takes half an hour: run .ci/long chaos"]
 fn reads_are_linearizable_under_faults() {
     let minutes = minutes_to_run(30);
     let mut cluster = Cluster::new(SERVERS);

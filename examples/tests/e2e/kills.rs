@@ -1,7 +1,7 @@
 //! Kills servers at random moments, hundreds of times, while clients write, and snapshots and log compaction run.
 //!
 //! ```text
-//! cargo test --release -p raft-examples --test e2e kills -- --ignored --nocapture    # KILLS=200, some minutes
+//! .ci/long kills    # KILLS=200, some minutes
 //! ```
 
 use std::sync::Arc;
@@ -78,7 +78,7 @@ fn names(cluster: &Cluster, id: u16) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "takes minutes, see the comment at the beginning of this file"]
+#[ignore = "takes minutes: run .ci/long kills"]
 fn p2_two_hundred_kills_under_load() {
     let kills: u64 = std::env::var("KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(200);
     let start = Instant::now();

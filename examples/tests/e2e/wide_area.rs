@@ -1,7 +1,7 @@
 //! Five servers with TLS and default settings on a slow network, under load and the usual tasks of an operator.
 //!
 //! ```text
-//! cargo test --release -p raft-examples --test e2e wide_area -- --ignored --nocapture    # MINUTES=30
+//! .ci/long wide_area    # MINUTES=30
 //! ```
 //!
 //! Each server has a network namespace, and the clients share another one. Each of them sends at most 20 Mbit/s in total (`tc tbf`),
@@ -45,7 +45,7 @@ struct WideArea {
 }
 
 #[test]
-#[ignore = "takes half an hour, see the comment at the beginning of this file"]
+#[ignore = "takes half an hour: run .ci/long wide_area"]
 fn n12_s14_a_slow_network_causes_no_election_and_no_violation() {
     if std::env::var_os("IS_ISOLATED").is_none() {
         return run_isolated();

@@ -1,5 +1,5 @@
 //! Short explorations for every test run, and long ones on demand:
-//! `cargo test --release -p raft-model -- --ignored --nocapture --test-threads 1`
+//! `.ci/long model`
 //!
 //! These figures for a membership change, on two busy cores, show the order of magnitude. Each test prints its current ones.
 //!

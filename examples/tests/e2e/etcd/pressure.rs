@@ -1,7 +1,7 @@
 //! Three servers with 1 GiB of memory each, under costly requests and hang-ups on all ports. A polite client must not suffer.
 //!
 //! ```text
-//! cargo test --release -p raft-examples --test e2e pressure -- --ignored --nocapture    # MINUTES=10, SEED=random
+//! .ci/long pressure    # MINUTES=10, SEED=random
 //! ```
 //!
 //! A control group would need root. Instead, the kernel limits the address space to the size from which a server derives the same default
@@ -23,7 +23,7 @@ const MEMORY_MIB: u64 = 1024;
 const LEASE_SECONDS: i64 = 10;
 
 #[tokio::test]
-#[ignore = "takes ten minutes"]
+#[ignore = "takes ten minutes: run .ci/long pressure"]
 async fn p8_p9_the_store_keeps_its_promises_under_pressure() {
     let seed = std::env::var("SEED").map_or_else(|_| random_below(1 << 32), |seed| seed.parse().unwrap());
     println!("SEED={seed}");

@@ -161,7 +161,7 @@ fn kubernetes_loses_no_update_and_no_event_when_the_leader_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-#[ignore = "needs kube-apiserver, and release programs"]
+#[ignore = "needs kube-apiserver, and release programs: run .ci/long api_server"]
 async fn k1_an_api_server_becomes_ready_on_many_secrets_under_other_updates() {
     let megabytes: usize = std::env::var("SECRETS_MB").map_or(300, |megabytes| megabytes.parse().unwrap());
     let cluster = EtcdCluster::start(3, &[]);

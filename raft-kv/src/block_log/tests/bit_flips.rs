@@ -2,7 +2,7 @@
 //! last write, for which there is no evidence.
 //!
 //! ```text
-//! cargo test --release -p raft-kv --lib bit_flips -- --ignored --nocapture    # every bit of 70 KiB
+//! .ci/long block_log    # every bit of 70 KiB
 //! ```
 
 use std::ops::Range;

@@ -10,7 +10,7 @@
 //! Recovery itself also crashes in these ways.
 //!
 //! ```text
-//! cargo test --release -p raft-kv --lib crash_images -- --ignored --nocapture    # all of them
+//! .ci/long block_log    # all of them
 //! ```
 
 use super::*;
