@@ -33,6 +33,7 @@ mod redis_differential;
 mod redis_keys;
 mod redis_tools;
 mod redis_users;
+mod releases;
 mod resources;
 mod revisions;
 mod routes;

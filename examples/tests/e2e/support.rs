@@ -22,7 +22,7 @@ pub use registers::{CheckingClients, KeyLoad};
 pub use users::PASSWORD;
 
 /// Long enough for a busy machine.
-const DEADLINE: Duration = Duration::from_secs(60);
+pub const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Servers 1 to N, running or not.
 pub struct Cluster {

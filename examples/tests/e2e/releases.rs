@@ -1,0 +1,180 @@
+//! Opens the data directories and backups of each release, which are in `tests/releases/VERSION`.
+//!
+//! Each has a snapshot and later entries. This command replaces those of the current version:
+//!
+//! ```text
+//! WRITE_RELEASE=1 cargo test --test e2e releases::
+//! ```
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use raft_net_tcp::{Application, BlockFiles, Group, GroupId, Host, Options, Raft};
+use rustix::process::Signal;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::support::{Cluster, DEADLINE, run_program, wait_until};
+
+#[test]
+fn the_store_opens_the_directory_and_the_backup_of_each_release() {
+    if let Some(fixture) = fixture_to_write("store") {
+        write_store(&fixture);
+    }
+    for fixture in fixtures("store") {
+        let copied = Cluster::new(1);
+        copy_directory(&fixture.join("data"), &copied.server_dir(1));
+        check_store(copied);
+
+        let restored = Cluster::new(1);
+        run_program(restored.server_command(1).arg("--restore").arg(fixture.join("backup")), "").code(0);
+        check_store(restored);
+    }
+}
+
+#[tokio::test]
+async fn an_application_opens_the_directory_and_the_backup_of_each_release() {
+    if let Some(fixture) = fixture_to_write("application") {
+        write_application(&fixture).await;
+    }
+    for fixture in fixtures("application") {
+        let copied = tempfile::tempdir().unwrap();
+        copy_directory(&fixture.join("data"), copied.path());
+        check_application(copied.path()).await;
+
+        let restored = tempfile::tempdir().unwrap();
+        let mut options = options(restored.path());
+        options.raft.group = GROUP;
+        options.restore(&fixture.join("backup"), Seats::default(), &[]).await.unwrap();
+        check_application(restored.path()).await;
+    }
+}
+
+fn write_store(fixture: &Path) {
+    let mut cluster = Cluster::start(1);
+    let lease = cluster.client(1, &["lease", "grant", "1h"]).ok();
+    cluster.client(1, &["put", "'leased'", "1", "--lease", lease["result"].as_str().unwrap()]).ok();
+    cluster.script(1, &[], BEFORE_SNAPSHOT).code(0);
+    wait_until("a snapshot", || {
+        let mut files = fs::read_dir(cluster.server_dir(1)).unwrap();
+        files.any(|file| file.unwrap().file_name().to_string_lossy().starts_with("snapshot-"))
+    });
+    cluster.script(1, &[], AFTER_SNAPSHOT).code(0);
+    cluster.client(1, &[LOGIN, "backup", fixture.join("backup").to_str().unwrap()]).ok();
+    // A shutdown records the digest of the state, which each later release must reproduce.
+    cluster.server(1).signal(Signal::TERM);
+    assert!(cluster.wait_for_exit(1).success());
+    copy_directory(&cluster.server_dir(1), &fixture.join("data"));
+}
+
+fn check_store(mut cluster: Cluster) {
+    cluster.start_all();
+    let script = "get 'leased'\nget 'literal'\nget b'expiring'\nget 'changed'\nscan --count\n";
+    let lines = cluster.script(1, &[LOGIN], script).code(0).lines();
+    let results: Vec<_> = lines.iter().map(|line| &line["result"]).collect();
+    assert_eq!(json!(results), json!(["1", "{'a': [1.5, (2, None)]}", "b'bytes'", "3", 4]));
+    cluster.client(1, &["get", "'changed'"]).code(1).prints("permission denied");
+    cluster.client(1, &[LOGIN, "cas", "'changed'", "3", "4"]).ok();
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Seats {
+    guests: BTreeMap<u32, String>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum SeatCommand {
+    Book { seat: u32, guest: String },
+    Cancel(u32),
+}
+
+impl Application for Seats {
+    type Command = SeatCommand;
+    type Reply = Option<String>;
+
+    fn apply(&mut self, command: SeatCommand) -> Option<String> {
+        match command {
+            SeatCommand::Book { seat, guest } => self.guests.insert(seat, guest),
+            SeatCommand::Cancel(seat) => self.guests.remove(&seat),
+        }
+    }
+}
+
+async fn write_application(fixture: &Path) {
+    let dir = tempfile::tempdir().unwrap();
+    let (host, raft) = open_group(dir.path()).await;
+    raft.write(SeatCommand::Book { seat: 1, guest: "Ada".into() }).await.unwrap();
+    raft.snapshot().await.unwrap();
+    raft.write(SeatCommand::Book { seat: 2, guest: "Bob".into() }).await.unwrap();
+    raft.backup(&fixture.join("backup")).await.unwrap();
+    host.shutdown().await.unwrap();
+    copy_directory(dir.path(), &fixture.join("data"));
+}
+
+async fn check_application(dir: &Path) {
+    let (host, raft) = open_group(dir).await;
+    for (seat, guest) in [(1, "Ada"), (2, "Bob")] {
+        assert_eq!(raft.write(SeatCommand::Cancel(seat)).await.unwrap().as_deref(), Some(guest));
+    }
+    host.shutdown().await.unwrap();
+}
+
+async fn open_group(dir: &Path) -> (Host<BlockFiles>, Raft<Seats>) {
+    let host = raft_net_tcp::host(options(dir)).await.unwrap();
+    let raft = host.open(Group::new(GROUP, [1]), Seats::default()).await.unwrap();
+    (host, raft.with_timeout(DEADLINE))
+}
+
+fn options(dir: &Path) -> Options {
+    Options::new(1, [(1, "127.0.0.1:0")], dir)
+}
+
+/// The directory with this name in each release.
+fn fixtures(name: &str) -> impl Iterator<Item = PathBuf> {
+    let releases = fs::read_dir(RELEASES).unwrap().map(|release| release.unwrap().path());
+    releases.filter(|release| release.is_dir()).map(move |release| release.join(name))
+}
+
+/// With `WRITE_RELEASE`, empties the directory of the current version, and returns it.
+fn fixture_to_write(name: &str) -> Option<PathBuf> {
+    std::env::var_os("WRITE_RELEASE")?;
+    let fixture = Path::new(RELEASES).join(env!("CARGO_PKG_VERSION")).join(name);
+    if fixture.exists() {
+        fs::remove_dir_all(&fixture).unwrap();
+    }
+    fs::create_dir_all(&fixture).unwrap();
+    Some(fixture)
+}
+
+fn copy_directory(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let target = to.join(entry.file_name());
+        if entry.path().is_dir() {
+            copy_directory(&entry.path(), &target);
+        } else {
+            fs::write(target, fs::read(entry.path()).unwrap()).unwrap();
+        }
+    }
+}
+
+const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases");
+const GROUP: GroupId = GroupId(7);
+const LOGIN: &str = "--user=root:example";
+
+const BEFORE_SNAPSHOT: &str = "\
+put 'literal' {'a': [1.5, (2, None)]}
+put b'expiring' b'bytes' --ttl 100years
+put 'changed' 1
+put 'changed' 2
+put 'deleted' 1
+user add root 'example'
+user grant root root
+snapshot
+";
+
+const AFTER_SNAPSHOT: &str = "\
+txn if 'changed' == 2 then put 'changed' 3; del 'deleted'
+auth enable
+";
