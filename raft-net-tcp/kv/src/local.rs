@@ -10,10 +10,11 @@ use raft_net_tcp::{Error, Inbox, Rejection};
 use raft_typed::codec;
 use raft_typed::session::{DIRECT_PREFIX, Sessions};
 
+use dispatch::DispatchTask;
 use login::HashQueue;
 use strangers::StrangerFilter;
-use watchers::DispatchTask;
 
+mod dispatch;
 pub(crate) mod history_limit;
 pub(crate) mod login;
 #[cfg(any(feature = "etcd", feature = "redis"))]
