@@ -1,113 +1,64 @@
-//! The service Lease. A renewal is an entry in the log, so a deposed leader cannot renew or expire a lease.
+//! The service Lease. A lease deletes its keys unless a client renews it (`lease/keep_alive.rs`) within its *TTL*, the time to live. The
+//! messages give that time in seconds.
+//!
+//! A call that reads begins with one linearizable read. It then reads pages from the local state, which is at least as new, and lets
+//! other clients run between them.
 
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use futures_util::stream::{FuturesOrdered, StreamExt as _};
 use raft_kv::store::{
-    KvQuery, Lease, LeaseId, Operation, OperationOutcome, Outcomes, PAGE_ITEMS_MAX, QueryReply, StoreError,
+    KeyRange, KvQuery, Lease, LeaseId, Operation, OperationOutcome, Outcomes, PAGE_ITEMS_MAX, QueryReply,
 };
-use tokio::task::{JoinSet, yield_now};
+use tokio::task::yield_now;
 use tonic::{Code, Status};
 
-use super::call::Call;
 use super::kv::{key_bytes, key_prefix, lease_id, signed, unsigned};
 use super::messages::{
     HeaderResponse, LeaseGrantRequest, LeaseLeasesResponse, LeaseRef, LeaseResponse, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
 };
 use super::{Handler, error};
-use crate::local::{Consistency, LocalError, unexpected_reply};
+use crate::local::{Consistency, unexpected_reply};
+
+mod keep_alive;
 
 impl Handler {
-    pub(super) async fn grant(
-        &self,
-        LeaseGrantRequest { ttl, id }: LeaseGrantRequest,
-    ) -> Result<LeaseResponse, Status> {
-        if ttl > TTL_SECONDS_MAX {
+    /// Creates a lease. With the id 0, the store chooses one.
+    pub(super) async fn grant(&self, request: LeaseGrantRequest) -> Result<LeaseResponse, Status> {
+        if request.ttl > TTL_SECONDS_MAX {
             return Err(error::etcd(Code::OutOfRange, "too large lease TTL"));
         }
-        let (id, ttl) = ((id != 0).then(|| lease_id(id)), Duration::from_secs(unsigned(ttl)).max(TTL_MIN));
-        self.lease_response(self.write(Operation::GrantLease { id, ttl }.into()).await?)
+        let id = (request.id != 0).then(|| lease_id(request.id));
+        let ttl = Duration::from_secs(unsigned(request.ttl)).max(TTL_MIN);
+        let outcomes = self.write(Operation::GrantLease { id, ttl }.into()).await?;
+        self.lease_response(outcomes)
     }
 
+    /// Deletes a lease and its keys.
     pub(super) async fn revoke(&self, request: LeaseRef) -> Result<HeaderResponse, Status> {
-        Ok(HeaderResponse {
-            header: self.header(self.apply(Operation::RevokeLease { id: lease_id(request.id) }).await?),
-        })
+        let revision = self.apply(Operation::RevokeLease { id: lease_id(request.id) }).await?;
+        Ok(HeaderResponse { header: self.header(revision) })
     }
 
-    /// A client renews all its leases on one stream, so the renewals must not wait for each other.
-    pub(super) async fn keep_alive(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
-        output.begin_stream()?;
-        input.read_ahead();
-        let mut stop = self.server.store.inbox.stop_guard();
-        let mut result = Ok(());
-        let (mut renewals, mut has_requests) = (FuturesOrdered::new(), true);
-        while has_requests || !renewals.is_empty() {
-            tokio::select! {
-                request = input.next(), if has_requests && renewals.len() < RENEWALS_MAX => match request? {
-                    Some(LeaseRef { id }) => renewals.push_back(self.renew(id)),
-                    None => has_requests = false,
-                },
-                Some(response) = renewals.next() => output.send([self.with_header(response?).await?], &self.memory).await?,
-                // The client must turn to another server before its leases expire there.
-                () = self.server.cluster.leader_lost(), if !renewals.is_empty() => return Err(error::timed_out()),
-                () = stop.requested(), if has_requests => (has_requests, result) = (false, Err(error::stopped())),
-                cancelled = output.cancelled() => return Err(cancelled),
-            }
-        }
-        result
-    }
-
-    async fn renew(&self, id: i64) -> Result<LeaseResponse, Status> {
-        let memory = self.memory.connection.reservation();
-        memory.grow(RENEWAL_BYTES)?;
-        let operation = Operation::RenewLease { id: lease_id(id) };
-        // The write may have to read the users first, so it needs a task: see `with_header`.
-        let mut write = JoinSet::new();
-        write.spawn_local(self.store.write_for(memory.connection.id, (&operation).into()));
-        match write.join_next().await.and_then(Result::ok).ok_or_else(error::stopped)? {
-            Err(LocalError::Store(StoreError::LeaseNotFound(_))) => Ok(LeaseResponse { header: None, id, ttl: 0 }),
-            outcome => self.lease_response(outcome?),
-        }
-    }
-
-    /// A renewal must not read the revision itself: it is not polled while the client is slow, and would block other reads.
-    async fn with_header(&self, mut response: LeaseResponse) -> Result<LeaseResponse, Status> {
-        if response.header.is_none() {
-            response.header = self.header(self.server.store.status(Consistency::Local).await?.revision);
-        }
-        Ok(response)
-    }
-
+    /// Returns the remaining time of a lease, and its keys if they are requested. A missing lease has the TTL -1.
     pub(super) async fn time_to_live(
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Status> {
-        let (store, visible) = (&self.store, key_prefix(b""));
-        let status = store.status(Consistency::Linearizable).await?;
+        let status = self.store.status(Consistency::Linearizable).await?;
         let header = self.header(status.revision);
-        let mut response = LeaseTimeToLiveResponse { header, id: request.id, ..Default::default() };
-        let mut keys_from = request.keys.then(|| visible.start.clone());
-        loop {
-            let query = KvQuery::Lease { id: lease_id(request.id), keys_from };
-            let QueryReply::Lease(page) = store.query(&query, Consistency::Local).await? else {
-                return Err(unexpected_reply().into());
-            };
-            let Some(Lease { ttl, deadline, .. }) = page.lease else {
-                return Ok(LeaseTimeToLiveResponse { ttl: -1, granted_ttl: 0, keys: Vec::new(), ..response });
-            };
-            let remaining = status.remaining(deadline, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
-            (response.ttl, response.granted_ttl) = (signed(remaining.min(ttl).as_secs()), signed(ttl.as_secs()));
-            self.memory.grow(page.keys.iter().map(|key| key.len() + size_of::<Bytes>()).sum())?;
-            response.keys.extend(page.keys.iter().filter(|key| visible.contains(key)).map(key_bytes));
-            let Some(last) = page.keys.last().filter(|_| page.more) else { return Ok(response) };
-            keys_from = Some([&last[..], &[0]].concat().into());
-            yield_now().await;
-        }
+        let id = request.id;
+        let Some((lease, keys)) = self.read_lease(&request).await? else {
+            return Ok(LeaseTimeToLiveResponse { header, id, ttl: -1, granted_ttl: 0, keys: Vec::new() });
+        };
+        let unix = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let remaining = status.remaining(lease.deadline, unix).min(lease.ttl);
+        let ttl = signed(remaining.as_secs());
+        Ok(LeaseTimeToLiveResponse { header, id, ttl, granted_ttl: signed(lease.ttl.as_secs()), keys })
     }
 
+    /// Lists the ids of all leases.
     pub(super) async fn leases(&self, (): ()) -> Result<LeaseLeasesResponse, Status> {
         let store = &self.store;
         let header = self.header(store.status(Consistency::Linearizable).await?.revision);
@@ -118,6 +69,7 @@ impl Handler {
             };
             self.memory.grow(page.len() * size_of::<LeaseRef>())?;
             leases.extend(page.iter().map(|lease| LeaseRef { id: lease.id.0.cast_signed() }));
+            // Only a full page is followed by another one.
             let Some(last) = page.get(PAGE_ITEMS_MAX as usize - 1) else {
                 return Ok(LeaseLeasesResponse { header, leases });
             };
@@ -126,6 +78,29 @@ impl Handler {
         }
     }
 
+    /// Returns the lease with the requested keys, or `None` if it does not exist, or ends between two pages.
+    async fn read_lease(&self, request: &LeaseTimeToLiveRequest) -> Result<Option<(Lease, Vec<Bytes>)>, Status> {
+        // Our own client may attach keys of other types than bytes, which this port does not show.
+        let visible = key_prefix(b"");
+        let mut keys = Vec::new();
+        let mut keys_from = request.keys.then(|| visible.start.clone());
+        loop {
+            let query = KvQuery::Lease { id: lease_id(request.id), keys_from };
+            let QueryReply::Lease(page) = self.store.query(&query, Consistency::Local).await? else {
+                return Err(unexpected_reply().into());
+            };
+            let Some(lease) = page.lease else { return Ok(None) };
+            self.memory.grow(page.keys.iter().map(|key| key.len() + size_of::<Bytes>()).sum())?;
+            keys.extend(page.keys.iter().filter(|key| visible.contains(key)).map(key_bytes));
+            match page.keys.last() {
+                Some(last) if page.more => keys_from = Some(KeyRange::ALL.after(last).start),
+                _ => return Ok(Some((lease, keys))),
+            }
+            yield_now().await;
+        }
+    }
+
+    /// The response to a grant or a renewal.
     fn lease_response(&self, outcomes: Outcomes) -> Result<LeaseResponse, Status> {
         let [OperationOutcome::Lease { lease, revision }] = outcomes[..] else { return Err(unexpected_reply().into()) };
         Ok(LeaseResponse {
@@ -136,10 +111,8 @@ impl Handler {
     }
 }
 
-/// Both are those of etcd.
+/// A shorter TTL is raised to this one, as in etcd.
 const TTL_MIN: Duration = Duration::from_secs(2);
-const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
-/// The renewals in progress per stream, and the memory of each.
-const RENEWALS_MAX: usize = 256;
-const RENEWAL_BYTES: usize = 1 << 10;
+/// A longer TTL is refused, as in etcd.
+const TTL_SECONDS_MAX: i64 = 9_000_000_000;

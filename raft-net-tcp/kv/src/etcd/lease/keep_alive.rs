@@ -1,0 +1,86 @@
+//! The stream on which a client renews its leases. A renewal is an entry in the log, so a deposed leader cannot renew a lease.
+//!
+//! A client uses one stream for all its leases. So the renewals run concurrently, and their responses keep the order of the requests.
+//!
+//! While the stream waits for a slow client, it does not poll its renewals. A read of the store that is not polled blocks the reads
+//! of other clients. So the future of a renewal must not read the store itself.
+
+use futures_util::stream::{FuturesOrdered, StreamExt as _};
+use raft_kv::store::{Operation, StoreError};
+use tokio::task::JoinSet;
+use tonic::Status;
+
+use crate::etcd::call::Call;
+use crate::etcd::kv::lease_id;
+use crate::etcd::messages::{LeaseRef, LeaseResponse};
+use crate::etcd::{Handler, error};
+use crate::local::{Consistency, LocalError};
+
+impl Handler {
+    /// Serves one stream. When the client ends its requests or the server stops, the renewals in progress are still answered.
+    pub(in crate::etcd) async fn keep_alive(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
+        output.begin_stream()?;
+        input.read_ahead();
+        let mut stop = self.server.store.inbox.stop_guard();
+        let mut renewals = FuturesOrdered::new();
+        let mut accepts_requests = true;
+        let mut result = Ok(());
+        while accepts_requests || !renewals.is_empty() {
+            tokio::select! {
+                request = input.next(), if accepts_requests && renewals.len() < RENEWALS_MAX => match request? {
+                    Some(LeaseRef { id }) => renewals.push_back(self.renew(id)),
+                    None => accepts_requests = false,
+                },
+                Some(renewal) = renewals.next() => {
+                    let response = self.renewal_response(renewal?).await?;
+                    output.send([response], &self.memory).await?;
+                }
+                // The client must turn to another server before its leases expire there.
+                () = self.server.cluster.leader_lost(), if !renewals.is_empty() => return Err(error::timed_out()),
+                () = stop.requested(), if accepts_requests => {
+                    accepts_requests = false;
+                    result = Err(error::stopped());
+                }
+                cancelled = output.cancelled() => return Err(cancelled),
+            }
+        }
+        result
+    }
+
+    async fn renew(&self, id: i64) -> Result<Renewal, Status> {
+        let memory = self.memory.connection.reservation();
+        memory.grow(RENEWAL_BYTES)?;
+        let operation = Operation::RenewLease { id: lease_id(id) };
+        // The write may read the users first, so it runs in a task of its own. Dropping the set aborts it.
+        let mut task = JoinSet::new();
+        task.spawn_local(self.store.write_for(memory.connection.id, (&operation).into()));
+        let Some(Ok(written)) = task.join_next().await else { return Err(error::stopped()) };
+        match written {
+            Ok(outcomes) => self.lease_response(outcomes).map(Renewal::Renewed),
+            Err(LocalError::Store(StoreError::LeaseNotFound(_))) => Ok(Renewal::NotFound { id }),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn renewal_response(&self, renewal: Renewal) -> Result<LeaseResponse, Status> {
+        match renewal {
+            Renewal::Renewed(response) => Ok(response),
+            // etcd reports this with the TTL 0, because an error would end the stream of the other leases.
+            Renewal::NotFound { id } => {
+                let revision = self.server.store.status(Consistency::Local).await?.revision;
+                Ok(LeaseResponse { header: self.header(revision), id, ttl: 0 })
+            }
+        }
+    }
+}
+
+enum Renewal {
+    Renewed(LeaseResponse),
+    NotFound { id: i64 },
+}
+
+/// The maximum number of renewals in progress per stream.
+const RENEWALS_MAX: usize = 256;
+
+/// The memory that the connection counts for each of them.
+const RENEWAL_BYTES: usize = 1 << 10;
