@@ -218,7 +218,7 @@ pub mod status {
     pub use crate::node::status::{MemberRole, MemberStatus, SnapshotProgress, Status};
     pub use crate::types::action::{ReadKind, RoleName};
     pub use crate::types::entry::skip::Skipped;
-    pub use crate::types::notice::{Notice, Severity};
+    pub use crate::types::notice::{Notice, Severity, StepDownReason};
     pub use crate::types::readiness::Readiness;
     pub use crate::types::version::PendingUpgrade;
 }

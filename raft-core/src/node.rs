@@ -302,8 +302,8 @@ impl<S: Storage> Node<S> {
         if !matches!(self.role, Role::Leader(_)) {
             return self.tick_election();
         }
-        if self.must_step_down() {
-            self.become_follower(self.current_term, None);
+        if let Some(reason) = self.reason_to_step_down() {
+            self.step_down(self.current_term, reason);
         } else {
             self.tick_transfer();
             self.tick_heartbeat();

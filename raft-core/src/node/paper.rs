@@ -142,7 +142,7 @@
 //!
 //! * Before a server begins a term, it asks whether it could win (`start_pre_vote`). That is why server 1 returned
 //!   without a higher term, and caused no election.
-//! * A leader that no majority responds to steps down (`must_step_down`).
+//! * A leader that no majority responds to steps down (`reason_to_step_down`).
 //! * A heartbeat is a message of its own, not an append without entries (`on_heartbeat`).
 
 pub(crate) mod election;

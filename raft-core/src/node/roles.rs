@@ -10,6 +10,7 @@ use crate::node::state::role::{Leader, Role, Votes};
 use crate::traits::storage::Storage;
 use crate::types::action::Action;
 use crate::types::error::{Fault, PeerFault, Refusal};
+use crate::types::notice::{Notice, StepDownReason};
 use crate::types::{Entry, NodeId, Payload, Term};
 
 impl<S: Storage> Node<S> {
@@ -29,6 +30,14 @@ impl<S: Storage> Node<S> {
             let reason = Refusal::LeadershipLost;
             self.actions.extend(deposed.reads.into_reads().map(|read| Action::ReadFailed { read, reason }));
         }
+    }
+
+    /// Becomes a follower of nobody yet. A leader reports the reason.
+    pub(super) fn step_down(&mut self, term: Term, reason: StepDownReason) {
+        if matches!(self.role, Role::Leader(_)) {
+            self.notify(Notice::SteppedDown(reason));
+        }
+        self.become_follower(term, None);
     }
 
     /// Follows the sender of a leader's message of the current term (Candidates 3, Figure 2). If this term already has

@@ -23,6 +23,8 @@ pub enum Notice {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
+    /// This server no longer leads, for this reason. [`RoleChanged`](Self::RoleChanged) follows.
+    SteppedDown(StepDownReason),
     /// The membership change is in the log, and in effect.
     MembershipAppended {
         /// The index of its entry.
@@ -174,6 +176,24 @@ pub enum Notice {
     },
 }
 
+/// Why a leader has become a follower.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StepDownReason {
+    /// No quorum has responded for an election timeout (fault E9).
+    NoQuorum,
+    /// Its disk has completed no write for at least an election timeout (fault E14).
+    DiskStalled,
+    /// A peer has sent a higher term (§5.1), as it also does after a leadership transfer.
+    HigherTerm {
+        /// The peer.
+        peer: NodeId,
+    },
+    /// It is no longer a voter, and no voter has taken over in time (§6).
+    NoVoter,
+    /// It was creating a cluster, but the others have begun another lineage (fault M12).
+    OtherLineage,
+}
+
 /// The level at which to log a [`Notice`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
@@ -218,6 +238,7 @@ impl fmt::Display for Notice {
                 write!(f, "{role} in term {term}, the leader is server {leader}")
             }
             Self::RoleChanged { role, term, leader: None } => write!(f, "{role} in term {term}, no leader known"),
+            Self::SteppedDown(reason) => write!(f, "stepping down: {reason}"),
             Self::PeerDiverged { peer, index } => write!(
                 f,
                 "the logs of this server and server {peer} differ at entry {index}: one of them is damaged. Stop each \
@@ -304,6 +325,18 @@ impl fmt::Display for Notice {
             Self::Rejoined => f.write_str("member of the cluster again"),
             Self::Activating { version } => write!(f, "activating version {version}: older releases can no longer run"),
             Self::Halted(fault) => write!(f, "halted: {fault}"),
+        }
+    }
+}
+
+impl fmt::Display for StepDownReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoQuorum => f.write_str("no majority has responded within the election timeout"),
+            Self::DiskStalled => f.write_str("the disk has completed no write within the election timeout"),
+            Self::HigherTerm { peer } => write!(f, "server {peer} has a higher term"),
+            Self::NoVoter => f.write_str("this server is no longer a voter"),
+            Self::OtherLineage => f.write_str("another server has created the cluster"),
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::traits::storage::Storage;
 use crate::types::NodeId;
 use crate::types::error::Refusal;
 use crate::types::message::Body;
-use crate::types::notice::Notice;
+use crate::types::notice::{Notice, StepDownReason};
 
 impl<S: Storage> Node<S> {
     pub(in crate::node) fn on_transfer_leadership(&mut self, target: NodeId) {
@@ -89,7 +89,7 @@ impl<S: Storage> Node<S> {
         self.notify(Notice::TransferAborted { target });
         if !self.configurations.current().is_voter(self.config.id) {
             // A removed leader cannot continue to lead.
-            self.become_follower(self.current_term, None);
+            self.step_down(self.current_term, StepDownReason::NoVoter);
         }
     }
 

@@ -34,6 +34,7 @@ use crate::types::LineageId;
 use crate::types::action::WriteOp;
 use crate::types::error::StorageError;
 use crate::types::message::{Body, Message};
+use crate::types::notice::StepDownReason;
 
 impl<S: Storage> Node<S> {
     /// The leader of a new cluster fixes the id as soon as the provisional one is committed.
@@ -78,7 +79,7 @@ impl<S: Storage> Node<S> {
         }
         if provisional != Some(message.lineage) {
             mark!(LineageAdopted);
-            self.become_follower(self.current_term, None);
+            self.step_down(self.current_term, StepDownReason::OtherLineage);
         }
         self.persist_lineage(message.lineage);
         Ok(())

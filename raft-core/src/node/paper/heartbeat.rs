@@ -15,21 +15,22 @@ use crate::traits::storage::Storage;
 use crate::types::NodeId;
 use crate::types::error::Fault;
 use crate::types::message::{AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse};
+use crate::types::notice::StepDownReason;
 
 impl<S: Storage> Node<S> {
-    /// Whether this leader can no longer commit entries. Called once per tick.
-    pub(crate) fn must_step_down(&self) -> bool {
+    /// `Some` if this leader can no longer commit entries. Called once per tick.
+    pub(crate) fn reason_to_step_down(&self) -> Option<StepDownReason> {
         let timeout = self.config.election_timeout_ticks;
         let has_committed_all = self.log.commit_index() == self.log.last().index;
         if self.disk.is_stalled(timeout) && (has_committed_all || self.disk.is_beyond_slow(timeout)) {
             mark!(DiskStallStepDown);
-            return true;
+            return Some(StepDownReason::DiskStalled);
         }
         if !self.has_active_quorum() {
             mark!(CheckQuorumStepDown);
-            return true;
+            return Some(StepDownReason::NoQuorum);
         }
-        false
+        None
     }
 
     /// Leaders 1 (Figure 2): repeat heartbeats, so that no follower starts an election.

@@ -10,6 +10,7 @@ use crate::traits::storage::Storage;
 use crate::types::message::{
     AppendEntriesResponse, Body, HeartbeatResponse, InstallSnapshotResponse, RequestVoteResponse,
 };
+use crate::types::notice::StepDownReason;
 use crate::types::{LogIndex, NodeId, Term};
 
 impl<S: Storage> Node<S> {
@@ -28,7 +29,7 @@ impl<S: Storage> Node<S> {
                 false
             }
             Ordering::Greater => {
-                self.become_follower(term, None);
+                self.step_down(term, StepDownReason::HigherTerm { peer: from });
                 true
             }
         }
