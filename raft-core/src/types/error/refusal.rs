@@ -1,0 +1,212 @@
+//! The reasons for which a server refuses a request.
+
+use alloc::string::String;
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::entry::skip::ApplyStep;
+use crate::types::readiness::Readiness;
+use crate::types::{LogIndex, NodeId};
+
+/// Why a request was refused. It had no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Refusal {
+    /// This server is not the leader.
+    #[error("{}", leader_hint(*.leader))]
+    NotLeader {
+        /// The leader, if known.
+        leader: Option<NodeId>,
+    },
+    /// The leader lost its leadership.
+    #[error("the leader lost its leadership: send the request again")]
+    LeadershipLost,
+    /// Leadership is being transferred.
+    #[error("leadership is being transferred to server {target}: send the request there")]
+    TransferInProgress {
+        /// The next leader.
+        target: NodeId,
+    },
+    /// Another membership change has not finished.
+    #[error("another membership change is in progress: retry when it is committed")]
+    ChangeInProgress,
+    /// The leader has not yet committed an entry of its term.
+    #[error("the new leader has not committed an entry yet: retry")]
+    NoCommitInTerm,
+    /// The configuration has no voter.
+    #[error("a cluster needs at least one voter")]
+    EmptyVoters,
+    /// The server is not a voter.
+    #[error("server {id} is not a voter: add or promote it first")]
+    NotVoter {
+        /// The server.
+        id: NodeId,
+    },
+    /// The request changes nothing.
+    #[error("nothing to change: this is already the case")]
+    Unchanged,
+    /// The proposal has no payload.
+    #[error("the proposal is empty: it needs at least one payload")]
+    Empty,
+    /// Too many bytes are queued or uncommitted.
+    #[error("overloaded: too many pending requests; retry later")]
+    Overloaded,
+    /// The request exceeds the size limit.
+    #[error("the request is too large: the limit is {limit} bytes")]
+    TooLarge {
+        /// The limit in bytes.
+        limit: u64,
+    },
+    /// The request was cancelled before it was sent to a leader.
+    #[error("the request was cancelled before a leader received it: check that a majority is running, then retry")]
+    Cancelled,
+    /// Another snapshot is in progress.
+    #[error("another snapshot is in progress: retry when it is installed")]
+    SnapshotInProgress,
+    /// The snapshot's description matches no applied entry (fault S5).
+    #[error("the snapshot does not match the applied log: describe it at the moment when its state is captured")]
+    NotApplied,
+    /// The server has stopped.
+    #[error("this server has stopped because of a fault: use another server")]
+    Halted,
+    /// A follower could not serve the read within an election timeout.
+    #[error("this server could not serve the read in time; {}", leader_hint(*.leader))]
+    ReadTimeout {
+        /// The leader, if known.
+        leader: Option<NodeId>,
+    },
+    /// A member responds with another disk than the recorded one (fault M10).
+    #[error("server {id} has lost its disk and cannot vote: remove it, then add it again")]
+    DiskLost {
+        /// The first such member.
+        id: NodeId,
+    },
+    /// Too few of the new voters respond to commit the change.
+    #[error("server {id} does not respond, and the new voters have no majority without it: start or remove it first")]
+    VoterUnreachable {
+        /// The first voter that does not respond.
+        id: NodeId,
+    },
+    /// This server's disk is full, or no quorum has free space (faults D6, D17). Reads still work, and so do deletes while the
+    /// log has reserved space.
+    #[error("the server's disk is full, or too few others have space: delete data or free space, then retry")]
+    DiskFull,
+    /// The chunk does not continue the snapshot.
+    #[error("the chunk does not continue the current snapshot: start again with the first chunk")]
+    OutOfOrder,
+    /// The state machine cannot decode the command (fault V1).
+    #[error(
+        "the server cannot decode the command: check that the client uses the same types, and that VERSION covers it"
+    )]
+    Undecodable,
+    /// The server is not a member.
+    #[error("server {id} is not a member")]
+    NoMember {
+        /// The server.
+        id: NodeId,
+    },
+    /// Another member has the address of the server to add.
+    #[error("this is the address of server {holder}: use the address on which the new server listens")]
+    AddressTaken {
+        /// The member that has it.
+        holder: NodeId,
+    },
+    /// The leader cannot be removed while a new voter catches up.
+    #[error(
+        "the leader must remain a voter while server {id} is catching up: start server {id}, or cancel with remove {id}"
+    )]
+    PendingVoter {
+        /// The new voter.
+        id: NodeId,
+    },
+    /// No other server could take over the leadership.
+    #[error("there is no other voter to transfer the leadership to")]
+    NoOtherVoter,
+    /// The command needs a version of the state machine that is not active (fault V2).
+    #[error("the command needs version {version}, which is not active: upgrade all servers, then activate it")]
+    InactiveVersion {
+        /// The version.
+        version: u32,
+    },
+    /// A server does not support the version that is active, or that is to be activated.
+    #[error("server {id} does not support version {version}: start a release there that does")]
+    UnsupportedVersion {
+        /// The first such server.
+        id: NodeId,
+        /// The version.
+        version: u32,
+    },
+    /// The leader has not received the versions that a server supports.
+    #[error("server {id} does not respond, so it is unknown which versions it supports: start it")]
+    UnknownVersions {
+        /// The first such server.
+        id: NodeId,
+    },
+    /// The server must not be stopped now, because the other voters would not be a working quorum (fault P7).
+    #[error("the other voters have no majority without this server: {}", missing_hint(*.missing))]
+    NeededForQuorum {
+        /// The first other voter that does not respond, has not caught up, or has a full disk.
+        missing: Option<NodeId>,
+    },
+    /// No leader has reported the state of the cluster, so it is unknown whether a server may be stopped.
+    #[error("no leader has confirmed the members: check that a majority of the servers is running, with this release")]
+    HealthUnknown,
+    /// The command could cause more [work](crate::machine::CommandNeeds::work) than the limit allows (fault P6).
+    #[error("the command would keep the servers busy for too long: scan or compare less data in one command")]
+    TooMuchWork,
+    /// The state has reached the [quota](crate::replica::Limits::max_state_bytes) of a member (fault D17). Reads and deletes still work.
+    #[error("the data have reached their quota of {limit} bytes: delete data, or raise the quota on all servers")]
+    QuotaExceeded {
+        /// The quota in bytes.
+        limit: u64,
+    },
+    /// The servers had different states, and none had a majority (fault A2).
+    #[error(
+        "the servers have different states after entry {index}, and none has a majority. If some run a new release, start \
+         the previous one. Otherwise make sure that `apply` uses no clock, no random numbers and no order of a `HashMap`, \
+         and restart all servers. If they still differ, force a new cluster from one of them, or restore a backup"
+    )]
+    StatesDiffer {
+        /// The entry.
+        index: LogIndex,
+    },
+    /// The server awaits the decision of an operator after a panic (fault A5).
+    #[error("the state machine has panicked in entry {}. {}", .step.index, .step.advice())]
+    Panicked {
+        /// The call that has panicked.
+        step: ApplyStep,
+    },
+    /// An operator has skipped the command.
+    #[error("the command has panicked, and an operator has skipped it: do not send it again")]
+    Skipped,
+    /// The step was applied, has not panicked, or is a migration.
+    #[error(
+        "this step cannot be skipped: a server has applied it, or it is no command or timer at which the leader has panicked"
+    )]
+    NotSkippable,
+    /// A member may have applied the step that is to be skipped.
+    #[error(
+        "server {id} has not reported a panic at this step, and may have applied it: start it if it is down, or remove it if it \
+         is lost"
+    )]
+    NotPanicked {
+        /// The first such member.
+        id: NodeId,
+    },
+    /// This server has not been ready for some seconds, and has applied nothing in that time (fault K3).
+    #[error("{0}: use another server")]
+    Unavailable(Readiness),
+}
+
+fn missing_hint(missing: Option<NodeId>) -> String {
+    missing.map_or_else(
+        || String::from("add voters first"),
+        |id| alloc::format!("server {id} does not respond, has not caught up, or has a full disk"),
+    )
+}
+
+fn leader_hint(leader: Option<NodeId>) -> String {
+    leader.map_or_else(
+        || String::from("no leader is known: try another server, or retry later"),
+        |id| alloc::format!("server {id} is the leader: send the request there"),
+    )
+}
