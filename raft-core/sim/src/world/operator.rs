@@ -8,7 +8,8 @@ use raft_core::recovery::FormerMembership;
 use raft_core::replica::ClusterRequest;
 use raft_core::{Configuration, NodeId, StateMachine, Storage};
 
-use super::{ServerProcess, World, WorldEvent};
+use super::server::ServerProcess;
+use super::{World, WorldEvent};
 use crate::report::Failure;
 use crate::time::{Time, chance};
 use crate::trace::TraceEvent;

@@ -1,0 +1,212 @@
+//! The outputs of a server after each input: applied commands, messages, replies and notices. They are checked, and passed on.
+
+use raft_core::error::Fault as NodeFault;
+use raft_core::status::Notice;
+use raft_core::{Message, NodeId, StateMachine, Storage};
+
+use super::faults::FaultEnd;
+use super::{CLIENTS, World, WorldEvent};
+use crate::network::wire_bytes;
+use crate::oracle::AppliedBatch;
+use crate::report::Failure;
+use crate::time::Time;
+use crate::trace::TraceEvent;
+use crate::workload::Workload;
+
+impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
+    pub(super) fn after_input(&mut self, id: NodeId) -> Result<(), Failure> {
+        self.steps = self.steps.saturating_add(1);
+        if let Some(process) = self.servers.process_mut(id)
+            && process.snapshot_beyond.take_if(|beyond| process.replica.node().last_applied() > *beyond).is_some()
+        {
+            self.oracle.snapshot_requested(id);
+            process.replica.create_snapshot();
+        }
+        self.spend_command_time(id);
+        self.begin_tasks(id);
+        let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
+        self.oracle.stepped(id, &process.replica)?;
+        self.check_applied(id)?;
+        let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
+        let mut outbox = std::mem::take(process.replica.transport_mut().messages_mut());
+        let node = process.replica.node();
+        let seen = [self.now.0, u64::from(id.0), node.current_term().0, node.commit_index().0, outbox.len() as u64];
+        for word in seen {
+            self.fingerprint = (self.fingerprint ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(23);
+        }
+        for message in outbox.drain(..) {
+            self.oracle.sent(&message)?;
+            self.send(message);
+        }
+        // The outbox keeps its memory.
+        if let Some(process) = self.servers.process_mut(id) {
+            *process.replica.transport_mut().messages_mut() = outbox;
+        }
+        self.check_leases()?;
+        self.check_quota(id)?;
+        self.record_membership(id);
+        self.send_replies(id)?;
+        self.handle_notices(id)?;
+        self.begin_sync(id);
+        self.crash_at_write(id, false);
+        self.stop_if_removed(id);
+        Ok(())
+    }
+
+    /// Passes the batches and commands that a server has applied to the checks, in the order of the log.
+    fn check_applied(&mut self, id: NodeId) -> Result<(), Failure> {
+        let (batches, commands) = (self.oracle.take_batches(id), self.oracle.take_applied(id));
+        if self.is_outsider(id) {
+            return Ok(());
+        }
+        let mut commands = commands.into_iter().peekable();
+        for batch @ AppliedBatch { index, time, migrated_to } in batches {
+            if self.log_times.record(id, batch, self.fastest_clock)? {
+                self.workload.advanced(index, time, migrated_to);
+            }
+            while let Some(applied) = commands.next_if(|applied| applied.position.index == index) {
+                if let Some((tag, submitted)) =
+                    applied.tag.zip(applied.tag.and_then(|tag| self.submissions.submitted(tag)))
+                {
+                    self.submissions.applied(tag, &applied.position)?;
+                    self.log_times.record_command(index, submitted);
+                }
+                self.workload
+                    .applied(id, &applied.position, &applied.command, &applied.reply)
+                    .map_err(|what| Failure::new("exactly once", what))?;
+            }
+        }
+        commands.next().map_or(Ok(()), |applied| {
+            Err(Failure::new(
+                "log time",
+                format!("server {id} applies entry {} without its time", applied.position.index),
+            ))
+        })
+    }
+
+    fn send_replies(&mut self, id: NodeId) -> Result<(), Failure> {
+        loop {
+            let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
+            let Some(reply) = process.replica.next_reply() else { return Ok(()) };
+            if let Some(open) = process.changes.remove(&reply.request) {
+                self.check_change(id, &open, &reply.outcome)?;
+                continue;
+            }
+            if let Some(down) = process.stop_checks.remove(&reply.request) {
+                self.end_stop_check(id, &reply.outcome, down)?;
+                continue;
+            }
+            let Some(caller) = process.requests.remove(&reply.request) else {
+                let what = format!("server {id} replies to {:?}, which is not pending", reply.request);
+                return Err(Failure::new("answered once", what));
+            };
+            if let Some((tag, _)) = process.commands.remove(&reply.request) {
+                self.submissions.replied(tag, &reply.outcome)?;
+            }
+            self.oracle.replied(id, &reply.outcome)?;
+            let misfit =
+                || Failure::new("answered once", format!("server {id} sends the reply to another kind of request"));
+            let answer = |query: &_, machine: &_| self.workload.answer(id, caller.client, query, machine);
+            let outcome = process.respond(reply, answer).ok_or_else(misfit)?;
+            for at in self.hosts.network().transmit(self.now, id.0, CLIENTS.saturating_add(caller.client), 100) {
+                self.queue.push(at, WorldEvent::Reply(id, caller, Box::new(outcome.clone())));
+            }
+        }
+    }
+
+    fn handle_notices(&mut self, id: NodeId) -> Result<(), Failure> {
+        loop {
+            let Some(server) = self.servers.get_mut(id) else { return Ok(()) };
+            let (may_halt, is_altered) = (server.may_halt, server.is_altered);
+            let Some(process) = &mut server.process else { return Ok(()) };
+            let Some(notice) = process.replica.next_notice() else { break };
+            match &notice {
+                Notice::Removed => self.check_removed(id)?,
+                Notice::Rejoined => self.end_rejoin(id)?,
+                Notice::Activating { version } => {
+                    self.record(|| TraceEvent::Server { server: id, words: format!("activates version {version}") });
+                    self.check_activation(id)?;
+                }
+                Notice::Halted(fault) => {
+                    process.halted = true;
+                    let is_expected = match fault {
+                        NodeFault::Storage(_) => may_halt,
+                        NodeFault::Diverged { .. } | NodeFault::CommittedEntryLost { .. } => false,
+                        NodeFault::StateDiverged { .. } | NodeFault::StateCorrupted { .. } => is_altered,
+                        NodeFault::ReplayDiffers { .. } => is_altered || self.oracle.has_changed_apply(id),
+                        NodeFault::Database(_) => process.has_failing_database,
+                        NodeFault::Version(_) => self.upgrade_if_too_old(id),
+                        NodeFault::Unreadable(_) | NodeFault::SnapshotDigest { .. } => false,
+                        NodeFault::Panicked(_)
+                        | NodeFault::PanickedOnApplied(_)
+                        | NodeFault::SkipMissed { .. }
+                        | NodeFault::InspectionPanicked { .. } => false,
+                    };
+                    if !is_expected {
+                        let what = format!("server {id} halts: {fault}");
+                        return Err(Failure::new("halts only where its disk fails", what));
+                    }
+                    self.record(|| TraceEvent::Halted { server: id, why: fault.to_string() });
+                    self.queue.push(self.now + Time::millis(300), WorldEvent::FaultEnd(FaultEnd::Restart(id)));
+                }
+                Notice::PeerDiverged { peer, index } => {
+                    let what = format!("server {id} reports that the log of server {peer} differs at {index}");
+                    return Err(Failure::new("log matching", what));
+                }
+                // After an altered state, such a notice may also come from a server that has restarted since.
+                Notice::StateDiffers { peer, index } if !self.faults.contains_key("altered state") => {
+                    let what = format!("server {id} reports that the state of server {peer} differs after {index}");
+                    return Err(Failure::new("equal states", what));
+                }
+                Notice::Dispute { index } if !self.faults.contains_key("altered state") => {
+                    return Err(Failure::new("equal states", format!("server {id} has a dispute about entry {index}")));
+                }
+                Notice::RoleChanged { .. } => {}
+                notice => self.record(|| TraceEvent::Server { server: id, words: format!("{notice:?}") }),
+            }
+        }
+        self.record_state(id);
+        Ok(())
+    }
+
+    pub(super) fn record_state(&mut self, id: NodeId) {
+        let (Some(_), Some(process)) = (&self.trace, self.servers.process_mut(id)) else { return };
+        let node = process.replica.node();
+        let (role, term, committed) = (node.role(), node.current_term(), node.commit_index().0);
+        let role_changed = std::mem::replace(&mut process.role, (role, term)) != (role, term);
+        let has_committed = std::mem::replace(&mut process.committed, committed) < committed;
+        if role_changed {
+            self.record(|| TraceEvent::Role { server: id, role, term });
+        }
+        if has_committed {
+            self.record(|| TraceEvent::Committed { server: id, index: committed });
+        }
+    }
+
+    pub(super) fn send(&mut self, message: Message) {
+        self.messages = self.messages.saturating_add(1);
+        let (number, from, to, term) = (self.messages, message.from, message.to, message.term);
+        self.record(|| TraceEvent::Sent { message: number, from, to, term, words: message.body.to_string() });
+        self.transmit(number, Box::new(message));
+    }
+
+    pub(super) fn transmit(&mut self, number: u64, message: Box<Message>) {
+        let (from, to) = (message.from.0, message.to.0);
+        if self.hosts.network().is_clogged(from, to) {
+            self.clogged.push((number, message));
+            return;
+        }
+        let arrivals = self.hosts.network().transmit_message(self.now, &message);
+        if let Some(end) = arrivals.first().filter(|_| self.plan.shape.network.is_stream) {
+            let tick = self.plan.shape.tick;
+            for before in 1..=self.hosts.network().time_for(wire_bytes(&message)).0 / tick.0.max(1) {
+                self.queue.push(*end - tick.times(before), WorldEvent::Receiving(message.from, message.to));
+            }
+        }
+        match arrivals.as_slice() {
+            [] => self.record(|| TraceEvent::Lost { message: number }),
+            [at] => self.queue.push(*at, WorldEvent::Message(number, message)),
+            times => times.iter().for_each(|at| self.queue.push(*at, WorldEvent::Message(number, message.clone()))),
+        }
+    }
+}
