@@ -15,7 +15,7 @@ use raft_core::NodeId;
 use tokio::io::{copy, split};
 use tokio::time::sleep;
 
-use super::clients::Usage;
+use super::open_clients::Usage;
 use super::{GroupEndpoint, Link, lock};
 use crate::address::connect_tcp;
 use crate::client::deadline_after;
