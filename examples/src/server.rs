@@ -1,7 +1,6 @@
 //! `server <id>`: runs one server of a cluster. Commands on its standard input show its state and make it fail.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -22,10 +21,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
-use tracing::{Event, Instrument as _, Subscriber, error, info, info_span, warn};
-use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFields};
-use tracing_subscriber::registry::{LookupSpan, Scope};
+use tracing::{Instrument as _, error, info, info_span, warn};
 
 use crate::common::options::{SharedArgs, TlsArgs, etcd_port, host_and_port};
 use crate::common::terminal::print_line;
@@ -33,9 +29,12 @@ use crate::common::terminal::print_line;
 pub mod certs;
 mod client_ports;
 mod commands;
+mod logging;
 mod memory;
 pub mod monitoring;
 mod restore;
+
+use logging::LogStyle;
 
 /// Run one server of a cluster. It reads commands from standard input: type help.
 #[derive(Clone, Debug, clap::Parser)]
@@ -142,13 +141,6 @@ pub struct ServerArgs {
     pub(crate) is_in_demo: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum LogStyle {
-    Short,
-    Full,
-    Json,
-}
-
 const ADD_OTHERS: &str = "Then start the other servers with --join and empty directories, and add them in a client";
 
 /// With a longer delay, clients would time out.
@@ -176,14 +168,7 @@ impl Server {
 /// Runs a server until it receives SIGINT, SIGTERM or the command `exit`, or fails.
 #[must_use]
 pub fn main(args: &ServerArgs) -> ExitCode {
-    // A thread of its own writes the log, so that a suspended terminal (Ctrl-S) or a full pipe cannot block the server.
-    let (writer, _flush_at_the_end) = tracing_appender::non_blocking(std::io::stderr());
-    let log = tracing_subscriber::fmt().with_writer(writer);
-    match args.log {
-        LogStyle::Short => log.event_format(ShortFormat).init(),
-        LogStyle::Full => log.with_ansi(false).init(),
-        LogStyle::Json => log.json().init(),
-    }
+    let _flush_at_the_end = logging::start(args.log);
     match run(args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -401,25 +386,6 @@ fn reload_on_hangup(options: TcpOptions) -> impl Future<Output = ()> {
                 }
             }
         }
-    }
-}
-
-/// Prints an event as `server 1: leader of term 3`.
-struct ShortFormat;
-
-impl<S, N> FormatEvent<S, N> for ShortFormat
-where
-    S: Subscriber + for<'a> LookupSpan<'a>,
-    N: for<'a> FormatFields<'a> + 'static,
-{
-    fn format_event(&self, context: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
-        for span in context.event_scope().into_iter().flat_map(Scope::from_root) {
-            if let Some(fields) = span.extensions().get::<FormattedFields<N>>() {
-                write!(writer, "{} {fields}: ", span.name())?;
-            }
-        }
-        context.format_fields(writer.by_ref(), event)?;
-        writeln!(writer)
     }
 }
 
