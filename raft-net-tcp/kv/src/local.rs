@@ -177,7 +177,8 @@ pub(crate) fn invalid(what: &str) -> LocalError {
     Error::from(Rejection::Invalid { what: what.into() }).into()
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+/// No code panics while it holds one of these locks.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -12,6 +12,8 @@ use raft_core::error::StorageError;
 use raft_kv::BlockLog;
 use raft_kv::log::{DiskError, FileDisk, ScrubOutcome, scrub};
 use tracing::{error, warn};
+
+use crate::server::lock;
 
 /// Its thread runs while any group is open.
 #[derive(Debug, Default)]
@@ -122,11 +124,6 @@ impl Drop for GroupScrub {
         self.directory.is_closed.store(true, SeqCst);
         self.scrubber.changed.notify_one();
     }
-}
-
-/// No code panics while it holds one of these locks.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A file that cannot be read in two consecutive passes counts as damaged; `unreadable` is the file of the previous

@@ -8,13 +8,14 @@
 //! was rewritten.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use raft_core::{LogIndex, NodeId};
 use raft_kv::proof::{ChainHead, NoProof, ProofError};
 use raft_net_tcp::{ClientError, ServerCheck};
 use raft_typed::codec;
 
+use crate::local::lock;
 use crate::native::error::{KvError, RewrittenChain, VerifyError};
 use crate::native::proofs::{ProofRequest, ProofResponse};
 
@@ -111,9 +112,4 @@ fn verify(
 pub(crate) fn missing_proof(server: NodeId, response: ProofResponse) -> VerifyError {
     let reason = if let ProofResponse::NoProof(reason) = response { reason } else { NoProof::NotServed };
     VerifyError::ProofUnavailable { server, reason }
-}
-
-/// No code panics while it holds one of these locks.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
