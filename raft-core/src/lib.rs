@@ -178,7 +178,7 @@ pub use types::{Digest, Entry, GroupId, LogIndex, NodeId, Payload, Term};
 pub mod config {
     pub use crate::types::config::LeaderLease;
     pub use crate::types::event::MembershipChange;
-    pub use crate::types::quorum::{Member, VoteResult};
+    pub use crate::types::quorum::Member;
     pub use crate::types::settings::SharedSettings;
 }
 

@@ -1,8 +1,8 @@
 //! The oracle checks the invariants of Raft on the whole cluster, after every input of every server.
 //!
-//! It does not rely on what a server claims. A wrapper around the storage ([`WatchedStorage`]) reports each write when
+//! It does not rely on what a server claims. A wrapper around the storage (`WatchedStorage`) reports each write when
 //! it begins and when it is durable. From these reports the oracle rebuilds the log, the term and the vote of every
-//! server. A wrapper around the state machine ([`WatchedMachine`]) reports each command that is applied.
+//! server. A wrapper around the state machine (`WatchedMachine`) reports each command that is applied.
 //!
 //! | | invariant | check |
 //! |---|---|---|
@@ -18,10 +18,10 @@
 //! | 10 | configurations | A log has at most one uncommitted configuration. Consecutive configurations have overlapping quorums. |
 //! | 11 | durable responses | A response to a client names a committed entry that is on disk. |
 //! | 12 | equal states | Servers have equal state digests at every 64th entry and in snapshots, and equal states at the end. A server whose state differs from the majority's, or whose replay differs from a recorded digest, stops. No server answers during a dispute. |
-//! | 13, 14 | exactly once, linearizable | The workload checks these ([`take_applied`](Oracle::take_applied)). |
+//! | 13, 14 | exactly once, linearizable | The workload checks these (`take_applied`). |
 //! | 15 | budgets | Queues and uncommitted entries stay within their limits. A server without free space appends no commands. The state exceeds its quota by at most a 32nd per start of a server (`world/quota.rs`). |
 //! | 16 | nothing is sent too early | Terms, votes, acknowledgements and responses leave a server only when they are durable. |
-//! | 17 | recovery | When all faults have ended, the servers become equal and idle ([`settled`](Oracle::settled)). |
+//! | 17 | recovery | When all faults have ended, the servers become equal and idle (`settled`). |
 //! | 18 | one lineage | A message from another lineage changes no server with data. An empty server that has reached one with data creates no cluster. |
 //! | 19 | acknowledged writes stay | An acknowledged write remains on every disk that had it, until the operator erases the disk. |
 //! | 20 | writes apply once and in order | A submitted command applies at most once: never if it was refused, and surely if it was acknowledged. The commands of one process apply in the order of the calls. A fenced command applies only in its term. |
@@ -33,7 +33,7 @@
 //! | 26 | deleting | A host deletes only a replica whose removal a leader has confirmed. It never creates that group again, also after a crash. |
 //! | 27 | preferred leader | When all faults have ended, a preferred voter becomes the leader. |
 //!
-//! Three cases are not violations. A server whose disk was replaced ([`wiped`](Oracle::wiped)) may vote again and lacks
+//! Three cases are not violations. A server whose disk was replaced (`wiped`) may vote again and lacks
 //! its old entries; what the old disk acknowledged counts only for configurations that refer to that disk. The leader
 //! of an old term may lack entries of later terms. And if the storage computes no digests, entries are compared only by
 //! term.
@@ -73,11 +73,11 @@ use shadow::{EntryMark, ShadowLog};
 pub(crate) use submissions::{Submissions, split_tag};
 use tap::{StepChanges, Tap};
 pub(crate) use times::{AppliedBatch, LogTimes};
-pub use watched::{WatchedMachine, WatchedStorage};
+pub(crate) use watched::{WatchedMachine, WatchedStorage};
 
 /// Checks the invariants of one run.
 #[derive(Debug)]
-pub struct Oracle {
+pub(crate) struct Oracle {
     limits: ServerLimits,
     is_typed: bool,
     servers: BTreeMap<NodeId, ObservedServer>,
@@ -93,13 +93,13 @@ pub struct Oracle {
 
 /// An applied command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AppliedCommand {
+pub(crate) struct AppliedCommand {
     /// The position of the command in the log.
-    pub position: Position,
+    pub(crate) position: Position,
     /// The command.
-    pub command: Bytes,
+    pub(crate) command: Bytes,
     /// The reply of the state machine.
-    pub reply: Bytes,
+    pub(crate) reply: Bytes,
     /// Identifies the submission, if the simulator has made it.
     pub(crate) tag: Option<usize>,
 }
@@ -154,7 +154,7 @@ impl NodeView {
 impl Oracle {
     /// Creates the oracle for a run.
     #[must_use]
-    pub fn new(limits: &ServerLimits) -> Self {
+    pub(crate) fn new(limits: &ServerLimits) -> Self {
         Self {
             limits: limits.clone(),
             is_typed: false,
@@ -173,12 +173,12 @@ impl Oracle {
     }
 
     /// Wraps the storage for the next start of a server.
-    pub fn watch<S: Storage>(&mut self, server: NodeId, storage: S) -> WatchedStorage<S> {
+    pub(crate) fn watch<S: Storage>(&mut self, server: NodeId, storage: S) -> WatchedStorage<S> {
         WatchedStorage::new(storage, self.tap(server))
     }
 
     /// Wraps the empty state machine for the next start of a server.
-    pub fn watch_machine<M: StateMachine>(&mut self, server: NodeId, machine: M) -> WatchedMachine<M> {
+    pub(crate) fn watch_machine<M: StateMachine>(&mut self, server: NodeId, machine: M) -> WatchedMachine<M> {
         WatchedMachine::new(machine, self.tap(server))
     }
 
@@ -190,7 +190,7 @@ impl Oracle {
     ///
     /// # Errors
     /// The storage lacks something that was durable.
-    pub fn started<S: Storage, T: Transport, M: StateMachine>(
+    pub(crate) fn started<S: Storage, T: Transport, M: StateMachine>(
         &mut self,
         id: NodeId,
         replica: &Replica<WatchedStorage<S>, T, WatchedMachine<M>>,
@@ -210,7 +210,7 @@ impl Oracle {
     }
 
     /// Call this when a server has crashed.
-    pub fn crashed(&mut self, server: NodeId) {
+    pub(crate) fn crashed(&mut self, server: NodeId) {
         if let Some(server) = self.servers.get_mut(&server) {
             server.view = None;
             server.forget_messages();
@@ -219,7 +219,7 @@ impl Oracle {
     }
 
     /// Call this when a server has lost its files.
-    pub fn wiped(&mut self, id: NodeId) {
+    pub(crate) fn wiped(&mut self, id: NodeId) {
         let Some(server) = self.servers.get_mut(&id) else { return };
         let log = server.tap.borrow().durable.log.clone();
         self.lost_disks.push(LostDisk { server: id, incarnation: server.incarnation, log });
@@ -227,14 +227,14 @@ impl Oracle {
     }
 
     /// Changes the state digest of a server until it restarts or installs a snapshot.
-    pub fn alter_state(&mut self, server: NodeId) {
+    pub(crate) fn alter_state(&mut self, server: NodeId) {
         if let Some(server) = self.servers.get(&server) {
             server.tap.borrow_mut().state.is_altered = true;
         }
     }
 
     /// Returns the commands that a server has applied since the last call. Call this after every input.
-    pub fn take_applied(&mut self, server: NodeId) -> Vec<AppliedCommand> {
+    pub(crate) fn take_applied(&mut self, server: NodeId) -> Vec<AppliedCommand> {
         self.servers.get(&server).map_or_else(Vec::new, |server| std::mem::take(&mut server.tap.borrow_mut().applied))
     }
 
@@ -245,7 +245,7 @@ impl Oracle {
 
     /// Returns the highest committed index.
     #[must_use]
-    pub const fn committed(&self) -> LogIndex {
+    pub(crate) const fn committed(&self) -> LogIndex {
         self.past.last_committed()
     }
 }
@@ -271,7 +271,7 @@ impl Oracle {
     ///
     /// # Errors
     /// The message is wrong, or promises something that is not durable.
-    pub fn sent(&mut self, message: &Message) -> Result<(), Failure> {
+    pub(crate) fn sent(&mut self, message: &Message) -> Result<(), Failure> {
         let Message { from, to, term, body, .. } = message;
         let Some(server) = self.servers.get(from) else { return Ok(()) };
         let disk = server.disk;
@@ -317,7 +317,7 @@ impl Oracle {
     ///
     /// # Errors
     /// The response is wrong, or may be lost.
-    pub fn replied(&mut self, id: NodeId, outcome: &Outcome) -> Result<(), Failure> {
+    pub(crate) fn replied(&mut self, id: NodeId, outcome: &Outcome) -> Result<(), Failure> {
         let Some(ObservedServer { view: Some(seen), tap, .. }) = self.servers.get(&id) else { return Ok(()) };
         let is_answer = matches!(outcome, Outcome::Applied { .. } | Outcome::Readable { .. });
         check(!(is_answer && tap.borrow().state.is_doubtful()), "no doubtful answers", || {

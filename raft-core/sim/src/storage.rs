@@ -103,7 +103,7 @@ impl SimStorage {
     }
 
     /// The process crashes: the first `kept` of the unsynced writes survive.
-    pub fn crash_keeping(&self, kept: usize) {
+    pub(crate) fn crash_keeping(&self, kept: usize) {
         self.device.borrow_mut().reopen(kept);
     }
 

@@ -10,7 +10,7 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Incarnation, LogIndex, NodeId};
+use crate::types::{Incarnation, NodeId};
 
 /// The members of the cluster. All lists are sorted and without duplicates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +32,7 @@ pub struct Member {
 
 /// State of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum VoteResult {
+pub(crate) enum VoteResult {
     /// The result is still open.
     Pending,
     /// A quorum has voted for the candidate.
@@ -117,7 +117,7 @@ impl Configuration {
     }
 
     /// The state of an election. `vote` returns `None` for a voter that has not responded.
-    pub fn vote_result(&self, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
+    pub(crate) fn vote_result(&self, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
         if self.is_quorum(|id| vote(id) == Some(true)) {
             VoteResult::Won
         } else if self.is_quorum(|id| vote(id) != Some(false)) {
@@ -125,11 +125,6 @@ impl Configuration {
         } else {
             VoteResult::Lost
         }
-    }
-
-    /// Highest index that a quorum has reached; 0 without voters.
-    pub fn committed_index(&self, match_index: impl Fn(NodeId) -> LogIndex) -> LogIndex {
-        self.quorum_value(LogIndex(0), match_index)
     }
 
     /// Highest value that a quorum has reached, but at least `floor`. Called for each acknowledgement, so it does not
@@ -192,6 +187,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::types::LogIndex;
 
     /// The definition: sort the values of each set of voters and take the one in the middle.
     fn naive_committed(sets: [&[NodeId]; 2], reached: &[u64]) -> u64 {
@@ -217,7 +213,7 @@ mod tests {
         ) {
             let configuration = Configuration::joint(voters, outgoing, []);
             let expected = naive_committed([configuration.voters(), configuration.voters_outgoing()], &reached);
-            prop_assert_eq!(configuration.committed_index(|id| LogIndex(reached[id.0 as usize])), LogIndex(expected));
+            prop_assert_eq!(configuration.quorum_value(LogIndex(0), |id| LogIndex(reached[id.0 as usize])), LogIndex(expected));
             prop_assert_eq!(configuration.quorum_value(floor, |id| reached[id.0 as usize]), expected.max(floor));
         }
 
@@ -246,7 +242,7 @@ mod tests {
     fn there_is_no_quorum_without_voters() {
         let empty = Configuration::new([]);
         assert!(!empty.is_quorum(|_| true));
-        assert_eq!(empty.committed_index(|_| LogIndex(7)), LogIndex(0));
+        assert_eq!(empty.quorum_value(LogIndex(0), |_| LogIndex(7)), LogIndex(0));
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub use cluster::{
 };
 pub use database::{DatabaseHarness, check_database};
 pub use storage::{StorageHarness, check_storage};
-pub use transport::{TransportHarness, check_transport, sample_message};
+pub use transport::{TransportHarness, check_transport};
 
 /// Checks a storage against the contract of [`Storage`](raft_core::Storage).
 ///

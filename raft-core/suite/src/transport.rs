@@ -84,7 +84,7 @@ pub fn check_transport(harness: impl TransportHarness) -> Result<(), Violation> 
 
 /// Small responses, and `AppendEntries` of up to 20 kB.
 #[must_use]
-pub fn sample_message(from: NodeId, to: NodeId, number: u64) -> Message {
+fn sample_message(from: NodeId, to: NodeId, number: u64) -> Message {
     let (run, index, term) = (Incarnation(number), LogIndex(number), Term(number % 7 + 1));
     let body = match number % 4 {
         0 => Body::HeartbeatResponse(run, HeartbeatResponse { round: number }),

@@ -42,7 +42,7 @@ pub use reset::{former_membership, is_reset_pending, rejoined, reset, reset_time
 use rewrite::LogRewrite;
 
 /// Directory for damaged files, which can be deleted at any time.
-pub const DAMAGED: &str = "damaged";
+pub(crate) const DAMAGED: &str = "damaged";
 
 pub(super) const REPAIRING: &str = "repairing";
 

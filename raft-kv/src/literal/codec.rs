@@ -38,24 +38,10 @@ impl Literal {
 
     /// The encoding of the literal `b'...'` that has these bytes.
     #[must_use]
-    pub fn encode_bytes(value: &[u8]) -> Vec<u8> {
+    pub(crate) fn encode_bytes(value: &[u8]) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(delimited(value.len()));
         append_bytes(BYTES, value, &mut bytes);
         bytes
-    }
-
-    /// Reverses [`encode_bytes`](Literal::encode_bytes) without a copy. Returns `None` for every other input.
-    #[must_use]
-    pub fn decode_bytes(encoded: &[u8]) -> Option<&[u8]> {
-        let mut decoder = Decoder { rest: encoded.strip_prefix(&[BYTES])?, length: encoded.len() };
-        decoder.bytes().ok().filter(|_| decoder.rest.is_empty())
-    }
-
-    /// Returns the text of an encoded str without a copy, and `None` for every other input.
-    #[must_use]
-    pub fn decode_str(encoded: &[u8]) -> Option<&str> {
-        let mut decoder = Decoder { rest: encoded.strip_prefix(&[STR])?, length: encoded.len() };
-        std::str::from_utf8(decoder.bytes().ok().filter(|_| decoder.rest.is_empty())?).ok()
     }
 
     /// The content of an encoded str or bytes literal. It does not validate UTF-8, so it takes constant time.

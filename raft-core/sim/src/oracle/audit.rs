@@ -86,7 +86,7 @@ impl Oracle {
     ///
     /// # Errors
     /// A server differs or is not idle.
-    pub fn settled<'a, S, T, M>(
+    pub(crate) fn settled<'a, S, T, M>(
         &mut self,
         replicas: impl IntoIterator<Item = (&'a NodeId, &'a Replica<WatchedStorage<S>, T, WatchedMachine<M>>)>,
     ) -> Result<(), Failure>

@@ -29,7 +29,7 @@ pub(super) struct DiskOrigin {
 impl Oracle {
     /// Call this when a server no longer belongs to the current lineage. It does again once it is
     /// [`wiped`](Self::wiped).
-    pub fn excluded(&mut self, id: NodeId) {
+    pub(crate) fn excluded(&mut self, id: NodeId) {
         if let Some(server) = self.servers.get_mut(&id) {
             server.origin.is_outsider = true;
             server.origin.lineage = server.is_known.then_some(self.recoveries.len() as u32);
@@ -40,7 +40,7 @@ impl Oracle {
     ///
     /// # Errors
     /// The storage cannot be read.
-    pub fn recovered(&mut self, id: NodeId, storage: &impl Storage) -> Result<(), StorageError> {
+    pub(crate) fn recovered(&mut self, id: NodeId, storage: &impl Storage) -> Result<(), StorageError> {
         let log = ShadowState::read(storage)?.log;
         (self.past, self.acknowledged) = (ClusterPast::default(), None);
         for index in (log.base().0..=log.last().0).map(LogIndex) {
@@ -56,7 +56,7 @@ impl Oracle {
     }
 
     /// Call this before a server handles a message.
-    pub fn delivered(&mut self, from: NodeId, to: NodeId) {
+    pub(crate) fn delivered(&mut self, from: NodeId, to: NodeId) {
         let Some(sender) = self.servers.get(&from) else { return };
         let (has_data, lineage) = (sender.origin.acknowledged.is_some(), self.lineage_of(sender));
         let own = self.servers.get(&to).and_then(|receiver| self.lineage_of(receiver));

@@ -20,7 +20,7 @@ impl Oracle {
     ///
     /// # Errors
     /// A broken invariant.
-    pub fn stepped<S: Storage, T: Transport, M: StateMachine>(
+    pub(crate) fn stepped<S: Storage, T: Transport, M: StateMachine>(
         &mut self,
         id: NodeId,
         replica: &Replica<WatchedStorage<S>, T, WatchedMachine<M>>,

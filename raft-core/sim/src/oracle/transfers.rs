@@ -34,7 +34,7 @@ struct Transfer {
 
 impl Oracle {
     /// Call this before [`Replica::create_snapshot`](raft_core::Replica::create_snapshot).
-    pub fn snapshot_requested(&mut self, id: NodeId) {
+    pub(crate) fn snapshot_requested(&mut self, id: NodeId) {
         if let Some(server) = self.servers.get(&id) {
             server.tap.borrow_mut().transfers.was_snapshot_requested = true;
         }

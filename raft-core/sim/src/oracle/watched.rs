@@ -13,14 +13,14 @@ use super::{AppliedBatch, AppliedCommand, split_tag};
 
 /// A storage whose writes are reported to the [`Oracle`](super::Oracle).
 #[derive(Debug)]
-pub struct WatchedStorage<S> {
+pub(crate) struct WatchedStorage<S> {
     inner: S,
     tap: Rc<RefCell<Tap>>,
 }
 
 /// A state machine whose commands are reported to the [`Oracle`](super::Oracle).
 #[derive(Debug)]
-pub struct WatchedMachine<M> {
+pub(crate) struct WatchedMachine<M> {
     inner: M,
     tap: Rc<RefCell<Tap>>,
     /// That of the last command. `None` if that is unknown, after a restore or with a database.
@@ -36,13 +36,8 @@ impl<S> WatchedStorage<S> {
     }
 
     /// The wrapped storage.
-    pub const fn inner(&self) -> &S {
+    pub(crate) const fn inner(&self) -> &S {
         &self.inner
-    }
-
-    /// The wrapped storage, for maintenance. The oracle does not see writes that are made through it.
-    pub const fn inner_mut(&mut self) -> &mut S {
-        &mut self.inner
     }
 }
 
@@ -55,11 +50,6 @@ impl<M: StateMachine> WatchedMachine<M> {
     /// The state and the replies are then meaningless.
     fn has_failed(&mut self) -> bool {
         self.is_durable && self.inner.durable().is_some_and(|database| database.failure().is_some())
-    }
-
-    /// The wrapped state machine.
-    pub const fn inner(&self) -> &M {
-        &self.inner
     }
 }
 
