@@ -114,7 +114,7 @@ pub(super) const fn lacks_permission(error: &LocalError) -> bool {
 
 /// Whether a write was refused because a disk or the quota is full.
 pub(super) fn lacks_space(error: &LocalError) -> bool {
-    matches!(refusal(error), Some(Refusal::DiskFull | Refusal::QuotaExceeded { .. }))
+    refusal(error).is_some_and(crate::monitor::lacks_space)
 }
 
 const fn refusal(error: &LocalError) -> Option<&Refusal> {
