@@ -35,13 +35,14 @@ pub struct NodeId(pub u32);
 #[serde(transparent)]
 pub struct GroupId(pub u64);
 
-/// Identifies the disk of a server. A storage draws it at random when it is created (`incarnation.rs`).
+/// Identifies the disk of a server. A storage draws it at random when it is created. It reveals a server that has lost its disk,
+/// and so its votes (fault M10).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Incarnation(pub u64);
 
-/// Identifies the origin of a log. A new cluster, a forced recovery and a restore each begin a lineage with a random id
-/// (`lineage.rs`).
+/// Identifies a *lineage*: all logs that grew from one beginning. A new cluster, a forced recovery and a restore each begin a
+/// lineage with a random id. Servers with data of different lineages refuse each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct LineageId(pub u64);

@@ -107,7 +107,8 @@ impl Value {
         Self(Literal::encode_bytes(bytes).into())
     }
 
-    /// The bytes that foreign protocols show for an encoded value: those of a bytes literal or a str, or the digits of an int with
+    /// The bytes that the Redis and etcd ports show for an encoded value: those of a bytes literal or a str, or the digits of an
+    /// int with
     /// up to 148 of them. Converting larger literals would take too long (fault P6).
     #[must_use]
     pub fn text(encoded: &[u8]) -> Option<Cow<'_, [u8]>> {

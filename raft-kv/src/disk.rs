@@ -1,24 +1,5 @@
 //! The disk abstraction of the [`BlockLog`](crate::BlockLog): a directory of files whose changes become durable in
 //! order. [`FileDisk`] is a real directory, and [`MemDisk`] simulates crashes for tests.
-//!
-//! # Contract
-//!
-//! 1. A disk is a directory of named files, which [`files`](Disk::files) lists as if all submitted operations were
-//!    complete. A name with a `/` is in a subdirectory. Such files can be read, but are not listed.
-//! 2. [`submit`](Disk::submit) begins an operation without waiting for the device, and returns a ticket, which is one
-//!    more than the previous one. Operations become durable in this order: if [`durable`](Disk::durable) returns `n`,
-//!    everything up to ticket `n` survives a crash.
-//! 3. A crash can leave any subset of the sectors of writes that are not durable. **All other operations are
-//!    barriers**: a barrier begins when everything before it is durable, is atomic, and is durable before anything
-//!    after it begins. This includes syncing directories (fault D4).
-//! 4. [`read_at`](Disk::read_at) fills the whole buffer or fails. It can read all durable bytes, and those that existed
-//!    when the disk was opened. It uses the names that [`files`](Disk::files) lists.
-//! 5. After the first failure, `submit` and `durable` always return its error, nothing more becomes durable, and
-//!    nothing is retried. Reading still works.
-//! 6. [`settle`](Disk::settle) is called only before the first `submit`.
-//! 7. [`prepare`](Disk::prepare) is optional work: the file is listed once it exists. So is [`reserve`](Disk::reserve),
-//!    which is called only before the first `submit`. Writing inside the existing length of a file needs no more space
-//!    on the device (fault D6).
 
 use std::io;
 use std::path::Path;
@@ -68,7 +49,26 @@ pub enum FileOperation<'a> {
     },
 }
 
-/// A directory of files whose changes become durable later. See the module's contract.
+/// A directory of files whose changes become durable later.
+///
+/// # Contract
+///
+/// 1. A disk is a directory of named files, which [`files`](Disk::files) lists as if all submitted operations were
+///    complete. A name with a `/` is in a subdirectory. Such files can be read, but are not listed.
+/// 2. [`submit`](Disk::submit) begins an operation without waiting for the device, and returns a ticket, which is one
+///    more than the previous one. Operations become durable in this order: if [`durable`](Disk::durable) returns `n`,
+///    everything up to ticket `n` survives a crash.
+/// 3. A crash can leave any subset of the sectors of writes that are not durable. **All other operations are
+///    barriers**: a barrier begins when everything before it is durable, is atomic, and is durable before anything
+///    after it begins. This includes syncing directories (fault D4).
+/// 4. [`read_at`](Disk::read_at) fills the whole buffer or fails. It can read all durable bytes, and those that existed
+///    when the disk was opened. It uses the names that [`files`](Disk::files) lists.
+/// 5. After the first failure, `submit` and `durable` always return its error, nothing more becomes durable, and
+///    nothing is retried. Reading still works.
+/// 6. [`settle`](Disk::settle) is called only before the first `submit`.
+/// 7. [`prepare`](Disk::prepare) is optional work: the file is listed once it exists. So is [`reserve`](Disk::reserve),
+///    which is called only before the first `submit`. Writing inside the existing length of a file needs no more space
+///    on the device (fault D6).
 pub trait Disk {
     /// Path for error messages.
     fn place(&self) -> String;
@@ -91,7 +91,7 @@ pub trait Disk {
     /// Contract 4.
     fn read_at(&self, file: &str, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError>;
 
-    /// Begins an operation and returns its ticket.
+    /// Begins an operation and returns its *ticket*: a number that increases with each operation.
     ///
     /// # Errors
     /// Contract 5.

@@ -67,7 +67,7 @@ pub struct Client {
     session: SessionWriter,
 }
 
-/// A reply of the state machine, and its origin.
+/// A reply of the state machine, and its place in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientResponse<T = Bytes> {
     /// The server that responded.

@@ -123,7 +123,7 @@ pub struct KeyError {
     pub error: CheckError,
 }
 
-/// Configurations that [`check`] enters before it stops.
+/// The number of *configurations* after which [`check`] stops. Each is a set of placed operations, with the state after them.
 pub const CONFIGURATIONS_MAX: u64 = 2_000_000;
 
 /// Checks whether these operations are a linearizable history of one object.

@@ -175,7 +175,7 @@ impl<G> Groups<G> {
     }
 }
 
-/// The response for a group that may have data but has no running replica. Only a greeting gets one.
+/// The response for a group that may have data but has no running replica. Only a [greeting](crate::message::Greeting) gets one.
 #[must_use]
 pub fn cannot_greet(message: &Message) -> Option<Message> {
     matches!(&message.body, Body::Greeting(greeting) if !greeting.is_response)

@@ -8,7 +8,8 @@ use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::GroupId;
 
-/// Gives the replicas of a host their turns, and their shares of its budgets.
+/// Gives the replicas of a host their turns, and their shares of its budgets. A *turn* is the permission for work that only a few
+/// groups may do at once.
 ///
 /// * Each group gets an equal [share](super::share) of the queued and uncommitted bytes, of the cache, and of the size of log after which
 ///   a snapshot is due. Start each replica with the limits of the whole host.

@@ -75,7 +75,8 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
         Ok(())
     }
 
-    /// Reports that a part of a message from `peer` has arrived. It is neither asked again nor silent then (fault N12).
+    /// Reports that a part of a message from `peer` has arrived. The recovery then waits for the rest, and does not repeat its
+    /// request (fault N12).
     pub fn receiving(&mut self, peer: NodeId) {
         let (now, retry) = (self.now, self.now.saturating_add(self.timeouts(SILENT_TIMEOUTS)));
         if let Phase::Fetch(fetch) = &mut self.phase

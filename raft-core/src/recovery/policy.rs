@@ -34,7 +34,7 @@ pub struct RecoveryPolicy {
     has_database: bool,
 }
 
-/// What a server does after a fault.
+/// The reaction of a server to a fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecoveryStep {
     /// Run a [`Recovery`](super::Recovery).

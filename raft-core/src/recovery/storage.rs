@@ -43,7 +43,8 @@ pub trait DamagedStorage {
         Ok(Damage::Unrepairable { what: "the storage is damaged".into() })
     }
 
-    /// The first and the last entry that the first gap still lacks; `None` if the log is complete.
+    /// A *gap* is a range of damaged entries. Returns the first and the last entry that the first gap still lacks; `None` if the
+    /// log is complete.
     fn missing(&self) -> Option<(LogIndex, LogIndex)> {
         None
     }

@@ -6,7 +6,7 @@
 //!   reply <── the state machine of the origin <── every server applies the batch <─────┘
 //! ```
 //!
-//! This file connects the origin's side (`own_writes.rs`), the leader's side (`forwarded_writes.rs`) and the replicated
+//! This file connects the origin's side (`writes/own.rs`), the leader's side (`writes/forwarded.rs`) and the replicated
 //! table that skips copies (`origins.rs`) with the node.
 
 use alloc::vec::Vec;

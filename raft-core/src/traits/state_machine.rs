@@ -96,7 +96,7 @@ pub trait StateMachine {
     ///
     /// | bytes | content | compared |
     /// |---|---|---|
-    /// | 0 to 15 | the history: everything that all releases compute alike, such as commands and replies | always |
+    /// | 0 to 15 | everything that all releases compute alike, such as commands and replies | always |
     /// | 16 to 31 | the state as this release represents it | while the release's newest [version](Self::versions) is active |
     ///
     /// One hash may fill both halves if no release changes it. A wrapper must keep the halves apart. A half in which all bits are

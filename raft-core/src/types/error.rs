@@ -228,7 +228,7 @@ pub enum PeerFault {
 /// Why a server refuses to work with a peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Mismatch {
-    /// Their logs have different origins (faults M12, M13).
+    /// Their logs belong to different [lineages](LineageId) (faults M12, M13).
     #[error(
         "it belongs to another lineage ({other}; this server: {own}), because the cluster was recovered, restored or \
          created a second time. Both keep their files. Stop the servers of the lineage that you give up, and let them \

@@ -303,7 +303,7 @@ pub struct Forward {
 pub struct ForwardResponse {
     /// The boot id in the batch.
     pub boot_id: u64,
-    /// The index in the batch that orders the starts of its origin (`origins.rs`).
+    /// Copied from the batch. It orders the starts of the follower, each of which numbers its batches anew (`origins.rs`).
     pub since: LogIndex,
     /// The number of the batch.
     pub number: u64,

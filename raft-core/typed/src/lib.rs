@@ -188,7 +188,7 @@ pub enum TypedError {
     /// The bytes have another type.
     #[error("this program and the servers use different types: {0}")]
     Decode(String),
-    /// The server does not know this command or query.
+    /// The server cannot decode this command or query.
     #[error("the server does not know this command or query: upgrade all servers first")]
     Unknown,
     /// The command was applied, or the query answered, but the result cannot be sent.

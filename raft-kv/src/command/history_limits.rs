@@ -15,7 +15,8 @@ pub struct HistoryLimits {
     pub age: Option<Duration>,
     /// The space: the history has at most this size, whatever another server requests.
     pub bytes_max: u64,
-    /// The history gives way to the keys and values, so that both together stay within this size. It keeps a sixteenth of it in any case.
+    /// The history shrinks as the keys and values grow, so that both together stay within this size. It keeps a sixteenth of it
+    /// in any case.
     pub quota: u64,
 }
 

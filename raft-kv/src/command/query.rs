@@ -27,7 +27,7 @@ pub enum KvQuery {
         #[serde(deserialize_with = "ByteField::read")]
         key: Bytes,
     },
-    /// Returns records, or the first slice of them.
+    /// Returns records, or the first [slice](RangePage) of them.
     Range(Box<RangeQuery>),
     /// Returns changes from the history. It visits a limited number of them, so the page may be empty although more follow.
     Events {

@@ -71,7 +71,7 @@ pub enum SortBy {
     Value,
 }
 
-/// The result of a [`RangeQuery`], or a slice of it.
+/// The result of a [`RangeQuery`], or a *slice* of it: the part that one request reads within its limit of work.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangePage {
     /// The selected records.

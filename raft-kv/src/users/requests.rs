@@ -74,7 +74,7 @@ pub enum UserChange {
 /// A query about users or roles.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UserQuery {
-    /// Returns [`UserReply::Status`], also to a stranger.
+    /// Returns [`UserReply::Status`], also to a caller who is no user.
     Status,
     /// Returns the names of all users.
     Users,

@@ -57,7 +57,7 @@ struct EtcdServer {
     monitor: Monitor,
     limits: ConnectionLimits,
     open: OpenConnections,
-    /// The sum of the reservations of strangers.
+    /// The memory that is reserved by *strangers*: the connections on which no user has called yet.
     stranger_bytes: Cell<usize>,
 }
 

@@ -17,7 +17,8 @@ use crate::native::extension;
 #[cfg(feature = "redis")]
 use crate::resp::listen_for_redis;
 
-/// The ports for foreign protocols, with [these certificates](raft_net_tcp::TcpOptions::port_security). By default there are none.
+/// The ports for Redis and etcd clients, with [these certificates](raft_net_tcp::TcpOptions::port_security). By default there are
+/// none.
 /// Their clients also decide how long the [history](raft_kv::store::HistoryLimits) must be.
 #[derive(Clone, Default)]
 pub struct FrontEnds {

@@ -8,7 +8,7 @@ use tokio::task::AbortHandle;
 /// Limits the number of tasks that serve connections of unknown clients. The ports of a server use it, and so can a port of
 /// your own.
 ///
-/// A new connection always gets a place. If there is none, the host with the most connections loses its oldest one. So idle
+/// A new connection is always accepted. At the limit, the remote host with the most connections loses its oldest one. So idle
 /// connections lock out nobody, and a flood from one host does not affect other hosts.
 #[derive(Debug)]
 pub struct AnonymousConnections {

@@ -21,7 +21,8 @@ pub struct TcpOptions {
     pub listen: Option<SocketAddr>,
     /// Encrypts and authenticates all connections. The certificate must belong to this server.
     pub tls: Option<Tls>,
-    /// The certificates of further ports. Other than on a loopback address, these ports need client certificates, or TLS and
+    /// The certificates of [further ports](crate::Tcp::listen). Other than on a loopback address, these ports need client
+    /// certificates, or TLS and
     /// [passwords](crate::AcceptedSocket::needs_password), or [`insecure`](Self::insecure).
     pub port_security: PortSecurity,
     /// Accept connections from other machines without [`tls`](Self::tls). Everybody who reaches the port can then read and

@@ -83,7 +83,8 @@ impl<A: Replicated> Leadership<A> {
         self.raft.write_in(Some(self.term), command)
     }
 
-    /// Waits until this server knows that it no longer leads in this term. A leader that is cut off from the majority knows it
+    /// Waits until this server detects that it no longer leads in this term. A leader that is cut off from the majority detects
+    /// it
     /// within two election timeouts.
     pub async fn lost(&self) {
         // A stopped server has no status, so this does not fail.

@@ -49,7 +49,7 @@ impl<A: Replicated> Raft<A> {
     /// Replicates a command, applies it exactly once, and returns its reply.
     ///
     /// The write begins with this call, not when the future is first polled. Writes through one server are applied in the
-    /// order of their calls. If the future is dropped before the command was sent, the command is taken back.
+    /// order of their calls. If the future is dropped before the command was sent, the command is cancelled.
     ///
     /// # Errors
     /// Each kind of [`Error`] says whether the command was applied.

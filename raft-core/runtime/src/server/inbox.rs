@@ -151,7 +151,7 @@ impl Inbox {
 
 /// For servers of remote clients, and for tools.
 impl Inbox {
-    /// Returns an inbox whose requests fail as soon as this server knows no leader, so that a remote client can try
+    /// Returns an inbox whose requests fail as soon as this server has no leader, so that a remote client can try
     /// another server.
     #[must_use]
     pub fn failing_without_leader(&self) -> Self {

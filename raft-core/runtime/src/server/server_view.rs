@@ -38,8 +38,8 @@ pub trait ServerView {
     /// The number of commands applied since the start.
     fn applied_commands(&self) -> u64;
 
-    /// The state of elections: the parts of the election timeout `timeout` that have passed and after which this server
-    /// asks for votes, and the votes that it has.
+    /// Returns the elapsed time of the election timer, the time at which it expires, and the votes of this server. `timeout` is
+    /// the configured election timeout.
     fn election(&self, timeout: Duration) -> (Duration, Duration, usize);
 
     /// See [`Replica::timer_lag`].

@@ -58,7 +58,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.ask_for_record();
     }
 
-    /// Whether this server waits for a record of its state. It gives up after three election timeouts, not counting the time in
+    /// Whether this server waits for the entry that [records](Self::record_state) the digest of its state. It gives up after
+    /// three election timeouts, not counting the time in
     /// which its state machine works.
     #[must_use]
     pub fn is_recording_state(&self) -> bool {

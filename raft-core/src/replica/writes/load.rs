@@ -47,7 +47,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         (waiting == 0 || fits) && self.own_writes.load.has_room(self.load_of(bytes, needs))
     }
 
-    /// One number for the work, the size and the growth of a command, in the units of [`CommandNeeds::work`]. It counts until the command
+    /// The *load* of a command: one number for its work, its size and its growth, in the units of [`CommandNeeds::work`]. It
+    /// counts until the command
     /// is applied, also after it was [cancelled](Self::cancel).
     #[must_use]
     pub fn load_of(&self, bytes: usize, needs: &CommandNeeds) -> u64 {

@@ -129,8 +129,9 @@ impl ApplyState {
         if term.0 == self.term.0 { self.term_start } else { self.now }
     }
 
-    /// The version (4 bytes), and the term and the two times of the last stamp (8 bytes each). Then, for each origin by
-    /// ascending id: the id (4 bytes), its boot id, the index of its first batch and the number of its last one (8 bytes
+    /// The version (4 bytes), and the term and the two times of the last stamp (8 bytes each). Then, for each *origin* (a server
+    /// that has accepted commands) by ascending id: the id (4 bytes), its boot id, the index of its first batch and the number of
+    /// its last one (8 bytes
     /// each). During a dispute, the index of its entry follows (8 bytes). All are little-endian. If steps were skipped, the
     /// highest bit of the term is set, and they precede the origins.
     #[must_use]

@@ -10,7 +10,7 @@ use bytes::{Buf, BufMut, Bytes};
 
 use crate::types::{Entry, LogIndex, NodeId, Payload, Term};
 
-/// Encodes the commands of one log entry. The entry has no origin, so it always applies.
+/// Encodes the commands of one log entry. No server has numbered this batch, so it is never dropped as a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch(Vec<u8>);
 

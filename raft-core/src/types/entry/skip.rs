@@ -53,7 +53,8 @@ pub struct Skipped {
     pub are_timers_suspended: bool,
 }
 
-/// An entry with the decision of an operator. It is a batch without an origin and without commands, whose header begins with the kind
+/// An entry with the decision of an operator. It is a batch without a number and without commands, whose header begins with the
+/// kind
 /// of the decision (4 bytes) and the step (12 bytes). The leader accepts only numbered batches from others, so no client can forge one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SkipDecision {

@@ -91,7 +91,7 @@ pub(crate) enum Content {
     /// Asks for a `Health` with this token.
     AskHealth(Token),
     Health(Health),
-    /// Why the state must not grow, if there is a reason (`replica/growth.rs`).
+    /// Why the state must not grow, if there is a reason (`replica/disk/growth.rs`).
     Shortage(Option<Refusal>),
     /// The leader asks for the digest of the state after this entry (`replica/apply/comparison.rs`).
     AskDigest(LogIndex),

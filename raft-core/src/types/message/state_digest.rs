@@ -20,7 +20,7 @@ pub struct StateDigest {
 pub struct StateReport {
     /// The digest.
     pub digest: StateDigest,
-    /// Determines the weight of the report.
+    /// How the server has got this state, which determines the weight of the report in a comparison.
     pub source: StateSource,
     /// Whether the server refuses requests because of a [dispute](StateDigest::is_dispute).
     pub is_disputed: bool,

@@ -69,9 +69,9 @@ pub enum SessionReply<R> {
     },
     /// The write is applied. All its copies have the same reply.
     Done {
-        /// The height of the block that contains the write.
+        /// The index of the entry that contains the write.
         height: u64,
-        /// The hash of this block, if the log has hashes.
+        /// The hash of this entry, if the log has hashes.
         #[serde(with = "codec::digest")]
         hash: Option<Digest>,
         /// The result.

@@ -17,7 +17,7 @@ use crate::codec;
 /// Its commands are [`SessionCommand`]s, whose operations are the commands of `M`. Queries are those of `M`. The replies of
 /// `M` should not be larger than 2 MiB, because they are stored until the client acknowledges them.
 ///
-/// The sessions are in memory, so `M` must be in memory too. `typed::OnDisk` stores its sessions in its database.
+/// The sessions are in memory, so `M` must be in memory too. [`OnDisk`](crate::OnDisk) stores its sessions in its database.
 #[derive(Clone, Debug)]
 pub struct Sessions<M> {
     sessions: SessionTable,

@@ -1,4 +1,4 @@
-//! Keeps the writes of strangers out of the log (fault N14).
+//! Keeps the writes of strangers out of the log (fault N14). A *stranger* is a caller who is not authenticated as a user.
 //!
 //! The state machine denies them, but only after all servers have stored them. So after a denial, a server compares the caller of each
 //! write with a copy of the users. That needs no lock on the state machine. The copy may be old, so it never denies a write itself.
