@@ -120,7 +120,7 @@ impl ClientConnection {
     }
 
     fn new(ServerConnection { socket, mut frames, server, round_trip, .. }: ServerConnection, is_tunnel: bool) -> Self {
-        frames.set_cap(CLIENT_FRAME_BYTES_MAX);
+        frames.set_length_max(CLIENT_FRAME_BYTES_MAX);
         let now = Instant::now();
         let activity = Mutex::new(Activity { last_sign: now, last_transfer: now });
         let info = Arc::new(ConnectionInfo { server, round_trip, is_tunnel, activity });

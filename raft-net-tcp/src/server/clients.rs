@@ -63,7 +63,7 @@ impl GroupEndpoint {
         let (now, usage) = (Instant::now(), Usage::new());
         let place = self.count_client(client, &usage);
         let endpoint = Self { inbox: self.inbox.failing_without_leader().for_client(), ..self.clone() };
-        frames.set_cap(CLIENT_FRAME_BYTES_MAX);
+        frames.set_length_max(CLIENT_FRAME_BYTES_MAX);
         self.inbox.spawn(move || {
             move_to_this_thread(&mut socket);
             let ((input, output), options) = (split(socket), &endpoint.tcp.options);

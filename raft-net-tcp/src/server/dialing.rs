@@ -91,7 +91,7 @@ impl Endpoint {
     /// Returns the task that reads from the connection.
     pub(super) fn serve_peer(&self, peer: NodeId, lane: Lane, connection: ServerConnection) -> JoinHandle<()> {
         let ServerConnection { socket, mut frames, .. } = connection;
-        frames.set_cap(PEER_FRAME_BYTES_MAX);
+        frames.set_length_max(PEER_FRAME_BYTES_MAX);
         let ((reading, writing), options) = (split(socket), &self.tcp.options);
         let queue = SendQueue::new(options.delay, PEER_FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX);
         let reader = spawn_local(self.clone().read(peer, lane, reading, frames));

@@ -76,10 +76,10 @@ impl SendQueue {
         self.released = end;
         let mut delayed = std::mem::take(&mut self.delayed);
         let mut unsent = &*self.bytes.split_off(end);
-        while let Some(frame) = frame::front_bytes(unsent).and_then(|bytes| unsent.split_off(..bytes)) {
+        while let Some(frame) = frame::peek_size(unsent).and_then(|bytes| unsent.split_off(..bytes)) {
             end = end.saturating_add(frame.len());
             let delay = delayed.pop_front_if(|(_, position)| *position == end);
-            if frame::front_group(frame).is_some_and(&is_discarded) {
+            if frame::peek_group(frame).is_some_and(&is_discarded) {
                 continue;
             }
             self.bytes.extend_from_slice(frame);
@@ -126,7 +126,7 @@ impl SendQueue {
 
     /// Position 0, and the end of each frame.
     fn frame_boundaries(&self) -> impl Iterator<Item = usize> {
-        std::iter::successors(Some(0), |start| frame::front_bytes(self.bytes.get(*start..)?)?.checked_add(*start))
+        std::iter::successors(Some(0), |start| frame::peek_size(self.bytes.get(*start..)?)?.checked_add(*start))
     }
 }
 
