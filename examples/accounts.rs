@@ -59,7 +59,8 @@ async fn main() -> Result<(), Cause> {
 }
 
 async fn run_all() -> Result<(), Cause> {
-    let (program, dir) = (std::env::current_exe()?, tempfile::tempdir()?);
+    let program = std::env::current_exe()?;
+    let dir = tempfile::tempdir()?;
     let start = |id: u32| Command::new(&program).arg(id.to_string()).current_dir(&dir).stdin(Stdio::piped()).spawn();
     let servers = (1..=NEW_SERVER).map(start).collect::<Result<Vec<_>, _>>()?;
     wait_for_leaders(first_leader).await;

@@ -95,7 +95,8 @@ async fn start(options: RaftOptions, dir: PathBuf, network: Network) -> Result<R
 
 #[tokio::main]
 async fn main() -> Result<(), Cause> {
-    let (members, network) = ([(1, "one"), (2, "two"), (3, "three")], Network::default());
+    let members = [(1, "one"), (2, "two"), (3, "three")];
+    let network = Network::default();
     let start = |id: u32| start(RaftOptions::new(id, members), "data/redb".into(), network.clone());
     let servers = [start(1).await?, start(2).await?, start(3).await?];
     for raft in &servers {

@@ -175,10 +175,13 @@ fn marked(block: &FoundBlock, is_committed: bool, is_skipped: bool, output: Chai
 
 /// The blocks whose commands no server applies. Between a gap and the snapshot this is unknown, and none is returned.
 fn skipped_blocks(snapshot: Option<&SnapshotMeta>, blocks: impl Iterator<Item = FoundBlock>) -> BTreeSet<LogIndex> {
-    let (mut apply_state, mut next, mut skipped) = (ApplyState::new(), LogIndex(1), BTreeSet::new());
+    let mut apply_state = ApplyState::new();
+    let mut next = LogIndex(1);
+    let mut skipped = BTreeSet::new();
     for FoundBlock { height: index, term, kind, payload, .. } in blocks {
         if let Some(snapshot) = snapshot.filter(|snapshot| snapshot.last_included_index.next() == index) {
-            (apply_state, next) = (snapshot.apply_state.clone(), index);
+            apply_state = snapshot.apply_state.clone();
+            next = index;
         }
         if index == next {
             next = index.next();

@@ -97,7 +97,8 @@ fn run(args: &ClientArgs) -> Result<Exit, String> {
         return Ok(output.exit);
     }
     if !args.command.is_empty() {
-        let (line, parsed) = (args.command.join(" "), ClientCommand::parse_words(&args.command));
+        let line = args.command.join(" ");
+        let parsed = ClientCommand::parse_words(&args.command);
         let exit = run_line(args, &runtime, &mut client, CommandSource::Arguments, line.as_bytes(), parsed)?;
         return Ok(exit.unwrap_or(Exit::Ok));
     }

@@ -88,7 +88,8 @@ pub fn run(args: &ClusterArgs) -> Result<(), String> {
         print_line("Try: put 'greeting' 'hello', get 'greeting', failProcess 1, failLink 2 3, print blockchain, help");
     }
     crate::common::terminal::print_client_log();
-    let (console, mut failures) = (Console { source: input.source(), is_json: false }, 0_u32);
+    let console = Console { source: input.source(), is_json: false };
+    let mut failures = 0_u32;
     while let Some(line) = input.next_line()? {
         match runtime.block_on(run_line(
             &String::from_utf8_lossy(&line),
@@ -158,7 +159,8 @@ fn change_link(
     processes: &mut ServerProcesses,
 ) -> Result<String, String> {
     let [a, b] = arguments else { return Err(format!("usage: {name} <id> <id>, for example: {name} 1 2")) };
-    let (a, b) = (server_id(a, shared)?, server_id(b, shared)?);
+    let a = server_id(a, shared)?;
+    let b = server_id(b, shared)?;
     let done = match name {
         "failLink" | "cut" => processes.cut(a, b).map(|()| "cut"),
         _ => processes.restore(a, b).map(|()| "restored"),

@@ -376,7 +376,9 @@ impl<S: Storage> Node<S> {
 }
 
 fn check_log(log: &Log, current_term: Term) -> Result<(), StorageError> {
-    let (start, snapshot, commit) = (log.compacted_index(), log.snapshot_index(), log.commit_index());
+    let start = log.compacted_index();
+    let snapshot = log.snapshot_index();
+    let commit = log.commit_index();
     let is_contiguous = start <= snapshot && commit <= log.last().index;
     if log.last().term > current_term || !is_contiguous {
         let what = format!(

@@ -401,7 +401,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The status, for operators and metrics.
     #[must_use]
     pub fn status(&self) -> Status {
-        let (status, growth_refusal) = (self.node.status(), self.growth_refusal(0));
+        let status = self.node.status();
+        let growth_refusal = self.growth_refusal(0);
         Status {
             readiness: self.readiness(),
             has_free_space: status.has_free_space && growth_refusal != Some(Refusal::DiskFull),

@@ -56,7 +56,8 @@ pub struct Block {
 
 impl Block {
     pub(crate) fn of(entry: &Entry, prev_hash: Digest, hash: Digest) -> Self {
-        let (kind, payload) = (entry.payload.kind(), Bytes::copy_from_slice(entry.payload.bytes()));
+        let kind = entry.payload.kind();
+        let payload = Bytes::copy_from_slice(entry.payload.bytes());
         Self { height: entry.index, term: entry.term, kind, prev_hash, hash, payload }
     }
 
@@ -88,7 +89,9 @@ impl Genesis {
     pub fn block(&self) -> Block {
         let payload = Bytes::from(self.to_bytes());
         let prev_hash = Digest([0; 32]);
-        let (height, term, kind) = (LogIndex(0), Term(0), GENESIS_KIND);
+        let height = LogIndex(0);
+        let term = Term(0);
+        let kind = GENESIS_KIND;
         Block { height, term, kind, prev_hash, hash: prev_hash.link(height, term, kind, &payload), payload }
     }
 

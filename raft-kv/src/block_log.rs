@@ -207,7 +207,8 @@ impl<D: Disk> BlockLog<D> {
             disk.settle(&[FileOperation::Remove { file: &segment_name(1) }])?;
         }
         if recovery::is_unused_with_other_members(&disk, &genesis) {
-            let (first, seal) = (segment_name(1), disk.holds(seal::SEAL).then_some(seal::SEAL));
+            let first = segment_name(1);
+            let seal = disk.holds(seal::SEAL).then_some(seal::SEAL);
             // A seal without a segment would be damage.
             let files = seal.into_iter().chain([first.as_str()]);
             disk.settle(&files.map(|file| FileOperation::Remove { file }).collect::<Vec<_>>())?;

@@ -153,7 +153,8 @@ impl Dispatcher {
         };
         if let Some(later) = page.events.iter().find(|event| event.revision > last) {
             let next = watch.unread.from.max(later.revision.into());
-            (page.next, page.skip) = (next.revision, next.skip);
+            page.next = next.revision;
+            page.skip = next.skip;
         }
         page.events.retain(|event| event.revision <= last && watch.filter.admits(event));
         watch.unread.from = EventPosition::after(&page);

@@ -33,10 +33,12 @@ mod tests {
 
     #[test]
     fn pauses_double_up_to_the_maximum_and_can_be_reset() {
-        let (min, max) = (Duration::from_millis(20), Duration::from_millis(150));
+        let min = Duration::from_millis(20);
+        let max = Duration::from_millis(150);
         let mut backoff = Backoff::new(min, max);
         for expected in [20, 40, 80, 150, 150] {
-            let (pause, expected) = (backoff.pause(), Duration::from_millis(expected));
+            let pause = backoff.pause();
+            let expected = Duration::from_millis(expected);
             assert!(pause >= expected / 2 && pause <= expected, "{pause:?}");
         }
         backoff.reset();

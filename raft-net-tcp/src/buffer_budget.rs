@@ -37,7 +37,8 @@ impl BufferBudget {
 impl BufferShare {
     /// Records the size of the buffer. Returns `false` if it has grown too large: its connection must close.
     pub(crate) fn resize(&mut self, bytes: usize) -> bool {
-        let (budget, before) = (&self.budget, std::mem::replace(&mut self.bytes, bytes));
+        let budget = &self.budget;
+        let before = std::mem::replace(&mut self.bytes, bytes);
         if bytes <= before {
             budget.bytes.fetch_sub(before - bytes, Relaxed);
             return true;
@@ -98,7 +99,8 @@ mod tests {
     #[test]
     fn n5_only_large_growing_buffers_are_refused_for_lack_of_memory() {
         let budget = BufferBudget::new(1000);
-        let (mut small, mut large) = (budget.share(), budget.share());
+        let mut small = budget.share();
+        let mut large = budget.share();
         assert!(large.resize(1000) && small.resize(100) && large.resize(990));
         assert!(!large.resize(991));
         drop(large);

@@ -116,7 +116,8 @@ impl Client {
             (Some(id), _) | (None, Some(CertificateOwner::Client(id))) => id,
             _ => rand::random::<u32>().into(),
         };
-        let (cluster, tls) = (ClusterId::from_name(&options.cluster).0, options.tls.clone());
+        let cluster = ClusterId::from_name(&options.cluster).0;
+        let tls = options.tls.clone();
         let identity = Identity { cluster, group: options.group, client, role: Role::Client, tls };
         let (without_id, with_id): (Vec<_>, Vec<_>) = servers
             .into_iter()
@@ -165,8 +166,10 @@ impl Client {
 
     fn unconnected(&self) -> Self {
         let options = ClientOptions { id: Some(self.identity.client), ..self.options.clone() };
-        let (identity, check) = (self.identity.clone(), self.check.clone());
-        let (addresses_without_id, connect_time) = (self.addresses_without_id.clone(), self.connect_time.clone());
+        let identity = self.identity.clone();
+        let check = self.check.clone();
+        let addresses_without_id = self.addresses_without_id.clone();
+        let connect_time = self.connect_time.clone();
         Self {
             identity,
             addresses_without_id,
@@ -182,7 +185,8 @@ impl Client {
     /// Changes the [deadline](ClientOptions::deadline) of later requests, and the [limit](ClientOptions::attempt_max) of their
     /// attempts.
     pub const fn set_timeouts(&mut self, deadline: Duration, attempt_max: Duration) {
-        (self.options.deadline, self.options.attempt_max) = (deadline, attempt_max);
+        self.options.deadline = deadline;
+        self.options.attempt_max = attempt_max;
     }
 
     /// The known servers.
@@ -198,7 +202,8 @@ impl Client {
     pub async fn write(&mut self, operation: &[u8]) -> Result<ClientResponse, ClientError> {
         let mut deadline = self.deadline();
         loop {
-            let (is_opening, mut search) = (self.session.is_opening(), self.search(deadline));
+            let is_opening = self.session.is_opening();
+            let mut search = self.search(deadline);
             let command = self.session.next_command(operation);
             let response = match self.send(RequestBody::Submit(&command), Delivery::AtLeastOnce, &mut search).await {
                 // The session may have been opened, but the operation was never sent.

@@ -78,7 +78,8 @@ impl BlockFiles {
     }
 
     fn describe(&self, log: &BlockLog<FileDisk>, context: &StorageContext) {
-        let (dir, last) = (log.disk().dir().display(), log.last_index());
+        let dir = log.disk().dir().display();
+        let last = log.last_index();
         if last == LogIndex(0) && !context.join && log.hard_state().is_ok_and(|state| state.lineage.is_known()) {
             info!(
                 "has reached a cluster with data before, and creates no other. If that cluster is gone for good, delete {dir}"
@@ -207,7 +208,9 @@ fn cause(error: OpenError) -> Cause {
 
 /// For example `blocks 1 to 70 in 2 segments, snapshot of block 60`.
 fn contents(log: &BlockLog<FileDisk>) -> String {
-    let (first, last, segments) = (log.first_index(), log.last_index(), log.segment_count());
+    let first = log.first_index();
+    let last = log.last_index();
+    let segments = log.segment_count();
     let blocks = match segments {
         _ if first > last => String::from("no blocks"),
         1 => format!("blocks {first} to {last} in 1 segment"),

@@ -44,8 +44,8 @@ pub fn read_body(frame: WireFrame<'_>) -> Result<WireBody<'_>, codec::CodecError
 
 /// Runs the acceptor's side of a handshake on these bytes.
 pub fn admit(sent: &[u8], cluster: [u8; 16], this: NodeId) -> Result<Hello, HandshakeError> {
-    let (mut socket, mut frames) =
-        (join(Cursor::new(sent.to_vec()), sink()), FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX));
+    let mut socket = join(Cursor::new(sent.to_vec()), sink());
+    let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
     let hello = run_ready(handshake::receive_hello(&mut socket, &mut frames))?;
     HandshakePolicy { cluster, this }.admit(&hello, None).map_err(HandshakeError::Refusing)?;
     Ok(hello)
@@ -53,8 +53,8 @@ pub fn admit(sent: &[u8], cluster: [u8; 16], this: NodeId) -> Result<Hello, Hand
 
 /// Runs the dialer's side of a handshake on these bytes.
 pub fn dial(sent: &[u8], hello: &Hello) -> Result<u64, HandshakeError> {
-    let (mut socket, mut frames) =
-        (join(Cursor::new(sent.to_vec()), sink()), FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX));
+    let mut socket = join(Cursor::new(sent.to_vec()), sink());
+    let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
     run_ready(handshake::dial(&mut socket, &mut frames, hello)).map(|response| response.sender)
 }
 

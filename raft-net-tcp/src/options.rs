@@ -61,7 +61,8 @@ impl Options {
     /// A new server at this address, which waits until a member [adds](Raft::add_member) it.
     #[must_use]
     pub fn join(mut self, address: impl ToString) -> Self {
-        (self.raft.join, self.raft.address) = (true, Some(address.to_string()));
+        self.raft.join = true;
+        self.raft.address = Some(address.to_string());
         self
     }
 

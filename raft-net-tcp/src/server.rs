@@ -213,7 +213,8 @@ impl Tcp {
         inbox.spawn(async move || {
             let authenticate = Rc::new(start());
             let accepting = listener.accept(move |socket| {
-                let (tcp, authenticate) = (tcp.clone(), authenticate.clone());
+                let tcp = tcp.clone();
+                let authenticate = authenticate.clone();
                 async move {
                     let host = anonymous::host(socket.peer_addr()?.ip());
                     let (socket, name) = tls::accept_on_port(&tcp.options, socket, protocols).await?;
@@ -313,10 +314,12 @@ impl Endpoint {
 
     /// Continues to send when a full socket accepts more bytes or a delayed message is due, and checks the timeouts.
     async fn maintain_peers(self) {
-        let (mut timer, mut next_check) = (pin!(sleep(Duration::ZERO)), Instant::now());
+        let mut timer = pin!(sleep(Duration::ZERO));
+        let mut next_check = Instant::now();
         poll_fn(|context| {
             loop {
-                let (mut peers, now) = (lock(&self.tcp.peers), Instant::now());
+                let mut peers = lock(&self.tcp.peers);
+                let now = Instant::now();
                 peers.waker.clone_from(context.waker());
                 if now >= next_check {
                     peers.keep_alive(now);
@@ -389,7 +392,8 @@ impl Drop for TcpTransport {
         self.accepting.abort();
         self.dialing.values().flat_map(|(_, tasks)| tasks).for_each(JoinHandle::abort);
         // The client thread first receives the last replies.
-        let (tcp, stop) = (self.endpoint.tcp.clone(), self.endpoint.host.stop_guard());
+        let tcp = self.endpoint.tcp.clone();
+        let stop = self.endpoint.host.stop_guard();
         self.endpoint.host.spawn(async move || lock(&tcp.clients).close_all(&stop));
         lock(&self.endpoint.tcp.peers).close(&CloseReason::ShuttingDown);
         self.flush();

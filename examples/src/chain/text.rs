@@ -30,7 +30,8 @@ pub(super) fn json(block: &FoundBlock) -> Json {
         GENESIS_KIND => json!("genesis"),
         other => json!(other),
     };
-    let (hash, prev_hash) = (block.hash.to_string(), block.prev_hash.map(|hash| hash.to_string()));
+    let hash = block.hash.to_string();
+    let prev_hash = block.prev_hash.map(|hash| hash.to_string());
     merged(
         json!({ "height": block.height.0, "term": block.term.0, "kind": kind, "hash": hash, "prev_hash": prev_hash }),
         content(block).unwrap_or_else(|| json!({ "payload": base16ct::lower::encode_string(&block.payload) })),
@@ -94,7 +95,8 @@ fn operation_json(operation: &Operation) -> Json {
         }
         Operation::Delete { key } => json!({ "operation": "del", "key": key_text(key) }),
         Operation::CompareAndSwap { key, expected, new } => {
-            let (expected, new) = (literal(&expected.0), literal(&new.0));
+            let expected = literal(&expected.0);
+            let new = literal(&new.0);
             json!({ "operation": "cas", "key": key_text(key), "expected": expected, "new": new })
         }
         Operation::Add { key, amount } => {
@@ -131,7 +133,9 @@ mod tests {
     use super::*;
 
     fn of(kind: u8, payload: Vec<u8>) -> FoundBlock {
-        let (height, term, payload) = (LogIndex(3), Term(2), Bytes::from(payload));
+        let height = LogIndex(3);
+        let term = Term(2);
+        let payload = Bytes::from(payload);
         FoundBlock { height, term, kind, prev_hash: Some(Digest([1; 32])), hash: Digest([2; 32]), payload }
     }
 
@@ -172,7 +176,8 @@ mod tests {
         assert!(block(&of(2, vec![1])).contains("members unreadable"));
         let digest = StateDigest { index: LogIndex(2), state: Digest([0x9f; 32]) };
         let about = of(3, digest.to_bytes().to_vec());
-        let (shown, hex) = (json(&about), "9f".repeat(32));
+        let shown = json(&about);
+        let hex = "9f".repeat(32);
         assert!(block(&about).contains(&format!("(no requests: state digest {hex} after block 2)")));
         assert_eq!(
             (&shown["kind"], &shown["after"], &shown["state"]),

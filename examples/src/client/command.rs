@@ -286,7 +286,8 @@ impl ClientCommand {
             && let Some([_, program, arguments @ ..]) =
                 words.iter().position(|it| it == "--").and_then(|at| words.get(at..))
         {
-            (lock.program, lock.arguments) = (program.clone(), arguments.into());
+            lock.program = program.clone();
+            lock.arguments = arguments.into();
         }
         Ok(command)
     }

@@ -267,7 +267,8 @@ fn members(ServerStatus { members, id: server, leader, .. }: ServerStatus) -> Co
 async fn snapshot(client: &mut KvClient) -> CommandResult {
     let members = client.cluster().members().await?.members;
     let mut operator = client.cluster().operator();
-    let (mut lines, mut exit) = (Vec::new(), Exit::Ok);
+    let mut lines = Vec::new();
+    let mut exit = Exit::Ok;
     for server in members.iter().map(|member| member.id) {
         lines.push(match operator.create_snapshot(server).await {
             Ok(()) => format!("server {server}: snapshot started"),
@@ -282,7 +283,8 @@ async fn snapshot(client: &mut KvClient) -> CommandResult {
 }
 
 fn listed(name: &str, members: &[MemberStatus], shows_catching_up: bool) -> CommandOutput {
-    let (mut lines, mut result) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut result = Vec::new();
     for member @ MemberStatus { id, role, address } in members {
         let is_learner = *role == MemberRole::Learner && shows_catching_up;
         let advice = if is_learner { format!("; to make it a voter: promote {id}") } else { String::new() };

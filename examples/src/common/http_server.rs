@@ -42,13 +42,15 @@ pub(crate) fn serve_http(
 async fn accept(listener: TcpListener, router: Router) {
     // A server leaves open files for twice this number.
     let max = Tcp::new(TcpOptions::default()).limits().handshakes_max;
-    let (mut waiting, active) = (AnonymousConnections::new(max), Arc::new(Mutex::new(AnonymousConnections::new(max))));
+    let mut waiting = AnonymousConnections::new(max);
+    let active = Arc::new(Mutex::new(AnonymousConnections::new(max)));
     loop {
         let Ok((socket, from)) = listener.accept().await else {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let (router, active) = (router.clone(), active.clone());
+        let router = router.clone();
+        let active = active.clone();
         let task = tokio::spawn(async move {
             let has_request = Arc::new(Notify::new());
             let mut connection = Box::pin(serve(socket, router, has_request.clone()));

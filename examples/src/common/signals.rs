@@ -45,8 +45,8 @@ pub(crate) fn exit(signal: Signal) -> ! {
 }
 
 async fn forward(on_start: impl FnOnce()) -> std::io::Result<()> {
-    let (mut interrupt, mut terminate) =
-        (unix::signal(SignalKind::interrupt())?, unix::signal(SignalKind::terminate())?);
+    let mut interrupt = unix::signal(SignalKind::interrupt())?;
+    let mut terminate = unix::signal(SignalKind::terminate())?;
     on_start();
     loop {
         let signal = tokio::select! {

@@ -85,7 +85,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub fn start(port: u16, shared: &SharedArgs, processes: &SharedProcesses) -> Result<(), String> {
     let latencies = Arc::default();
     // A paused server must not appear to run for long.
-    let (cluster, deadline) = (shared.cluster.clone(), Duration::from_millis(300));
+    let cluster = shared.cluster.clone();
+    let deadline = Duration::from_millis(300);
     let options = ClientOptions { cluster, id: Some(CLIENT_MAX.into()), deadline, ..ClientOptions::default() };
     let operator = shared.client(CLIENT_MAX, options.clone())?.operator();
     let demo = Demo {
@@ -97,7 +98,8 @@ pub fn start(port: u16, shared: &SharedArgs, processes: &SharedProcesses) -> Res
     let mut observer = Observer::new(Source::Demo(demo.into()), options);
     let (sender, state) = watch::channel(String::new());
     let hosts = ["127.0.0.1", "localhost"].map(|host| format!("{host}:{port}"));
-    let (shared, processes) = (shared.clone(), processes.clone());
+    let shared = shared.clone();
+    let processes = processes.clone();
     let page = WebPage { hosts, shared, processes, state, idle_clients: Arc::default(), latencies };
     let observe = async move || loop {
         sender.send_replace(observer.observe().await.to_string());

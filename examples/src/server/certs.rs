@@ -56,7 +56,8 @@ pub fn run(args: &CertsArgs) -> Result<(), String> {
 
 /// Only the key of an existing authority is needed: the rest is always the same.
 fn authority(dir: &Path) -> Result<Issuer<'static, KeyPair>, String> {
-    let (certificate, key) = (dir.join("ca.pem"), dir.join("ca.key"));
+    let certificate = dir.join("ca.pem");
+    let key = dir.join("ca.key");
     if certificate.exists() && !key.exists() {
         return Err(format!("{} is missing: copy it back, to sign more certificates", key.display()));
     }

@@ -79,7 +79,8 @@ async fn v1_a_rolling_upgrade_under_load_loses_no_job() {
     let acknowledged = Arc::new(watch::Sender::new(Vec::new()));
     let load = [0, 1, 2].map(|server| tokio::spawn(push_jobs(server, servers.subscribe(), acknowledged.clone())));
     let more_jobs = async || {
-        let (count, mut jobs) = (acknowledged.borrow().len(), acknowledged.subscribe());
+        let count = acknowledged.borrow().len();
+        let mut jobs = acknowledged.subscribe();
         tokio::time::timeout(PATIENCE, jobs.wait_for(|jobs| jobs.len() >= count + 50)).await.unwrap().unwrap();
     };
     let purge = || NextCommand::Purge { queue: "spam".into() };

@@ -30,7 +30,8 @@ impl Authority {
 
     /// Replaces the files in `dir` as Kubernetes does: they are symbolic links through a directory that is swapped.
     fn issue(&self, dir: &Path, owner: &str, last_year: i32, accepted: &[&Self]) {
-        let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::new([owner.into()]).unwrap());
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::new([owner.into()]).unwrap();
         params.not_after = date_time_ymd(last_year, 1, 1);
         let chain = params.signed_by(&key, &self.0[1]).unwrap().pem() + &self.0[1].pem();
         let roots = accepted.iter().map(|authority| authority.0[0].pem()).collect();
@@ -69,9 +70,11 @@ fn expiry(port: u16) -> String {
 
 #[test]
 fn n15_a_running_server_and_a_running_client_use_renewed_files() {
-    let (cluster, port) = (Cluster::new(1), free_ports(1) + 1);
+    let cluster = Cluster::new(1);
+    let port = free_ports(1) + 1;
     let [own, operator] = ["server", "operator"].map(|name| cluster.dir.path().join(name));
-    let (old, new) = (Authority::new("old"), Authority::new("new"));
+    let old = Authority::new("old");
+    let new = Authority::new("new");
     old.issue(&own, "server-1", 2100, &[&old]);
     old.issue(&operator, "operator", 2100, &[&old]);
     let server = Process::start(with_files(cluster.server_command(1), &own).arg(format!("--http=127.0.0.1:{port}")));

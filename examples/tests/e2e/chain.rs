@@ -27,7 +27,8 @@ fn log_directory(archive: bool) -> tempfile::TempDir {
 fn log_with(archive: bool, received: Option<u64>, committed: u64) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let disk = FileDisk::open(dir.path(), || ()).unwrap();
-    let (members, options) = (Configuration::new([NodeId(1)]), LogOptions { segment_bytes: 2000, archive });
+    let members = Configuration::new([NodeId(1)]);
+    let options = LogOptions { segment_bytes: 2000, archive };
     let id = ClusterId::from_name("chain");
     let mut log = BlockLog::create(disk, Genesis::new(id, members.clone()), Incarnation(1), options).unwrap();
     let mut last = 0;
@@ -43,7 +44,9 @@ fn log_with(archive: bool, received: Option<u64>, committed: u64) -> tempfile::T
         let entry = Entry { index: LogIndex(height), term: Term(1), payload };
         write(&mut log, WriteOp::Append { entries: [entry].into(), digests: None });
     }
-    let (index, term, state) = (LogIndex(received.unwrap_or(30)), Term(1), Some(Digest([5; 32])));
+    let index = LogIndex(received.unwrap_or(30));
+    let term = Term(1);
+    let state = Some(Digest([5; 32]));
     let digest = received.map_or_else(|| log.digest(index).unwrap(), |_| Some(Digest([6; 32])));
     let configuration = members.clone();
     let meta = SnapshotMeta {
@@ -183,7 +186,9 @@ fn an_export_contains_the_snapshot_in_place_of_deleted_blocks() {
 #[test]
 fn a_proof_is_checked_without_the_chain_and_a_modified_one_is_refused() {
     let dir = log_directory(true);
-    let (old, new, since) = (dir.path().join("old.json"), dir.path().join("new.json"), dir.path().join("since.json"));
+    let old = dir.path().join("old.json");
+    let new = dir.path().join("new.json");
+    let since = dir.path().join("since.json");
     let ran = chain(&["prove", text(dir.path()), "7", "--at", "20", "--out", text(&old)]);
     ran.code(0).logs("block 7 is in the chain up to block 20");
     let ran = chain(&["prove", text(dir.path()), "33"]);

@@ -56,7 +56,9 @@ impl Drop for SmallDisk {
 
 fn client(base_port: u16, id: u64) -> KvClient {
     let address = |id: u16| (NodeId(id.into()), SocketAddr::from(([127, 0, 0, 1], base_port + id)));
-    let (cluster, id, deadline) = ("example".into(), Some(id), Duration::from_secs(20));
+    let cluster = "example".into();
+    let id = Some(id);
+    let deadline = Duration::from_secs(20);
     KvClient::new(Client::new(
         (1..=SERVERS).map(address),
         ClientOptions { cluster, id, deadline, ..ClientOptions::default() },
@@ -128,9 +130,12 @@ fn reads_are_linearizable_under_faults() {
     cluster.options.push("--snapshot-mib=1");
     let disks: Vec<SmallDisk> = (1..=SERVERS).map(|id| SmallDisk::new(cluster.server_dir(id))).collect();
     cluster.start_all();
-    let (base_port, load) = (cluster.base_port, KeyLoad { padding_bytes: 0, pause: PAUSE });
+    let base_port = cluster.base_port;
+    let load = KeyLoad { padding_bytes: 0, pause: PAUSE };
     let clients = CheckingClients::start(vec![load; KEYS], move |id| client(base_port, id));
-    let (start, mut counts, mut reported) = (Instant::now(), [0; 5], 0);
+    let start = Instant::now();
+    let mut counts = [0; 5];
+    let mut reported = 0;
     let report = |figures: String, [kills, pauses, cuts, full, slow]: [u64; 5]| {
         println!(
             "{} s: {figures}; {kills} kills, {pauses} pauses, {cuts} cut links, {full} full disks, {slow} slow disks",

@@ -30,7 +30,8 @@ const HARD_STATE_FRAME: usize = 22;
 
 /// See docs/FORMAT.md.
 fn frames(bytes: &[u8]) -> Vec<Frame> {
-    let (mut at, mut frames) = (32, Vec::new());
+    let mut at = 32;
+    let mut frames = Vec::new();
     while bytes[at..].starts_with(&[0xb1, 0x0c, 0xf7, 0x3d]) {
         let len = u32::from_le_bytes(bytes[at + 4..at + 8].try_into().unwrap()) as usize;
         frames.push((at, len));
@@ -130,7 +131,8 @@ fn d10_damage_in_the_last_block_is_repaired() {
 fn d15_a_bad_sector_at_the_end_of_the_log_loses_no_write() {
     let mut cluster = cluster_with_writes();
     let leader = cluster.leader();
-    let (damaged, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let damaged = leader % 3 + 1;
+    let third = (leader + 1) % 3 + 1;
     cluster.kill(third);
     cluster.client(1, &["--timeout=30s", "put", "40", "40"]).ok();
     let end = |cluster: &Cluster| {

@@ -163,7 +163,8 @@ fn c1_no_increment_of_a_counter_is_applied_twice() {
     }
     let results = clients.map(Process::answers);
     let count = |field: &str| results.iter().flatten().filter(|line| line[field] == true).count() as u64;
-    let (taken, unknown) = (count("ok"), count("unknown"));
+    let taken = count("ok");
+    let unknown = count("unknown");
     let value: u64 = cluster.client(3, &["get", "'n'"]).ok()["result"].as_str().unwrap().parse().unwrap();
     assert_eq!(results.iter().map(Vec::len).sum::<usize>(), 2 * STEPS as usize);
     assert!(taken <= value && value <= taken + unknown, "{taken} taken, {unknown} unknown, the counter is {value}");

@@ -140,7 +140,8 @@ fn n5_a_command_beyond_a_limit_gets_an_error_and_the_connection_stays_open() {
 #[test]
 fn a_thousand_keys_can_be_written_with_an_expiry_and_read_at_once() {
     let (_cluster, mut redis) = single_server();
-    let (pairs, mut transaction): (Vec<_>, _) = ((0..1200).map(|key| (key, vec![7_u8; 1000])).collect(), pipe());
+    let pairs: Vec<_> = (0..1200).map(|key| (key, vec![7_u8; 1000])).collect();
+    let mut transaction = pipe();
     transaction.atomic().mset(&pairs);
     pairs.iter().for_each(|(key, _)| _ = transaction.expire(key, 600));
     transaction.exec(&mut redis).unwrap();

@@ -53,7 +53,8 @@ fn n9_a_certificate_decides_who_may_do_what() {
         (Some("client-1"), 1, Role::Admin, "does not permit"),
         (Some("client-1"), 2, Role::Client, "does not permit"),
     ] {
-        let (address, tls) = (address(&cluster), owner.map(|owner| tls(&cluster, owner)));
+        let address = address(&cluster);
+        let tls = owner.map(|owner| tls(&cluster, owner));
         let identity =
             Identity { cluster: ClusterId::from_name("example").0, group: GroupId(0), client: id, role, tls };
         let connecting = ClientConnection::connect(&address, Some(NodeId(1)), &identity, Duration::from_secs(10));
@@ -116,7 +117,9 @@ fn redis_clients_need_a_certificate_and_a_user() {
     cluster.enable_users(&[("default", Access::ReadWrite, ""), ("client-2", Access::Read, "k")]);
     cluster.converged();
     let file = |name: &str| cluster.certificates().join(name).display().to_string();
-    let (ca, cert, key) = (file("ca.pem"), file("client-1.pem"), file("client-1.key"));
+    let ca = file("ca.pem");
+    let cert = file("client-1.pem");
+    let key = file("client-1.key");
     let port = cluster.redis_port(2).to_string();
     let cli = |options: &[&str], command: &str| {
         let mut program = Command::new("redis-cli");

@@ -18,7 +18,8 @@ fn transcript(number: usize) -> (u16, Vec<&'static str>, Vec<Step>) {
     let block =
         include_str!("../../../README.md").split("```console\n").nth(number).unwrap().split("```").next().unwrap();
     let servers = block.split("--servers ").nth(1).unwrap().split_whitespace().next().unwrap().parse().unwrap();
-    let (mut start, mut steps) = (Vec::new(), Vec::<Step>::new());
+    let mut start = Vec::new();
+    let mut steps = Vec::<Step>::new();
     for line in block.lines().filter(|line| !line.starts_with("$ ")) {
         match line.split_once("> ") {
             Some((terminal, command)) => steps.push(Step { terminal, command, shown: Vec::new() }),

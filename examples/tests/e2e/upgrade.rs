@@ -13,12 +13,15 @@ use crate::support::{Cluster, run_program, wait_for, wait_until};
 #[ignore = "needs the programs of two releases: run .ci/upgrade"]
 fn v2_a_rolling_upgrade_under_load_loses_no_write_and_can_be_undone_until_its_activation() {
     let programs = |name| PathBuf::from(std::env::var_os(name).expect("set by .ci/upgrade"));
-    let (old, new) = (programs("OLD_PROGRAMS"), programs("NEW_PROGRAMS"));
+    let old = programs("OLD_PROGRAMS");
+    let new = programs("NEW_PROGRAMS");
     let mut cluster = Cluster::new(3);
-    (cluster.programs, cluster.redis) = (old.clone(), true);
+    cluster.programs = old.clone();
+    cluster.redis = true;
     cluster.start_all();
     cluster.client(1, &["put", "0", "0"]).ok();
-    let (mut put, is_done) = (cluster.client_command(2), AtomicBool::new(false));
+    let mut put = cluster.client_command(2);
+    let is_done = AtomicBool::new(false);
     put.arg("--timeout=60s");
 
     let written = std::thread::scope(|scope| {
@@ -57,8 +60,8 @@ fn v2_a_rolling_upgrade_under_load_loses_no_write_and_can_be_undone_until_its_ac
 #[test]
 fn a_server_refuses_files_of_the_previous_format() {
     let cluster = Cluster::new(3);
-    let (golden, dir) =
-        (Path::new(env!("CARGO_MANIFEST_DIR")).join("../raft-kv/tests/golden/v11"), cluster.server_dir(1));
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../raft-kv/tests/golden/v11");
+    let dir = cluster.server_dir(1);
     std::fs::create_dir_all(&dir).unwrap();
     let before = contents(&golden);
     before.iter().for_each(|(name, bytes)| std::fs::write(dir.join(name), bytes).unwrap());

@@ -17,7 +17,8 @@ struct Demo {
 
 impl Demo {
     fn start() -> Self {
-        let (cluster, port) = (Cluster::new(3), free_ports(1) + 1);
+        let cluster = Cluster::new(3);
+        let port = free_ports(1) + 1;
         let process = Process::start(demo_command(&cluster).arg(format!("--http={port}")));
         wait_until("the page", || process.output().contains(&format!("watch it at http://127.0.0.1:{port}")));
         Self { _process: process, _cluster: cluster, port }
@@ -42,7 +43,8 @@ fn state(port: u16) -> Option<Value> {
 
 /// Three servers with TLS and one value. Server 1 has the page on the returned port.
 fn cluster_with_page() -> (Cluster, u16) {
-    let (mut cluster, port) = (Cluster::new(3), free_ports(1) + 1);
+    let mut cluster = Cluster::new(3);
+    let port = free_ports(1) + 1;
     cluster.own_options.insert(1, vec![format!("--http=127.0.0.1:{port}")]);
     cluster.create_certificates(1);
     cluster.start_all();
@@ -52,7 +54,8 @@ fn cluster_with_page() -> (Cluster, u16) {
 
 /// The page after its scripts have run for a while.
 fn page_in_browser(port: u16) -> String {
-    let (mut command, profile) = (Command::new("timeout"), tempfile::tempdir().unwrap());
+    let mut command = Command::new("timeout");
+    let profile = tempfile::tempdir().unwrap();
     command.args([
         "30",
         "chromium",

@@ -67,7 +67,8 @@ fn n12_s14_a_slow_network_causes_no_election_and_no_violation() {
         test.log(format!("the {name} took {:.1?}", began.elapsed()));
     }
     test.watch_until(part * 5, &clients);
-    let (failures, figures) = (clients.failures(), clients.finish());
+    let failures = clients.failures();
+    let figures = clients.finish();
     let last = test.cluster.converged();
     test.count_terms(false);
     test.log(format!("{figures}; all chains are equal up to block {}", last["last"]));
@@ -146,7 +147,8 @@ impl WideArea {
             vec![KeyLoad { padding_bytes, pause: Duration::from_millis(pause_ms) }; keys]
         });
         let tls = Some(Tls::from_files(&self.cluster.certificates().join("operator.pem")).unwrap());
-        let (cluster, deadline) = ("example".into(), Duration::from_secs(60));
+        let cluster = "example".into();
+        let deadline = Duration::from_secs(60);
         let options = ClientOptions { cluster, tls, deadline, ..ClientOptions::default() };
         CheckingClients::start(keys.collect(), move |id| {
             let servers = (1..=SERVERS).map(|id| (NodeId(id.into()), address(id)));
@@ -164,7 +166,8 @@ impl WideArea {
 
     /// Replaces the files of the running servers, and waits until each server presents its new certificate.
     fn renew_certificates(&mut self) {
-        let (current, new) = (self.cluster.certificates(), self.cluster.dir.path().join("renewed"));
+        let current = self.cluster.certificates();
+        let new = self.cluster.dir.path().join("renewed");
         std::fs::create_dir(&new).unwrap();
         for name in ["ca.pem", "ca.key"] {
             std::fs::copy(current.join(name), new.join(name)).unwrap();

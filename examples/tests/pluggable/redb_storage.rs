@@ -16,7 +16,8 @@ mod scenario;
 
 #[tokio::test]
 async fn a_cluster_on_redb_survives_its_leader_and_grows() {
-    let (dir, network) = (tempfile::tempdir().unwrap(), Network::default());
+    let dir = tempfile::tempdir().unwrap();
+    let network = Network::default();
     let start = async |options| crate::start(options, dir.path().into(), network.clone()).await.unwrap();
     scenario::run([1, 2, 3, 4].map(|id| format!("server {id}")), start).await;
 }

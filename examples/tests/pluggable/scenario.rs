@@ -27,7 +27,8 @@ pub(super) async fn run(addresses: [String; 4], start: impl AsyncFn(RaftOptions)
     // The new server receives a snapshot or the log, and is needed for the quorum of three out of four.
     servers[0].snapshot().await.unwrap();
     let mut joining = options(4);
-    (joining.join, joining.address) = (true, Some(addresses[3].clone()));
+    joining.join = true;
+    joining.address = Some(addresses[3].clone());
     let new = start(joining).await.with_timeout(TIMEOUT);
     servers[0].add_member(4, &addresses[3]).await.unwrap();
     new.write(1000).await.unwrap();

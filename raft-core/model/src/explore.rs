@@ -58,7 +58,9 @@ fn explore(name: &str, cluster: ClusterModel, limit: Duration) -> bool {
     let checker = cluster.checker().threads(threads).timeout(limit);
     let checker = checker.spawn_bfs().join();
     let seconds = started.elapsed();
-    let (states, steps, depth) = (checker.unique_state_count(), checker.state_count(), checker.max_depth());
+    let states = checker.unique_state_count();
+    let steps = checker.state_count();
+    let depth = checker.max_depth();
     let all = seconds < limit;
     println!(
         "{name}: {states} states, {steps} steps, {depth} deep, in {seconds:.1?}, {}",
@@ -128,7 +130,8 @@ fn a_membership_change_from_three_voters_to_one() {
 #[ignore = "takes minutes in release mode"]
 fn a_membership_change_and_a_new_leader() {
     let late = Bounds { crashes: 1, late_writes: true, ..CHANGE_AND_LEADER };
-    let (repeat, three_terms) = (Bounds { repeats: 1, ..late }, Bounds { max_term: 3, campaigns: 3, ..late });
+    let repeat = Bounds { repeats: 1, ..late };
+    let three_terms = Bounds { max_term: 3, campaigns: 3, ..late };
     explore_all("{1} to {2}, a crash, late writes, a repeat", ClusterModel { bounds: repeat, ..MOVE });
     explore_all("{1} to {2}, a crash, late writes, three terms", ClusterModel { bounds: three_terms, ..MOVE });
     explore_all("{1,2} to {2,3}, two terms", ClusterModel { bounds: CHANGE_AND_LEADER, ..REPLACE });
@@ -164,7 +167,8 @@ fn finds(defect: Defect, property: &'static str, cluster: ClusterModel) {
     let checker = checker.timeout(Duration::from_secs(300)).spawn_bfs().join();
     let states = checker.unique_state_count();
     let path = checker.discovery(property).unwrap_or_else(|| panic!("{defect:?}: not found in {states} states"));
-    let (seconds, steps) = (started.elapsed(), path.into_actions());
+    let seconds = started.elapsed();
+    let steps = path.into_actions();
     println!("{defect:?} breaks {property}: {states} states in {seconds:.1?}, {} steps: {steps:?}", steps.len());
 }
 

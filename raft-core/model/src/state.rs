@@ -90,7 +90,9 @@ impl fmt::Debug for ClusterState {
         for server in &self.servers {
             let status = server.node.status();
             let log: Vec<u64> = server.log().iter().map(|entry| entry.term.0).collect();
-            let (id, term, commit) = (status.id, status.term, status.commit_index);
+            let id = status.id;
+            let term = status.term;
+            let commit = status.commit_index;
             let pending = server.node.storage().pending();
             writeln!(f, "{id}: {} of term {term}, log {log:?}, commit {commit}, writes {pending}", status.role)?;
         }

@@ -183,7 +183,8 @@ async fn copy_snapshot(
     };
     let meta = chunk.meta.clone();
     loop {
-        let (end, done) = (chunk.offset.saturating_add(chunk.data.len() as u64), chunk.done);
+        let end = chunk.offset.saturating_add(chunk.data.len() as u64);
+        let done = chunk.done;
         write(BackupRecord::Snapshot(chunk.into())).await?;
         if done {
             return Ok(Some(meta));

@@ -90,7 +90,8 @@ impl<A: Replicated> TestCluster<A> {
         // A test may stop a server before the others have reached it.
         options.waits_for_all_members = false;
         configure(&mut options);
-        let (servers, network) = (BTreeMap::new(), MemoryTransport::default());
+        let servers = BTreeMap::new();
+        let network = MemoryTransport::default();
         let mut cluster = Self {
             servers,
             network,
@@ -214,7 +215,8 @@ impl<A: Replicated> TestCluster<A> {
         initial: B,
     ) -> Raft<B> {
         let options = RaftOptions { id, join, address: Some(address(id)), ..self.options.clone() };
-        let (data, transport) = (backend.clone(), self.network.clone());
+        let data = backend.clone();
+        let transport = self.network.clone();
         let builder = Raft::builder(options)
             .storage(move |context: &StorageContext| Ok(BlockingStorage::open(data.clone(), context)?))
             .transport(move |inbox| {
@@ -243,7 +245,9 @@ impl Network {
 
 impl Transport for MemoryTransport {
     fn send(&mut self, message: Message) {
-        let (network, from, to) = (lock(&self.0), message.from, message.to);
+        let network = lock(&self.0);
+        let from = message.from;
+        let to = message.to;
         let is_cut = network.partitions.iter().any(|inside| inside.contains(&from) != inside.contains(&to));
         let is_lost = is_cut || network.unreachable.contains(&to) || !network.inboxes.contains_key(&from);
         if let Some(inbox) = network.inboxes.get(&to).filter(|_| !is_lost) {

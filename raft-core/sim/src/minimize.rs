@@ -180,7 +180,10 @@ const SIMPLIFICATIONS: [fn(&mut ClusterShape); 27] = [
     |shape| shape.network.late_max = Time::ZERO,
     |shape| shape.network.in_order = true,
     |shape| shape.network.capacity = None,
-    |shape| (shape.network.is_stream, shape.network.has_control_lane) = (shape.steady.is_some(), false),
+    |shape| {
+        shape.network.is_stream = shape.steady.is_some();
+        shape.network.has_control_lane = false;
+    },
     |shape| shape.network.latency_mean = shape.network.latency_mean.min(Time::millis(1)),
     |shape| shape.network.latency_min = shape.network.latency_min.min(Time::millis(1)),
     |shape| shape.disk.sync_mean = shape.disk.sync_mean.min(Time::millis(1)),

@@ -160,7 +160,8 @@ impl Network {
 
 fn link_index(servers: u32, from: u32, to: u32) -> Option<usize> {
     let index = |server: u32| server.checked_sub(1).filter(|index| *index < servers).map(|index| index as usize);
-    let (row, column) = (index(from)?, index(to)?);
+    let row = index(from)?;
+    let column = index(to)?;
     (row != column).then(|| row.saturating_mul(servers as usize).saturating_add(column))
 }
 

@@ -198,12 +198,14 @@ impl Oracle {
         let started_after = (self.recoveries.len(), self.committed());
         let Some(server) = self.servers.get_mut(&id) else { return Ok(()) };
         server.started_after = started_after;
-        let (node, incarnation) = (replica.node(), replica.node().storage().incarnation());
+        let node = replica.node();
+        let incarnation = replica.node().storage().incarnation();
         let is_same = !server.is_known || incarnation == server.incarnation;
         check(is_same, "durable state", || format!("server {id} starts with a different disk"))?;
         server.tap.borrow_mut().start(node.storage().inner(), server.is_known)?;
         server.tap.borrow_mut().recoveries.clone_from(&self.recoveries);
-        (server.is_known, server.incarnation) = (true, incarnation);
+        server.is_known = true;
+        server.incarnation = incarnation;
         server.view = Some(NodeView::of(node));
         server.configuration = LogIndex(0);
         self.stepped(id, replica)

@@ -90,7 +90,9 @@ impl<M: StateMachine + 'static, W: Workload> Simulation<M, SimStorage, W> {
     ) -> Self {
         let open =
             |disk: SimStorage, config: &StorageConfig| disk.open(config.configuration.clone(), config.incarnation);
-        let (machine, disk, workload) = (boxed(machine), with_storage(open), Box::new(workload));
+        let machine = boxed(machine);
+        let disk = with_storage(open);
+        let workload = Box::new(workload);
         Self { machine, old_machine: None, disk, workload, has_faults: true, newest: PhantomData }
     }
 }
@@ -152,7 +154,8 @@ impl<M: StateMachine, S: Storage, W: Workload> Simulation<M, S, W> {
     /// Draws the plan of this seed.
     #[must_use]
     pub fn plan(&self, seed: u64) -> RunPlan {
-        let (mut plan, mut machine) = (RunPlan::draw(seed), (self.machine)());
+        let mut plan = RunPlan::draw(seed);
+        let mut machine = (self.machine)();
         // These faults could affect a majority.
         let is_steady = plan.shape.steady.is_some();
         if self.old_machine.is_some() && !is_steady {
@@ -182,7 +185,8 @@ fn with_typed_workload<
     machine: impl Fn() -> M + Send + Sync + 'static,
     draw: impl Fn(&mut Rng) -> C + Send + Sync + 'static,
 ) -> Simulation<M, SimStorage, TypedWorkload> {
-    let (machine, draw) = (Arc::new(machine), Arc::new(draw));
+    let machine = Arc::new(machine);
+    let draw = Arc::new(draw);
     let for_servers = Arc::clone(&machine);
     Simulation::new(
         move || for_servers(),
@@ -199,7 +203,8 @@ fn with_storage<D: SimulatedDisk + Clone + 'static, S>(
 ) -> Box<dyn Fn(String) -> DiskWithStorage<S> + Send + Sync> {
     let open = Arc::new(open);
     Box::new(move |name| {
-        let (disk, open) = (D::new(name), Arc::clone(&open));
+        let disk = D::new(name);
+        let open = Arc::clone(&open);
         let handle = disk.clone();
         DiskWithStorage { disk: Box::new(disk), open: Box::new(move |config| open(handle.clone(), config)) }
     })

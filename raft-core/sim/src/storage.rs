@@ -146,7 +146,9 @@ impl Device {
     /// Keeps the first `kept` unsynced writes. Write ids begin again at 1, and a failure of a write is over.
     fn reopen(&mut self, kept: usize) {
         self.storage = self.storage.clone().crash(kept);
-        (self.syncing, self.failing, self.failed) = (None, None, None);
+        self.syncing = None;
+        self.failing = None;
+        self.failed = None;
     }
 
     fn check_reads(&self) -> Result<(), StorageError> {
@@ -203,7 +205,9 @@ impl SimulatedDisk for SimStorage {
 
     fn repair(&self) {
         let mut device = self.device.borrow_mut();
-        (device.is_full, device.reads_fail, device.failing) = (false, false, None);
+        device.is_full = false;
+        device.reads_fail = false;
+        device.failing = None;
     }
 
     fn crash(&self, rng: &mut Rng) {
@@ -221,7 +225,8 @@ impl SimulatedDisk for SimStorage {
 
     fn wipe(&self) {
         let mut device = self.device.borrow_mut();
-        (device.is_created, device.is_damaged) = (false, false);
+        device.is_created = false;
+        device.is_damaged = false;
     }
 }
 

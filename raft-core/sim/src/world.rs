@@ -141,7 +141,8 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
         plan: RunPlan,
         with_trace: bool,
     ) -> Self {
-        let (seed, shape) = (plan.seed, plan.shape.clone());
+        let seed = plan.seed;
+        let shape = plan.shape.clone();
         Self {
             simulation,
             now: Time::ZERO,

@@ -32,7 +32,9 @@ impl Simulated {
     fn carry(&mut self) {
         for outbox in &mut self.outboxes {
             for message in outbox.drain() {
-                let (from, to, bytes) = (message.from.0, message.to.0, wire_bytes(&message));
+                let from = message.from.0;
+                let to = message.to.0;
+                let bytes = wire_bytes(&message);
                 for at in self.network.transmit(self.now, from, to, bytes) {
                     self.carried += 1;
                     self.under_way.insert((at, self.carried), message.clone());

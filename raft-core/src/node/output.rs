@@ -23,7 +23,8 @@ impl<S: Storage> Node<S> {
         if self.hard_state_changed {
             self.persist_hard_state();
         }
-        let (lineage, settings) = (self.lineage, self.settings.digest());
+        let lineage = self.lineage;
+        let settings = self.settings.digest();
         let message = Message { from: self.config.id, to, term: self.current_term, lineage, settings, body };
         self.gate.send(message, write, &mut self.actions);
     }

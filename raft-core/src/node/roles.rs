@@ -76,7 +76,8 @@ impl<S: Storage> Node<S> {
 
     /// Leaders 1 (Figure 2): appends a no-op, which is then sent to each follower. Entries of earlier terms commit together with it (§5.4.2), and reads wait for it (§8).
     pub(super) fn become_leader(&mut self) -> Result<(), Fault> {
-        let (id, last) = (self.config.id, self.log.last().index);
+        let id = self.config.id;
+        let last = self.log.last().index;
         let current = self.configurations.current();
         let others = current.members().into_iter().filter(|member| *member != id);
         let mut leader = Leader::new(others, last, self.now);

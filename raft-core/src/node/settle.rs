@@ -103,7 +103,9 @@ impl<S: Storage> Node<S> {
         self.fail_reads_of_former_leader();
         self.apply_committed();
         self.report_replacement();
-        let (role, term, leader) = (self.role.name(), self.current_term, self.leader());
+        let role = self.role.name();
+        let term = self.current_term;
+        let leader = self.leader();
         if (role, term, leader) != self.reported_role {
             self.reported_role = (role, term, leader);
             self.notify(Notice::RoleChanged { role, term, leader });

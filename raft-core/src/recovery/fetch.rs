@@ -68,7 +68,8 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
         };
         self.check_peers(&format!("blocks {first} to {last} are damaged"))?;
         let candidates = self.peers.keys().map(|peer| (*peer, Candidate::default())).collect();
-        let (last_unavailable, reported) = (self.now, BTreeSet::new());
+        let last_unavailable = self.now;
+        let reported = BTreeSet::new();
         self.phase =
             Phase::Fetch(GapFetch { gap, candidates, source: None, last_unavailable, reported, places, fetched });
         self.send_due_requests();
@@ -78,16 +79,20 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
     /// Reports that a part of a message from `peer` has arrived. The recovery then waits for the rest, and does not repeat its
     /// request (fault N12).
     pub fn receiving(&mut self, peer: NodeId) {
-        let (now, retry) = (self.now, self.now.saturating_add(self.timeouts(SILENT_TIMEOUTS)));
+        let now = self.now;
+        let retry = self.now.saturating_add(self.timeouts(SILENT_TIMEOUTS));
         if let Phase::Fetch(fetch) = &mut self.phase
             && let Some(candidate) = fetch.candidates.get_mut(&peer).filter(|it| it.silent_since.is_some())
         {
-            (candidate.silent_since, candidate.next_request) = (Some(now), retry);
+            candidate.silent_since = Some(now);
+            candidate.next_request = retry;
         }
     }
 
     pub(super) fn tick_fetch(&mut self) -> Result<(), RecoveryError> {
-        let (now, patience, lacked) = (self.now, self.timeouts(SILENT_TIMEOUTS), self.timeouts(LACKED_TIMEOUTS));
+        let now = self.now;
+        let patience = self.timeouts(SILENT_TIMEOUTS);
+        let lacked = self.timeouts(LACKED_TIMEOUTS);
         let Phase::Fetch(fetch) = &self.phase else { return Ok(()) };
         let is_silent = |candidate: &Candidate| {
             let patience = patience.saturating_mul(candidate.failures.saturating_add(1));
@@ -111,7 +116,8 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
 
     /// Asks the source, or all candidates. A request is repeated after an election timeout.
     fn send_due_requests(&mut self) {
-        let (now, retry) = (self.now, self.now.saturating_add(self.timeouts(1)));
+        let now = self.now;
+        let retry = self.now.saturating_add(self.timeouts(1));
         let (Phase::Fetch(fetch), Some((first, last))) = (&mut self.phase, self.storage.missing()) else { return };
         let mut due = Vec::new();
         for (peer, candidate) in &mut fetch.candidates {
@@ -180,7 +186,8 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
                 Ok(())
             }
             GapState::Filled => {
-                let (places, mut fetched) = (fetch.places, core::mem::take(&mut fetch.fetched));
+                let places = fetch.places;
+                let mut fetched = core::mem::take(&mut fetch.fetched);
                 let total = fetched.entry(peer).or_default();
                 *total = total.saturating_add(source.entries);
                 self.fetch_next_gap(places, fetched)
@@ -227,7 +234,8 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
         if lineage.is_foreign_to(self.lineage) {
             return Fetched::Unable;
         }
-        let (mut entries, mut bytes) = (Vec::new(), 0_usize);
+        let mut entries = Vec::new();
+        let mut bytes = 0_usize;
         for index in (first.0..=last.0).map(LogIndex) {
             let Ok(entry) = self.storage.intact_entry(index) else { return Fetched::Unable };
             let Some(entry) = entry else { break };

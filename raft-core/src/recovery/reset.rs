@@ -41,7 +41,8 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
             self.await_leader(reason);
             return Ok(());
         }
-        let (seconds, next) = (remaining.as_secs(), resets.saturating_add(1));
+        let seconds = remaining.as_secs();
+        let next = resets.saturating_add(1);
         self.notices.push_back(format!(
             "the log must be reset ({reason}): waiting for {seconds} s, because this is reset {next} within a day"
         ));
@@ -115,7 +116,8 @@ impl ResetDelay {
     /// The delay doubles with each reset within a day, up to an hour.
     fn after(ages: &[Duration]) -> Self {
         let recent = ages.iter().copied().filter(|age| *age < Duration::from_hours(24));
-        let (resets, since_last) = (recent.clone().count(), recent.min().unwrap_or_default());
+        let resets = recent.clone().count();
+        let since_last = recent.min().unwrap_or_default();
         let delay = match u32::try_from(resets).unwrap_or(u32::MAX).checked_sub(1) {
             Some(times) => FIRST_DELAY.saturating_mul(2_u32.saturating_pow(times)).min(Duration::from_hours(1)),
             None => Duration::ZERO,

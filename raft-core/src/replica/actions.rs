@@ -29,7 +29,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             {
                 self.apply_state.clone_from(&snapshot.meta.apply_state);
                 self.own_writes.restored(&self.apply_state.origins, &mut self.replies);
-                (self.compaction.applied_bytes, self.compaction.snapshot_bytes) = (0, snapshot.next_offset);
+                self.compaction.applied_bytes = 0;
+                self.compaction.snapshot_bytes = snapshot.next_offset;
                 self.compaction.in_step_with = self.node.leader();
                 self.stored = Default::default();
                 // Entries that have waited for a decision about a panic.

@@ -172,7 +172,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Handles the messages of this module, and drops those that must not reach the node. Returns all others.
     pub(super) fn admit(&mut self, message: Message) -> Option<Message> {
-        let (from, node) = (message.from, &self.node);
+        let from = message.from;
+        let node = &self.node;
         if message.term.0.saturating_sub(node.current_term().0) > TERM_JUMP_MAX {
             self.notice(Notice::MessageDropped { from, reason: PeerFault::TermTooHigh });
             return None;
@@ -196,7 +197,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn on_cluster_message(&mut self, message: Message) {
         let Body::Cluster(body) = &message.body else { return };
-        let (from, node) = (message.from, &self.node);
+        let from = message.from;
+        let node = &self.node;
         if message.to != node.id() || from == node.id() {
             return self.handle(Event::Message(message)); // The node reports it.
         }
@@ -266,7 +268,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn end_confirmed_requests(&mut self) {
-        let (now, commit_index) = (self.node.now(), self.node.commit_index());
+        let now = self.node.now();
+        let commit_index = self.node.commit_index();
         let led_term = self.node.leader().map(|_| self.node.current_term());
         let version = self.active_version();
         self.end_requests(|open| open.is_done(led_term, commit_index, version, now).then_some(Outcome::Done));
@@ -304,7 +307,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Like a greeting, the message has no term and promises nothing, so it waits for no write.
     pub(super) fn send_cluster_message(&mut self, to: NodeId, contact: Option<Contact>, content: Content) {
         let lineage = if self.node.may_change_lineage() { LineageId::UNKNOWN } else { self.node.lineage() };
-        let (from, settings) = (self.node.id(), self.node.settings_digest());
+        let from = self.node.id();
+        let settings = self.node.settings_digest();
         let body = Body::Cluster(Box::new(ClusterMessage { contact, versions: self.facts.versions, content }));
         self.transport.send(Message { from, to, term: Term(0), lineage, settings, body });
     }

@@ -56,7 +56,8 @@ struct Span {
 
 impl LagMonitor {
     pub(super) const fn reset(&mut self) {
-        (self.round, self.current_at) = (None, None);
+        self.round = None;
+        self.current_at = None;
     }
 }
 

@@ -144,7 +144,8 @@ fn majority(voters: &[NodeId]) -> usize {
 fn majority_value<V: Ord + Copy>(voters: &[NodeId], floor: V, value: impl Fn(NodeId) -> V) -> V {
     let mut reached = floor;
     loop {
-        let (mut count, mut lowest) = (0, None);
+        let mut count = 0;
+        let mut lowest = None;
         for id in voters {
             let value = value(*id);
             if value > reached {

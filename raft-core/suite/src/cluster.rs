@@ -252,7 +252,8 @@ impl<S: ClusterStorage, O: StepObserver<S>> Cluster<S, O> {
         if let Event::Message(message) = &mut event
             && (message.lineage, message.settings) == (LineageId::UNKNOWN, 0)
         {
-            (message.lineage, message.settings) = (self.node(id).lineage(), self.node(id).settings_digest());
+            message.lineage = self.node(id).lineage();
+            message.settings = self.node(id).settings_digest();
         }
         let actions = self.observer.step(&mut self.nodes, position(id), event);
         if let Some(steps) = &mut self.steps {
@@ -427,7 +428,9 @@ pub fn state_digest(state: &Bytes) -> Digest {
 pub fn snapshot_chunks(Snapshot { meta, state }: Snapshot, max_bytes: usize) -> impl Iterator<Item = Event> {
     (0..state.len().max(1)).step_by(max_bytes).map(move |start| {
         let end = state.len().min(start.saturating_add(max_bytes));
-        let (offset, data, done) = (u64::try_from(start).unwrap(), state.slice(start..end), end == state.len());
+        let offset = u64::try_from(start).unwrap();
+        let data = state.slice(start..end);
+        let done = end == state.len();
         let chunk = Box::new(SnapshotChunk { meta: meta.clone(), offset, data, done });
         Event::SnapshotChunk { chunk, discards_tail: false }
     })

@@ -155,7 +155,9 @@ const NEXT_STEP: &str = "\n            ";
 
 impl Violation {
     fn new(clause: Clause, check: impl Display, expected: impl Display, found: impl Display) -> Self {
-        let (check, expected, found) = (check.to_string(), expected.to_string(), found.to_string());
+        let check = check.to_string();
+        let expected = expected.to_string();
+        let found = found.to_string();
         Self { clause, check, expected, found, steps: String::new() }
     }
 

@@ -55,7 +55,8 @@ impl CompactedEntry {
 
 impl ExpectedState {
     pub(super) fn new(genesis: SnapshotMeta) -> Self {
-        let (hard_state, before) = (HardState::default(), CompactedEntry::last_of(&genesis));
+        let hard_state = HardState::default();
+        let before = CompactedEntry::last_of(&genesis);
         let snapshot = Snapshot { meta: genesis, state: Bytes::new() };
         Self { hard_state, snapshot, before, entries: Vec::new(), receiving: None }
     }
@@ -63,10 +64,12 @@ impl ExpectedState {
     /// Failed reads violate `clause`.
     pub(super) fn read(storage: &impl Storage, clause: Clause) -> Result<Self, Violation> {
         let failed = |error| Violation::new(clause, "reading everything", "no error", error);
-        let (hard_state, meta) = (storage.hard_state().map_err(failed)?, storage.snapshot_meta().map_err(failed)?);
+        let hard_state = storage.hard_state().map_err(failed)?;
+        let meta = storage.snapshot_meta().map_err(failed)?;
         let first = storage.first_index();
         let index = first.prev();
-        let (term, digest) = (storage.term(index).map_err(failed)?, storage.digest(index).map_err(failed)?);
+        let term = storage.term(index).map_err(failed)?;
+        let digest = storage.digest(index).map_err(failed)?;
         let state = match meta.last_included_index {
             LogIndex(0) => Bytes::new(),
             index => storage.snapshot_chunk(index, 0, usize::MAX).map_err(failed)?,
@@ -77,7 +80,8 @@ impl ExpectedState {
             let digest = storage.digest(entry.index).map_err(failed)?;
             entries.push((entry, digest));
         }
-        let (snapshot, before) = (Snapshot { meta, state }, CompactedEntry { index, term, digest });
+        let snapshot = Snapshot { meta, state };
+        let before = CompactedEntry { index, term, digest };
         Ok(Self { hard_state, snapshot, before, entries, receiving: None })
     }
 
@@ -150,7 +154,8 @@ impl ExpectedState {
 
     /// Returns the write with the digests of its entries, and the state after it.
     pub(super) fn prepare(&self, storage: &impl Storage, write: &WriteOp) -> Result<(WriteOp, Self), Violation> {
-        let (mut op, mut next) = (write.clone(), self.clone());
+        let mut op = write.clone();
+        let mut next = self.clone();
         match &mut op {
             WriteOp::HardState(hard_state) => next.hard_state = *hard_state,
             WriteOp::Truncate(from) => next.entries.retain(|(entry, _)| entry.index < *from),
@@ -216,7 +221,9 @@ impl ExpectedState {
     pub(super) fn summary(&self) -> String {
         let entries: Vec<String> = self.entries.iter().map(|(entry, _)| summary(entry)).collect();
         let hard_state = hard_state_summary(self.hard_state);
-        let (snapshot, bytes, first) = (self.snapshot_index(), self.snapshot.state.len(), self.first_index());
+        let snapshot = self.snapshot_index();
+        let bytes = self.snapshot.state.len();
+        let first = self.first_index();
         let snapshot = format!("snapshot up to {snapshot} with {bytes} bytes");
         format!("{hard_state}, {snapshot}, entries from {first} on: [{}]", entries.join(" "))
     }
@@ -243,7 +250,8 @@ pub(super) fn write_summary(write: &WriteOp) -> String {
         }
         WriteOp::SnapshotChunk(chunk) => {
             let SnapshotChunk { meta, offset, data, done } = &**chunk;
-            let (index, term) = (meta.last_included_index, meta.last_included_term);
+            let index = meta.last_included_index;
+            let term = meta.last_included_term;
             let kind = if *done { "last chunk" } else { "chunk" };
             format!("{kind} of snapshot {index}@{term}: {} bytes at offset {offset}", data.len())
         }
@@ -291,7 +299,8 @@ impl WriteGenerator {
     }
 
     pub(super) fn truncate(&mut self, state: &ExpectedState) -> Option<WriteOp> {
-        let (first, last) = (state.snapshot_index().next(), state.last_index());
+        let first = state.snapshot_index().next();
+        let last = state.last_index();
         (first <= last).then(|| WriteOp::Truncate(LogIndex(self.rng.random_range(first.0..=last.0))))
     }
 

@@ -33,7 +33,9 @@ pub(super) struct StorageRun<'a, H: StorageHarness> {
 
 impl<'a, H: StorageHarness> StorageRun<'a, H> {
     pub(super) fn new(harness: &'a mut H, storage: H::Storage, state: ExpectedState) -> Self {
-        let (past, steps, unfinished) = (VecDeque::new(), VecDeque::new(), Vec::new());
+        let past = VecDeque::new();
+        let steps = VecDeque::new();
+        let unfinished = Vec::new();
         Self { harness, storage, now: state, past, reported: WriteId(0), steps, unfinished }
     }
 
@@ -99,7 +101,8 @@ impl<'a, H: StorageHarness> StorageRun<'a, H> {
     }
 
     pub(super) fn poll(&mut self) -> Result<(), Violation> {
-        let (result, last) = (self.storage.persisted(), self.last_write());
+        let result = self.storage.persisted();
+        let last = self.last_write();
         let id = match result {
             Ok(id) if (self.reported..=last).contains(&id) => id,
             _ => {
@@ -128,7 +131,8 @@ impl<'a, H: StorageHarness> StorageRun<'a, H> {
             self.advance()?;
         }
         let check = format!("persisted() after {ADVANCES_MAX} calls of StorageHarness::advance");
-        let (last, reported) = (self.last_write().0, self.reported.0);
+        let last = self.last_write().0;
+        let reported = self.reported.0;
         Err(Violation::new(
             Clause::Reports,
             check,
@@ -230,8 +234,8 @@ impl<H: StorageHarness> StorageRun<'_, H> {
             limits.extend([sum.saturating_sub(1), sum, sum.saturating_add(1)]);
         }
         for limit in limits {
-            let (result, expected) =
-                (self.storage.entries(first, last, limit), state.entries_within(first, last, limit));
+            let result = self.storage.entries(first, last, limit);
+            let expected = state.entries_within(first, last, limit);
             ensure(result.as_deref() == Ok(&expected), || {
                 let check = format!("entries({first}, {last}, {limit})");
                 Violation::new(Clause::Limits, check, summary(&Ok(expected)), summary(&result))
@@ -241,7 +245,8 @@ impl<H: StorageHarness> StorageRun<'_, H> {
     }
 
     pub(super) fn check_bounds(&self) -> Result<(), Violation> {
-        let (before, last) = (self.now.before.index, self.now.last_index());
+        let before = self.now.before.index;
+        let last = self.now.last_index();
         let read = |first, last| (format!("entries({first}, {last})"), self.storage.entries(first, last, usize::MAX));
         let (check, result) = read(before, last);
         ensure(matches!(result, Err(StorageError::Compacted { .. })), || {

@@ -135,7 +135,8 @@ impl<H: StorageHarness> StorageRun<'_, H> {
 
     /// Also checks snapshots that do not exist.
     pub(super) fn check_snapshots(&self) -> Result<(), Violation> {
-        let (meta, first) = (self.storage.snapshot_meta(), self.storage.first_index());
+        let meta = self.storage.snapshot_meta();
+        let first = self.storage.first_index();
         let is_expected = |state: &ExpectedState| meta.as_ref() == Ok(&state.snapshot.meta);
         self.check_any(Clause::Install, "snapshot_meta()", &meta, is_expected, |state| state.snapshot.meta.clone())?;
         let is_expected = |state: &ExpectedState| first == state.first_index();
@@ -213,7 +214,8 @@ impl WriteGenerator {
         let has_chain = state.before.digest.is_some();
         let foreign = (state.hard_state.current_term, has_chain.then(|| self.digest()));
         let (last_included_term, digest) = in_log.unwrap_or(foreign);
-        let (configuration, state) = (self.configuration(), Some(self.digest()));
+        let configuration = self.configuration();
+        let state = Some(self.digest());
         let apply_state = raft_core::replica::ApplyState::from_bytes(&[7; 56]).unwrap_or_default();
         SnapshotMeta { last_included_index: index, last_included_term, digest, configuration, state, apply_state }
     }
@@ -311,7 +313,8 @@ impl WriteGenerator {
 /// The kinds of invalid writes that require a snapshot that is being received.
 fn invalid_continuation(now: &ExpectedState, kind: u32) -> Option<(WriteOp, &'static str)> {
     let (Snapshot { meta, state }, done) = now.receiving.as_ref()?;
-    let (index, len) = (meta.last_included_index, state.len() as u64);
+    let index = meta.last_included_index;
+    let len = state.len() as u64;
     let other = SnapshotMeta { state: Some(Digest([0xff; 32])), ..meta.clone() };
     let is_in_log = now.contains(meta);
     let unrelated = Some(if is_in_log { index.next().next() } else { now.first_index() });

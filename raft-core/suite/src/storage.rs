@@ -113,7 +113,8 @@ pub(super) fn run_test<'h, H: StorageHarness>(
 /// digest.
 fn check_links(harness: &mut impl StorageHarness) -> Result<(), Violation> {
     let run = create(harness)?;
-    let (storage, genesis) = (&run.storage, run.now.before.digest);
+    let storage = &run.storage;
+    let genesis = run.now.before.digest;
     let entry = |index, term, payload| Entry { index: LogIndex(index), term: Term(term), payload };
     let command = |bytes: &'static [u8]| Payload::Command(bytes.into());
     let entries = [
@@ -176,15 +177,22 @@ pub(super) fn refuse<H: StorageHarness>(
     generator: &mut WriteGenerator,
     kind: u32,
 ) -> Result<(), Violation> {
-    let (now, begun, id) = (run.now.clone(), run.last_write(), run.last_write().next());
-    let (snapshot, last, term) = (now.snapshot_index(), now.last_index(), now.last_term());
+    let now = run.now.clone();
+    let begun = run.last_write();
+    let id = run.last_write().next();
+    let snapshot = now.snapshot_index();
+    let last = now.last_index();
+    let term = now.last_term();
     let hard_state = generator.hard_state(&now, 0);
     let mut append = |indexes: &[LogIndex], terms: &[Term]| {
         let entries = indexes.iter().zip(terms).map(|(index, term)| generator.entry(*index, *term));
         WriteOp::Append { entries: entries.collect(), digests: None }
     };
-    let (one, two, three) = (last.next(), last.next().next(), last.next().next().next());
-    let (below, above) = (Term(term.0.saturating_sub(1)), term.next());
+    let one = last.next();
+    let two = last.next().next();
+    let three = last.next().next().next();
+    let below = Term(term.0.saturating_sub(1));
+    let above = term.next();
     match kind {
         0 => run.refuse(id.next(), &hard_state, "it skips a write id"),
         1 => run.refuse(begun, &hard_state, "it repeats a write id"),
@@ -241,7 +249,8 @@ impl<H: StorageHarness> StorageRun<'_, H> {
     }
 
     pub(super) fn check_ranges(&self) -> Result<(), Violation> {
-        let (first, end) = (self.now.first_index(), self.now.last_index());
+        let first = self.now.first_index();
+        let end = self.now.last_index();
         for from in first.0..=end.0 {
             for to in from..=end.0 {
                 self.check_range(LogIndex(from), LogIndex(to))?;

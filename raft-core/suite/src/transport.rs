@@ -85,12 +85,16 @@ pub fn check_transport(harness: impl TransportHarness) -> Result<(), Violation> 
 /// Small responses, and `AppendEntries` of up to 20 kB.
 #[must_use]
 fn sample_message(from: NodeId, to: NodeId, number: u64) -> Message {
-    let (run, index, term) = (Incarnation(number), LogIndex(number), Term(number % 7 + 1));
+    let run = Incarnation(number);
+    let index = LogIndex(number);
+    let term = Term(number % 7 + 1);
     let body = match number % 4 {
         0 => Body::HeartbeatResponse(run, HeartbeatResponse { round: number }),
         1 => Body::PreVoteResponse(run, PreVoteResponse { next_term: Term(number), vote_granted: number % 8 == 1 }),
         2 => {
-            let (prev_log_index, hint_index, hint_term) = (index, LogIndex(u64::MAX), Term(3));
+            let prev_log_index = index;
+            let hint_index = LogIndex(u64::MAX);
+            let hint_term = Term(3);
             Body::AppendEntriesResponse(run, AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term })
         }
         _ => {
@@ -131,7 +135,8 @@ impl<H: TransportHarness> Traffic<H> {
         self.harness.send(by, message);
         let duration = self.harness.clock().saturating_sub(before);
         ensure(duration <= SEND_TIME_MAX, || {
-            let (expected, found) = (format!("at most {SEND_TIME_MAX:?}"), format!("{duration:?}"));
+            let expected = format!("at most {SEND_TIME_MAX:?}");
+            let found = format!("{duration:?}");
             Violation::new(Clause::NonBlocking, "duration of send()", expected, found)
         })
     }
@@ -144,7 +149,8 @@ impl<H: TransportHarness> Traffic<H> {
                 return Err(self.explain(receiver, &message));
             }
             ensure(receiver == message.to, || {
-                let (expected, found) = (format!("server {}", message.to), format!("server {receiver}"));
+                let expected = format!("server {}", message.to);
+                let found = format!("server {receiver}");
                 Violation::new(Clause::Addressed, "receiver of a message", expected, found)
             })?;
             arrived.push(message);
@@ -192,7 +198,9 @@ impl<H: TransportHarness> Traffic<H> {
                 return Ok(());
             }
         }
-        let (from, to, times) = (message.from, message.to, RECEIVES_MAX / RECEIVES_PER_SEND);
+        let from = message.from;
+        let to = message.to;
+        let times = RECEIVES_MAX / RECEIVES_PER_SEND;
         let check = format!("message from server {from} to server {to}, sent {times} times");
         Err(Violation::new(Clause::Delivery, check, "it arrives", "it does not arrive"))
     }

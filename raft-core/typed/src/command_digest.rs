@@ -75,10 +75,13 @@ fn concatenate(first: u128, second: u128) -> [u8; 32] {
 
 /// Each byte value at its own index.
 static SINGLE_BYTES: [u8; 256] = {
-    let (mut bytes, mut byte) = ([0; 256], 0);
+    let mut bytes = [0; 256];
+    let mut byte = 0;
     let mut rest: &mut [u8] = &mut bytes;
     while let [first, others @ ..] = rest {
-        (*first, byte, rest) = (byte, u8::wrapping_add(byte, 1), others);
+        *first = byte;
+        byte = u8::wrapping_add(byte, 1);
+        rest = others;
     }
     bytes
 };

@@ -202,7 +202,8 @@ impl<D: Database> OnDisk<D> {
     }
 
     fn closed(open: Arc<dyn Fn() -> Result<D, Cause> + Send + Sync>) -> Self {
-        let (command_digest, sessions) = (CommandDigest::new(), SessionTable::new(SessionLimits::default()));
+        let command_digest = CommandDigest::new();
+        let sessions = SessionTable::new(SessionLimits::default());
         let stored_sessions = SessionRecords::default();
         Self { open, connection: Connection::Closed, command_digest, sessions, stored_sessions }
     }
@@ -211,7 +212,8 @@ impl<D: Database> OnDisk<D> {
     fn load(&mut self) -> Result<Option<Bytes>, DatabaseError> {
         let loaded = self.connection.call(|database| Ok(records::decode(database.records()?)?))?;
         let (head, sessions, stored_sessions) = loaded;
-        (self.sessions, self.stored_sessions) = (sessions, stored_sessions);
+        self.sessions = sessions;
+        self.stored_sessions = stored_sessions;
         self.command_digest.hash = head.as_ref().map_or(0, |head| head.command_digest);
         Ok(head.map(|head| head.position))
     }
@@ -307,7 +309,8 @@ impl<D: Database> StateMachine for OnDisk<D> {
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
         let sessions = SessionTable::read(snapshot)?;
         self.command_digest.hash = snapshot.record(|bytes| codec::decode_next(bytes))?;
-        (self.sessions, self.stored_sessions) = (sessions, SessionRecords::default());
+        self.sessions = sessions;
+        self.stored_sessions = SessionRecords::default();
         let records = self.changed_records(snapshot.position());
         let restored = self.connection.call(|database| database.restore(snapshot, records));
         restored.map_err(|DatabaseError { what }| RestoreError { what })

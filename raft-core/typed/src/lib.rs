@@ -331,7 +331,8 @@ impl<A: Application> StateMachine for Typed<A> {
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
         let (command_digest, version) = snapshot.record(|bytes| codec::decode_next(bytes))?;
         self.application = state::read(snapshot).map_err(|error| RestoreError { what: error.to_string() })?;
-        (self.command_digest.hash, self.version) = (command_digest, version);
+        self.command_digest.hash = command_digest;
+        self.version = version;
         Ok(())
     }
 
@@ -515,7 +516,8 @@ mod tests {
 
     #[test]
     fn a_new_version_of_the_types_reads_the_old_log_and_snapshot_and_has_the_same_digest() {
-        let (mut old, mut new) = (Typed::new(Jobs::default()), Typed::new(JobsWithOwner::default()));
+        let mut old = Typed::new(Jobs::default());
+        let mut new = Typed::new(JobsWithOwner::default());
         for (index, command) in (1..).zip(commands()) {
             assert_eq!(old.apply(&at(index), &command), new.apply(&at(index), &command));
         }
@@ -528,7 +530,8 @@ mod tests {
 
     #[test]
     fn i12_a_server_that_cannot_apply_a_new_command_has_another_digest() {
-        let (mut old, mut new) = (Typed::new(Jobs::default()), Typed::new(JobsWithOwner::default()));
+        let mut old = Typed::new(Jobs::default());
+        let mut new = Typed::new(JobsWithOwner::default());
         let clear = encode(&JobCommandWithOwner::Clear).unwrap();
         let reply = old.apply(&at(1), &clear);
         assert_eq!(decode::<Option<(u64, String)>>(&reply), Err(TypedError::Unknown));
@@ -560,7 +563,8 @@ mod tests {
                 vec![0; ENCODED_BYTES_MAX]
             }
         }
-        let (mut one, mut other) = (Typed::new(Random(1)), Typed::new(Random(2)));
+        let mut one = Typed::new(Random(1));
+        let mut other = Typed::new(Random(2));
         let reply = one.apply(&at(1), &encode(&()).unwrap());
         assert_eq!(decode::<Vec<u8>>(&reply), Err(TypedError::NoReply), "it is too large");
         assert_eq!(other.apply(&at(1), &encode(&()).unwrap()), reply);
@@ -611,7 +615,8 @@ mod tests {
     fn v1_an_old_version_refuses_new_variants_and_fields() {
         let owned = JobCommandWithOwner::Push { owner: Some("ann".into()), name: "mail".into() };
         for command in [JobCommandWithOwner::Clear, owned] {
-            let (request, operation) = (OperationId { client: 7, session: 1, number: 1 }, encode(&command).unwrap());
+            let request = OperationId { client: 7, session: 1, number: 1 };
+            let operation = encode(&command).unwrap();
             let write =
                 codec::encode_with_tail(&SessionCommand::Write { request, acknowledged: 0, operation: () }, &operation);
             assert_eq!(Sessions::<Typed<JobsWithOwner>>::check_command(&write), Ok(CommandNeeds::of_version(1)));
@@ -623,7 +628,8 @@ mod tests {
     #[test]
     fn n10_the_first_initial_state_in_the_log_wins() {
         let jobs = |count| Jobs { queue: (0..count).map(|id| (id, String::new())).collect() };
-        let (pop, query) = (encode(&JobCommand::Pop).unwrap(), encode(&()).unwrap());
+        let pop = encode(&JobCommand::Pop).unwrap();
+        let query = encode(&()).unwrap();
         let mut machine = Typed::without_initial_state(jobs(1));
         assert_eq!(decode::<()>(&machine.apply(&at(1), &pop)), Err(TypedError::NoInitialState));
         restore(&mut machine, &Typed::without_initial_state(jobs(2))).unwrap();
@@ -637,7 +643,8 @@ mod tests {
     #[test]
     fn v1_an_initial_state_at_the_beginning_of_the_log_is_not_skipped() {
         let jobs = |count| Jobs { queue: (0..count).map(|id| (id, String::new())).collect() };
-        let (mut given, mut from_log) = (Typed::new(jobs(1)), Typed::without_initial_state(jobs(1)));
+        let mut given = Typed::new(jobs(1));
+        let mut from_log = Typed::without_initial_state(jobs(1));
         for count in [3, 4] {
             let command = encode_initial_state(&jobs(count)).unwrap();
             assert_eq!(given.apply(&at(count), &command), from_log.apply(&at(count), &command));

@@ -147,7 +147,8 @@ impl Workload for CoordinationWorkload {
     fn applied(&mut self, _: NodeId, at: &Position, command: &[u8], reply: &[u8]) -> Result<(), String> {
         if self.last_command < Some((at.index, at.number)) {
             self.last_command = Some((at.index, at.number));
-            let (command, reply) = (Bytes::copy_from_slice(command), Bytes::copy_from_slice(reply));
+            let command = Bytes::copy_from_slice(command);
+            let reply = Bytes::copy_from_slice(reply);
             self.follow(at.index, LogInput::Command { command, reply });
         }
         Ok(())

@@ -87,7 +87,9 @@ impl SimDisk {
         device.files =
             if looks_whole { device.files.crash_in_doubt(kept, written) } else { device.files.crash(kept, written) };
         device.torn = (kept, lost);
-        (device.syncing, device.failing, device.failed) = (None, None, None);
+        device.syncing = None;
+        device.failing = None;
+        device.failed = None;
         device.is_written = false;
         device.coverage.crash();
     }
@@ -134,7 +136,8 @@ impl SimDisk {
     /// The frames after the sealed end may be destroyed too, but never alone: that would look like a torn write.
     pub fn damage_sector(&self, rng: &mut Rng) -> Option<String> {
         let mut device = self.device.borrow_mut();
-        let (mut parts, hits_end) = (device.coverage.sealed(), chance(rng, 600));
+        let mut parts = device.coverage.sealed();
+        let hits_end = chance(rng, 600);
         let (file, len) = if hits_end {
             parts.pop()?
         } else {
@@ -243,7 +246,8 @@ impl SimulatedDisk for SimDisk {
     fn repair(&self) {
         let mut device = self.device.borrow_mut();
         device.files.set_full(false);
-        (device.failing_reads, device.failing) = (None, None);
+        device.failing_reads = None;
+        device.failing = None;
     }
 
     /// Any part of the unsynced writes survives, and any of their sectors may be lost.
@@ -300,8 +304,11 @@ impl SimulatedDisk for SimDisk {
     fn wipe(&self) {
         let mut device = self.device.borrow_mut();
         device.files = MemDisk::at(device.files.place()).reserving();
-        (device.syncing, device.failing, device.failed) = (None, None, None);
-        (device.is_written, device.torn) = (false, (0, 0));
+        device.syncing = None;
+        device.failing = None;
+        device.failed = None;
+        device.is_written = false;
+        device.torn = (0, 0);
         device.coverage = Coverage::default();
     }
 }

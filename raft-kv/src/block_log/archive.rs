@@ -28,7 +28,8 @@ impl<D: Disk> ChainSource for BlockLog<D> {
     /// Indexes another slice. Returns whether there is more to read.
     fn continue_search(&mut self) -> bool {
         // Everything before the first block is durable. Later bytes may not be, and must not be read.
-        let (first, until) = (self.first_index(), self.first_needed(self.durable.position).min(self.durable.position));
+        let first = self.first_index();
+        let until = self.first_needed(self.durable.position).min(self.durable.position);
         if !self.options.archive
             || self.archive.indexed_below >= first
             || first == LogIndex(1)

@@ -64,7 +64,8 @@ impl Contents {
     }
 
     pub(super) fn check_append<'a>(&self, entries: impl IntoIterator<Item = &'a Entry>) -> Result<(), String> {
-        let (mut index, mut term) = (self.index.last(), self.index.last_term());
+        let mut index = self.index.last();
+        let mut term = self.index.last_term();
         for entry in entries {
             if entry.index != index.next() || entry.term < term {
                 return Err(format!("entry {} of term {term} or above", index.next()));
@@ -83,7 +84,8 @@ impl Contents {
     }
 
     pub(super) fn check_truncate(&self, from: LogIndex) -> Result<(), String> {
-        let (snapshot, last) = (self.snapshots.installed().last_included_index, self.index.last());
+        let snapshot = self.snapshots.installed().last_included_index;
+        let last = self.index.last();
         let is_there = snapshot < from && from <= last;
         if is_there { Ok(()) } else { Err(format!("a truncation between {} and {last}", snapshot.next())) }
     }
@@ -114,7 +116,9 @@ impl Contents {
     /// `before` is the block before the first one that is kept; `None` if no block is kept.
     pub(super) fn follow_snapshot(&mut self, before: Option<(LogIndex, Digest)>) {
         let SnapshotMeta { last_included_index, last_included_term, digest, .. } = self.snapshots.installed();
-        let (index, term, anchor) = (*last_included_index, *last_included_term, *digest);
+        let index = *last_included_index;
+        let term = *last_included_term;
+        let anchor = *digest;
         match before {
             Some((height, hash)) if height > self.index.before().0 => {
                 self.index.keep_from(height.next());

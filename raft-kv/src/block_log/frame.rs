@@ -67,7 +67,10 @@ impl SegmentHeader {
 
     pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
         let mut fields = FieldReader(bytes);
-        let (magic, version, number, start) = (fields.array()?, fields.u32()?, fields.u64()?, fields.u64()?);
+        let magic = fields.array()?;
+        let version = fields.u32()?;
+        let number = fields.u64()?;
+        let start = fields.u64()?;
         let is_intact = magic == SEGMENT_MAGIC && fields.u32()? == crc32c(bytes.get(..28)?);
         is_intact.then_some(if version == VERSION {
             Self::Known { number, start }
@@ -88,8 +91,11 @@ impl FrameHeader {
     /// Returns `None` unless these bytes were written for position `at`.
     pub(super) fn parse(at: u64, bytes: &[u8; FRAME_HEADER_LEN]) -> Option<Self> {
         let mut fields = FieldReader(bytes);
-        let (magic, len, synced) = (fields.array()?, fields.u32()?, fields.u64()?);
-        let (body_crc, crc) = (fields.u32()?, fields.u32()?);
+        let magic = fields.array()?;
+        let len = fields.u32()?;
+        let synced = fields.u64()?;
+        let body_crc = fields.u32()?;
+        let crc = fields.u32()?;
         let len = usize::try_from(len).ok()?;
         let written = magic == FRAME_MAGIC && crc == crc32c_of_both(&at.to_le_bytes(), bytes.get(..20)?);
         (written && synced <= at && len <= MAX_BODY_LEN).then_some(Self { len, synced, body_crc })
@@ -261,7 +267,8 @@ impl<'a> FrameBody<'a> {
             }
             3 => return Some(Self::Append(FrameBlocks { rest, at: 1 })),
             4 => {
-                let (keeps, first) = (fields.u8()?, LogIndex(fields.u64()?));
+                let keeps = fields.u8()?;
+                let first = LogIndex(fields.u64()?);
                 Self::Install { meta: Box::new(fields.snapshot_meta()?), keep_from: (keeps != 0).then_some(first) }
             }
             _ => return None,
@@ -311,8 +318,12 @@ pub(super) struct BlockHeader {
 impl BlockHeader {
     pub(super) fn parse(bytes: &[u8; BLOCK_HEADER_LEN]) -> Option<Self> {
         let mut fields = FieldReader(bytes);
-        let (height, term, kind) = (LogIndex(fields.u64()?), Term(fields.u64()?), fields.u8()?);
-        let (len, hash, payload_crc) = (fields.u32()?, Digest(fields.array()?), fields.u32()?);
+        let height = LogIndex(fields.u64()?);
+        let term = Term(fields.u64()?);
+        let kind = fields.u8()?;
+        let len = fields.u32()?;
+        let hash = Digest(fields.array()?);
+        let payload_crc = fields.u32()?;
         let len = usize::try_from(len).ok()?;
         let intact = fields.u32()? == crc32c(bytes.get(..57)?) && len <= MAX_BODY_LEN;
         intact.then_some(Self { height, term, kind, len, hash, payload_crc })
@@ -355,8 +366,11 @@ impl<'a> FieldReader<'a> {
     }
 
     pub(super) fn hard_state(&mut self) -> Option<HardState> {
-        let (current_term, flags, id) = (Term(self.u64()?), self.u8()?, NodeId(self.u32()?));
-        let (voted_for, has_joined) = ((flags & 1 != 0).then_some(id), flags & 2 != 0);
+        let current_term = Term(self.u64()?);
+        let flags = self.u8()?;
+        let id = NodeId(self.u32()?);
+        let voted_for = (flags & 1 != 0).then_some(id);
+        let has_joined = flags & 2 != 0;
         Some(HardState { current_term, voted_for, lineage: LineageId(self.u64()?), has_joined })
     }
 
@@ -366,15 +380,20 @@ impl<'a> FieldReader<'a> {
 
     fn snapshot_meta(&mut self) -> Option<SnapshotMeta> {
         let BlockRef { height: last_included_index, term: last_included_term, hash } = self.block_ref()?;
-        let (has_state, state) = (self.u8()?, Digest(self.array()?));
-        let (state, configuration) = ((has_state != 0).then_some(state), Configuration::from_bytes(self.sized()?)?);
-        let (digest, apply_state) = (Some(hash), ApplyState::from_bytes(self.sized()?)?);
+        let has_state = self.u8()?;
+        let state = Digest(self.array()?);
+        let state = (has_state != 0).then_some(state);
+        let configuration = Configuration::from_bytes(self.sized()?)?;
+        let digest = Some(hash);
+        let apply_state = ApplyState::from_bytes(self.sized()?)?;
         Some(SnapshotMeta { last_included_index, last_included_term, digest, configuration, state, apply_state })
     }
 
     fn checkpoint(&mut self) -> Option<Checkpoint> {
-        let (incarnation, hard_state) = (Incarnation(self.u64()?), self.hard_state()?);
-        let (last, genesis) = (self.block_ref()?, Genesis::from_bytes(self.sized()?)?);
+        let incarnation = Incarnation(self.u64()?);
+        let hard_state = self.hard_state()?;
+        let last = self.block_ref()?;
+        let genesis = Genesis::from_bytes(self.sized()?)?;
         let snapshot = if self.u8()? == 0 { None } else { Some(self.snapshot_meta()?) };
         let mut configurations = Vec::new();
         for _ in 0..self.u32()? {

@@ -86,7 +86,8 @@ impl<'a, D: Disk> FrameReplay<'a, D> {
         keep_from: Option<LogIndex>,
     ) -> Result<(), FrameReplayError> {
         raft_core::mark!(InstallRead);
-        let (index, last) = (meta.last_included_index, self.contents.index.last());
+        let index = meta.last_included_index;
+        let last = self.contents.index.last();
         if index <= self.contents.snapshots.installed().last_included_index {
             return Err(FrameReplayError::Content("an installed snapshot is not newer than the previous one"));
         }

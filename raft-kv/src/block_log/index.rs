@@ -54,7 +54,8 @@ impl BlockIndex {
     pub(super) fn keep_from(&mut self, first: LogIndex) {
         let before_term = self.locate(first.prev()).map_or(self.before_term, |(_, term)| term);
         self.offsets.drain(..self.count_before(first).min(self.offsets.len()));
-        (self.before, self.before_term) = (first.prev(), before_term);
+        self.before = first.prev();
+        self.before_term = before_term;
         let run = self.terms.partition_point(|(from, _)| *from <= first).saturating_sub(1);
         self.terms.drain(..run);
         self.terms.first_mut().into_iter().for_each(|(from, _)| *from = (*from).max(first));

@@ -221,7 +221,9 @@ impl Inspection {
         let reader = self.reader(height, position)?;
         let header = reader.header()?;
         let payload = Bytes::copy_from_slice(reader.entry(&header)?.payload.bytes());
-        let (term, kind, hash) = (header.term, header.kind, header.hash);
+        let term = header.term;
+        let kind = header.kind;
+        let hash = header.hash;
         Ok(Some(FoundBlock { height, term, kind, prev_hash, hash, payload }))
     }
 

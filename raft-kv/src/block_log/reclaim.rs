@@ -30,7 +30,8 @@ impl<D: Disk> BlockLog<D> {
         let Some(reclaim) = self.pending_reclaims.front_mut().filter(|reclaim| reclaim.ticket <= durable) else {
             return Ok(());
         };
-        let (replaced, needed) = (reclaim.old_snapshot.take(), reclaim.first_needed);
+        let replaced = reclaim.old_snapshot.take();
+        let needed = reclaim.first_needed;
         let begun = match replaced {
             Some(file) => Some(self.submit(FileOperation::Remove { file: &file })?),
             None => self.prune_one(needed)?,

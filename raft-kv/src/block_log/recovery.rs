@@ -207,7 +207,8 @@ impl<'a, D: Disk> LogRecovery<'a, D> {
             let at = self.segments.end();
             let Some((header, body)) = self.reader.frame(start, at)? else { return Ok(()) };
             let body_at = at.saturating_add(FRAME_HEADER_LEN as u64);
-            let (len, synced) = (header.len as u64, header.synced);
+            let len = header.len as u64;
+            let synced = header.synced;
             self.replay.apply(&self.segments, body_at, body).map_err(|fault| match fault {
                 FrameReplayError::Content(what) => damaged(self.segments.location(self.disk, at), what),
                 FrameReplayError::Storage(error) => error,
@@ -278,7 +279,8 @@ impl<'a, D: Disk> LogRecovery<'a, D> {
     }
 
     fn end(mut self, files: &[String]) -> Result<RecoveredLog, OpenError> {
-        let (start, at) = (self.segments.last().start, self.segments.end());
+        let start = self.segments.last().start;
+        let at = self.segments.end();
         let tail = self.reader.scan_tail(start, at)?;
         self.count_removed(&tail, self.segments.last().offset(at));
         if let Some(proof) = tail.damage {
@@ -290,12 +292,14 @@ impl<'a, D: Disk> LogRecovery<'a, D> {
             StorageError::Damaged { place, what } => damaged(place, &what),
             other => other,
         })?;
-        let (snapshot, first) = (contents.snapshots.installed().last_included_index, contents.index.first());
+        let snapshot = contents.snapshots.installed().last_included_index;
+        let first = contents.index.first();
         if first > snapshot.next() {
             let what = format!("blocks {} to {} are missing", snapshot.next(), first.prev());
             return Err(damaged(self.disk.place(), &what).into());
         }
-        let (last, installed) = (self.segments.last().number, contents.snapshots.file());
+        let last = self.segments.last().number;
+        let installed = contents.snapshots.file();
         let is_needed = |name: &str| match segment_number(name) {
             Some(number) => number <= last,
             None if is_snapshot(name) => Some(name) == installed,
@@ -322,7 +326,8 @@ impl RecoveredLog {
     /// Frames without evidence that they were durable are written again, and zeros overwrite a torn write. The file
     /// keeps its length, so its free space stays reserved (fault D6).
     pub(super) fn repair_tail(&self, disk: &mut impl Disk) -> Result<(), OpenError> {
-        let (last, end) = (*self.segments.last(), self.segments.end());
+        let last = *self.segments.last();
+        let end = self.segments.end();
         let file = self.segments.last_name();
         let from = if self.known_durable <= last.start { 0 } else { last.offset(self.known_durable) };
         let len = last.offset(end);

@@ -139,7 +139,8 @@ impl Diagnosis {
             };
             return Ok(Self::Unrepairable { what: format!("damage may hide {what}"), disk });
         };
-        let (new, snapshot) = (initial_checkpoint(expected, incarnation), newest_snapshot(&found, last.height));
+        let new = initial_checkpoint(expected, incarnation);
+        let snapshot = newest_snapshot(&found, last.height);
         let before = snapshot.as_ref().map_or(new.last, BlockRef::last_in);
         let checkpoint = Checkpoint { hard_state, last: before, snapshot, ..new };
         if hard_state.current_term < last.term || (before.height == last.height && before != last) {

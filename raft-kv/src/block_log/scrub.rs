@@ -135,7 +135,8 @@ fn check_segment(
     let Some((checkpoint, first)) = reader.checkpoint(start)?.filter(|_| found == number) else {
         return Ok(damaged_unless_new("invalid checkpoint"));
     };
-    let (mut at, mut last) = (first, checkpoint.last.hash);
+    let mut at = first;
+    let mut last = checkpoint.last.hash;
     while next != Some(at) {
         let Some((header, body)) = reader.frame(start, at)? else {
             let proof = match next {
@@ -157,7 +158,8 @@ fn check_segment(
                 "a block at byte {at} of the log does not link to the previous block"
             )));
         };
-        (at, last) = (at.saturating_add(len), hash);
+        at = at.saturating_add(len);
+        last = hash;
         if !report_progress(len) {
             return Ok(FileCheck::Stopped);
         }

@@ -143,9 +143,13 @@ impl Seal {
     fn parse(slot: &[u8]) -> Option<Self> {
         let (bytes, crc) = slot.split_last_chunk()?;
         let mut fields = FieldReader(bytes.strip_prefix(&MAGIC).filter(|_| crc32c(bytes).to_le_bytes() == *crc)?);
-        let (segment, segment_start, position) = (fields.u64()?, fields.u64()?, fields.u64()?);
-        let (hard_state, last) = (fields.hard_state()?, fields.block_ref()?);
-        let (commit_index, incarnation) = (LogIndex(fields.u64()?), Incarnation(fields.u64()?));
+        let segment = fields.u64()?;
+        let segment_start = fields.u64()?;
+        let position = fields.u64()?;
+        let hard_state = fields.hard_state()?;
+        let last = fields.block_ref()?;
+        let commit_index = LogIndex(fields.u64()?);
+        let incarnation = Incarnation(fields.u64()?);
         let end = LogEnd { segment, segment_start, position, hard_state, last };
         Some(Self { end, commit_index, incarnation, genesis_hash: Digest(fields.array()?) })
     }
@@ -178,7 +182,8 @@ impl<D: Disk> BlockLog<D> {
             self.sealed.deferred = Some(commit_index);
             return Ok(());
         }
-        let (previous, last) = (self.sealed, self.durable.last);
+        let previous = self.sealed;
+        let last = self.durable.last;
         // A truncation that is not durable yet may have replaced the last durable blocks with committed ones.
         let is_current = self.term(last.height) == Ok(last.term);
         let committed = if is_current { commit_index.min(last.height) } else { LogIndex(0) };

@@ -50,7 +50,8 @@ impl SnapshotFiles {
             let what = String::from("this is not the installed snapshot");
             return Err(StorageError::Damaged { place: disk.place_of(file), what });
         }
-        (self.installed.state_at, self.installed.chunks) = (state_at, chunks);
+        self.installed.state_at = state_at;
+        self.installed.chunks = chunks;
         Ok(())
     }
 
@@ -133,7 +134,8 @@ impl SnapshotFiles {
             return Err(StorageError::NoSnapshot { index, offset });
         };
         let wanted = usize::try_from(rest).unwrap_or(usize::MAX).min(max_bytes);
-        let (end, mut bytes) = (offset.saturating_add(wanted as u64), Vec::with_capacity(wanted));
+        let end = offset.saturating_add(wanted as u64);
+        let mut bytes = Vec::with_capacity(wanted);
         let first = stored.chunks.partition_point(|stored_chunk| stored_chunk.end() <= offset);
         for stored_chunk in stored.chunks.iter().skip(first).take_while(|it| wanted > 0 && it.offset < end) {
             stored.read_into(disk, stored_chunk, &mut bytes)?;

@@ -39,7 +39,8 @@ fn first(log: &Log) -> Vec<u8> {
 
 /// Appends blocks with these terms and payload lengths after `last`, and supplies their hashes.
 fn append_op(last: BlockRef, blocks: &[(u64, usize)]) -> WriteOp {
-    let (mut entries, mut digests) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut digests = Vec::new();
     for (&(term, len), index) in blocks.iter().zip(last.height.0 + 1..) {
         let entry = command(index, term, vec![(index * 31 + term) as u8; len]);
         let entry = if len == 0 { Entry { payload: Payload::Noop, ..entry } } else { entry };
@@ -492,7 +493,8 @@ fn d2_evidence_is_found_at_any_distance() {
 fn d2_a_frame_that_contradicts_earlier_ones_is_damage() {
     let mut log = create(LONG);
     append_blocks(&mut log, &[(1, 0)]);
-    let (last, wrong) = (log.contents.last(), Digest([5; 32]));
+    let last = log.contents.last();
+    let wrong = Digest([5; 32]);
     let block = |index, term, hash: Option<Digest>, out: &mut Vec<u8>| {
         let entry = Entry { index: LogIndex(index), term: Term(term), payload: Payload::Noop };
         frame::encode_append(out);
@@ -517,7 +519,8 @@ fn d2_a_frame_that_contradicts_earlier_ones_is_damage() {
         (false, &|out| out.extend([3, 1, 2, 3])),
     ];
     for (case, (fine, body)) in forged.into_iter().enumerate() {
-        let (mut bytes, at) = (first(&log), log.segments.end());
+        let mut bytes = first(&log);
+        let at = log.segments.end();
         frame::encode_frame(at, at, &mut bytes, body).unwrap();
         let opened = open(disk_with(&bytes), LONG);
         assert_eq!((opened.is_ok(), is_damaged(&opened)), (fine, !fine), "case {case}");

@@ -173,7 +173,8 @@ impl<D: Disk> BlockLog<D> {
         let start = self.segments.end();
         encode_frame(start, self.durable.position, &mut buffer, &body).ok_or_else(|| too_long(&self.disk))?;
         let last = *self.segments.last();
-        let (offset, len) = (last.offset(start), buffer.len() as u64);
+        let offset = last.offset(start);
+        let len = buffer.len() as u64;
         let is_full = self.is_full(offset.saturating_add(len)) && start > last.checkpoint_end;
         let submitted = if is_full {
             buffer.clear();
@@ -195,7 +196,8 @@ impl<D: Disk> BlockLog<D> {
         buffer: &mut Vec<u8>,
         body: &impl Fn(&mut Vec<u8>),
     ) -> Result<SubmittedFrame, StorageError> {
-        let (number, start) = (self.segments.last().number.saturating_add(1), self.segments.end());
+        let number = self.segments.last().number.saturating_add(1);
+        let start = self.segments.end();
         let file = segment_name(number);
         let checkpoint = self.contents.checkpoint(&self.genesis, self.incarnation);
         begin_segment(number, start, self.durable.position, &checkpoint, buffer).ok_or_else(|| too_long(&self.disk))?;

@@ -6,7 +6,8 @@
 //! # use raft_kv::store::{KeyRange, KvQuery, QueryReply, RangePage, RangeQuery};
 //! # use raft_kv::KvMachine;
 //! # let machine = KvMachine::default();
-//! let (mut query, mut all) = (RangeQuery::new(KeyRange::prefix(b"jobs/")), RangePage::default());
+//! let mut query = RangeQuery::new(KeyRange::prefix(b"jobs/"));
+//! let mut all = RangePage::default();
 //! while let Some(QueryReply::Range(slice)) = machine.read(&[KvQuery::Range(query.clone().into())]).pop() {
 //!     if query.add_slice(*slice, &mut all) {
 //!         break;

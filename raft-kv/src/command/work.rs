@@ -185,8 +185,8 @@ mod tests {
 
     #[test]
     fn d17_only_deletes_and_reads_cannot_grow_the_store() {
-        let (delete, add) =
-            (Operation::Delete { key: Key::of_bytes(b"k") }, Operation::Add { key: Key::of_bytes(b"k"), amount: 1 });
+        let delete = Operation::Delete { key: Key::of_bytes(b"k") };
+        let add = Operation::Add { key: Key::of_bytes(b"k"), amount: 1 };
         assert!(!needs(vec![Operation::read(KvQuery::Status), delete.clone()]).may_grow);
         assert!(needs(vec![add, delete]).may_grow && needs(vec![swap(&Literal::None)]).may_grow);
         assert!(

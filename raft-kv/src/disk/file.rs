@@ -81,7 +81,8 @@ impl FileDisk {
     /// # Errors
     /// [`DiskError::NoFile`] or [`DiskError::PastEnd`] if it does not. Any other error says nothing about the file.
     pub(crate) fn check_file(&self, file: &str, len: u64) -> Result<(), DiskError> {
-        let (entry, place) = (self.entry(file)?, self.place_of(file));
+        let entry = self.entry(file)?;
+        let place = self.place_of(file);
         if entry.ticket > self.queue.durable()? {
             return Ok(());
         }

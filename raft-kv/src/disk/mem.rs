@@ -164,7 +164,8 @@ impl MemDisk {
     pub fn crash(&self, unsynced: u64, written: impl FnMut(&str, u64) -> bool) -> Self {
         let directory = self.after_crash(unsynced, written);
         let names = directory.names.clone();
-        let (reserves, full) = (self.reserves, self.full);
+        let reserves = self.reserves;
+        let full = self.full;
         Self { names, visible: directory, next: self.next, reserves, full, ..Self::at(self.place.clone()) }
     }
 
@@ -325,7 +326,8 @@ impl Disk for MemDisk {
     fn reserve(&mut self, file: &str, len: u64) {
         let len = usize::try_from(len).unwrap_or(usize::MAX);
         let Some(number) = self.names.get(file).filter(|_| self.reserves) else { return };
-        let (files, is_full) = (&mut self.visible.files, self.full);
+        let files = &mut self.visible.files;
+        let is_full = self.full;
         for directory in [Some(files), self.on_device.as_mut().map(|truth| &mut truth.files)].into_iter().flatten() {
             let Some(bytes) = directory.get_mut(number).filter(|bytes| bytes.len() < len) else { continue };
             self.lacks_room = is_full;
@@ -408,7 +410,8 @@ fn write_sectors(held: &mut Vec<u8>, offset: u64, bytes: &[u8], mut written: imp
     if held.len() < start.saturating_add(bytes.len()) {
         held.resize(start.saturating_add(bytes.len()), 0);
     }
-    let (mut at, mut rest) = (offset, bytes);
+    let mut at = offset;
+    let mut rest = bytes;
     while !rest.is_empty() {
         let in_sector = usize::try_from(SECTOR.saturating_sub(at % SECTOR)).unwrap_or(usize::MAX);
         let (now, later) = rest.split_at(in_sector.min(rest.len()));
@@ -416,6 +419,7 @@ fn write_sectors(held: &mut Vec<u8>, offset: u64, bytes: &[u8], mut written: imp
         if let Some(target) = target.filter(|_| written(at / SECTOR)) {
             target.copy_from_slice(now);
         }
-        (at, rest) = (at.saturating_add(now.len() as u64), later);
+        at = at.saturating_add(now.len() as u64);
+        rest = later;
     }
 }

@@ -12,7 +12,8 @@ pub(super) fn starts(mut cursor: Cursor<'_>) -> bool {
 pub(super) fn quoted(cursor: &mut Cursor<'_>) -> Result<Literal> {
     let start = cursor.at();
     let prefix = prefix(cursor);
-    let (is_bytes, is_raw) = (prefix.contains('b'), prefix.contains('r'));
+    let is_bytes = prefix.contains('b');
+    let is_raw = prefix.contains('r');
     let quote = ["'''", "\"\"\"", "'", "\""].into_iter().find(|quote| cursor.eat(quote)).unwrap_or("'");
     let unclosed = || LiteralErrorKind::Unclosed { quote }.at(start);
     let mut text = String::new();

@@ -196,7 +196,8 @@ mod tests {
 
     #[test]
     fn the_prover_includes_committed_blocks_in_limited_steps() {
-        let (chain, mut prover) = (TestChain::new(700), Prover::default());
+        let chain = TestChain::new(700);
+        let mut prover = Prover::default();
         assert_eq!(prover.head(), Err(NoProof::NotYet { last: None }));
         assert!(prover.follow(&chain, LogIndex(599), 256) && prover.follow(&chain, LogIndex(599), 256));
         assert_eq!(prover.head().unwrap().height, LogIndex(511));
@@ -216,7 +217,8 @@ mod tests {
     #[test]
     fn the_prover_creates_the_proofs_of_a_full_tree_from_at_most_two_runs() {
         let (blocks, tree, heads) = chain(1100);
-        let (chain, mut prover) = (TestChain { blocks, ..TestChain::default() }, Prover::default());
+        let chain = TestChain { blocks, ..TestChain::default() };
+        let mut prover = Prover::default();
         for head in &heads {
             assert!(!prover.follow(&chain, head.height, 1));
             assert_eq!(prover.head(), Ok(*head));
@@ -235,7 +237,9 @@ mod tests {
 
     #[test]
     fn the_prover_creates_no_proofs_beyond_its_end_or_from_changed_hashes() {
-        let (mut chain, mut prover, last) = (TestChain::new(300), Prover::default(), LogIndex(299));
+        let mut chain = TestChain::new(300);
+        let mut prover = Prover::default();
+        let last = LogIndex(299);
         prover.follow(&chain, last, 300);
         for height in [300, 301, u64::MAX].map(LogIndex) {
             assert_eq!(prover.prove_prefix(&chain, LogIndex(1), height), Err(NoProof::NotYet { last: Some(last) }));
@@ -248,7 +252,8 @@ mod tests {
 
     #[test]
     fn removed_blocks_are_reported_and_unreadable_blocks_are_retried() {
-        let (mut chain, mut prover) = (TestChain::new(900), Prover::default());
+        let mut chain = TestChain::new(900);
+        let mut prover = Prover::default();
         chain.broken = Some(40);
         assert!(!prover.follow(&chain, LogIndex(899), 256));
         assert_eq!(prover.head().unwrap().height, LogIndex(39));

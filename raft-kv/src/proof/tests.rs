@@ -59,10 +59,15 @@ fn split(len: usize) -> usize {
 type Chain = (Vec<Block>, Tree, Vec<ChainHead>);
 
 pub(super) fn chain(len: u64) -> Chain {
-    let (mut tree, mut small) = (Tree::keeping_nodes(), Tree::new());
-    let (mut blocks, mut heads, mut prev_hash) = (Vec::new(), Vec::new(), Digest([0; 32]));
+    let mut tree = Tree::keeping_nodes();
+    let mut small = Tree::new();
+    let mut blocks = Vec::new();
+    let mut heads = Vec::new();
+    let mut prev_hash = Digest([0; 32]);
     for height in 0..len {
-        let (height, term, kind) = (LogIndex(height), Term(1 + height / 3), 1);
+        let term = Term(1 + height / 3);
+        let height = LogIndex(height);
+        let kind = 1;
         let payload = Bytes::from(format!("payload {height}"));
         let hash = prev_hash.link(height, term, kind, &payload);
         tree.push(&hash);
@@ -153,19 +158,22 @@ fn impossible_proofs_are_errors() {
     assert_eq!(Tree::new().prove_block(&blocks[0], &heads[0]), Err(ProofError::NoNodes));
     assert_eq!(tree.prove_prefix(&heads[2], &others), Err(ProofError::OtherChain { height: LogIndex(8) }));
     assert_eq!(other.prove_prefix(&heads[2], &others), Err(ProofError::OtherChain { height: LogIndex(2) }));
-    let (height, head) = (LogIndex(4), LogIndex(3));
+    let height = LogIndex(4);
+    let head = LogIndex(3);
     assert_eq!(tree.prove_block(&blocks[4], &heads[3]), Err(ProofError::NotInChain { height, head }));
     let wrong_way = ProofError::NotOlder { older: LogIndex(5), newer: LogIndex(1) };
     assert_eq!(tree.prove_prefix(&heads[5], &heads[1]), Err(wrong_way));
     let other_block = Block { payload: Bytes::from_static(b"another"), hash: Digest([9; 32]), ..blocks[2].clone() };
-    let (height, head) = (LogIndex(2), LogIndex(5));
+    let height = LogIndex(2);
+    let head = LogIndex(5);
     assert_eq!(tree.prove_block(&other_block, &heads[5]), Err(ProofError::NotInChain { height, head }));
 }
 
 #[test]
 fn a_forked_chain_cannot_be_proved() {
     let (_, tree, heads) = chain(12);
-    let (mut fork, mut forked) = (Tree::keeping_nodes(), Vec::new());
+    let mut fork = Tree::keeping_nodes();
+    let mut forked = Vec::new();
     for height in 0..12_u8 {
         fork.push(&if height == 4 { Digest([9; 32]) } else { heads[usize::from(height)].hash });
         forked.extend(fork.head());

@@ -152,7 +152,8 @@ impl Tree {
     /// The root of the blocks from `first` to before `end`. `first` must be the start of a subtree.
     fn root(&self, first: u64, end: u64, hashes: &BlockHashes) -> Option<Digest> {
         let count = end.checked_sub(first).filter(|count| *count > 0)?;
-        let (level, stored) = (count.ilog2(), self.nodes.as_ref()?);
+        let level = count.ilog2();
+        let stored = self.nodes.as_ref()?;
         if let Some(above) = level.checked_sub(stored.lowest)
             && count.is_power_of_two()
         {

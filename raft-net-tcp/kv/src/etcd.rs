@@ -81,7 +81,8 @@ pub(crate) fn serve_etcd(
     urls: Vec<String>,
     peers: ClientOptions,
 ) -> Result<(), TcpError> {
-    let (limits, own_store) = (tcp.limits(), store.clone());
+    let limits = tcp.limits();
+    let own_store = store.clone();
     // A client that offers both protocols, such as curl, wants the gateway.
     tcp.listen(&store.inbox, address, &["http/1.1", "h2"], move || {
         let cluster = ClusterView::start(&own_store.inbox, urls, peers);

@@ -10,7 +10,8 @@ pub mod etcd;
 
 /// Parses Redis commands until the first error. Omits those that exceed a limit.
 pub fn read_resp<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Vec<Bytes>>, Option<String>) {
-    let (mut parser, mut commands) = (RespParser::default(), Vec::new());
+    let mut parser = RespParser::default();
+    let mut commands = Vec::new();
     for piece in pieces {
         parser.read_buffer().extend_from_slice(piece);
         loop {

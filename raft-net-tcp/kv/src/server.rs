@@ -52,7 +52,8 @@ pub fn spawn(
     let history = requested_limits(&front_ends, options.raft.limits.max_state_bytes);
     let FrontEnds { listen, redis_port, etcd_port, recorded_metrics, .. } = front_ends;
     options.raft.announce_commits |= etcd_port.is_some();
-    let (cluster, tls) = (options.raft.cluster.clone(), options.tcp.tls.clone());
+    let cluster = options.raft.cluster.clone();
+    let tls = options.tcp.tls.clone();
     let tcp = Tcp::new(options.tcp);
     let opened = tcp.clone();
     let transport = move |inbox: Inbox| {

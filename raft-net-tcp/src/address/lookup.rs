@@ -45,7 +45,8 @@ async fn lookup_with(
         lookups.entry(address.into()).or_default().clone()
     };
     if shared.send_if_modified(|lookup| !std::mem::replace(&mut lookup.is_running, true)) {
-        let (address, running) = (address.to_owned(), shared.clone());
+        let address = address.to_owned();
+        let running = shared.clone();
         if let Err(error) =
             thread::Builder::new().name("lookup".into()).spawn(move || finish(&running, resolve(&address)))
         {

@@ -49,7 +49,9 @@ pub(crate) async fn first_success<T, E>(
     attempts: Vec<impl Future<Output = Result<T, E>>>,
     delay: Duration,
 ) -> Result<T, Vec<E>> {
-    let (mut waiting, mut running, mut errors) = (attempts.into_iter(), FuturesUnordered::new(), Vec::new());
+    let mut waiting = attempts.into_iter();
+    let mut running = FuturesUnordered::new();
+    let mut errors = Vec::new();
     loop {
         running.extend(waiting.next());
         match timeout(if waiting.len() > 0 { delay } else { Duration::MAX }, running.next()).await {

@@ -38,7 +38,8 @@ impl Client {
             deadline
         };
         let connection = self.connections.get_mut(&server).ok_or(AttemptError::NoResponse)?;
-        let (reached, response) = (connection.info.server, connection.request(body, now, timeout, deadline).await);
+        let reached = connection.info.server;
+        let response = connection.request(body, now, timeout, deadline).await;
         if response.is_none() {
             self.connections.remove(&server);
         }

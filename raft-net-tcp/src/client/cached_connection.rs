@@ -64,7 +64,8 @@ impl CachedConnection {
         timeout: Duration,
         deadline: &mut Instant,
     ) -> Option<ResponseBody> {
-        let (info, first_deadline) = (&self.info, *deadline);
+        let info = &self.info;
+        let first_deadline = *deadline;
         let timeout = timeout.saturating_add(info.round_trip);
         let limit =
             |since: Instant, deadline: Instant| since.checked_add(timeout).map_or(deadline, |it| it.min(deadline));
@@ -145,7 +146,8 @@ mod tests {
     async fn a_timer_can_be_used_for_several_deadlines() {
         let mut timer = ReusableTimer(Box::pin(sleep(Duration::ZERO)));
         let after = |millis| Instant::now() + Duration::from_millis(millis);
-        let (soon, later) = (after(20), after(40));
+        let soon = after(20);
+        let later = after(40);
         assert_eq!(timer.wait_until(after(60_000), || soon, ready(1)).await, Some(1));
         assert_eq!(timer.wait_until(soon, || later, pending::<()>()).await, None);
         assert!(Instant::now() >= later);

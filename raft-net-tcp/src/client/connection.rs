@@ -107,7 +107,8 @@ impl ClientConnection {
         identity: &Identity,
         on_tunnel: impl Fn(),
     ) -> Result<Self, HandshakeError> {
-        let (tls, hello) = (identity.tls.as_ref(), Hello { role: Role::Tunnel(server), ..identity.hello(gateway) });
+        let tls = identity.tls.as_ref();
+        let hello = Hello { role: Role::Tunnel(server), ..identity.hello(gateway) };
         let mut inner = identity.hello(Some(server));
         loop {
             let tunnel = handshake::connect(address, gateway, tls, hello).await?.socket;
@@ -217,7 +218,8 @@ impl ClientConnection {
 
 impl ConnectionInfo {
     fn record(&self, progress: RequestProgress) {
-        let (mut activity, now) = (lock(&self.activity), Instant::now());
+        let mut activity = lock(&self.activity);
+        let now = Instant::now();
         activity.last_sign = now;
         if progress == RequestProgress::Receiving {
             activity.last_transfer = now;

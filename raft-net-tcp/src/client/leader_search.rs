@@ -232,7 +232,8 @@ impl LeaderSearch {
     fn record(&mut self, server: NodeId, has_responded: bool, deadline: Instant) {
         // Otherwise a large request that all servers refuse would be sent for minutes.
         if deadline > self.deadline && self.long_transfers < LONG_TRANSFERS_MAX {
-            (self.deadline, self.long_transfers) = (deadline, self.long_transfers + 1);
+            self.deadline = deadline;
+            self.long_transfers += 1;
         }
         self.without_group.remove(&server);
         if has_responded {

@@ -137,7 +137,8 @@ impl Client {
     async fn check_new_address(&mut self, id: NodeId, address: &str, member: NodeId) -> Result<(), ClientError> {
         let failed = |reason: String| ClientError::WrongAddress { id, address: address.into(), reason };
         port_of(address).map_err(|error| failed(error.to_string()))?;
-        let (identity, deadline) = (self.identity.clone(), self.options.deadline);
+        let identity = self.identity.clone();
+        let deadline = self.options.deadline;
         let own = ClientConnection::connect(address, Some(id), &identity, deadline);
         let own = own.map(|connected| connected.map(drop).map_err(|error| Some(error.to_string())));
         let asked = self.ask_server(member, RequestBody::CheckAddress { id, address });

@@ -31,7 +31,8 @@ pub struct ClientOptions {
 
 impl Default for ClientOptions {
     fn default() -> Self {
-        let (deadline, attempt_max) = (Duration::from_secs(5), Duration::from_secs(1));
+        let deadline = Duration::from_secs(5);
+        let attempt_max = Duration::from_secs(1);
         Self { cluster: "raft".into(), group: GroupId(0), id: None, tls: None, deadline, attempt_max }
     }
 }

@@ -126,13 +126,16 @@ impl Client {
 
     fn start_opening<'a>(&self, server: NodeId, all: &'a mut PendingConnections) -> &'a mut PendingConnection {
         all.pending.entry(server).or_insert_with(|| {
-            let (started, (events, received)) = (Instant::now(), unbounded_channel());
+            let started = Instant::now();
+            let (events, received) = unbounded_channel();
             // During a failover, all clients try the dead leader in each round. Their tunnels must not slow the election.
             let tries_tunnels = all.tunnels_tried.get(&server).is_none_or(|tried| tried.elapsed() >= TUNNEL_INTERVAL);
             if tries_tunnels {
                 all.tunnels_tried.insert(server, started);
             }
-            let (identity, pool, connect_time) = (self.identity.clone(), self.pool.clone(), self.connect_time.clone());
+            let identity = self.identity.clone();
+            let pool = self.pool.clone();
+            let connect_time = self.connect_time.clone();
             let mut task = JoinSet::new();
             task.spawn(Connector { identity, pool, connect_time, events }.run(self.routes(server, tries_tunnels)));
             PendingConnection { started, events: received, is_alive: false, _task: task }
@@ -202,7 +205,8 @@ impl Connector {
     }
 
     async fn connect(&self, route: &Route) -> Result<CachedConnection, HandshakeError> {
-        let (started, Route { address, id, tunnel_to, .. }) = (Instant::now(), route);
+        let started = Instant::now();
+        let Route { address, id, tunnel_to, .. } = route;
         let connecting = async {
             let Some(server) = *tunnel_to else {
                 let connection = ClientConnection::connect(address, *id, &self.identity, Duration::MAX).await?;

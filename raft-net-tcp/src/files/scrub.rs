@@ -164,7 +164,8 @@ mod tests {
 
     #[test]
     fn d2_one_thread_checks_all_groups_and_ends_with_the_last() {
-        let (dir, scrubber) = (tempfile::tempdir().unwrap(), Arc::<Scrubber>::default());
+        let dir = tempfile::tempdir().unwrap();
+        let scrubber = Arc::<Scrubber>::default();
         let start = Instant::now();
         let wait_until = |condition: &dyn Fn() -> bool| {
             while !condition() {

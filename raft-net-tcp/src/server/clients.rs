@@ -60,13 +60,15 @@ struct ClientTask {
 
 impl GroupEndpoint {
     pub(super) fn serve_client(&self, client: ClientIdentity, mut socket: Socket, mut frames: FrameReader) {
-        let (now, usage) = (Instant::now(), Usage::new());
+        let now = Instant::now();
+        let usage = Usage::new();
         let place = self.count_client(client, &usage);
         let endpoint = Self { inbox: self.inbox.failing_without_leader().for_client(), ..self.clone() };
         frames.set_length_max(CLIENT_FRAME_BYTES_MAX);
         self.inbox.spawn(move || {
             move_to_this_thread(&mut socket);
-            let ((input, output), options) = (split(socket), &endpoint.tcp.options);
+            let (input, output) = split(socket);
+            let options = &endpoint.tcp.options;
             let queue =
                 SendQueue::new(options.delay, CLIENT_FRAME_BYTES_MAX, options.connections.client_queue_bytes_max);
             let task = ClientTask {
@@ -115,7 +117,8 @@ impl ClientTask {
         let is_full = self.pending_bytes > self.endpoint.tcp.options.connections.client_queue_bytes_max;
         let has_received = !self.is_closing && !is_full && self.receive(context)?;
         let is_cut = self.is_cut();
-        let (start, mut has_more) = (self.output.queued_bytes(), has_received);
+        let start = self.output.queued_bytes();
+        let mut has_more = has_received;
         // Tokio's budget would postpone ready responses again and again. The bytes per turn limit the work instead.
         while let Poll::Ready(Some((response, bytes))) = unconstrained(self.pending.next()).poll_unpin(context) {
             self.pending_bytes = self.pending_bytes.saturating_sub(bytes);

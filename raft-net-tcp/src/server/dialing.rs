@@ -34,8 +34,10 @@ impl Endpoint {
     /// Groups may have different addresses of a server, so each failure leads to the next one. In a race, two handshakes could
     /// succeed, and each side could keep another connection.
     pub(super) async fn dial(self, peer: NodeId, lane: Lane, addresses: BTreeSet<String>) {
-        let (this, options) = (self.policy.this, &self.tcp.options);
-        let (sender, receiver) = (u64::from(this.0), Some(u64::from(peer.0)));
+        let this = self.policy.this;
+        let options = &self.tcp.options;
+        let sender = u64::from(this.0);
+        let receiver = Some(u64::from(peer.0));
         let role = if lane == Lane::Main { Role::Server } else { Role::Control };
         let hello = Hello {
             version: PROTOCOL_VERSION,
@@ -92,7 +94,8 @@ impl Endpoint {
     pub(super) fn serve_peer(&self, peer: NodeId, lane: Lane, connection: ServerConnection) -> JoinHandle<()> {
         let ServerConnection { socket, mut frames, .. } = connection;
         frames.set_length_max(PEER_FRAME_BYTES_MAX);
-        let ((reading, writing), options) = (split(socket), &self.tcp.options);
+        let (reading, writing) = split(socket);
+        let options = &self.tcp.options;
         let queue = SendQueue::new(options.delay, PEER_FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX);
         let reader = spawn_local(self.clone().read(peer, lane, reading, frames));
         let open = OpenConnection::new(writing, queue, Instant::now());

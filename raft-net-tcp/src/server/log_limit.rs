@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn n7_many_refused_connections_give_a_few_lines() {
-        let (start, mut limit) = (Instant::now(), LogLimit::default());
+        let start = Instant::now();
+        let mut limit = LogLimit::default();
         assert_eq!(limit.suppressed_before(start), None);
         assert_eq!((0..800).filter(|_| limit.allows_one()).count(), 5);
         let later = start + PERIOD;

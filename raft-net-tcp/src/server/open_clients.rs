@@ -113,7 +113,8 @@ impl Drop for ClientPlace {
 
 impl Usage {
     pub(super) fn new() -> Arc<Mutex<Self>> {
-        let (last_received, waker) = (Instant::now(), Waker::noop().clone());
+        let last_received = Instant::now();
+        let waker = Waker::noop().clone();
         Arc::new(Mutex::new(Self { last_received, has_requests: false, order: None, waker }))
     }
 
@@ -125,7 +126,8 @@ impl Usage {
         received: Option<Instant>,
     ) -> Option<Order> {
         self.waker.clone_from(context.waker());
-        (self.has_requests, self.last_received) = (has_requests, received.unwrap_or(self.last_received));
+        self.has_requests = has_requests;
+        self.last_received = received.unwrap_or(self.last_received);
         self.order.take()
     }
 

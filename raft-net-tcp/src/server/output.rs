@@ -112,7 +112,8 @@ impl SendQueue {
             self.bytes.clear();
             let is_peer = self.frame_bytes_max > frame::CLIENT_FRAME_BYTES_MAX;
             self.bytes.shrink_to(if is_peer { PEER_IDLE_CAPACITY_MAX } else { IDLE_CAPACITY_MAX });
-            (self.sent, self.released) = (0, 0);
+            self.sent = 0;
+            self.released = 0;
         } else if self.sent > REMOVED_BYTES_MIN && self.sent > self.bytes.len() / 2 {
             let done = self.frame_boundaries().take_while(|end| *end <= self.sent).last().unwrap_or(0);
             self.bytes.drain(..done);

@@ -388,7 +388,9 @@ mod tests {
     fn message(bytes: usize) -> Message {
         let payload = Payload::Command(vec![7; bytes].into());
         let entries = [Entry { index: LogIndex(1), term: Term(1), payload }].into();
-        let (prev_log_index, prev_log_term, leader_commit) = (LogIndex(0), Term(0), LogIndex(0));
+        let prev_log_index = LogIndex(0);
+        let prev_log_term = Term(0);
+        let leader_commit = LogIndex(0);
         let append = raft_core::message::AppendEntries {
             prev_log_index,
             prev_log_term,

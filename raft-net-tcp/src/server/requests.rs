@@ -66,7 +66,8 @@ impl GroupEndpoint {
                 None => pending(number, self.write(from.writer, self.claim(from, command)?)),
             },
             RequestBody::Query(query) => {
-                let (inbox, query) = (self.inbox.clone(), from.service.query(query));
+                let inbox = self.inbox.clone();
+                let query = from.service.query(query);
                 let answered = |(index, hash, reply)| ResponseBody::Answered { index, hash, reply };
                 pending(number, async move { inbox.query(&query).await.map(answered) })
             }
@@ -168,7 +169,8 @@ impl GroupEndpoint {
     }
 
     fn check_address(&self, id: NodeId, address: String) -> impl Future<Output = Result<ResponseBody, Error>> + use<> {
-        let (client, tls) = (self.policy.this.0.into(), self.tcp.options.tls.clone());
+        let client = self.policy.this.0.into();
+        let tls = self.tcp.options.tls.clone();
         let group = self.inbox.options().group;
         let identity = Identity { cluster: self.policy.cluster, group, client, role: Role::Admin, tls };
         async move {

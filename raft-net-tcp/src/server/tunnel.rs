@@ -71,7 +71,8 @@ impl GroupEndpoint {
     async fn copy_both_ways(&self, mut near: Socket, mut far: Socket, usage: &Arc<Mutex<Usage>>) {
         move_to_this_thread(&mut near);
         move_to_this_thread(&mut far);
-        let ((mut near_input, mut near_output), (mut far_input, mut far_output)) = (split(near), split(far));
+        let (mut near_input, mut near_output) = split(near);
+        let (mut far_input, mut far_output) = split(far);
         let mut copying = pin!(async {
             tokio::select! {
                 _ = copy(&mut near_input, &mut far_output) => {}

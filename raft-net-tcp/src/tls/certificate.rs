@@ -116,7 +116,8 @@ impl Credentials for OwnerCredentials {
         let (own, intermediates) = material.chain.split_first().ok_or(no_owner)?;
         let owner = owner(own).ok_or(no_owner)?;
         let servers = WebPkiServerVerifier::builder_with_provider(material.roots.clone(), provider()).build()?;
-        let (servers, now) = (AnyServerVerifier(servers), UnixTime::now());
+        let servers = AnyServerVerifier(servers);
+        let now = UnixTime::now();
         let mut rejection = material.clients.verify_client_cert(own, intermediates, now).err();
         if let CertificateOwner::Server(id) = owner {
             let name = ServerName::try_from(format!("server-{id}"))?;

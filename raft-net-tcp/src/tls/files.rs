@@ -46,7 +46,8 @@ impl<C: Credentials> WatchedFiles<C> {
             warn!("{}: {rejection}", certificate.display());
         }
         let files = Arc::new(Self { contents: (contents, material).into(), credentials: credentials.into() });
-        let (watched, subscriber) = (Arc::downgrade(&files), dispatcher::get_default(Dispatch::clone));
+        let watched = Arc::downgrade(&files);
+        let subscriber = dispatcher::get_default(Dispatch::clone);
         let watching = thread::Builder::new().name("certificates".into()).spawn(move || {
             let _subscriber = (!subscriber.is::<NoSubscriber>()).then(|| dispatcher::set_default(&subscriber));
             Self::watch(&watched);
@@ -78,7 +79,8 @@ impl<C: Credentials> WatchedFiles<C> {
         }
         let path = contents.certificate_path();
         let material = contents.parse()?;
-        let (old, new) = (self.credentials(), C::new(&material).map_err(invalid(path))?);
+        let old = self.credentials();
+        let new = C::new(&material).map_err(invalid(path))?;
         if new.owner() != old.owner() {
             return Err(invalid(path)(format!("the certificate belongs to {}, not to {}", new.owner(), old.owner())));
         }

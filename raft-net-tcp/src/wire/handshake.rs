@@ -280,7 +280,8 @@ pub(crate) async fn connect(
     tls: Option<&Tls>,
     mut hello: Hello,
 ) -> Result<ServerConnection, HandshakeError> {
-    let (mut failed, mut first_error) = (Vec::new(), None);
+    let mut failed = Vec::new();
+    let mut first_error = None;
     loop {
         let (socket, reached) = match connect_tcp(address, &failed).await {
             Ok(connected) => connected,
@@ -305,7 +306,8 @@ pub(crate) async fn establish(
 ) -> Result<ServerConnection, HandshakeError> {
     let secured = timeout(STEP_TIME_MAX, tls::connect(tls, socket, address, server)).await;
     let mut socket = secured.map_err(|_| HandshakeError::Deadline)??;
-    let (mut frames, sent) = (FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX), Instant::now());
+    let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
+    let sent = Instant::now();
     let response = timeout(STEP_TIME_MAX, dial(&mut socket, &mut frames, &hello)).await;
     let id = response.map_err(|_| HandshakeError::Deadline)??.sender;
     let server = u32::try_from(id).map_err(|_| HandshakeError::Refusing(HandshakeRefusal::UnknownServer { id }))?;

@@ -55,9 +55,12 @@ pub(crate) fn write(message: &Message, buffer: &mut Vec<u8>) -> bool {
 
 pub(crate) fn read(mut frame: WireFrame<'_>) -> Result<Message, CodecError> {
     let mut rest = frame.body;
-    let (from, to) = (NodeId(rest.try_get_u32_le()?), NodeId(rest.try_get_u32_le()?));
-    let (term, lineage) = (Term(rest.try_get_u64_le()?), LineageId(rest.try_get_u64_le()?));
-    let (settings, message_type) = (rest.try_get_u64_le()?, rest.try_get_u32_le()?);
+    let from = NodeId(rest.try_get_u32_le()?);
+    let to = NodeId(rest.try_get_u32_le()?);
+    let term = Term(rest.try_get_u64_le()?);
+    let lineage = LineageId(rest.try_get_u64_le()?);
+    let settings = rest.try_get_u64_le()?;
+    let message_type = rest.try_get_u32_le()?;
     let body = match message_type {
         APPEND_ENTRIES => Body::AppendEntries(read_append(&mut rest, &mut frame.memory)?),
         APPEND_ENTRIES_RESPONSE => {
@@ -111,7 +114,8 @@ fn write_append(request: &AppendEntries, buffer: &mut Vec<u8>) {
 }
 
 fn read_append(rest: &mut &[u8], memory: &mut BufferUse<'_>) -> Result<AppendEntries, CodecError> {
-    let (prev_log_index, prev_log_term) = (LogIndex(rest.try_get_u64_le()?), Term(rest.try_get_u64_le()?));
+    let prev_log_index = LogIndex(rest.try_get_u64_le()?);
+    let prev_log_term = Term(rest.try_get_u64_le()?);
     let prev_log_hash = match rest.try_get_u8()? {
         0 => None,
         1 => {
@@ -156,7 +160,8 @@ fn read_entries<'a>(
 }
 
 fn read_entry<'a>(rest: &mut &'a [u8], store: impl FnOnce(&'a [u8]) -> Bytes) -> Result<Entry, CodecError> {
-    let (index, term) = (LogIndex(rest.try_get_u64_le()?), Term(rest.try_get_u64_le()?));
+    let index = LogIndex(rest.try_get_u64_le()?);
+    let term = Term(rest.try_get_u64_le()?);
     let payload = match rest.try_get_u32_le()? {
         0 => Payload::Noop,
         1 => Payload::Command(store(read_bytes(rest)?)),
@@ -236,14 +241,18 @@ mod tests {
                 leader_commit: LogIndex(leader_commit),
                 entries: entries.into(),
             };
-            let (lineage, settings, body) = (LineageId(!term), term / 3, Body::AppendEntries(request));
+            let lineage = LineageId(!term);
+            let settings = term / 3;
+            let body = Body::AppendEntries(request);
             Message { from: NodeId(from), to: NodeId(to), term: Term(term), lineage, settings, body }
         })
     }
 
     fn any_acknowledgement() -> impl Strategy<Value = Message> {
         (any::<[u32; 2]>(), any::<[u64; 5]>(), 0..3).prop_map(|([from, to], [term, own, a, b, c], kind)| {
-            let (prev_log_index, hint_index, hint_term) = (LogIndex(a), LogIndex(b), Term(c));
+            let prev_log_index = LogIndex(a);
+            let hint_index = LogIndex(b);
+            let hint_term = Term(c);
             let response = match kind {
                 0 => AppendEntriesResponse::Accepted { match_index: LogIndex(a) },
                 1 => AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term },

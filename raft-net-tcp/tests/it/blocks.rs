@@ -24,7 +24,8 @@ async fn a_server_provides_uncommitted_blocks_and_reports_compacted_ones() {
     cluster.restart(ids[0]);
     let mut fetcher = client.cluster().operator();
     let status = cluster.status(ids[0]).await;
-    let (last, commit_index) = (status.last_index, status.commit_index);
+    let last = status.last_index;
+    let commit_index = status.commit_index;
     let (_, entries) = fetcher.blocks(ids[0], LogIndex(2), last).await.unwrap();
     assert!(entries.len() as u64 == last.0 - 1 && commit_index < LogIndex(2), "{entries:?}, {commit_index}");
     assert_eq!(fetcher.blocks(ids[0], last.next(), last.next()).await, Ok((None, Vec::new())));

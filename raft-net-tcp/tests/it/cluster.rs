@@ -70,7 +70,8 @@ impl Cluster {
         let dir = dir.to_owned();
         let create: CreateServer = Box::new(move |mut options, log| {
             tune(&mut options);
-            (options.files.dir, options.files.log) = (dir.join(options.raft.id.to_string()), log_options);
+            options.files.dir = dir.join(options.raft.id.to_string());
+            options.files.log = log_options;
             let running = Running::start(options.clone(), options.files, log);
             serve_watches_and_proofs(&running.tcp, running.raft.inbox());
             running

@@ -115,7 +115,8 @@ async fn c1_clients_of_a_pool_lose_and_repeat_no_write_when_the_leader_stops() {
     let (sender, mut halfway) = tokio::sync::mpsc::unbounded_channel();
     let mut counters = JoinSet::new();
     for id in 7001..7011 {
-        let (mut client, halfway) = (KvClient::new(first.cluster().share()), sender.clone());
+        let mut client = KvClient::new(first.cluster().share());
+        let halfway = sender.clone();
         counters.spawn(async move {
             let name = id.to_string();
             client.put(key(&name), value("0")).await.unwrap();

@@ -20,7 +20,8 @@ fn start() -> (Cluster, TempDir) {
 #[tokio::test]
 async fn a_revision_that_is_larger_than_a_response_arrives_as_a_whole() {
     let (cluster, _dir) = start();
-    let (mut client, large) = (cluster.client(1), Value::of_bytes(&vec![7; 1 << 20]));
+    let mut client = cluster.client(1);
+    let large = Value::of_bytes(&vec![7; 1 << 20]);
     let keys = ["a", "b", "c", "d", "e"].map(key);
     for key in &keys {
         client.put(key.clone(), large.clone()).await.unwrap();
@@ -48,11 +49,14 @@ async fn a_watch_leaves_a_server_that_is_cut_off_from_the_others() {
 #[tokio::test]
 async fn an_election_passes_to_the_next_candidate_and_fences_the_previous_one() {
     let (cluster, _dir) = start();
-    let (mut client, ttl, name) = (cluster.client(1), Duration::from_secs(600), b"scheduler");
+    let mut client = cluster.client(1);
+    let ttl = Duration::from_secs(600);
+    let name = b"scheduler";
     let lease = client.keep_lease(ttl).await.unwrap();
     let etcd_key = Key::of_bytes(format!("scheduler/{:x}", lease.id().0).as_bytes());
     let first = client.campaign(name, value("first"), lease).await.unwrap();
-    let (mut other, lease) = (client.clone(), client.keep_lease(ttl).await.unwrap());
+    let mut other = client.clone();
+    let lease = client.keep_lease(ttl).await.unwrap();
     let second = tokio::spawn(async move { other.campaign(name, value("second"), lease).await });
 
     let known = client.next_leader(name, None).await.unwrap().unwrap();

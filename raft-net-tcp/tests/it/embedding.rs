@@ -108,7 +108,8 @@ async fn every_server_accepts_writes_and_reads_and_the_state_survives_restarts()
     for raft in servers {
         raft.shutdown().await.unwrap();
     }
-    let (one, two) = (start(&options[0]).await, start(&options[1]).await);
+    let one = start(&options[0]).await;
+    let two = start(&options[1]).await;
     assert_eq!(
         (one.read(|counter| counter.count).await.unwrap(), two.read(|counter| counter.count).await.unwrap()),
         (61, 61)

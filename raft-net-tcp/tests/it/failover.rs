@@ -146,13 +146,15 @@ async fn each_increment_is_applied_once_while_leaders_stop() {
     for _ in 0..3 {
         let leader = cluster.leader().await;
         for _ in 0..10 {
-            let (old, new) = (value(&count.to_string()), value(&(count + 1).to_string()));
+            let old = value(&count.to_string());
+            let new = value(&(count + 1).to_string());
             let swapped = client.compare_and_swap(key("n"), old, new).await.unwrap();
             assert_eq!(swapped.value, OperationOutcome::Swapped, "{count}");
             count += 1;
         }
         cluster.stop(leader);
-        let (old, new) = (value(&count.to_string()), value(&(count + 1).to_string()));
+        let old = value(&count.to_string());
+        let new = value(&(count + 1).to_string());
         let swapped = client.compare_and_swap(key("n"), old, new).await.unwrap();
         assert_eq!((swapped.value, swapped.server != leader), (OperationOutcome::Swapped, true));
         count += 1;

@@ -28,10 +28,12 @@ impl FakeServer {
         respond: impl FnMut(RequestBody<'_>) -> ResponseBody + Send + 'static,
     ) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, respond) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(respond)));
+        let address = listener.local_addr().unwrap();
+        let respond = Arc::new(Mutex::new(respond));
         tokio::spawn(async move {
             loop {
-                let (mut connection, respond) = (Self::accept(&listener, server.into(), client).await, respond.clone());
+                let mut connection = Self::accept(&listener, server.into(), client).await;
+                let respond = respond.clone();
                 tokio::spawn(async move {
                     while let Some((number, body)) = connection.next_request().await {
                         let response = (respond.lock().unwrap())(codec::decode(&body).unwrap());

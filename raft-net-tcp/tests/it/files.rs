@@ -106,7 +106,8 @@ impl Cluster {
     }
 
     fn damage(&self, id: u32, number: usize) {
-        let (bytes, text) = (std::fs::read(self.segment(id)).unwrap(), line(number));
+        let bytes = std::fs::read(self.segment(id)).unwrap();
+        let text = line(number);
         let at = bytes.windows(text.len()).position(|window| window == text.as_bytes()).unwrap();
         let file = std::fs::File::options().write(true).open(self.segment(id)).unwrap();
         std::os::unix::fs::FileExt::write_all_at(&file, b"?", at as u64).unwrap();

@@ -37,7 +37,8 @@ async fn n3_a_misplaced_directory_is_refused_and_no_file_changes() {
 #[tokio::test]
 async fn one_group_is_restored_from_its_backup_and_the_others_stay_as_they_are() {
     let dir = tempfile::tempdir().unwrap();
-    let (options, backup) = (options(91, &[1], &dir).remove(0), dir.path().join("backup"));
+    let options = options(91, &[1], &dir).remove(0);
+    let backup = dir.path().join("backup");
     let before = host(options.clone()).await.unwrap();
     tokio::try_join!(count(&before, 0, 1), count(&before, 1, 1), count(&before, 2, 1)).unwrap();
     before.force_delete(2).await.unwrap();

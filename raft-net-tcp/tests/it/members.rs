@@ -181,8 +181,8 @@ async fn the_leader_is_not_removed_while_a_new_server_catches_up() {
 #[tokio::test]
 async fn an_operator_learns_why_a_change_was_not_completed() {
     let (mut cluster, leader) = Cluster::settled(3).await;
-    let (mut first, mut second) =
-        (cluster.client(7001).cluster().operator(), cluster.client(7002).cluster().operator());
+    let mut first = cluster.client(7001).cluster().operator();
+    let mut second = cluster.client(7002).cluster().operator();
     let cancel = async {
         wait_until_catching_up(&cluster, leader, NodeId(4)).await;
         second.remove_member(NodeId(4)).await

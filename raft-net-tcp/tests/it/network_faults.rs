@@ -29,7 +29,8 @@ async fn send_raw(cluster: &Cluster, parts: &[&[u8]]) -> TcpStream {
 }
 
 async fn kinds_until_closed(mut socket: TcpStream) -> Vec<FrameKind> {
-    let (mut frames, mut kinds) = (FrameReader::new(frame::PEER_FRAME_BYTES_MAX), Vec::new());
+    let mut frames = FrameReader::new(frame::PEER_FRAME_BYTES_MAX);
+    let mut kinds = Vec::new();
     let reading = async {
         while socket.read_buf(frames.read_buffer()).await.is_ok_and(|count| count > 0) {
             while let Some(frame) = frames.next_frame().unwrap() {
@@ -91,7 +92,8 @@ async fn n4_a_half_open_connection_is_closed_and_dialed_again() {
     // This test acts as server 1, which sends nothing after the handshake. Server 2 dials it because of its higher id.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let members = [(1, listener.local_addr().unwrap().to_string()), (2, "127.0.0.1:0".into())];
-    let (mut options, log) = (Options::new(2, members, "unused"), Log::default());
+    let mut options = Options::new(2, members, "unused");
+    let log = Log::default();
     options.tcp.connections.peer_idle_max = Duration::from_millis(200);
     let _server = Running::start(options, Disk::default(), &log);
 
@@ -173,7 +175,8 @@ async fn n6_n7_each_role_has_its_own_budget_of_connections() {
         options.tcp.connections.handshakes_max = 4;
         options.tcp.connections.handshake_deadline = PATIENCE;
     });
-    let (_one, _two) = (cluster.connect(NodeId(1), 7001).await, cluster.connect(NodeId(1), 7002).await);
+    let _one = cluster.connect(NodeId(1), 7001).await;
+    let _two = cluster.connect(NodeId(1), 7002).await;
     assert_eq!(refusal(&cluster, identity(7003), NodeId(1)).await, HandshakeRefusal::TooManyConnections);
     let mut silent = Vec::new();
     for _ in 0..50 {
@@ -202,7 +205,8 @@ async fn n9_an_impossibly_high_term_is_refused() {
 async fn n7_idle_connections_of_one_client_do_not_lock_out_others() {
     let cluster = Cluster::tuned(1, |options| options.tcp.connections.clients_max = 3);
     let mut other = cluster.connect(NodeId(1), 7001).await;
-    let (mut first, _second) = (cluster.connect(NodeId(1), 7002).await, cluster.connect(NodeId(1), 7002).await);
+    let mut first = cluster.connect(NodeId(1), 7002).await;
+    let _second = cluster.connect(NodeId(1), 7002).await;
     let connect = || cluster.connect_as(NodeId(1), None, identity(7003));
     wait_for("a free connection", connect, Result::is_ok).await.unwrap();
     let closed = tokio::time::timeout(PATIENCE, first.receive()).await.unwrap();
@@ -258,7 +262,8 @@ async fn n5_pipelined_writes_do_not_starve_a_query() {
     for _ in 0..IN_FLIGHT {
         connection.enqueue(RequestBody::Submit(b"write")).unwrap();
     }
-    let (query, mut writes) = (connection.enqueue(RequestBody::Query(b"")).unwrap(), 0);
+    let query = connection.enqueue(RequestBody::Query(b"")).unwrap();
+    let mut writes = 0;
     while writes < 4 * IN_FLIGHT {
         connection.flush().await.unwrap();
         let mut next = Some(connection.receive().await.unwrap());

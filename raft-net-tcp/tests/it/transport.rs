@@ -167,8 +167,11 @@ fn request_for(body: &Body) -> Body {
             Body::Heartbeat(Heartbeat { leader_commit: LogIndex(0), round: *round })
         }
         Body::AppendEntriesResponse(_, AppendEntriesResponse::Rejected { prev_log_index, .. }) => {
-            let (prev_log_index, prev_log_term) = (*prev_log_index, TERM);
-            let (prev_log_hash, leader_commit, entries) = (None, LogIndex(0), Entries::default());
+            let prev_log_index = *prev_log_index;
+            let prev_log_term = TERM;
+            let prev_log_hash = None;
+            let leader_commit = LogIndex(0);
+            let entries = Entries::default();
             let request = AppendEntries { prev_log_index, prev_log_term, prev_log_hash, leader_commit, entries };
             Body::AppendEntries(request)
         }

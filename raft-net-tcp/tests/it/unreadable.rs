@@ -98,7 +98,8 @@ async fn a8_v1_a_running_server_stops_at_a_command_of_another_version() {
     let mut options = options(22, &[1, 2, 3], &dir);
     options.iter_mut().for_each(|options| options.raft.waits_for_all_members = false);
     let (one, two) = tokio::join!(start::<NotedDeposit>(&options[0]), start::<NotedDeposit>(&options[1]));
-    let (one, _two) = (one.unwrap(), two.unwrap());
+    let one = one.unwrap();
+    let _two = two.unwrap();
     assert_eq!(one.write(NotedDeposit::default()).await.unwrap(), 1);
 
     let old = start::<Deposit>(&options[2]).await.unwrap();

@@ -185,7 +185,8 @@ async fn proofs_do_not_block_other_requests() {
     let request = codec::encode(&ProofRequest::Block { height, head: height });
     send(&mut connection, &vec![RequestBody::Extension(&request); 1100]).await;
     put(&mut writer, 2).await;
-    let (mut proofs, mut refused) = (0, 0);
+    let mut proofs = 0;
+    let mut refused = 0;
     while proofs + refused < 1100 {
         match connection.receive().await.unwrap().body {
             ResponseBody::Extension(response) if let ProofResponse::Block(proof) = ProofResponse::decode(&response) => {

@@ -9,7 +9,9 @@ use super::{ClientCommand, UsageError};
 type Parsed = Result<ClientCommand, UsageError>;
 
 pub(super) fn get(arguments: &mut Arguments<'_>) -> Parsed {
-    let (key, mut at, mut details) = (arguments.literal()?, None, false);
+    let key = arguments.literal()?;
+    let mut at = None;
+    let mut details = false;
     loop {
         if arguments.eat("--at") {
             at = Some(arguments.positive()?);
@@ -59,7 +61,8 @@ pub(super) fn scan(arguments: &mut Arguments<'_>) -> Parsed {
     let has_limit = |arguments: &Arguments<'_>| arguments.rest().starts_with(|c: char| c.is_ascii_digit());
     let prefix = (arguments.has_argument() && !has_limit(arguments)).then(|| arguments.literal()).transpose()?;
     let keys = prefix.as_ref().map_or(Some(KeyRange::ALL), prefix_range).ok_or_else(|| arguments.error())?;
-    let (mut query, mut details) = (Box::new(RangeQuery::new(keys)), false);
+    let mut query = Box::new(RangeQuery::new(keys));
+    let mut details = false;
     if has_limit(arguments) {
         let limit = arguments.word().parse::<u32>().ok().filter(|limit| *limit > 0);
         query.limit = limit.ok_or_else(|| arguments.error())?.into();
@@ -76,7 +79,8 @@ pub(super) fn scan(arguments: &mut Arguments<'_>) -> Parsed {
         } else if arguments.eat("--reverse") {
             query.is_descending = true;
         } else if arguments.eat("--count") {
-            (query.counts_all, query.limit) = (true, 0);
+            query.counts_all = true;
+            query.limit = 0;
         } else if arguments.eat("--details") {
             details = true;
         } else {
@@ -99,7 +103,8 @@ fn sort_by(word: &str) -> Option<SortBy> {
 pub(super) fn watch(arguments: &mut Arguments<'_>) -> Parsed {
     let key = arguments.has_argument().then(|| arguments.literal()).transpose()?;
     let mut keys = key.as_ref().map_or(KeyRange::ALL, |key| KeyRange::key(&key.key()));
-    let (mut from, mut limit) = (None, u64::MAX);
+    let mut from = None;
+    let mut limit = u64::MAX;
     loop {
         if arguments.eat("--from") {
             from = Some(arguments.positive()?);

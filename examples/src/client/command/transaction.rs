@@ -45,7 +45,8 @@ fn operation(arguments: &mut Arguments<'_>) -> Result<Operation, UsageError> {
     if arguments.eat("get") {
         Ok(Operation::read(KvQuery::Get { key: arguments.literal()?.key().into() }))
     } else if arguments.eat("put") {
-        let (key, value) = ((&arguments.literal()?).into(), (&arguments.literal()?).into());
+        let key = (&arguments.literal()?).into();
+        let value = (&arguments.literal()?).into();
         Ok(Operation::Write { key, value: Some(value), expiry: keys::expiry(arguments)? })
     } else if arguments.eat("del") {
         let key = arguments.literal()?;

@@ -117,7 +117,8 @@ async fn scan_without_revision(client: &mut KvClient, mut query: RangeQuery) -> 
 }
 
 fn listed(RangePage { records, more, .. }: &RangePage, details: bool) -> CommandOutput {
-    let (mut lines, mut result) = (Vec::new(), Vec::<Json>::new());
+    let mut lines = Vec::new();
+    let mut result = Vec::<Json>::new();
     for KeyRecord { key, value, meta } in records {
         let pair = Pair { key: key.clone(), value: value.clone() };
         let meta = details.then_some(meta);
@@ -146,8 +147,8 @@ pub(super) async fn transaction(
         let error = "nothing was changed: a condition does not hold";
         return Ok(CommandOutput::error("txn", error, Exit::Failed).with_origin(&answer));
     }
-    let (branch, results) =
-        (if *holds { "then" } else { "else" }, outcomes.iter().map(outcome_text).collect::<Vec<_>>());
+    let branch = if *holds { "then" } else { "else" };
+    let results = outcomes.iter().map(outcome_text).collect::<Vec<_>>();
     let heading = if conditions.is_empty() { String::new() } else { format!("{branch}:\n") };
     let fields = json!({"branch": branch, "result": results, "revision": revision});
     Ok(acknowledged("txn", &(heading + &results.join("\n")), &answer, fields))

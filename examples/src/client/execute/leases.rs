@@ -28,7 +28,8 @@ pub(super) async fn lease(client: &mut KvClient, command: LeaseCommand) -> Comma
             CommandOutput::ok("lease", text, merged(fields, json!({"keys": keys})))
         }
         LeaseCommand::List => {
-            let (leases, status) = (client.leases().await?, client.store_status().await?.value);
+            let leases = client.leases().await?;
+            let status = client.store_status().await?.value;
             let (lines, result): (Vec<String>, Vec<Json>) = leases.iter().map(|it| describe(*it, &status)).unzip();
             let note = lines.is_empty().then(|| "lease: there are no leases".into());
             CommandOutput { note, ..CommandOutput::ok("lease", lines.join("\n"), json!({"result": result})) }

@@ -39,7 +39,8 @@ pub(super) async fn run(client: &mut KvClient, command: &LockCommand, source: Co
         print_error(&format!("lock: waiting for the holder, whose key is {}", key_text(&holder.key)));
     }
     let lease = client.keep_lease(command.ttl).await?;
-    let (id, mut signals) = (lease.id(), Signals::catch());
+    let id = lease.id();
+    let mut signals = Signals::catch();
     let acquired = tokio::select! {
         lock = client.lock(&command.name, lease) => Ok(lock?),
         signal = signals.next() => Err(signal),
@@ -113,7 +114,8 @@ impl Program {
         grace: Duration,
         mut signals: Signals,
     ) -> Result<Option<ExitStatus>, KvError> {
-        let (mut ended, mut lost) = (spawn_blocking(move || child.wait().ok()), pin!(lock.lost()));
+        let mut ended = spawn_blocking(move || child.wait().ok());
+        let mut lost = pin!(lock.lost());
         let error = loop {
             let deadline = lock.lease().valid_until();
             self.watchdog.kill_at(self.group, deadline);

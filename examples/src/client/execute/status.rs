@@ -80,8 +80,8 @@ pub fn status_text(status: &ServerStatus) -> String {
             None => format!("\n  follower {id}: no response"),
         });
     }
-    let (progress, upgrade) =
-        (status.snapshot_progress.map(|it| it.to_string()), status.upgrade.as_ref().map(ToString::to_string));
+    let progress = status.snapshot_progress.map(|it| it.to_string());
+    let upgrade = status.upgrade.as_ref().map(ToString::to_string);
     for remark in remarks(status).iter().chain(&progress).chain(&upgrade) {
         text.push_str(&format!("\n  {remark}"));
     }

@@ -26,7 +26,8 @@ pub(super) async fn verify(client: &mut KvClient) -> CommandResult {
     };
     let text = format!("server {server} has blocks up to {}, head {}\n{comparison}", head.height, head.id());
     let summary = |head: ChainHead| json!({"height": head.height.0, "head": head.id().to_string()});
-    let (id, since) = (head.id().to_string(), since.map(summary));
+    let id = head.id().to_string();
+    let since = since.map(summary);
     let fields = json!({"height": head.height.0, "hash": hash(Some(head.hash)), "head": id, "since": since});
     Ok(CommandOutput::ok("verify", text, fields))
 }

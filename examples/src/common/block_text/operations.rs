@@ -185,7 +185,8 @@ mod tests {
     #[test]
     fn a_transaction_is_shown_as_it_was_typed() {
         let conditions = "if 'a' == [1] and missing b'b' and created 'c' < 7 and lease 'd' != 00000000000000ff";
-        let (then, otherwise) = ("put 1 2 --ttl 1m; del 'j/' --prefix", "get 'a'; del 'a' --end 'c'; get None");
+        let then = "put 1 2 --ttl 1m; del 'j/' --prefix";
+        let otherwise = "get 'a'; del 'a' --end 'c'; get None";
         let parsed = ClientCommand::parse(&format!("txn {conditions} then {then} else {otherwise}"));
         let expected =
             format!("transaction: {conditions} then ({then}) else ({})", otherwise.replace("None", "<key 01>"));

@@ -12,7 +12,8 @@ use crate::server::Server;
 /// The blocks of server `id` up to `last`, with their commands.
 pub(super) async fn with_contents(operator: &mut Client, id: NodeId, last: LogIndex) -> Option<Vec<Value>> {
     let (previous, entries) = operator.blocks(id, first_shown(last), last).await.ok()?;
-    let (mut previous, mut blocks) = (previous.unwrap_or(NO_HASH), Vec::new());
+    let mut previous = previous.unwrap_or(NO_HASH);
+    let mut blocks = Vec::new();
     for entry in &entries {
         let hash = link(&previous, entry);
         blocks.insert(0, merged(header(entry.index, entry.term, previous, hash), contents(entry)));
@@ -25,7 +26,8 @@ pub(super) async fn with_contents(operator: &mut Client, id: NodeId, last: LogIn
 pub(super) async fn without_contents(server: &Server) -> Option<Vec<Value>> {
     server.raft.status().borrow().as_ref()?;
     let headers = |server: &mut dyn ServerView| {
-        let (last, hash) = (server.storage().last_index(), |index| server.digest(index).unwrap_or(NO_HASH));
+        let last = server.storage().last_index();
+        let hash = |index| server.digest(index).unwrap_or(NO_HASH);
         let block = |index| Some(header(index, server.storage().term(index).ok()?, hash(index.prev()), hash(index)));
         (first_shown(last).0..=last.0).rev().map(LogIndex).map_while(block).collect()
     };

@@ -143,7 +143,8 @@ impl Observer {
 
     /// Returns the addresses of the other members.
     async fn poll_own_server(&mut self, server: &Server) -> BTreeMap<NodeId, String> {
-        let (id, is_running) = (server.raft.id(), server.raft.status().borrow().is_some());
+        let id = server.raft.id();
+        let is_running = server.raft.status().borrow().is_some();
         let status = if is_running { server.status().await.ok() } else { None };
         self.update(id, status);
         let members = self.servers.get(&id).map(|own| own.status.members.as_slice()).unwrap_or_default();

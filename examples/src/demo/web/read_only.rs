@@ -18,7 +18,8 @@ use crate::server::Server;
 /// Returns the routes, and a task that provides their data. It polls the other servers only while a browser shows the page, and
 /// at the same rate for any number of browsers. `options` are those of a client with the certificate of this server.
 pub(crate) fn page(server: Server, options: ClientOptions) -> (Router, impl Future<Output = ()> + Send) {
-    let ((sender, state), requested) = (watch::channel(String::new()), Arc::new(Notify::new()));
+    let (sender, state) = watch::channel(String::new());
+    let requested = Arc::new(Notify::new());
     let requests = Arc::clone(&requested);
     let get_state = async move || {
         requests.notify_one();
@@ -31,8 +32,8 @@ pub(crate) fn page(server: Server, options: ClientOptions) -> (Router, impl Futu
         loop {
             requested.notified().await;
             let options = ClientOptions { deadline: STATUS_DEADLINE, ..options.clone() };
-            let (mut observer, mut requested_at) =
-                (Observer::new(Source::Server(server.clone()), options), Instant::now());
+            let mut observer = Observer::new(Source::Server(server.clone()), options);
+            let mut requested_at = Instant::now();
             while requested_at.elapsed() < IDLE_MAX {
                 sender.send_replace(observer.observe().await.to_string());
                 if requested.notified().now_or_never().is_some() {

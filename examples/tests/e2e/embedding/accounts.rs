@@ -9,7 +9,8 @@ use crate::support::{Process, free_ports, random_below, wait_until, wait_within}
 
 #[test]
 fn each_acknowledged_deposit_exists_once_after_kills_while_groups_move() {
-    let (dir, base_port) = (tempfile::tempdir().unwrap(), free_ports(4));
+    let dir = tempfile::tempdir().unwrap();
+    let base_port = free_ports(4);
     let start = |argument: &str| Process::start(accounts(dir.path(), base_port).arg(argument));
     let mut servers = ["1", "2", "3", "4"].map(start);
     let mut client = start("client");

@@ -30,7 +30,8 @@ fn s12_each_acknowledged_row_exists_once_after_kills() {
         std::thread::spawn(move || load.insert_rows(id))
     });
 
-    let (mut compactions, mut transfers) = (0, 0);
+    let mut compactions = 0;
+    let mut transfers = 0;
     let mut count_snapshots = |server: &Process| {
         compactions += server.log_line_count("compacted the log");
         transfers += server.log_line_count("received a snapshot");
@@ -70,7 +71,8 @@ fn s12_each_acknowledged_row_exists_once_after_kills() {
     assert_eq!(distinct.len(), rows.len(), "rows exist twice");
     assert_eq!(acknowledged.difference(&distinct).next(), None, "an acknowledged row is lost");
     assert!(kills < 5 || (compactions > 0 && transfers > 1), "{compactions} compactions, {transfers} transfers");
-    let (rows, acknowledged) = (rows.len(), acknowledged.len());
+    let rows = rows.len();
+    let acknowledged = acknowledged.len();
     println!(
         "{kills} kills, {compactions} compactions, {transfers} snapshot transfers: four servers have the same {rows} rows, \
          each once, with all {acknowledged} acknowledged ones"
@@ -87,7 +89,8 @@ struct Load {
 impl Load {
     /// Sends each number once, and returns the acknowledged ones.
     fn insert_rows(&self, id: u16) -> Vec<i64> {
-        let (mut acknowledged, filler) = (Vec::new(), "x".repeat(ROW_BYTES as usize));
+        let mut acknowledged = Vec::new();
+        let filler = "x".repeat(ROW_BYTES as usize);
         while !self.is_stopped.load(Relaxed) {
             let number = self.sent.fetch_add(1, Relaxed) as i64;
             if send(id, "execute", &format!("INSERT INTO rows VALUES ({number}, '{filler}')")).is_some() {

@@ -59,7 +59,8 @@ fn start_both(runtime: &Runtime) -> ((RealEtcd, EtcdCluster), [Etcd; 2]) {
 
 /// Returns a line per step, and one with all events. Writes of `start` mark the first and the last event.
 async fn run(etcd: &Etcd, steps: &[Step]) -> Vec<String> {
-    let (start, mut lines) = (etcd.put("start", "").await, Vec::new());
+    let start = etcd.put("start", "").await;
+    let mut lines = Vec::new();
     let mut watch = etcd.watch("", start + 1).await;
     for mut step in steps.iter().cloned() {
         let current = etcd.range(prefix("start")).await.header.unwrap().revision;
@@ -74,7 +75,8 @@ async fn run(etcd: &Etcd, steps: &[Step]) -> Vec<String> {
         }
         lines.push(format!("{step:?} -> {}", execute(&etcd.0, &step).await));
     }
-    let (end, mut events) = (etcd.put("start", "").await, Vec::<Event>::new());
+    let end = etcd.put("start", "").await;
+    let mut events = Vec::<Event>::new();
     while events.last().is_none_or(|event| event.kv.as_ref().unwrap().mod_revision < end) {
         events.extend(next_response(&mut watch).await.events);
     }
@@ -160,7 +162,8 @@ fn resolve_txn(txn: &mut TxnRequest, current: i64, has_deleted: &mut bool) {
         // etcd 3.4 panics if a put needs a key that the same transaction has deleted.
         *has_deleted |= operation.request_delete_range.is_some();
         if *has_deleted && let Some(put) = &mut operation.request_put {
-            (put.ignore_value, put.ignore_lease) = (false, false);
+            put.ignore_value = false;
+            put.ignore_lease = false;
         }
     }
 }
@@ -234,7 +237,8 @@ fn operation() -> impl Strategy<Value = RequestOp> {
 }
 
 fn range() -> impl Strategy<Value = RangeRequest> {
-    let (flags, revisions) = ([(); 3].map(|()| prop::bool::weighted(0.2)), [(); 5].map(|()| mostly_zero(-1..16)));
+    let flags = [(); 3].map(|()| prop::bool::weighted(0.2));
+    let revisions = [(); 5].map(|()| mostly_zero(-1..16));
     (key(), range_end(), -1..4_i64, 0..3, 0..5, flags, revisions).prop_map(
         |(key, end, limit, sort_order, sort_target, flags, revisions)| RangeRequest {
             key: key.into(),

@@ -29,7 +29,8 @@ async fn k1_a_list_and_a_watch_continue_after_many_writes_and_a_restart() {
 async fn k1_the_history_gives_way_with_a_metric_and_a_warning_before_a_write_is_refused() {
     let port = free_ports(1);
     let cluster = EtcdCluster::start(1, &["--quota-mib=2", format!("--http=127.0.0.1:{port}").leak()]);
-    let (etcd, value) = (cluster.connect(1).await, "v".repeat(100_000));
+    let etcd = cluster.connect(1).await;
+    let value = "v".repeat(100_000);
     etcd.put("k", "v").await;
     wait_for_limits(&cluster);
     for key in [0; 10].into_iter().chain(0..19).chain(0..19) {

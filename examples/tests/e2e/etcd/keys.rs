@@ -33,7 +33,8 @@ async fn p6_a_transaction_that_only_reads_does_not_enter_the_log() {
     let index = async || etcd.0.call::<StatusResponse>(STATUS, &()).await.unwrap().raft_index;
     let compare = vec![Compare { key: "k".into(), version: 1, ..Default::default() }];
     let success = vec![RequestOp { request_range: Some(prefix("k")), ..Default::default() }];
-    let (request, before) = (TxnRequest { compare, success, failure: Vec::new() }, index().await);
+    let request = TxnRequest { compare, success, failure: Vec::new() };
+    let before = index().await;
     for _ in 0..200 {
         let response: TxnResponse = etcd.0.call(TXN, &request).await.unwrap();
         assert_eq!(response.responses[0].response_range.as_ref().unwrap().kvs[0].value, "v");
@@ -89,7 +90,8 @@ async fn requests_have_the_size_limits_of_etcd_and_the_quota_raises_an_alarm() {
 #[tokio::test]
 async fn n5_responses_that_a_client_does_not_read_are_limited() {
     let cluster = EtcdCluster::start(1, &[]);
-    let (greedy, other) = (cluster.connect(1).await, cluster.connect(1).await);
+    let greedy = cluster.connect(1).await;
+    let other = cluster.connect(1).await;
     other.put("large", &"v".repeat(1 << 20)).await;
     let mut unread = Vec::new();
     let read = async || greedy.0.call::<()>(RANGE, &prefix("large")).await;
@@ -126,7 +128,8 @@ async fn n14_connections_without_a_request_do_not_displace_clients() {
 #[tokio::test]
 async fn the_member_list_has_the_etcd_port_of_each_server() {
     let cluster = EtcdCluster::start(3, &[]);
-    let (etcd, leader) = (cluster.connect(2).await, cluster.servers.leader());
+    let etcd = cluster.connect(2).await;
+    let leader = cluster.servers.leader();
     let expected: Vec<_> = (1..=3).map(|id| vec![format!("http://127.0.0.1:{}", cluster.port(id))]).collect();
     let urls = async || {
         let list: MemberListResponse = etcd.0.call("/etcdserverpb.Cluster/MemberList", &()).await.unwrap();
@@ -139,7 +142,8 @@ async fn the_member_list_has_the_etcd_port_of_each_server() {
 
 #[tokio::test]
 async fn the_demo_has_an_etcd_port_per_server() {
-    let (cluster, first) = (Cluster::new(3), free_ports(3) + 1);
+    let cluster = Cluster::new(3);
+    let first = free_ports(3) + 1;
     let demo = Process::start(demo_command(&cluster).arg(format!("--etcd-port={first}")));
     wait_until("a leader", || demo.output().iter().any(|line| line.contains(" leads ")));
     for port in first..first + 3 {

@@ -14,11 +14,13 @@ async fn a_lease_survives_a_failover_while_it_is_renewed_and_then_expires_in_one
     let mut cluster = EtcdCluster::start(3, &[]);
     let [leader, follower, _] = cluster.roles();
     let etcd = cluster.connect(follower).await;
-    let (id, start) = (etcd.grant(1).await, Instant::now());
+    let id = etcd.grant(1).await;
+    let start = Instant::now();
     for key in ["k1", "k2"] {
         etcd.0.call::<()>(PUT, &PutRequest { lease: id, ..put(key, "v") }).await.unwrap();
     }
-    let (mut watch, mut renewals) = (etcd.watch("k", 0).await, etcd.0.open(KEEP_ALIVE).await.unwrap());
+    let mut watch = etcd.watch("k", 0).await;
+    let mut renewals = etcd.0.open(KEEP_ALIVE).await.unwrap();
     let mut renew = async || {
         renewals.send(&LeaseRef { id }).unwrap();
         in_time(renewals.next::<LeaseResponse>()).await.unwrap().unwrap().ttl
@@ -57,9 +59,11 @@ async fn wait_for_keys(etcd: &Etcd, keys: &str, count: i64) {
 #[tokio::test]
 async fn a_lock_passes_to_the_oldest_candidate_that_still_waits() {
     let cluster = EtcdCluster::start(1, &[]);
-    let (etcd, mut candidates) = (cluster.connect(1).await, Vec::new());
+    let etcd = cluster.connect(1).await;
+    let mut candidates = Vec::new();
     for count in 1..=4 {
-        let (lease, mut call) = (etcd.grant(600).await, etcd.0.open(LOCK).await.unwrap());
+        let lease = etcd.grant(600).await;
+        let mut call = etcd.0.open(LOCK).await.unwrap();
         call.send(&CampaignRequest { name: "job".into(), lease, ..Default::default() }).unwrap();
         wait_for_keys(&etcd, "job/", count).await;
         candidates.push((lease, call));
@@ -79,7 +83,8 @@ async fn a_lock_passes_to_the_oldest_candidate_that_still_waits() {
 #[tokio::test]
 async fn an_observer_sees_each_leader_and_each_proclamation() {
     let cluster = EtcdCluster::start(1, &[]);
-    let (etcd, name) = (cluster.connect(1).await, LeaderRequest { name: "chair".into() });
+    let etcd = cluster.connect(1).await;
+    let name = LeaderRequest { name: "chair".into() };
     let leader = async || etcd.0.call::<LeaderResponse>("/v3electionpb.Election/Leader", &name).await;
     assert_eq!(failure(leader().await), "Unknown: election: no leader");
     let campaign = |lease, value: &'static str| CampaignRequest { name: "chair".into(), lease, value: value.into() };

@@ -70,7 +70,9 @@ async fn p8_p9_the_store_keeps_its_promises_under_pressure() {
 async fn write_and_watch(etcd: &Etcd) -> Result<i64, String> {
     let end = Instant::now() + Duration::from_mins(minutes_to_run(10));
     let mut watch = etcd.watch("polite", 0).await;
-    let (mut version, mut refused, mut slowest) = (0, 0, Duration::ZERO);
+    let mut version = 0;
+    let mut refused = 0;
+    let mut slowest = Duration::ZERO;
     while version == 0 || Instant::now() < end {
         let start = Instant::now();
         match in_time(etcd.0.call::<PutResponse>(PUT, &put("polite", ""))).await {

@@ -44,8 +44,8 @@ fn etcdctl_works_with_tls() {
     ran("endpoint status").prints("3.5.16");
 
     let has_line = |process: &Process, line: &str| process.output().iter().any(|printed| printed == line);
-    let (watch, first) =
-        (Process::start(&mut etcdctl("watch k --rev=1")), Process::start(&mut etcdctl("elect chair a")));
+    let watch = Process::start(&mut etcdctl("watch k --rev=1"));
+    let first = Process::start(&mut etcdctl("elect chair a"));
     wait_until("the events and the first leader", || has_line(&watch, "w") && has_line(&first, "a"));
     let second = Process::start(&mut etcdctl("elect chair b"));
     wait_until("the second candidate", || ran("get chair/ --prefix").stdout.contains("\nb\n"));
@@ -74,7 +74,8 @@ impl Kubernetes {
     }
 
     fn start_with(cluster: &EtcdCluster, more: &[&str]) -> Self {
-        let (dir, port) = (cluster.servers.dir.path(), free_ports(1) + 1);
+        let dir = cluster.servers.dir.path();
+        let port = free_ports(1) + 1;
         run("openssl", &format!("genrsa -out {} 2048", dir.join("sa.key").display()));
         std::fs::write(dir.join("tokens.csv"), "demo,admin,1,system:masters").unwrap();
         let options = format!(
@@ -125,7 +126,8 @@ fn kubernetes_loses_no_update_and_no_event_when_the_leader_is_killed() {
     let count = || acknowledged.lock().unwrap().len();
     let (stop, stopped) = std::sync::mpsc::channel::<()>();
     std::thread::scope(|scope| {
-        let (kubernetes, acknowledged) = (&kubernetes, &acknowledged);
+        let kubernetes = &kubernetes;
+        let acknowledged = &acknowledged;
         scope.spawn(move || {
             for n in (0..).take_while(|_| stopped.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty)) {
                 let changed = kubernetes.request("PATCH", "/shared", &json!({"data": {format!("n{n}"): "set"}}));
@@ -149,7 +151,8 @@ fn kubernetes_loses_no_update_and_no_event_when_the_leader_is_killed() {
         watch.output().iter().map(|line| serde_json::from_str::<Value>(line).unwrap()["object"].take()).collect()
     };
     wait_until("the last event", || events().contains(acknowledged.last().unwrap()));
-    let (events, stored) = (events(), kubernetes.request("GET", "", &json!({})).unwrap());
+    let events = events();
+    let stored = kubernetes.request("GET", "", &json!({})).unwrap();
     assert!(events.is_sorted_by(|one, next| version(one) < version(next)), "events are repeated or out of order");
     for object in &acknowledged {
         assert!(events.contains(object), "no event for {object}");
@@ -167,10 +170,12 @@ async fn k1_an_api_server_becomes_ready_on_many_secrets_under_other_updates() {
     let cluster = EtcdCluster::start(3, &[]);
     let etcd = cluster.connect(cluster.servers.leader()).await;
     // More than the 10,000 objects of a page. The API server also reads objects that are stored as JSON.
-    let (secrets, data) = (megabytes * 50, "A".repeat(20_000));
+    let secrets = megabytes * 50;
+    let data = "A".repeat(20_000);
     let mut writers = tokio::task::JoinSet::new();
     for first in 0..16 {
-        let (etcd, data) = (etcd.clone(), data.clone());
+        let etcd = etcd.clone();
+        let data = data.clone();
         writers.spawn(async move {
             for n in (first..secrets).step_by(16) {
                 let metadata = json!({"name": format!("s{n}"), "namespace": "default", "uid": n.to_string()});
@@ -182,7 +187,8 @@ async fn k1_an_api_server_becomes_ready_on_many_secrets_under_other_updates() {
     }
     writers.join_all().await;
 
-    let (started, updater) = (Instant::now(), etcd.clone());
+    let started = Instant::now();
+    let updater = etcd.clone();
     let updates = tokio::spawn(async move {
         let mut ticks = tokio::time::interval(Duration::from_millis(100));
         loop {

@@ -25,9 +25,11 @@ fn request_progress(call: &mut EtcdCall) {
 async fn a_watch_continues_across_a_failover_and_fails_without_a_leader() {
     let mut cluster = EtcdCluster::start(3, &[]);
     let [leader, follower, other] = cluster.roles();
-    let (mut etcd, writer) = (cluster.connect(follower).await, cluster.connect(other).await);
+    let mut etcd = cluster.connect(follower).await;
+    let writer = cluster.connect(other).await;
     etcd.0.metadata.insert("hasleader", "true".parse().unwrap());
-    let (mut watch, mut last) = (etcd.watch("k", 0).await, 0);
+    let mut watch = etcd.watch("k", 0).await;
+    let mut last = 0;
     for n in 0..40 {
         if n == 20 {
             cluster.servers.kill(leader);
@@ -49,7 +51,8 @@ async fn watches_on_followers_do_not_wait_for_heartbeats() {
         [cluster.connect(one).await.watch("k", 0).await, cluster.connect(other).await.watch("k", 0).await];
     let mut delays = Vec::new();
     for _ in 0..11 {
-        let (revision, start) = (writer.put("k", "v").await, Instant::now());
+        let revision = writer.put("k", "v").await;
+        let start = Instant::now();
         for watch in &mut watches {
             revisions_until(watch, revision).await;
         }
@@ -63,7 +66,8 @@ async fn watches_on_followers_do_not_wait_for_heartbeats() {
 async fn a_watch_continues_after_its_server_has_installed_a_snapshot() {
     let cluster = EtcdCluster::start(3, &["--snapshot-mib=1"]);
     let [leader, follower, _] = cluster.roles();
-    let (writer, mut watch) = (cluster.connect(leader).await, cluster.connect(follower).await.watch("k", 0).await);
+    let writer = cluster.connect(leader).await;
+    let mut watch = cluster.connect(follower).await.watch("k", 0).await;
     let mut expected = vec![writer.put("k", "v").await];
     let peers = [1, 2, 3].into_iter().filter(|id| *id != follower).map(|id| cluster.servers.base_port + id);
     let set_links = |command: &str| {
@@ -85,8 +89,10 @@ async fn a_watch_continues_after_its_server_has_installed_a_snapshot() {
 #[tokio::test]
 async fn a_slow_watcher_is_told_that_it_has_fallen_behind_and_a_quiet_one_does_not() {
     let cluster = EtcdCluster::start(1, &["--history-mib=8"]);
-    let (etcd, writer) = (cluster.connect(1).await, cluster.connect(1).await);
-    let (mut slow, mut quiet) = (etcd.watch("k", 0).await, etcd.watch("quiet", 0).await);
+    let etcd = cluster.connect(1).await;
+    let writer = cluster.connect(1).await;
+    let mut slow = etcd.watch("k", 0).await;
+    let mut quiet = etcd.watch("quiet", 0).await;
     for _ in 0..40 {
         writer.put("k", &"v".repeat(1 << 20)).await;
     }
@@ -125,7 +131,8 @@ async fn a_revision_above_the_limit_of_the_history_and_a_compaction_end_no_watch
     for key in 0..16 {
         etcd.put(&format!("k{key}"), &"v".repeat(100_000)).await;
     }
-    let (mut busy, mut quiet) = (etcd.watch("k", 0).await, etcd.watch("quiet", 0).await);
+    let mut busy = etcd.watch("k", 0).await;
+    let mut quiet = etcd.watch("quiet", 0).await;
     let RangeRequest { key, range_end, .. } = prefix("k");
     etcd.0.call::<()>(DELETE, &DeleteRangeRequest { key, range_end, prev_kv: false }).await.unwrap();
     assert_eq!(next_response(&mut busy).await.events.len(), 16, "a revision is one response");
@@ -140,11 +147,13 @@ async fn a_revision_above_the_limit_of_the_history_and_a_compaction_end_no_watch
 #[tokio::test]
 async fn a_connection_can_have_thousands_of_watches_and_renewals() {
     let cluster = EtcdCluster::start(1, &[]);
-    let (etcd, mut watches) = (cluster.connect(1).await, Vec::new());
+    let etcd = cluster.connect(1).await;
+    let mut watches = Vec::new();
     for _ in 0..1100 {
         watches.push(in_time(etcd.watch("k", 0)).await);
     }
-    let (id, mut renewals) = (etcd.grant(600).await, etcd.0.open(KEEP_ALIVE).await.unwrap());
+    let id = etcd.grant(600).await;
+    let mut renewals = etcd.0.open(KEEP_ALIVE).await.unwrap();
     (0..2000).for_each(|_| renewals.send(&LeaseRef { id }).unwrap());
     for _ in 0..2000 {
         assert_eq!(in_time(renewals.next::<LeaseResponse>()).await.unwrap().unwrap().ttl, 600);
@@ -154,7 +163,8 @@ async fn a_connection_can_have_thousands_of_watches_and_renewals() {
 #[tokio::test]
 async fn a_progress_report_follows_exactly_the_events_up_to_its_revision() {
     let cluster = EtcdCluster::start(1, &[]);
-    let (etcd, writer) = (cluster.connect(1).await, cluster.connect(1).await);
+    let etcd = cluster.connect(1).await;
+    let writer = cluster.connect(1).await;
     let mut call = etcd.watch("k", 2).await;
     for id in 1..20 {
         assert_eq!(create_watch(&mut call, watch_of("k", 2)).await, id);

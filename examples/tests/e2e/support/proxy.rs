@@ -22,8 +22,10 @@ impl Proxy {
 
     /// Forwards each new connection to the next of these ports. Returns its own address, whose host is in no certificate.
     pub fn forward(&self, ports: impl IntoIterator<Item = u16>) -> String {
-        let (listener, ports) = (TcpListener::bind("127.0.0.2:0").unwrap(), Vec::from_iter(ports));
-        let (address, proxy) = (listener.local_addr().unwrap().to_string(), self.clone());
+        let listener = TcpListener::bind("127.0.0.2:0").unwrap();
+        let ports = Vec::from_iter(ports);
+        let address = listener.local_addr().unwrap().to_string();
+        let proxy = self.clone();
         spawn(move || {
             for (near, port) in listener.incoming().flatten().zip(ports.iter().cycle()) {
                 let Ok(far) = TcpStream::connect(("127.0.0.1", *port)) else { continue };
@@ -45,7 +47,8 @@ impl Proxy {
     }
 
     fn copy(&self, mut source: TcpStream, mut sink: TcpStream) {
-        let (proxy, (sender, in_flight)) = (self.clone(), mpsc::channel::<(Instant, Vec<u8>)>());
+        let proxy = self.clone();
+        let (sender, in_flight) = mpsc::channel::<(Instant, Vec<u8>)>();
         drop(sink.set_nodelay(true));
         spawn(move || {
             let mut buffer = vec![0; 1 << 16];

@@ -56,9 +56,11 @@ struct Register {
 impl CheckingClients {
     /// `client` creates the client with this id.
     pub fn start(keys: Vec<KeyLoad>, client: impl Fn(u64) -> KvClient + Send + 'static) -> Self {
-        let (counts, (stop, stopped)) = (Arc::<Counts>::default(), watch::channel(()));
+        let counts = Arc::<Counts>::default();
+        let (stop, stopped) = watch::channel(());
         let register = |(key, load): (usize, KeyLoad)| {
-            let (key, (sent, seen)) = (Literal::parse(&key.to_string()).unwrap(), Default::default());
+            let key = Literal::parse(&key.to_string()).unwrap();
+            let (sent, seen) = Default::default();
             Register { key, load, counts: counts.clone(), stop: stopped.clone(), sent, seen }
         };
         let registers: Vec<Register> = keys.into_iter().enumerate().map(register).collect();
@@ -112,7 +114,8 @@ impl Register {
     async fn write(&self, client: &mut KvClient) {
         let number = self.sent.fetch_add(1, Ordering::SeqCst) + 1;
         let text = format!("'{number}{}'", " ".repeat(self.load.padding_bytes));
-        let (value, start) = (Value::from(&Literal::parse(&text).unwrap()), Instant::now());
+        let value = Value::from(&Literal::parse(&text).unwrap());
+        let start = Instant::now();
         match client.put(Key::from(&self.key), value).await {
             Ok(_) => {
                 self.seen.fetch_max(number, Ordering::SeqCst);
@@ -125,14 +128,17 @@ impl Register {
     }
 
     async fn read(&self, client: &mut KvClient) -> bool {
-        let (key, before) = (&self.key, self.seen.load(Ordering::SeqCst));
+        let key = &self.key;
+        let before = self.seen.load(Ordering::SeqCst);
         let Ok(answer) = client.get(key.key().into()).await else {
             self.counts.failed.fetch_add(1, Ordering::Relaxed);
             return false;
         };
         let value = answer.value.as_ref().map(|value| Literal::decode(&value.0).unwrap().to_string());
         let number = value.map_or(0, |text| text.trim_matches(['\'', ' ']).parse().unwrap());
-        let (sent, server, block) = (self.sent.load(Ordering::SeqCst), answer.server, answer.index);
+        let sent = self.sent.load(Ordering::SeqCst);
+        let server = answer.server;
+        let block = answer.index;
         if !(before..=sent).contains(&number) {
             eprintln!(
                 "VIOLATION: key {key} was {number} on server {server} at block {block}, but {before} was seen before, and {sent} \

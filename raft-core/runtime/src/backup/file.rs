@@ -144,7 +144,9 @@ pub(super) fn read(
     file: impl Read,
     mut handle: impl FnMut(BackupRecord) -> Result<(), BackupError>,
 ) -> Result<EndMark, BackupError> {
-    let (mut file, mut position, mut checksum) = (BufReader::new(file), ReadPosition::BeforeBegin, Checksum::default());
+    let mut file = BufReader::new(file);
+    let mut position = ReadPosition::BeforeBegin;
+    let mut checksum = Checksum::default();
     loop {
         let (header, body) = read_frame(&mut file).map_err(|error| match (&position, error) {
             (ReadPosition::BeforeBegin, BackupError::Damaged { .. }) => {
@@ -168,7 +170,8 @@ pub(super) fn read(
 
 /// The snapshot in a file that [`read`] has verified.
 pub(super) fn read_snapshot<'a>(file: impl Read + 'a) -> SnapshotReader<'a> {
-    let (mut file, mut is_done) = (BufReader::new(file), false);
+    let mut file = BufReader::new(file);
+    let mut is_done = false;
     SnapshotReader::new(move || {
         while !is_done {
             let (_, body) = read_frame(&mut file).map_err(|error| RestoreError { what: error.to_string() })?;
@@ -230,12 +233,14 @@ impl ReadPosition {
     }
 
     fn after_chunk(self, chunk: &SnapshotChunk) -> Result<Self, BackupError> {
-        let (index, offset) = (chunk.meta.last_included_index, chunk.offset);
+        let index = chunk.meta.last_included_index;
+        let offset = chunk.offset;
         let expected = if offset == 0 { Self::AfterBegin } else { Self::InSnapshot { index, offset } };
         if self != expected {
             return Err(damaged("a chunk of its snapshot is missing or out of place"));
         }
-        let (hash, offset) = (chunk.meta.digest, offset.saturating_add(chunk.data.len() as u64));
+        let hash = chunk.meta.digest;
+        let offset = offset.saturating_add(chunk.data.len() as u64);
         Ok(if chunk.done { Self::AfterBlock { height: index, hash } } else { Self::InSnapshot { index, offset } })
     }
 }
@@ -245,14 +250,16 @@ fn chain(mut height: LogIndex, mut hash: Option<Digest>, entries: &[Entry]) -> R
         if entry.index != height.next() {
             return Err(damaged(format!("block {} follows block {height}", entry.index)));
         }
-        (height, hash) = (entry.index, hash.map(|previous| link(&previous, entry)));
+        height = entry.index;
+        hash = hash.map(|previous| link(&previous, entry));
     }
     Ok(ReadPosition::AfterBlock { height, hash })
 }
 
 /// Whether this file format can verify the hash chain of `storage`. Any other chain is treated like none.
 pub(super) fn has_known_chain(storage: &dyn Storage) -> bool {
-    let (previous, entry) = (Digest([0; 32]), Entry { index: LogIndex(1), term: Term(1), payload: Payload::Noop });
+    let previous = Digest([0; 32]);
+    let entry = Entry { index: LogIndex(1), term: Term(1), payload: Payload::Noop };
     storage.link(&previous, &entry) == Some(link(&previous, &entry))
 }
 
@@ -312,7 +319,8 @@ mod tests {
     #[test]
     fn d16_a_backup_with_a_missing_repeated_moved_or_foreign_frame_is_refused() {
         for snapshot in [0, 7] {
-            let (good, other) = (frames(records(snapshot, 1)), frames(records(snapshot, 2)));
+            let good = frames(records(snapshot, 1));
+            let other = frames(records(snapshot, 2));
             assert_eq!(verify(&good).unwrap(), LogIndex(snapshot + 3));
             for (at, to) in (0..good.len()).flat_map(|at| (0..good.len()).map(move |to| (at, to))) {
                 let mut changed: [_; 5] = std::array::from_fn(|_| good.clone());
@@ -332,7 +340,8 @@ mod tests {
     /// The checksum of the file is correct in these cases.
     #[test]
     fn d16_records_that_were_wrong_before_they_were_written_are_refused() {
-        let ((good, last, hash), (other, ..)) = (records(7, 1), records(7, 2));
+        let (good, last, hash) = records(7, 1);
+        let (other, ..) = records(7, 2);
         for at in 0..good.len() {
             let mut incomplete = good.clone();
             incomplete.remove(at);

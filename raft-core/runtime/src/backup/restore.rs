@@ -36,7 +36,8 @@ impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {
     /// The storage is not empty, the backup is incomplete or of another state machine, or another initial member has a lower
     /// id. Nothing was changed then. If a write fails, no server starts with the storage.
     pub async fn restore(self, path: impl AsRef<Path>, initial: A) -> Result<LogIndex, BackupError> {
-        let (Self { options, mut storage, .. }, path) = (self, path.as_ref().to_owned());
+        let Self { options, mut storage, .. } = self;
+        let path = path.as_ref().to_owned();
         check_first(&options)?;
         wait_for_dropped(options.id, None).await;
         on_thread(move || async move {
@@ -129,7 +130,8 @@ pub(crate) fn check_not_restoring(storage: &impl Storage) -> Result<(), ServerEr
 /// Checks the file, decodes its entries and restores its snapshot, as a server does when it starts. A database gets the snapshot
 /// only at that start, because a trial would change it.
 fn verify<M: StateMachine>(mut file: &File, mut machine: M) -> Result<EndMark, BackupError> {
-    let (mut meta, versions) = (None, machine.versions());
+    let mut meta = None;
+    let versions = machine.versions();
     let end = read(file, |record| {
         match record {
             BackupRecord::Snapshot(chunk) => meta = Some(chunk.meta),
@@ -219,7 +221,8 @@ fn write_state(storage: &mut impl Storage, options: &RaftOptions, machine: &impl
 fn write_chunk(storage: &mut impl Storage, mut chunk: Box<SnapshotChunk>) -> Result<(), StorageError> {
     // The snapshot has a hash if and only if the new storage has a chain.
     chunk.meta.digest = storage.digest(LogIndex(0))?.map(|genesis| chunk.meta.digest.unwrap_or(genesis));
-    let (index, done) = (chunk.meta.last_included_index, chunk.done);
+    let index = chunk.meta.last_included_index;
+    let done = chunk.done;
     write(storage, WriteOp::SnapshotChunk(chunk))?;
     if done { write(storage, WriteOp::InstallSnapshot { index, keep_from: None }) } else { Ok(()) }
 }

@@ -42,7 +42,8 @@ impl<A: Replicated> Raft<A> {
     /// # Errors
     /// The server has halted or stopped.
     pub async fn leadership(&self) -> Result<Leadership<A>, Error> {
-        let (mut status, mut state) = (self.status(), self.inbox.shared.state.subscribe());
+        let mut status = self.status();
+        let mut state = self.inbox.shared.state.subscribe();
         loop {
             if let ServerState::Halted(error) | ServerState::Stopped(error) = &*state.borrow_and_update() {
                 return Err(error.clone().into());

@@ -47,7 +47,8 @@ impl<A: Replicated> Raft<A> {
     /// ```
     pub fn watch<T: Clone + PartialEq, F: FnMut(&A::State) -> T>(&self, select: F) -> Watch<A, T, F> {
         let shared = &self.inbox.shared;
-        let (applied, state) = (shared.applied.subscribe(), shared.state.subscribe());
+        let applied = shared.applied.subscribe();
+        let state = shared.state.subscribe();
         Watch { raft: self.clone(), select, last: None, applied, state }
     }
 }

@@ -243,7 +243,8 @@ mod tests {
         let closed = gate.write().unwrap();
         let (begin, begun) = mpsc::channel();
         for group in (0..100).map(GroupId) {
-            let (gate, begin) = (gate.clone(), begin.clone());
+            let gate = gate.clone();
+            let begin = begin.clone();
             pool.run(group, Box::new(move || drop((begin.send(()), gate.read()))));
         }
         drop(begin);

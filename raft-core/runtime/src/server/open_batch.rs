@@ -55,7 +55,8 @@ mod tests {
 
     #[test]
     fn a_batch_closes_when_it_stops_growing() {
-        let (mut batch, now) = (OpenBatch::default(), Instant::now());
+        let mut batch = OpenBatch::default();
+        let now = Instant::now();
         let stays_open = [0, 10, 20, 20, 5, 5].map(|size| batch.stays_open(size, now));
         assert_eq!(stays_open, [false, true, true, false, true, false]);
     }
@@ -74,7 +75,8 @@ mod tests {
 
     #[test]
     fn a_growing_batch_closes_in_time() {
-        let (mut batch, now) = (OpenBatch::default(), Instant::now());
+        let mut batch = OpenBatch::default();
+        let now = Instant::now();
         assert!(batch.stays_open(10, now) && batch.stays_open(20, now + OPEN_MAX / 2));
         assert!(!batch.stays_open(30, now + OPEN_MAX));
     }

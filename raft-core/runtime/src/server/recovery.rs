@@ -44,7 +44,8 @@ type SendRecovery = Recovery<dyn DamagedStorage + Send>;
 
 impl<S: OpenStorage> RecoveryDriver<S> {
     pub(crate) fn new(shared: Arc<Shared>, context: Rc<LoopContext>, opener: Arc<Mutex<S>>) -> Self {
-        let (policy, remarks) = (RecoveryPolicy::default(), VecDeque::new());
+        let policy = RecoveryPolicy::default();
+        let remarks = VecDeque::new();
         Self { shared, context, opener, policy, former: None, rejoined: None, panic: None, last_status: None, remarks }
     }
 
@@ -143,7 +144,9 @@ impl<S: OpenStorage> RecoveryDriver<S> {
             }
         };
         let lineage = self.last_status.as_ref().map(|status| status.lineage).unwrap_or_default();
-        let (config, tick, peers) = (self.node_config(), self.shared.options.tick(), self.peers());
+        let config = self.node_config();
+        let tick = self.shared.options.tick();
+        let peers = self.peers();
         Ok(storage.map(|storage| Recovery::new(config, tick, peers, storage).with_lineage(lineage)))
     }
 

@@ -87,7 +87,8 @@ impl<S: Storage + 'static, T: Transport, M: StateMachine> ServerView for Replica
     }
 
     fn election(&self, timeout: Duration) -> (Duration, Duration, usize) {
-        let (tick, (elapsed, randomized)) = (timeout / crate::options::ELECTION_TICKS, self.node().election_timer());
+        let tick = timeout / crate::options::ELECTION_TICKS;
+        let (elapsed, randomized) = self.node().election_timer();
         (tick.saturating_mul(elapsed), tick.saturating_mul(randomized), self.node().votes())
     }
 

@@ -106,7 +106,9 @@ impl<A: Replicated, S: OpenStorage> Supervisor<A, S> {
     /// Returns the reason for which the run has ended. Fails if the storage cannot be opened or closed.
     async fn run_once(&mut self) -> Result<ServerError, ServerError> {
         let Self { shared, context, parts, recovery, applied } = self;
-        let (opened, group, config) = (parts.clone(), shared.clone(), recovery.begin_run());
+        let opened = parts.clone();
+        let group = shared.clone();
+        let config = recovery.begin_run();
         let mut run = without_replica(shared, context, move || opened.open(group, config)).await??;
         let policy = recovery.run_started(&run);
         let end = catch_panic(run.drive(context, applied, policy, |replica| recovery.check(replica))).await;

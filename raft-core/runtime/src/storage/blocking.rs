@@ -112,9 +112,11 @@ impl<B: BlockingBackend> Storage for BlockingStorage<B> {
         let length = self.layout.snapshot_bytes(index).filter(|length| offset <= *length);
         let end =
             length.ok_or(StorageError::NoSnapshot { index, offset })?.min(offset.saturating_add(max_bytes as u64));
-        let (mut data, mut position) = (Vec::new(), offset);
+        let mut data = Vec::new();
+        let mut position = offset;
         while position < end {
-            let (key, start) = (Key::Page(index, position / PAGE_BYTES), position % PAGE_BYTES);
+            let key = Key::Page(index, position / PAGE_BYTES);
+            let start = position % PAGE_BYTES;
             let count = (PAGE_BYTES - start).min(end - position);
             let page = self.value(key)?;
             let part = page.get(start as usize..(start + count) as usize);
@@ -138,7 +140,8 @@ impl<B: BlockingBackend> Storage for BlockingStorage<B> {
         }
         self.layout.check_contains(first)?;
         self.layout.check_contains(last)?;
-        let (mut entries, mut bytes) = (Vec::new(), 0_usize);
+        let mut entries = Vec::new();
+        let mut bytes = 0_usize;
         for key in (first.0..=last.0).map(|index| Key::Entry(LogIndex(index))) {
             let entry: Entry = codec::decode(&self.value(key)?).map_err(|error| key.damaged(error))?;
             bytes = bytes.saturating_add(entry.cost());

@@ -142,10 +142,12 @@ async fn d16_no_server_starts_with_a_part_of_a_backup() {
 #[tokio::test]
 async fn d16_a_refused_restore_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let (backup, database) = (back_up(dir.path(), false).await, Database::default());
+    let backup = back_up(dir.path(), false).await;
+    let database = Database::default();
     let restore = async |id, path: &Path| builder(id, database.clone()).restore(path, Journal::default()).await;
     assert!(matches!(restore(2, &backup).await, Err(BackupError::NotFirst { first: NodeId(1) })));
-    let (cut, bytes) = (dir.path().join("cut"), std::fs::read(&backup).unwrap());
+    let cut = dir.path().join("cut");
+    let bytes = std::fs::read(&backup).unwrap();
     std::fs::write(&cut, &bytes[..bytes.len() - 1]).unwrap();
     assert!(matches!(restore(1, &cut).await, Err(BackupError::Damaged { .. })));
     assert!(database.values.lock().unwrap().is_empty());
@@ -157,7 +159,8 @@ async fn d16_a_refused_restore_changes_nothing() {
 
 #[tokio::test]
 async fn d16_a_failed_backup_leaves_no_file_and_keeps_the_old_one() {
-    let (dir, (cluster, _, follower)) = (tempfile::tempdir().unwrap(), three().await);
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, _, follower) = three().await;
     std::fs::write(dir.path().join("old"), "monday").unwrap();
     assert!(matches!(follower.backup(dir.path().join("old")).await, Err(BackupError::Exists)));
     isolate(&cluster, &follower).await;
@@ -168,7 +171,8 @@ async fn d16_a_failed_backup_leaves_no_file_and_keeps_the_old_one() {
 
 #[tokio::test]
 async fn m13_a_forced_recovery_continues_alone_in_a_new_lineage() {
-    let (dir, database) = (tempfile::tempdir().unwrap(), Database::default());
+    let dir = tempfile::tempdir().unwrap();
+    let database = Database::default();
     assert!(matches!(builder(1, database.clone()).force_new_cluster().await, Err(ServerError::NoData)));
     builder(1, database.clone()).restore(back_up(dir.path(), false).await, Journal::default()).await.unwrap();
     let raft = start(1, database.clone()).await.unwrap();

@@ -262,12 +262,15 @@ async fn d17_a_database_at_its_quota_accepts_only_deletes() {
 
 #[tokio::test]
 async fn s13_a_backup_of_a_database_begins_a_snapshot_and_is_restored() {
-    let ((cluster, _), dir) = (start(1).await, tempfile::tempdir().unwrap());
-    let (leader, path) = (cluster.leader().await.with_timeout(PATIENCE), dir.path().join("backup"));
+    let (cluster, _) = start(1).await;
+    let dir = tempfile::tempdir().unwrap();
+    let leader = cluster.leader().await.with_timeout(PATIENCE);
+    let path = dir.path().join("backup");
     let rows = fill(&leader).await;
     leader.backup(&path).await.unwrap();
 
-    let (storage, file) = (KeptStorage::default(), SharedFile::default());
+    let storage = KeptStorage::default();
+    let file = SharedFile::default();
     let builder = || Raft::builder(RaftOptions::new(1, [(1, "here")])).storage(storage.clone());
     builder().restore(&path, Table::on_disk(file.clone())).await.unwrap();
     let restored = builder().transport(|_| Ok(Vec::new())).start(Table::on_disk(file)).await.unwrap();

@@ -88,7 +88,8 @@ async fn the_write_of_a_deposed_leader_is_refused() {
     assert!(timeout(SHORT, follower.leadership()).await.is_err() && timeout(SHORT, first.lost()).await.is_err());
 
     let third = cluster.server(next(follower.id()));
-    let (mut one, mut other) = (pin!(follower.leadership()), pin!(third.leadership()));
+    let mut one = pin!(follower.leadership());
+    let mut other = pin!(third.leadership());
     isolate(&cluster, &leader).await;
     timeout(PATIENCE, first.lost()).await.unwrap();
     let second = tokio::select! { second = &mut one => second, second = &mut other => second }.unwrap();
@@ -114,8 +115,9 @@ async fn a_server_that_stops_ends_the_wait_for_its_leadership() {
 #[tokio::test]
 async fn a_timer_fires_once_and_not_early_after_a_failover_and_a_restart() {
     let mut cluster = TestCluster::start(3, Alarm::default).await;
-    let (leader, delay, start) =
-        (cluster.leader().await.with_timeout(PATIENCE), Duration::from_secs(1), Instant::now());
+    let leader = cluster.leader().await.with_timeout(PATIENCE);
+    let delay = Duration::from_secs(1);
+    let start = Instant::now();
     leader.write(delay).await.unwrap();
     let restarted = cluster.restart(leader.id()).await;
     timeout(PATIENCE, restarted.watch(|alarm| alarm.rings).wait_for(|rings| *rings > 0)).await.unwrap().unwrap();

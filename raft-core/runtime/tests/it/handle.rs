@@ -38,7 +38,8 @@ async fn a_follower_adds_promotes_and_removes_members() {
     let mut cluster = TestCluster::start(3, Journal::default).await;
     let follower = cluster.server(next(cluster.leader().await.id())).with_timeout(PATIENCE);
     follower.write(Command::Push(1)).await.unwrap();
-    let (fourth, fifth) = (cluster.start_joining().await, cluster.start_joining().await);
+    let fourth = cluster.start_joining().await;
+    let fifth = cluster.start_joining().await;
     let ids = |ids: &[NodeId]| ids.iter().map(|id| id.0).collect::<Vec<_>>();
     let members = || {
         let configuration = status(&follower).configuration;

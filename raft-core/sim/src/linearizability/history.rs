@@ -55,7 +55,8 @@ impl<'a, M: SequentialModel> OrderedHistory<'a, M> {
         let mut completed = Vec::with_capacity(order.len());
         let mut pending: Vec<PendingCall<'a, M>> = Vec::new();
         for (index, operation) in order {
-            let (input, invoked) = (&operation.input, operation.invoked);
+            let input = &operation.input;
+            let invoked = operation.invoked;
             if let Some((returned, output)) = &operation.returned {
                 let returned = invoked.max(*returned);
                 let only_reads = model.only_reads(input, Some(output));

@@ -56,7 +56,9 @@ impl NotLinearizable {
 }
 
 fn line<M: SequentialModel>(at: usize, operation: &ModelOperation<M>) -> String {
-    let (client, invoked, input) = (operation.client, operation.invoked, short(format!("{:?}", operation.input)));
+    let client = operation.client;
+    let invoked = operation.invoked;
+    let input = short(format!("{:?}", operation.input));
     match &operation.returned {
         Some((returned, output)) => {
             let output = short(format!("{output:?}"));

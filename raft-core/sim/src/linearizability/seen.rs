@@ -52,7 +52,8 @@ impl BitSet {
     }
 
     fn word_from(&self, from: usize) -> u64 {
-        let (at, shift) = (from / WORD, from % WORD);
+        let at = from / WORD;
+        let shift = from % WORD;
         let low = self.word(at) >> shift;
         if shift == 0 { low } else { low | self.word(at + 1) << (WORD - shift) }
     }

@@ -5,7 +5,8 @@ const BUDGET: usize = 2_000;
 
 fn plan() -> RunPlan {
     let fault = |number: u32| {
-        let (target, lasts) = (FaultTarget::Server(number % 5 + 1), Time::millis(800));
+        let target = FaultTarget::Server(number % 5 + 1);
+        let lasts = Time::millis(800);
         match number % 3 {
             0 => InjectedFault::Pause { target, lasts },
             1 => InjectedFault::CrashAtWrite { target, writes: number, durable: true, down: lasts },
@@ -17,9 +18,15 @@ fn plan() -> RunPlan {
     let mut shape = ClusterShape { others: 2, clients: 8, duration: Time::secs(60), ..RunPlan::calm(1, 5).shape };
     shape.limits = ServerLimits { max_inflight: 4, tail_entries: 10, state_digest_every: None, ..shape.limits };
     let limits = &mut shape.limits;
-    (limits.max_append_bytes, limits.max_uncommitted_bytes, limits.max_apply_bytes) = (1024, 1024, 1024);
-    (limits.cache_bytes, limits.max_chunk_bytes, limits.max_batch_bytes) = (1024, 1024, 1024);
-    (shape.network.loss, shape.network.duplication, shape.network.capacity) = (300, 200, Some(10));
+    limits.max_append_bytes = 1024;
+    limits.max_uncommitted_bytes = 1024;
+    limits.max_apply_bytes = 1024;
+    limits.cache_bytes = 1024;
+    limits.max_chunk_bytes = 1024;
+    limits.max_batch_bytes = 1024;
+    shape.network.loss = 300;
+    shape.network.duplication = 200;
+    shape.network.capacity = Some(10);
     shape.disk = DiskProfile { sync_min: Time::millis(5), sync_mean: Time::millis(20) };
     RunPlan { seed: 1, shape, faults: faults.collect() }
 }

@@ -178,7 +178,8 @@ fn a_link_works_again_when_all_its_faults_have_ended() {
 fn clogs_are_reported_and_counted() {
     let mut network = network(calm());
     let clog = InjectedFault::Clog { from: 1, to: 2, lasts: LASTS };
-    let (first, second) = (network.apply(&clog).unwrap(), network.apply(&clog).unwrap());
+    let first = network.apply(&clog).unwrap();
+    let second = network.apply(&clog).unwrap();
     assert!(network.is_clogged(1, 2) && !network.is_clogged(2, 1) && !network.is_cut(1, 2));
     network.end_fault(second);
     assert!(network.is_clogged(1, 2));

@@ -22,7 +22,8 @@ pub(super) fn check_status<S: Storage, T: Transport, M: StateMachine>(
 ) -> Result<(), Failure> {
     check_log_bounds(tap, status)?;
     check_progress(limits, status)?;
-    let (id, bytes) = (status.id, status.uncommitted_bytes);
+    let id = status.id;
+    let bytes = status.uncommitted_bytes;
     let most = limits.max_uncommitted_bytes.max(tap.largest_append);
     check(bytes <= most, "budgets", || format!("server {id} has {bytes} uncommitted bytes; the limit is {most}"))?;
     let is_idle = status.commit_index == status.last_index;
@@ -34,13 +35,15 @@ pub(super) fn check_status<S: Storage, T: Transport, M: StateMachine>(
 }
 
 fn check_log_bounds(tap: &Tap, status: &Status) -> Result<(), Failure> {
-    let (log, id) = (&tap.live.log, status.id);
+    let log = &tap.live.log;
+    let id = status.id;
     let reported = (status.snapshot_index, status.first_index, status.last_index);
     let written = (log.snapshot, log.base().next(), log.last());
     check(reported == written, "the log matches the writes", || {
         format!("server {id} reports (snapshot, first, last) {reported:?}, but has written {written:?}")
     })?;
-    let (durable, persisted) = (tap.durable.log.last(), status.persisted_index);
+    let durable = tap.durable.log.last();
+    let persisted = status.persisted_index;
     let what = || format!("server {id} reports {persisted} as durable; the disk has {durable}");
     check(persisted <= durable, "nothing is sent too early", what)?;
     let held = tap.configurations.back().map(|(_, held)| held);
@@ -51,9 +54,12 @@ fn check_log_bounds(tap: &Tap, status: &Status) -> Result<(), Failure> {
 }
 
 fn check_progress(limits: &ServerLimits, status: &Status) -> Result<(), Failure> {
-    let (id, end) = (status.id, status.last_index.next());
+    let id = status.id;
+    let end = status.last_index.next();
     for (follower, progress) in &status.followers {
-        let (matched, next, in_flight) = (progress.match_index(), progress.next_index(), progress.in_flight());
+        let matched = progress.match_index();
+        let next = progress.next_index();
+        let in_flight = progress.in_flight();
         let what = || format!("server {id} about {follower}: match {matched}, next {next}; its log ends before {end}");
         check(matched < next && next <= end, "order", what)?;
         let most = limits.max_inflight;
@@ -67,7 +73,8 @@ impl Oracle {
     /// Invariant 11: a leader's match index is on the disk of the follower, unless the follower has a later term.
     pub(super) fn check_match_indexes(&self, tap: &Tap, status: &Status) -> Result<(), Failure> {
         for (follower, progress) in &status.followers {
-            let (matched, term) = (progress.match_index(), status.term);
+            let matched = progress.match_index();
+            let term = status.term;
             let Some(mark) = tap.live.log.get(matched) else { continue };
             let follows = |server: &super::ObservedServer| server.tap.borrow().live.hard_state.current_term <= term;
             if self.servers.get(follower).is_some_and(follows) {
@@ -100,7 +107,8 @@ impl Oracle {
             self.check_settled(*id, replica)?;
             let busy = || Failure::new("settled", format!("at the end server {id} has an unfinished task"));
             let machine = replica.machine().ok_or_else(busy)?;
-            let (state, snapshot) = (machine.digest(), machine.snapshot().into_bytes());
+            let state = machine.digest();
+            let snapshot = machine.snapshot().into_bytes();
             let unreadable =
                 |error| Failure::new("snapshots", format!("at the end server {id} has no snapshot: {error}"));
             let mut bytes = Vec::from(snapshot.map_err(unreadable)?);
@@ -126,7 +134,9 @@ impl Oracle {
     ) -> Result<(), Failure> {
         let Some(server) = self.servers.get(&id) else { return Ok(()) };
         let tap = Rc::clone(&server.tap);
-        let (tap, node, committed) = (tap.borrow(), replica.node(), self.committed());
+        let tap = tap.borrow();
+        let node = replica.node();
+        let committed = self.committed();
         if !replica.is_halted() {
             check_status(&self.limits, &tap, replica, &replica.status())?;
         }
@@ -139,7 +149,8 @@ impl Oracle {
         check(is_equal, "equal logs", || {
             format!("server {id} has another entry at {committed} than the committed one")
         })?;
-        let (is_durable, queued) = (tap.durable.log.last() == log.last(), replica.queued_commands().count());
+        let is_durable = tap.durable.log.last() == log.last();
+        let queued = replica.queued_commands().count();
         let what = || format!("at the end server {id} has {queued} queued commands, or writes that are not durable");
         check(is_durable && queued == 0 && replica.is_idle(), "settled", what)
     }

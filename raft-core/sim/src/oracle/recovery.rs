@@ -42,7 +42,8 @@ impl Oracle {
     /// The storage cannot be read.
     pub(crate) fn recovered(&mut self, id: NodeId, storage: &impl Storage) -> Result<(), StorageError> {
         let log = ShadowState::read(storage)?.log;
-        (self.past, self.acknowledged) = (ClusterPast::default(), None);
+        self.past = ClusterPast::default();
+        self.acknowledged = None;
         for index in (log.base().0..=log.last().0).map(LogIndex) {
             // The past is empty, so nothing can contradict the entry.
             let _ = log.get(index).map(|mark| self.past.record_commit(id, mark.term, index, mark));
@@ -58,7 +59,8 @@ impl Oracle {
     /// Call this before a server handles a message.
     pub(crate) fn delivered(&mut self, from: NodeId, to: NodeId) {
         let Some(sender) = self.servers.get(&from) else { return };
-        let (has_data, lineage) = (sender.origin.acknowledged.is_some(), self.lineage_of(sender));
+        let has_data = sender.origin.acknowledged.is_some();
+        let lineage = self.lineage_of(sender);
         let own = self.servers.get(&to).and_then(|receiver| self.lineage_of(receiver));
         let Some(receiver) = self.servers.get_mut(&to) else { return };
         receiver.origin.has_reached_data |= has_data;
@@ -93,8 +95,10 @@ impl ObservedServer {
 
     /// Checks the last input, which has changed the server from `before` to `now`.
     pub(super) fn check_origin(&mut self, before: &NodeView, now: &NodeView) -> Result<(), Failure> {
-        let (tap, origin) = (self.tap.borrow(), &mut self.origin);
-        let (id, log) = (tap.server, &tap.live.log);
+        let tap = self.tap.borrow();
+        let origin = &mut self.origin;
+        let id = tap.server;
+        let log = &tap.live.log;
         if let Some((from, last)) = origin.foreign_input.take() {
             // After any input, a server may apply entries that it already knew to be committed.
             let is_unchanged = NodeView { applied: now.applied, ..*before } == *now && log.last() == last;

@@ -98,14 +98,16 @@ impl ShadowLog {
     fn install(&mut self, index: LogIndex, mark: EntryMark, keep_from: Option<LogIndex>) {
         self.snapshot = index;
         let Some(first) = keep_from else {
-            (self.base, self.before) = (index, mark);
+            self.base = index;
+            self.before = mark;
             self.marks.clear();
             return;
         };
         while self.base.next() < first
             && let Some(removed) = self.marks.pop_front()
         {
-            (self.base, self.before) = (self.base.next(), removed);
+            self.base = self.base.next();
+            self.before = removed;
         }
     }
 }
@@ -141,7 +143,8 @@ impl ShadowState {
     }
 
     pub(super) fn is_held_by(&self, storage: &impl Storage) -> Result<bool, StorageError> {
-        let (log, last) = (&self.log, self.log.last());
+        let log = &self.log;
+        let last = self.log.last();
         let bounds = (storage.first_index().prev(), storage.last_index(), storage.snapshot_meta()?.last_included_index);
         if bounds != (log.base, last, log.snapshot) || storage.hard_state()? != self.hard_state {
             return Ok(false);
@@ -163,7 +166,8 @@ impl ShadowState {
 
 impl std::fmt::Display for ShadowState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (hard_state, last) = (self.hard_state, self.log.last());
+        let hard_state = self.hard_state;
+        let last = self.log.last();
         let vote = hard_state.voted_for.map_or_else(|| String::from("none"), |candidate| candidate.to_string());
         write!(
             f,

@@ -33,7 +33,8 @@ impl Oracle {
         // Reported last: the other rules name the cause more exactly.
         let origin = server.check_origin(&before, &now);
         server.note_acknowledged(self.acknowledged);
-        let (started_after, is_outsider) = (server.started_after, server.origin.is_outsider);
+        let started_after = server.started_after;
+        let is_outsider = server.origin.is_outsider;
         let mut tap = server.tap.borrow_mut();
         if before != now || tap.changes.any || tap.failure.is_some() {
             tap.finish_entry();
@@ -67,7 +68,8 @@ impl Oracle {
             && !replica.is_halted()
             && let Some(server) = self.servers.get(&id).filter(|server| !server.origin.is_outsider)
         {
-            let (tap, status) = (server.tap.borrow(), replica.status());
+            let tap = server.tap.borrow();
+            let status = replica.status();
             audit::check_status(&self.limits, &tap, replica, &status)?;
             self.check_match_indexes(&tap, &status)?;
         }
@@ -83,7 +85,8 @@ impl Oracle {
     ) -> Result<(), Failure> {
         check_monotonic(id, before, now)?;
         let Some(server) = self.servers.get(&id) else { return Ok(()) };
-        let (tap, disk) = (Rc::clone(&server.tap), server.disk);
+        let tap = Rc::clone(&server.tap);
+        let disk = server.disk;
         if server.origin.is_outsider {
             tap.borrow_mut().commit = now.commit;
             return Ok(());
@@ -121,7 +124,8 @@ impl Oracle {
         check(configuration.is_quorum(has_voted), "election evidence", || {
             let voters: Vec<String> =
                 self.servers.keys().filter(|id| has_voted(**id)).map(ToString::to_string).collect();
-            let (id, voters) = (tap.server, voters.join(", "));
+            let id = tap.server;
+            let voters = voters.join(", ");
             format!(
                 "server {id} is leader in term {term} with the votes of [{voters}]; the members are {configuration}"
             )
@@ -188,7 +192,8 @@ impl Oracle {
         if now.commit <= before.commit {
             return Ok(());
         }
-        let (log, known) = (&tap.live.log, self.committed());
+        let log = &tap.live.log;
+        let known = self.committed();
         let mut first_seen = None;
         for index in before.commit.next().max(log.base()).0..=now.commit.0 {
             let index = LogIndex(index);
@@ -275,7 +280,8 @@ impl Oracle {
 
     /// Invariants 9 and 10.
     fn check_order(&self, tap: &Tap, now: &NodeView) -> Result<(), Failure> {
-        let (snapshot, last) = (tap.live.log.snapshot, tap.live.log.last());
+        let snapshot = tap.live.log.snapshot;
+        let last = tap.live.log.last();
         let is_ordered = snapshot <= now.applied && now.applied <= now.commit && now.commit <= last;
         check(is_ordered, "order", || {
             let NodeView { commit, applied, .. } = now;

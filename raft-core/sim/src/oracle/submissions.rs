@@ -56,7 +56,8 @@ impl Submissions {
     /// Call this for each command that any server applies. The first calls for all commands are in the order of the log.
     pub(crate) fn applied(&mut self, tag: usize, at: &Position) -> Result<(), Failure> {
         let Some(command) = self.commands.get_mut(tag) else { return Ok(()) };
-        let (server, index) = (command.process.0, at.index);
+        let server = command.process.0;
+        let index = at.index;
         let fails = |what: &str| format!("command {tag}, submitted to server {server}, is applied at {index}, {what}");
         check(!command.is_refused, RULE, || fails("although it was refused"))?;
         check(command.fence.is_none_or(|term| term == at.term), "fencing", || fails("after the end of its term"))?;
@@ -78,7 +79,8 @@ impl Submissions {
             Outcome::Unknown => true,
             Outcome::Readable { .. } | Outcome::Done => false,
         };
-        let (server, applied_at) = (command.process.0, command.applied_at);
+        let server = command.process.0;
+        let applied_at = command.applied_at;
         check(is_true, RULE, || {
             format!("server {server} reports {outcome:?} for command {tag}, applied at {applied_at:?}")
         })

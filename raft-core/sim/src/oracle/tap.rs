@@ -73,7 +73,9 @@ pub(super) const STRIDE: u64 = 64;
 
 impl StepChanges {
     pub(super) fn clear(&mut self) {
-        (self.any, self.appended, self.removed) = (false, None, None);
+        self.any = false;
+        self.appended = None;
+        self.removed = None;
         self.votes.clear();
         self.snapshots.clear();
         self.executed.clear();
@@ -127,7 +129,9 @@ impl Tap {
         self.commit = self.live.log.snapshot;
         self.changes = StepChanges { any: true, appended: Some(self.live.log.base().next()), ..StepChanges::default() };
         self.changes.votes.extend(vote(&self.live.hard_state));
-        (self.applying, self.failure, self.state) = (None, None, OwnState::default());
+        self.applying = None;
+        self.failure = None;
+        self.state = OwnState::default();
         self.transfers = Transfers::default();
         self.applied.clear();
         self.batches.clear();
@@ -143,7 +147,8 @@ impl Tap {
             self.durable = ShadowState::read(storage)?;
             return Ok(None);
         }
-        let (before, after) = (self.durable.hard_state, storage.hard_state()?);
+        let before = self.durable.hard_state;
+        let after = storage.hard_state()?;
         if goes_back(before, after) {
             let what = format!("server {} starts with {after:?}, but {before:?} was durable", self.server);
             return Ok(Some(Failure::new("durable term and vote", what)));
@@ -338,7 +343,8 @@ impl Tap {
     }
 
     pub(super) fn check_durable(&self, index: LogIndex) -> Result<(), String> {
-        let (durable, live) = (&self.durable.log, &self.live.log);
+        let durable = &self.durable.log;
+        let live = &self.live.log;
         if index > durable.last() {
             return Err(format!("only {} is durable", durable.last()));
         }

@@ -37,7 +37,8 @@ impl LogTimes {
             let what = || format!("server {server} applies {batch:?}, but another one has applied {first:?}");
             return check(first == batch, "equal applies", what).map(|()| false);
         }
-        let (least, most) = (self.last().unwrap_or_default(), self.latest(fastest));
+        let least = self.last().unwrap_or_default();
+        let most = self.latest(fastest);
         check((least..=most).contains(&now), "log time", || {
             format!("server {server} applies entry {index} at the log time {now:?}; expected {least:?} to {most:?}")
         })?;

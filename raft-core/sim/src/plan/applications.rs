@@ -11,7 +11,8 @@ impl RunPlan {
     /// Upgrades the servers in any order, and rolls some back, often after a snapshot. The operator asks for the activation of
     /// `version` at any time, also too early.
     pub(crate) fn add_upgrade(&mut self, version: u32) {
-        let (rng, duration) = (&mut rng(self.seed, "upgrade"), self.shape.duration);
+        let rng = &mut rng(self.seed, "upgrade");
+        let duration = self.shape.duration;
         let end = if chance(rng, 100) { Time::secs(1) } else { between(rng, Time::ZERO, duration) };
         for id in self.shape.servers() {
             let target = FaultTarget::Server(id.0);

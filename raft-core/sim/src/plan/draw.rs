@@ -55,7 +55,8 @@ impl RunPlan {
         for _ in 0..rng.random_range(1..=3) {
             let at = between(rng, Time::ZERO, self.shape.duration);
             let target = FaultTarget::Server(rng.random_range(1..=self.shape.voters));
-            let (down, lasts) = (down(rng), between(rng, Time::millis(500), Time::secs(8)));
+            let down = down(rng);
+            let lasts = between(rng, Time::millis(500), Time::secs(8));
             // A survivor that was isolated lacks writes. Wiped servers that cannot reach it create a cluster.
             let (fault, isolated_from) = match rng.random_range(0..4) {
                 0 => (InjectedFault::ForcedRecovery { target, down }, at - lasts),
@@ -136,7 +137,8 @@ impl RunPlan {
             return;
         }
         for _ in 0..rng.random_range(1..=8) {
-            let (at, server) = (between(rng, Time::ZERO, duration), rng.random_range(1..=voters + others));
+            let at = between(rng, Time::ZERO, duration);
+            let server = rng.random_range(1..=voters + others);
             let target = if chance(rng, 300) { FaultTarget::Leader } else { FaultTarget::Server(server) };
             self.faults.push(ScheduledFault { at, fault: InjectedFault::AlteredState { target } });
         }
@@ -179,7 +181,9 @@ fn shape(rng: &mut Rng) -> ClusterShape {
 fn network(rng: &mut Rng) -> NetworkProfile {
     let rough = chance(rng, 600);
     let mut permille = |most: u32| if rough && chance(rng, 600) { rng.random_range(0..=most) } else { 0 };
-    let (loss, duplication, late) = (permille(300), permille(500), permille(300));
+    let loss = permille(300);
+    let duplication = permille(500);
+    let late = permille(300);
     NetworkProfile {
         latency_min: Time::micros(pick(rng, &[50, 200, 1_000, 5_000])),
         latency_mean: Time::micros(pick(rng, &[100, 500, 2_000, 10_000])),
@@ -280,7 +284,8 @@ impl FaultMix {
         let every = Time::millis(pick(rng, &[300, 1_000, 1_000, 3_000, 8_000]));
         let together = pick(rng, &[0, 0, 200, 500]);
         let election = Time(shape.tick.0.saturating_mul(u64::from(shape.election_ticks)));
-        let (servers, voters) = (shape.voters + shape.others, shape.voters);
+        let servers = shape.voters + shape.others;
+        let voters = shape.voters;
         Self { servers, voters, kinds, scenarios, election, every, together }
     }
 

@@ -213,7 +213,8 @@ fn repeat(
     pause: Time,
     mut attempt: impl FnMut() -> Vec<(Time, InjectedFault)>,
 ) -> Vec<(Time, InjectedFault)> {
-    let (mut faults, mut start) = (Vec::new(), Time::ZERO);
+    let mut faults = Vec::new();
+    let mut start = Time::ZERO;
     for _ in 0..attempts {
         let next = attempt();
         let ends = next.iter().map(|(after, fault)| *after + fault.duration().unwrap_or(Time::ZERO)).max();

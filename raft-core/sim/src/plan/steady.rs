@@ -14,11 +14,16 @@ impl RunPlan {
         let mut plan = Self::calm(seed, voters);
         let shape = &mut plan.shape;
         shape.steady = Some(SteadyLoad { command_bytes: 200_000, snapshot_bytes: 600_000, command_time: Time::ZERO });
-        (shape.election_ticks, shape.heartbeat_ticks) = (15, 3);
-        (shape.duration, shape.think) = (Time::secs(70), Time::millis(200));
-        (shape.network.capacity, shape.network.latency_min) = (Some(250), Time::millis(50));
-        (shape.network.is_stream, shape.network.has_control_lane) = (true, true);
-        (shape.limits.snapshot_every_bytes, shape.limits.tail_entries) = (Some(50_000), 0);
+        shape.election_ticks = 15;
+        shape.heartbeat_ticks = 3;
+        shape.duration = Time::secs(70);
+        shape.think = Time::millis(200);
+        shape.network.capacity = Some(250);
+        shape.network.latency_min = Time::millis(50);
+        shape.network.is_stream = true;
+        shape.network.has_control_lane = true;
+        shape.limits.snapshot_every_bytes = Some(50_000);
+        shape.limits.tail_entries = 0;
         shape.limits.segment_bytes = 256 << 10;
         plan
     }
@@ -28,7 +33,8 @@ impl RunPlan {
         if chance(rng, 50) {
             *self = Self::draw_steady(self.seed, rng);
         } else if self.shape.network.capacity.is_some() {
-            (self.shape.network.is_stream, self.shape.network.has_control_lane) = (chance(rng, 500), chance(rng, 500));
+            self.shape.network.is_stream = chance(rng, 500);
+            self.shape.network.has_control_lane = chance(rng, 500);
         }
     }
 
@@ -48,7 +54,8 @@ impl RunPlan {
         shape.snapshot_task = Time::millis(pick(rng, &[0, 1, 100]));
         let target = FaultTarget::Server(rng.random_range(1..=shape.voters));
         for _ in 0..rng.random_range(1..=2) {
-            let (at, lasts) = (between(rng, Time::secs(6), Time::secs(15)), between(rng, Time::ZERO, Time::secs(15)));
+            let at = between(rng, Time::secs(6), Time::secs(15));
+            let lasts = between(rng, Time::ZERO, Time::secs(15));
             let fault = if chance(rng, 500) {
                 InjectedFault::Crash { target, down: lasts }
             } else {

@@ -105,7 +105,9 @@ impl HtmlTimeline<'_> {
             None => format!("<p>no failure in {} s</p>", report.simulated),
         };
         let Report { plan, simulated, steps, operations, committed, .. } = report;
-        let (seed, faults, PageView { from, until, .. }) = (plan.seed, report.faults.values().sum::<u64>(), view);
+        let seed = plan.seed;
+        let faults = report.faults.values().sum::<u64>();
+        let PageView { from, until, .. } = view;
         writeln!(
             f,
             "<h1>Seed {seed}</h1>\n{verdict}\n<p>{simulated} s simulated, {steps} steps, {operations} operations \

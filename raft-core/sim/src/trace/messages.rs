@@ -29,7 +29,8 @@ pub(crate) fn message_traces(trace: &[TraceEntry]) -> BTreeMap<u64, MessageTrace
     for TraceEntry { at, event } in trace {
         match event {
             TraceEvent::Sent { message, from, to, term, words } => {
-                let (arrivals, losses) = (Vec::new(), Vec::new());
+                let arrivals = Vec::new();
+                let losses = Vec::new();
                 let fate = MessageTrace { sent: *at, from: *from, to: *to, term: *term, words, arrivals, losses };
                 fates.entry(*message).or_insert(fate);
             }

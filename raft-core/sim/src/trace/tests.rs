@@ -13,7 +13,10 @@ fn at(millis: u64, event: TraceEvent) -> TraceEntry {
 }
 
 fn sent(millis: u64, message: u64, from: u32, to: u32, words: &str) -> TraceEntry {
-    let (from, to, term, words) = (NodeId(from), NodeId(to), Term(1), words.to_owned());
+    let from = NodeId(from);
+    let to = NodeId(to);
+    let term = Term(1);
+    let words = words.to_owned();
     at(millis, TraceEvent::Sent { message, from, to, term, words })
 }
 

@@ -215,7 +215,10 @@ impl<'a, 'f, 'g> TimelineWriter<'a, 'f, 'g> {
             TraceEvent::Halted { .. } => lane.state = ProcessState::Halted,
             TraceEvent::Paused { .. } => lane.state = ProcessState::Paused,
             TraceEvent::Resumed { .. } => lane.state = ProcessState::Running,
-            TraceEvent::Role { role, term, .. } => (lane.role, lane.term) = (*role, *term),
+            TraceEvent::Role { role, term, .. } => {
+                lane.role = *role;
+                lane.term = *term;
+            }
             TraceEvent::Committed { index, .. } => lane.commit = *index,
             _ => {}
         }
@@ -329,7 +332,8 @@ impl<'a, 'f, 'g> TimelineWriter<'a, 'f, 'g> {
 }
 
 fn width(trace: &[TraceEntry]) -> usize {
-    let (mut term, mut commit) = (0, 0);
+    let mut term = 0;
+    let mut commit = 0;
     for TraceEntry { event, .. } in trace {
         match event {
             TraceEvent::Role { term: new, .. } => term = term.max(new.0),

@@ -18,7 +18,8 @@ mod tests {
 
     #[test]
     fn the_description_of_a_message_begins_with_its_kind() {
-        let (last_log_index, last_log_term) = (LogIndex(9), Term(3));
+        let last_log_index = LogIndex(9);
+        let last_log_term = Term(3);
         let vote = Body::RequestVote(RequestVote {
             last_log_index,
             last_log_term,

@@ -75,10 +75,8 @@ impl TypedWorkload {
         let clients = (1..=clients).map(client).collect();
         // Any run may have an old release.
         let has_older_readers = true;
-        let (draw, model) = (
-            Box::new(move |rng: &mut Rng| encode_command(&draw(rng), has_older_readers)),
-            Model::new::<M, C, R>(machine),
-        );
+        let draw = Box::new(move |rng: &mut Rng| encode_command(&draw(rng), has_older_readers));
+        let model = Model::new::<M, C, R>(machine);
         Self { draw, model, clients, is_finishing: false, completed: 0, error: None }
     }
 
@@ -162,7 +160,8 @@ impl Workload for TypedWorkload {
         outcome: CallOutcome,
         io: &mut ClientContext<'_>,
     ) {
-        let (index, mut result) = ((client as usize).wrapping_sub(1), Ok(()));
+        let index = (client as usize).wrapping_sub(1);
+        let mut result = Ok(());
         if let Some(client) = self.clients.get_mut(index).filter(|client| client.call == call && client.open.is_some())
         {
             if let CallOutcome::Applied { reply, .. } = outcome {
@@ -198,7 +197,8 @@ impl Workload for TypedWorkload {
 
     fn begin_last(&mut self) {
         for client in &mut self.clients {
-            (client.has_last_write, client.wake_at) = (true, Time::ZERO);
+            client.has_last_write = true;
+            client.wake_at = Time::ZERO;
         }
     }
 

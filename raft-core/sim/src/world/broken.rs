@@ -22,7 +22,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         server.is_broken = true;
         let words = match way {
             0 | 1 if server.process.is_some() => {
-                let (target, says) = (FaultTarget::Server(id.0), way == 0);
+                let target = FaultTarget::Server(id.0);
+                let says = way == 0;
                 let _ =
                     self.hosts.network().apply(&InjectedFault::OneWay { target, outgoing: says, lasts: Time::ZERO });
                 if says { "can no longer send" } else { "can no longer receive" }

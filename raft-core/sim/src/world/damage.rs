@@ -53,7 +53,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             return Err(Failure::new("recovery", format!("server {id} finds damage, and its next step is {step:?}")));
         }
         let shape = &self.plan.shape;
-        let (config, tick) = (config(shape, id, self.plan.seed, boot_id), shape.tick.as_secs_f64());
+        let config = config(shape, id, self.plan.seed, boot_id);
+        let tick = shape.tick.as_secs_f64();
         let peers = shape.servers().map(|peer| (peer, String::new())).collect();
         let recovery: Recovery = Recovery::new(config, Duration::from_secs_f64(tick), peers, Box::new(DamagedDisk));
         self.damaged = Some(DamagedServer { id, boot_id, recovery, has_seen_leader: false });

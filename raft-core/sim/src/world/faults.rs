@@ -172,7 +172,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 if !disk.corrupt(&mut self.fault_rng) {
                     return false;
                 }
-                (server.may_halt, server.is_lost) = (true, true);
+                server.may_halt = true;
+                server.is_lost = true;
                 self.crash(id);
                 self.operator.damaged = Some(id);
                 (now + *down, WorldEvent::Start(id))
@@ -265,7 +266,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             InjectedFault::HandOver => process.replica.resign_leadership(),
             InjectedFault::Membership { voters, learners, catch_up } if !is_disk_lost => {
                 let ids = |of: &[u32]| of.iter().copied().map(NodeId).collect();
-                let (voters, learners, addresses) = (ids(voters), ids(learners), Vec::new());
+                let voters = ids(voters);
+                let learners = ids(learners);
+                let addresses = Vec::new();
                 let change = MembershipChange { voters, learners, catch_up: *catch_up, addresses };
                 self.request_without_waiting(id, ClusterRequest::SetMembers(change));
             }

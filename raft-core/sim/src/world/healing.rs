@@ -151,7 +151,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     fn end_all_faults(&mut self) -> Result<(), Failure> {
         let mut network = self.plan.shape.network.clone();
         let latency_max = Time::micros(500);
-        (network.loss, network.duplication, network.late, network.capacity) = (0, 0, 0, None);
+        network.loss = 0;
+        network.duplication = 0;
+        network.late = 0;
+        network.capacity = None;
         network.latency_min = network.latency_min.min(latency_max);
         network.latency_mean = network.latency_mean.min(latency_max);
         self.hosts.network().set_shape(network);

@@ -28,7 +28,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             // The status is expensive, so it is read only in these rare cases.
             let status = replica.status();
             if let Some(left) = status.lease {
-                let (id, term) = (status.id, status.term);
+                let id = status.id;
+                let term = status.term;
                 let what = format!("server {id} of term {term} has a lease for {left} more ticks, but {problem}");
                 return Err(Failure::new("a lease excludes other leaders", what));
             }

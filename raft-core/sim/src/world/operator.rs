@@ -82,7 +82,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 format!("server {id} ends its rejoin, but its disk does not have its former role"),
             ));
         }
-        (server.rejoins, server.is_lost, self.operator.replacing) = (None, false, None);
+        server.rejoins = None;
+        server.is_lost = false;
+        self.operator.replacing = None;
         *self.faults.entry("rejoin").or_default() += 1;
         self.record(|| TraceEvent::Fault { words: format!("server {id} is a member again") });
         Ok(())

@@ -55,7 +55,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
 
     /// Passes the batches and commands that a server has applied to the checks, in the order of the log.
     fn check_applied(&mut self, id: NodeId) -> Result<(), Failure> {
-        let (batches, commands) = (self.oracle.take_batches(id), self.oracle.take_applied(id));
+        let batches = self.oracle.take_batches(id);
+        let commands = self.oracle.take_applied(id);
         if self.is_outsider(id) {
             return Ok(());
         }
@@ -117,7 +118,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     fn handle_notices(&mut self, id: NodeId) -> Result<(), Failure> {
         loop {
             let Some(server) = self.servers.get_mut(id) else { return Ok(()) };
-            let (may_halt, is_altered) = (server.may_halt, server.is_altered);
+            let may_halt = server.may_halt;
+            let is_altered = server.is_altered;
             let Some(process) = &mut server.process else { return Ok(()) };
             let Some(notice) = process.replica.next_notice() else { break };
             match &notice {
@@ -172,7 +174,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     pub(super) fn record_state(&mut self, id: NodeId) {
         let (Some(_), Some(process)) = (&self.trace, self.servers.process_mut(id)) else { return };
         let node = process.replica.node();
-        let (role, term, committed) = (node.role(), node.current_term(), node.commit_index().0);
+        let role = node.role();
+        let term = node.current_term();
+        let committed = node.commit_index().0;
         let role_changed = std::mem::replace(&mut process.role, (role, term)) != (role, term);
         let has_committed = std::mem::replace(&mut process.committed, committed) < committed;
         if role_changed {
@@ -185,7 +189,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
 
     pub(super) fn send(&mut self, message: Message) {
         self.messages = self.messages.saturating_add(1);
-        let (number, from, to, term) = (self.messages, message.from, message.to, message.term);
+        let number = self.messages;
+        let from = message.from;
+        let to = message.to;
+        let term = message.term;
         self.record(|| TraceEvent::Sent { message: number, from, to, term, words: message.body.to_string() });
         self.transmit(number, Box::new(message));
     }

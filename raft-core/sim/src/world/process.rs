@@ -21,11 +21,14 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         }
         self.open_group(id)?;
         let preferred_after_ticks = self.preference().filter(|(preferred, _)| *preferred == id).map(|(_, ticks)| ticks);
-        let (now, shape, seed) = (self.now, &self.plan.shape, self.plan.seed);
+        let now = self.now;
+        let shape = &self.plan.shape;
+        let seed = self.plan.seed;
         let Some(server) = self.servers.get_mut(id) else { return Ok(()) };
         server.boot_id = server.boot_id.saturating_add(1);
         let boot_id = server.boot_id;
-        let (is_initial_member, rejoin) = (server.is_initial_member, server.rejoins);
+        let is_initial_member = server.is_initial_member;
+        let rejoin = server.rejoins;
         // The initial members may all be gone, so a server that rejoins needs the addresses of the others.
         let addresses = shape.servers().filter(|_| rejoin.is_some()).map(|id| (id, address(id))).collect();
         let config =
@@ -44,7 +47,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let machine = SimMachine::new(old.unwrap_or(&self.simulation.machine)(), &server.database, shape);
         let mut refusal = None;
         let opened = storage.and_then(|storage| {
-            let (storage, watched) = (self.oracle.watch(id, storage), self.oracle.watch_machine(id, machine));
+            let storage = self.oracle.watch(id, storage);
+            let watched = self.oracle.watch_machine(id, machine);
             let replica = Replica::new(config, shape.limits.replica_limits(), storage, Outbox::new(id), watched);
             let replica = replica.map_err(|error| refusal.insert(error).to_string())?;
             if self.operator.damaged == Some(id) {
@@ -286,7 +290,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             let shape = &self.plan.shape.disk;
             // After the faults all disks are fast, so that a server far behind catches up in time.
             let limited = |time: Time| if self.phase.has_faults() { time } else { time.min(Time::micros(500)) };
-            let (min, mean) = (limited(shape.sync_min), limited(shape.sync_mean));
+            let min = limited(shape.sync_min);
+            let mean = limited(shape.sync_mean);
             let normal = exponential(&mut self.disk_rng, min, mean);
             // A disk is slow only until the faults end.
             let until_healed = self.plan.shape.duration - self.now;

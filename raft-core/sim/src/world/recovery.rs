@@ -185,7 +185,8 @@ impl Backup {
     }
 
     fn writes(&self) -> impl Iterator<Item = WriteOp> {
-        let (meta, index) = (self.meta.clone(), self.meta.last_included_index);
+        let meta = self.meta.clone();
+        let index = self.meta.last_included_index;
         let current_term = self.entries.last().map_or(meta.last_included_term, |entry| entry.term);
         let chunk = SnapshotChunk { meta, offset: 0, data: self.state.clone(), done: true };
         let snapshot = [WriteOp::SnapshotChunk(chunk.into()), WriteOp::InstallSnapshot { index, keep_from: None }];

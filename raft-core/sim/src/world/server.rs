@@ -186,7 +186,9 @@ impl<S, M> SimServer<S, M> {
     }
 
     pub(super) fn repair(&mut self) {
-        (self.clock, self.slowness, self.stalls) = (1000, 1, 0);
+        self.clock = 1000;
+        self.slowness = 1;
+        self.stalls = 0;
         if let Some(process) = &mut self.process {
             process.crash_at = None;
         }

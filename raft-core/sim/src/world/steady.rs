@@ -81,7 +81,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     pub(super) fn check_transfers_ended(&self) -> Result<(), Failure> {
         let awaited = self.steady.awaited;
         self.servers.iter().filter_map(SimServer::replica).try_for_each(|replica| {
-            let (status, seconds) = (replica.status(), CATCH_UP_TIME.as_secs_f64());
+            let status = replica.status();
+            let seconds = CATCH_UP_TIME.as_secs_f64();
             check(status.last_applied >= awaited, RULE, || {
                 format!("server {} has not applied entry {awaited}, {seconds} s after it was committed", status.id)
             })

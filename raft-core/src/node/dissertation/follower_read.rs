@@ -68,9 +68,11 @@ impl<S: Storage> Node<S> {
     }
 
     pub(in crate::node) fn tick_forwarded_reads(&mut self) {
-        let (now, timeout) = (self.now, u64::from(self.config.election_timeout_ticks));
+        let now = self.now;
+        let timeout = u64::from(self.config.election_timeout_ticks);
         let reason = Refusal::ReadTimeout { leader: self.leader() };
-        let (commit_index, is_transferring) = (self.log.commit_index(), self.is_transferring());
+        let commit_index = self.log.commit_index();
+        let is_transferring = self.is_transferring();
         // A committed entry only waits for this server's own disk and state machine, so its reads have no timeout.
         let is_overdue = |read: &mut ConfirmedRead| {
             read.index > commit_index && now.saturating_sub(read.since) >= timeout && !is_transferring

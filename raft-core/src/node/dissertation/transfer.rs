@@ -78,8 +78,8 @@ impl<S: Storage> Node<S> {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = &mut leader.transfer else { return };
         transfer.elapsed = transfer.elapsed.saturating_add(1);
-        let (Transfer { target, elapsed }, timeout) =
-            (*transfer, self.disk.timeout(self.config.election_timeout_ticks));
+        let Transfer { target, elapsed } = *transfer;
+        let timeout = self.disk.timeout(self.config.election_timeout_ticks);
         let is_receiving = leader.follower(target).is_some_and(|progress| progress.is_receiving(timeout, self.now));
         if elapsed < timeout.saturating_mul(if is_receiving { RECEIVING_TIMEOUTS } else { 1 }) {
             return;

@@ -70,7 +70,9 @@ impl<S: Storage> Node<S> {
         let own = self.configurations.current();
         if let Some(other) = greeting.initial.as_ref().filter(|other| self.is_empty() && other.voters() != own.voters())
         {
-            let (name, own, other) = (SharedSettings::INITIAL_MEMBERS.into(), own.to_string(), other.to_string());
+            let name = SharedSettings::INITIAL_MEMBERS.into();
+            let own = own.to_string();
+            let other = other.to_string();
             // Each side could have a majority of its own list, and create a cluster.
             self.prolong_discovery();
             return self.refuse(from, Mismatch::Setting { name, own, other });
@@ -118,7 +120,9 @@ impl<S: Storage> Node<S> {
             receiver: configuration.is_member(to).then(|| configuration.incarnation(to)),
             settings: self.settings.values().clone(),
         };
-        let (lineage, settings, body) = (self.lineage, self.settings.digest(), Body::Greeting(Box::new(greeting)));
+        let lineage = self.lineage;
+        let settings = self.settings.digest();
+        let body = Body::Greeting(Box::new(greeting));
         self.actions.push(Action::Send(Message { from: self.config.id, to, term: Term(0), lineage, settings, body }));
     }
 }

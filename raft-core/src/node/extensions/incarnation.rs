@@ -68,7 +68,8 @@ impl<S: Storage> Node<S> {
         };
         let recorded = self.configurations.current().incarnation(from);
         let Some(progress) = leader.follower_mut(from) else { return };
-        let (previous, was_recognized) = (progress.first_incarnation(), progress.is_recognized());
+        let previous = progress.first_incarnation();
+        let was_recognized = progress.is_recognized();
         progress.record_response(*incarnation, recorded, self.log.last().index.next(), self.now);
         let is_new = previous != progress.first_incarnation() && incarnation.is_known();
         if was_recognized && !progress.is_recognized() {

@@ -184,7 +184,8 @@ impl<S: Storage> Node<S> {
     fn request_votes(&mut self, leadership_transfer: bool) -> Result<(), Fault> {
         self.become_candidate();
         let last = self.log.last();
-        let (last_log_index, last_log_term) = (last.index, last.term);
+        let last_log_index = last.index;
+        let last_log_term = last.term;
         let request = |voter| RequestVote { last_log_index, last_log_term, leadership_transfer, voter };
         self.send_to_voters(|voter| Body::RequestVote(request(voter)));
         self.count_own_vote()
@@ -204,7 +205,8 @@ impl<S: Storage> Node<S> {
 
     /// Whether this server may start an election: it is a voter with the recorded disk, and there is a next term.
     fn may_campaign(&self) -> bool {
-        let (id, identity) = (self.config.id, self.identity);
+        let id = self.config.id;
+        let identity = self.identity;
         let is_voter = |held: &Configuration| held.is_voter(id) && identity.is_recorded_in(held);
         // The cluster exists, but this log does not record its disks yet (fault M12).
         let lacks_beginning = self.lineage.is_known()

@@ -75,7 +75,8 @@ pub(crate) fn check_transition(before: &Summary, after: &Summary) -> Result<(), 
 }
 
 fn check_log<S: Storage>(node: &Node<S>) -> Result<(), &'static str> {
-    let (log, configurations) = (&node.log, &node.configurations);
+    let log = &node.log;
+    let configurations = &node.configurations;
     let is_ascending = configurations.previous().is_none_or(|previous| previous.0 < configurations.index());
     let own_snapshot_is_new =
         node.own_snapshot.as_ref().is_none_or(|own| log.snapshot_index() < own.meta.last_included_index);

@@ -152,7 +152,8 @@ impl<S: Storage> Node<S> {
 
     /// Returns `None` if the new voters must still catch up.
     fn promote(&mut self, mut promotion: Promotion) -> Option<Configuration> {
-        let (commit_index, current) = (self.log.commit_index(), self.configurations.current());
+        let commit_index = self.log.commit_index();
+        let current = self.configurations.current();
         let Role::Leader(leader) = &self.role else { return None };
         let duration = self.now.saturating_sub(promotion.round_start);
         let is_short_round = duration < u64::from(self.disk.timeout(self.config.election_timeout_ticks));
@@ -174,7 +175,8 @@ impl<S: Storage> Node<S> {
             next = Some(next_configuration(current, &target));
         } else if reached >= promotion.round_end {
             mark!(CatchUpRound);
-            (promotion.round_end, promotion.round_start) = (commit_index, self.now);
+            promotion.round_end = commit_index;
+            promotion.round_start = self.now;
         }
         if let Role::Leader(leader) = &mut self.role {
             leader.promotion = (next.is_none() || is_partial).then_some(promotion);

@@ -27,7 +27,8 @@ use crate::types::{LogIndex, NodeId, ReadId};
 impl<S: Storage> Node<S> {
     /// A lease confirms the leadership without a round.
     pub(in crate::node) fn read_as_leader(&mut self, read: ReadId, has_lease: bool) {
-        let (index, since) = (self.log.commit_index(), self.now);
+        let index = self.log.commit_index();
+        let since = self.now;
         let Role::Leader(leader) = &mut self.role else { return };
         if has_lease {
             mark!(ReadByLease);
@@ -43,7 +44,8 @@ impl<S: Storage> Node<S> {
 
     /// Only the latest request of each follower is kept.
     pub(in crate::node) fn on_read_index(&mut self, from: NodeId, request: ReadIndex, has_lease: bool) {
-        let (commit_index, token) = (self.log.commit_index(), request.token);
+        let commit_index = self.log.commit_index();
+        let token = request.token;
         let Role::Leader(leader) = &mut self.role else {
             self.send(from, Body::ReadIndexResponse(request.refused()));
             return;
@@ -68,7 +70,9 @@ impl<S: Storage> Node<S> {
 
     /// Starts a heartbeat round for all waiting reads.
     pub(in crate::node) fn start_read_round(&mut self) {
-        let (commit_index, now, lease_window) = (self.log.commit_index(), self.now, self.config.lease_window());
+        let commit_index = self.log.commit_index();
+        let now = self.now;
+        let lease_window = self.config.lease_window();
         let Role::Leader(leader) = &mut self.role else { return };
         let mut pending = leader.followers().iter().filter_map(|(_, progress)| progress.pending_read);
         let is_needed = leader.reads.has_waiting_reads() || pending.any(|pending| pending.round.is_none());
@@ -107,7 +111,9 @@ impl<S: Storage> Node<S> {
     }
 
     pub(in crate::node) fn confirm_reads(&mut self) {
-        let (id, since, kind) = (self.config.id, self.now, ReadKind::Quorum);
+        let id = self.config.id;
+        let since = self.now;
+        let kind = ReadKind::Quorum;
         let configuration = self.configurations.current();
         let is_confirmed = |leader: &Leader, round: u64| {
             let has_confirmed = |voter| {

@@ -119,7 +119,8 @@ impl<S: Storage> Node<S> {
     ) -> Result<AppendOutcome, Fault> {
         let Role::Leader(leader) = &mut self.role else { return Ok(AppendOutcome::Done) };
         let Some(progress) = leader.follower_mut(to) else { return Ok(AppendOutcome::Done) };
-        let (next, last) = (progress.next_index(), self.log.last().index);
+        let next = progress.next_index();
+        let last = self.log.last().index;
         if let Some(outcome) = append_obstacle(progress, &self.log, &self.config, allow_empty) {
             return Ok(outcome);
         }
@@ -207,7 +208,8 @@ impl<S: Storage> Node<S> {
     /// log[N].term == currentTerm: set commitIndex = N. Returns whether the commit index has increased.
     pub(in crate::node) fn update_commit_index(&mut self) -> bool {
         let Role::Leader(leader) = &mut self.role else { return false };
-        let (id, own_match_index) = (self.config.id, self.log.persisted_index());
+        let id = self.config.id;
+        let own_match_index = self.log.persisted_index();
         let index = self.configurations.current().quorum_value(self.log.commit_index(), |voter| {
             if voter == id {
                 own_match_index
@@ -299,7 +301,8 @@ impl<S: Storage> Node<S> {
         if !is_well_formed(request, self.current_term) {
             return Ok(Comparison::Invalid(InvalidAppend::Malformed));
         }
-        let (commit, last) = (self.log.commit_index(), self.log.last().index);
+        let commit = self.log.commit_index();
+        let last = self.log.last().index;
         let prev = request.prev_log_index;
         // Compacted entries are committed, so they equal the leader's and need no comparison (fault L8).
         let start = self.log.compacted_index();

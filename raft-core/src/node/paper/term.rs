@@ -50,12 +50,14 @@ impl<S: Storage> Node<S> {
             Body::RequestVote(_) => Body::RequestVoteResponse(own, RequestVoteResponse { vote_granted: false }),
             Body::AppendEntries(request) => {
                 let prev_log_index = request.prev_log_index;
-                let (hint_index, hint_term) = (LogIndex(0), Term(0));
+                let hint_index = LogIndex(0);
+                let hint_term = Term(0);
                 let response = AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term };
                 Body::AppendEntriesResponse(own, response)
             }
             Body::InstallSnapshot(chunk) => {
-                let (last_included_index, offset) = (chunk.meta.last_included_index, chunk.offset);
+                let last_included_index = chunk.meta.last_included_index;
+                let offset = chunk.offset;
                 let response = InstallSnapshotResponse { last_included_index, offset, next_offset: 0 };
                 Body::InstallSnapshotResponse(own, response)
             }

@@ -119,7 +119,8 @@ impl Log {
         index: LogIndex,
         term: Term,
     ) -> Result<(LogIndex, Term), StorageError> {
-        let (mut low, mut high) = (self.compacted_index, index.min(self.last.index));
+        let mut low = self.compacted_index;
+        let mut high = index.min(self.last.index);
         while low < high {
             let middle = LogIndex(low.0.saturating_add(high.0.saturating_sub(low.0).div_ceil(2)));
             if self.term(storage, middle)? <= term {
@@ -172,7 +173,8 @@ impl Log {
         let (entries, bytes) =
             max_bytes.map_or_else(|| Ok(Default::default()), |max| self.slice(storage, next, max))?;
         let EntryMeta { index: prev_log_index, term: prev_log_term, digest } = self.entry_meta(storage, next.prev())?;
-        let (prev_log_hash, leader_commit) = (digest.map(Arc::new), self.commit_index);
+        let prev_log_hash = digest.map(Arc::new);
+        let leader_commit = self.commit_index;
         Ok((AppendEntries { prev_log_index, prev_log_term, prev_log_hash, leader_commit, entries }, bytes))
     }
 
@@ -198,7 +200,8 @@ impl Log {
 
     /// Returns the entries' digests if the storage computes them, and `None` if `entries` is empty.
     pub(crate) fn append(&mut self, storage: &impl Storage, entries: &Entries) -> Option<Option<Arc<[Digest]>>> {
-        let (first, last) = (entries.first()?, entries.last()?);
+        let first = entries.first()?;
+        let last = entries.last()?;
         let digests = self.link(storage, entries);
         let digest = digests.as_deref().and_then(<[Digest]>::last).copied();
         self.last = EntryMeta { index: last.index, term: last.term, digest };
@@ -331,8 +334,10 @@ impl Log {
     /// entries still count as durable, because `write` removes all others.
     pub(crate) fn replace_by_snapshot(&mut self, snapshot: EntryMeta, write: WriteId) {
         self.persisted_index = self.persisted_index.min(self.commit_index);
-        (self.compacted_index, self.snapshot_index) = (snapshot.index, snapshot.index);
-        (self.cache_base, self.last) = (snapshot, snapshot);
+        self.compacted_index = snapshot.index;
+        self.snapshot_index = snapshot.index;
+        self.cache_base = snapshot;
+        self.last = snapshot;
         self.cache.clear();
         self.in_flight.clear();
         self.write_begun(write);
@@ -388,13 +393,15 @@ impl Log {
 
 /// The number of entries that fit into `max_bytes`, but at least one, and their cost.
 fn count_within<'a>(entries: impl Iterator<Item = &'a Entry>, max_bytes: usize) -> (usize, usize) {
-    let (mut count, mut bytes) = (0_usize, 0_usize);
+    let mut count = 0_usize;
+    let mut bytes = 0_usize;
     for cost in entries.map(Entry::cost) {
         let with_entry = bytes.saturating_add(cost);
         if count > 0 && with_entry > max_bytes {
             break;
         }
-        (count, bytes) = (count.saturating_add(1), with_entry);
+        count = count.saturating_add(1);
+        bytes = with_entry;
     }
     (count, bytes)
 }

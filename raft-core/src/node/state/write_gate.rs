@@ -147,7 +147,8 @@ mod tests {
     }
 
     fn rejected(peer: u32, index: u64) -> Message {
-        let (hint_index, hint_term) = (LogIndex(0), Term(0));
+        let hint_index = LogIndex(0);
+        let hint_term = Term(0);
         let prev_log_index = LogIndex(index);
         let response = AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term };
         to(peer, Body::AppendEntriesResponse(Incarnation::UNKNOWN, response))

@@ -91,7 +91,8 @@ impl MachineFacts {
 
 impl<M: StateMachine> Applier<M> {
     pub(crate) fn new(mut machine: M, skippable: Option<ApplyStep>) -> Self {
-        let (versions, is_durable) = (machine.versions(), machine.durable().is_some());
+        let versions = machine.versions();
+        let is_durable = machine.durable().is_some();
         let facts = MachineFacts {
             versions,
             is_durable,
@@ -297,7 +298,8 @@ impl<M: StateMachine> Applier<M> {
         position: &[u8],
         read: ReadChunk<'_>,
     ) -> Result<(), RestoreFault> {
-        let (index, version) = (meta.last_included_index, meta.apply_state.version());
+        let index = meta.last_included_index;
+        let version = meta.apply_state.version();
         check_version(index, version, self.facts.versions)
             .map_err(|error| RestoreFault::Fatal(Fault::Version(error)))?;
         let mut is_discarded = false;
@@ -330,7 +332,8 @@ pub(crate) fn read_snapshot(
     position: &[u8],
     consume: impl FnOnce(&mut SnapshotReader<'_>) -> Result<(), RestoreError>,
 ) -> Result<Result<(), RestoreError>, StorageError> {
-    let (mut offset, mut failure) = (0_u64, None);
+    let mut offset = 0_u64;
+    let mut failure = None;
     let next_chunk = || match read(offset) {
         Ok(chunk) => {
             offset = offset.saturating_add(crate::replica::disk::free_space::length_of(chunk.len()));

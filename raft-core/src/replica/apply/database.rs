@@ -44,7 +44,8 @@ pub(crate) struct StoredPosition {
 
 impl StoredPosition {
     fn new<S: Storage>(node: &Node<S>, index: LogIndex, term: Term, apply_state: &ApplyState) -> Self {
-        let (incarnation, lineage) = (node.incarnation(), node.lineage());
+        let incarnation = node.incarnation();
+        let lineage = node.lineage();
         Self { index, term, incarnation, lineage, applied_bytes: 0, apply_state: apply_state.clone() }
     }
 
@@ -70,8 +71,10 @@ impl StoredPosition {
     fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let mut bytes = bytes.strip_prefix(&[FORMAT])?;
         let mut field = || bytes.try_get_u64_le().ok();
-        let (index, term) = (LogIndex(field()?), Term(field()?));
-        let (incarnation, lineage) = (Incarnation(field()?), LineageId(field()?));
+        let index = LogIndex(field()?);
+        let term = Term(field()?);
+        let incarnation = Incarnation(field()?);
+        let lineage = LineageId(field()?);
         let applied_bytes = usize::try_from(field()?).unwrap_or(usize::MAX);
         Some(Self { index, term, incarnation, lineage, applied_bytes, apply_state: ApplyState::from_bytes(bytes)? })
     }
@@ -83,7 +86,8 @@ pub(crate) fn load_state<S: Storage, M: StateMachine>(
     node: &Node<S>,
     applier: &mut Applier<M>,
 ) -> Result<(StoredPosition, u64), StartError> {
-    let (stored, meta) = (open_database(node, &mut applier.machine)?, node.storage().snapshot_meta()?);
+    let stored = open_database(node, &mut applier.machine)?;
+    let meta = node.storage().snapshot_meta()?;
     let index = meta.last_included_index;
     let wrong_digest =
         || StartError::Snapshot { index, error: RestoreError { what: "the restored state has another digest".into() } };
@@ -108,7 +112,8 @@ pub(crate) fn load_state<S: Storage, M: StateMachine>(
     if meta.state.is_none() {
         return Err(StartError::DatabaseBehind { applied: stored.index, compacted: index });
     }
-    let (position, mut bytes) = (StoredPosition::of_snapshot(node, &meta), 0);
+    let position = StoredPosition::of_snapshot(node, &meta);
+    let mut bytes = 0;
     let mut read = |offset: u64| {
         let chunk = node.storage().snapshot_chunk(index, offset, CHUNK_BYTES)?;
         bytes = offset.saturating_add(length_of(chunk.len()));

@@ -49,7 +49,8 @@ pub(crate) fn check_log<M: StateMachine>(
     let mut last_recovery = LogIndex(0);
     let mut last_digest = None;
     let mut last_whole_digest = None;
-    let (mut next, last) = (applied.next(), storage.last_index());
+    let mut next = applied.next();
+    let last = storage.last_index();
     while next <= last {
         let entries = storage.entries(next, last, READ_BYTES)?;
         for entry in &entries {
@@ -112,7 +113,8 @@ pub(crate) fn needs_of_entry<M: StateMachine>(
 }
 
 pub(crate) fn check_batch<M: StateMachine>(payload: &[u8], versions: Versions) -> Result<BatchNeeds, String> {
-    let (mut commands, mut sum) = (Commands::of(payload), BatchNeeds::default());
+    let mut commands = Commands::of(payload);
+    let mut sum = BatchNeeds::default();
     for (number, (condition, command)) in commands.with_conditions().enumerate() {
         // A command of a later version is skipped: this server stops before that version becomes active.
         if condition.is_none_or(|condition| condition.version <= versions.newest) {

@@ -244,7 +244,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         next_digest: Option<LogIndex>,
         admitted: &mut Vec<CommittedEntry>,
     ) -> Result<(LogIndex, Term), Fault> {
-        let (mut next, mut bytes) = (first, 0_usize);
+        let mut next = first;
+        let mut bytes = 0_usize;
         loop {
             let entries = self.node.entries(next, last)?;
             entries.first().ok_or(StorageError::OutOfRange { index: next, last: next.prev() })?;

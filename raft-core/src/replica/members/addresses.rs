@@ -42,7 +42,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn address_of(&self, id: NodeId) -> Option<&str> {
-        let (config, contact) = (self.node.config(), self.members.contacts.known.get(&id).map(|(contact, _)| contact));
+        let config = self.node.config();
+        let contact = self.members.contacts.known.get(&id).map(|(contact, _)| contact);
         let newer = contact.filter(|contact| contact.recorded_at > self.node.configuration_index());
         let preferred = config.moved.get(&id).or(newer.map(|contact| &contact.address));
         let fallback = config.addresses.get(&id).or(contact.map(|contact| &contact.address));
@@ -58,7 +59,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn tick_addresses(&mut self) {
-        let (id, now, timeout) = (self.node.id(), self.node.now(), self.node.config().election_timeout_ticks);
+        let id = self.node.id();
+        let now = self.node.now();
+        let timeout = self.node.config().election_timeout_ticks;
         self.members.contacts.tick(self.node.leader(), now, self.election_timeouts(CONTACT_TIMEOUTS));
         if !self.is_heartbeat_due() || self.address_of(id).is_none() {
             return;

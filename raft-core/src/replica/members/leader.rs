@@ -31,7 +31,8 @@ enum Plan {
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn respond(&mut self, from: NodeId, attempt: &Attempt) -> Response {
         let verdict = self.judge(from, attempt).unwrap_or_else(Verdict::Refused);
-        let (commit_index, is_member) = (self.node.commit_index(), self.node.configuration().is_member(from));
+        let commit_index = self.node.commit_index();
+        let is_member = self.node.configuration().is_member(from);
         Response { token: attempt.token, verdict, version: self.version(), commit_index, is_member }
     }
 
@@ -53,7 +54,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn version(&self) -> Version {
-        let (term, configuration_index) = (self.node.current_term(), self.node.configuration_index());
+        let term = self.node.current_term();
+        let configuration_index = self.node.configuration_index();
         Version { term, configuration_index, changes: self.members.changes }
     }
 
@@ -194,7 +196,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether the configurations after `version` may have moved towards the change, and then away from it.
     fn may_be_overtaken(&self, change: &ClusterRequest, version: Version) -> Result<bool, StorageError> {
-        let (since, current) = (version.configuration_index, self.node.configuration());
+        let since = version.configuration_index;
+        let current = self.node.configuration();
         if let ClusterRequest::SetMembers(_) = change {
             return Ok(self.node.configuration_index() > since);
         }
@@ -262,7 +265,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
 fn without_member(current: &Configuration, id: NodeId) -> MembershipChange {
     let without = |ids: &[NodeId]| ids.iter().copied().filter(|member| *member != id).collect();
-    let (voters, learners) = (without(current.voters()), without(current.learners()));
+    let voters = without(current.voters());
+    let learners = without(current.learners());
     MembershipChange { voters, learners, catch_up: true, addresses: Vec::new() }
 }
 

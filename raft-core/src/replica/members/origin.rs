@@ -61,7 +61,8 @@ impl OpenRequest {
 
     /// `token` is for the next attempt, and `deadline` limits the wait for the origin's own status.
     pub(super) fn on_response(&mut self, from: NodeId, response: &Response, token: Token, deadline: u64) -> Next {
-        let (term, index) = (response.version.term, response.version.configuration_index);
+        let term = response.version.term;
+        let index = response.version.configuration_index;
         if self.has_taken_effect(from, response.verdict) {
             // A non-member receives no more entries.
             let deadline = if response.is_member { deadline } else { 0 };
@@ -73,7 +74,9 @@ impl OpenRequest {
             // The leader that began the change has dropped it: another change cancelled it, or the transfer timed out.
             Verdict::Ready if self.begun_in == Some(term) => Next::End(Outcome::Unknown),
             Verdict::Ready => {
-                (self.attempt.token, self.attempt.version, self.leader) = (token, Some(response.version), Some(from));
+                self.attempt.token = token;
+                self.attempt.version = Some(response.version);
+                self.leader = Some(from);
                 Next::Send(self.attempt.clone())
             }
             Verdict::Begun => {

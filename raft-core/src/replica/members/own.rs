@@ -85,7 +85,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn tick_rejoin(&mut self) {
-        let (id, now) = (self.node.id(), self.node.now());
+        let id = self.node.id();
+        let now = self.node.now();
         let Some(former) = self.node.config().rejoin else { return };
         let role = if former.was_voter { MemberRole::Voter } else { MemberRole::Learner };
         let is_back = self.is_settled() && self.member_role(id) == Some(role);

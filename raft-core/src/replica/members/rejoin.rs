@@ -53,7 +53,8 @@ impl Rejoin {
         match self.phase {
             Phase::Adding { is_confirmed: true, .. } if is_back => return Some(RejoinStep::Finish),
             Phase::Adding { since, .. } if now.saturating_sub(since) > self.catch_up_ticks() => {
-                (self.phase, self.next_request) = (Phase::Removing, Some(now));
+                self.phase = Phase::Removing;
+                self.next_request = Some(now);
             }
             _ => {}
         }
@@ -76,7 +77,8 @@ impl Rejoin {
         match (&mut self.phase, outcome) {
             (Phase::Removing, Outcome::Done | Outcome::Refused(Refusal::NoMember { .. })) => {
                 self.removals = self.removals.saturating_add(1);
-                (self.phase, self.next_request) = (Phase::Adding { since: now, is_confirmed: false }, Some(now));
+                self.phase = Phase::Adding { since: now, is_confirmed: false };
+                self.next_request = Some(now);
             }
             (Phase::Adding { is_confirmed, .. }, Outcome::Done | Outcome::Refused(Refusal::Unchanged)) => {
                 *is_confirmed = true;
@@ -114,7 +116,8 @@ mod tests {
 
     #[test]
     fn m10_the_time_for_catching_up_doubles_with_each_removal() {
-        let (mut rejoin, mut now) = (Rejoin::new(15, false), 0);
+        let mut rejoin = Rejoin::new(15, false);
+        let mut now = 0;
         assert_eq!(rejoin.tick(false, now), Some(RejoinStep::Remove));
         for seconds in [60, 120, 240, 480, 960, 1920, 3600, 3600] {
             rejoin.on_outcome(&Outcome::Done, now);

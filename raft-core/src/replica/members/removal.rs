@@ -41,7 +41,9 @@ impl Removal {
     /// Returns whether a check is due.
     pub(super) fn tick(&mut self, is_in_doubt: bool, now: u64) -> bool {
         if !is_in_doubt {
-            (self.next_check, self.check, self.since) = (None, None, None);
+            self.next_check = None;
+            self.check = None;
+            self.since = None;
             return false;
         }
         let is_due = self.next_check.take_if(|due| now >= *due).is_some();
@@ -58,7 +60,8 @@ impl Removal {
     }
 
     pub(super) const fn on_member(&mut self) {
-        (self.check, self.since) = (None, None);
+        self.check = None;
+        self.since = None;
     }
 
     /// Returns `true` for the first confirmation.

@@ -43,8 +43,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         } else if self.members.stop_checks.len() >= super::REQUESTS_MAX {
             self.reply(request, Outcome::Refused(Refusal::Overloaded));
         } else {
-            let (token, deadline) =
-                (self.members.next_token(), self.node.now().saturating_add(self.election_timeouts(2)));
+            let token = self.members.next_token();
+            let deadline = self.node.now().saturating_add(self.election_timeouts(2));
             let check = StopCheck { request, server, token, deadline, committed: None, applied: BTreeMap::new() };
             self.members.stop_checks.push(check);
         }
@@ -79,7 +79,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn health(&self, token: Token) -> Health {
-        let (node, is_ready) = (&self.node, self.readiness() == Readiness::Ready && !self.is_stalled());
+        let node = &self.node;
+        let is_ready = self.readiness() == Readiness::Ready && !self.is_stalled();
         // The quorum of the previous configuration is needed too until the new one is committed.
         let is_certain = node.has_committed_in_term() && node.configuration_index() <= node.commit_index();
         Health {

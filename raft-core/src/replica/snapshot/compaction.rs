@@ -200,7 +200,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn has_active_follower(&self, is_meant: impl Fn(&Progress) -> bool) -> bool {
-        let (timeout, now) = (self.node.config().election_timeout_ticks, self.node.now());
+        let timeout = self.node.config().election_timeout_ticks;
+        let now = self.node.now();
         let followers = self.node.as_leader().map_or(&[][..], |leader| leader.followers());
         followers.iter().any(|(_, its)| is_meant(its) && its.has_responded_within(timeout, now))
     }

@@ -52,7 +52,8 @@ impl ForwardedWrites {
 
     /// Takes the queued payloads, and the responses that confirm them.
     pub(super) fn take(&mut self) -> (Vec<Bytes>, BTreeMap<NodeId, ForwardResponse>) {
-        let (mut payloads, mut responses) = (Vec::new(), BTreeMap::new());
+        let mut payloads = Vec::new();
+        let mut responses = BTreeMap::new();
         self.bytes = 0;
         for (batch, payload) in self.queue.drain(..) {
             payloads.push(payload);

@@ -62,7 +62,9 @@ pub(crate) struct Cost {
 
 impl OwnWrites {
     pub(crate) fn new(id: NodeId, boot_id: u64, limits: &Limits) -> Self {
-        let (unsent, sent, window) = (VecDeque::new(), VecDeque::new(), SendWindow::starting_at(1));
+        let unsent = VecDeque::new();
+        let sent = VecDeque::new();
+        let window = SendWindow::starting_at(1);
         Self {
             id,
             boot_id,
@@ -161,7 +163,8 @@ impl OwnWrites {
     /// The next batch for the leader: one that must be sent again, or else the oldest unsent one.
     pub(crate) fn next_payload(&mut self, commit_index: LogIndex, stamp: &Stamp) -> Option<Bytes> {
         let number = self.window.next()?;
-        let (position, since) = (self.position(number), self.since.unwrap_or(commit_index));
+        let position = self.position(number);
+        let since = self.since.unwrap_or(commit_index);
         let header = BatchHeader { origin: self.id, boot_id: self.boot_id, since, number, floor: self.floor };
         let payload = if let Some((payload, ..)) = self.sent.get_mut(position) {
             mark!(BatchResent);
@@ -368,7 +371,8 @@ mod tests {
 
     #[test]
     fn cancelling_takes_unsent_commands_back_and_raises_the_floor() {
-        let (mut writes, mut replies) = (writes(7, 4), VecDeque::new());
+        let mut writes = writes(7, 4);
+        let mut replies = VecDeque::new();
         next_entry(&mut writes, 1);
         writes.cancel(|request| request.0 <= 3, &mut replies);
         let cancelled = Outcome::Refused(Refusal::Cancelled);
@@ -394,7 +398,9 @@ mod tests {
 
     #[test]
     fn a_delayed_batch_of_an_earlier_start_makes_this_one_send_again() {
-        let (mut earlier, mut writes, mut state) = (writes(7, 1), writes(8, 1), ApplyState::new());
+        let mut earlier = writes(7, 1);
+        let mut writes = writes(8, 1);
+        let mut state = ApplyState::new();
         let skipped = next_entry(&mut writes, 2);
         writes.confirm_all();
         assert_eq!(admit(&mut writes, &mut state, &next_entry(&mut earlier, 1)), Some(Vec::new()));
@@ -406,8 +412,11 @@ mod tests {
 
     #[test]
     fn a_snapshot_ends_the_batches_that_it_may_cover() {
-        let (mut other, mut writes, mut state) = (writes(7, 1), writes(8, 3), ApplyState::new());
-        let (first, _) = (next_entry(&mut writes, 1), next_entry(&mut writes, 2));
+        let mut other = writes(7, 1);
+        let mut writes = writes(8, 3);
+        let mut state = ApplyState::new();
+        let first = next_entry(&mut writes, 1);
+        let _ = next_entry(&mut writes, 2);
         let mut replies = VecDeque::new();
         assert!(state.admit(&first));
         writes.restored(&state.origins, &mut replies);

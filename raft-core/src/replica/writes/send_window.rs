@@ -67,7 +67,9 @@ impl SendWindow {
         }
         self.elapsed = self.elapsed.saturating_add(1);
         if self.elapsed >= shortest.saturating_mul(1 << self.timeouts.min(DOUBLINGS_MAX)) {
-            (self.sent, self.is_probing, self.elapsed) = (self.confirmed, true, 0);
+            self.sent = self.confirmed;
+            self.is_probing = true;
+            self.elapsed = 0;
             self.timeouts = self.timeouts.saturating_add(1);
         }
     }

@@ -69,7 +69,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.lag.time = monotonic;
         if self.node.role() == RoleName::Leader {
             let elected_at = *self.clock.elected_at.get_or_insert(monotonic);
-            (self.clock.since_election, self.clock.unix) = (monotonic.saturating_sub(elected_at), unix);
+            self.clock.since_election = monotonic.saturating_sub(elected_at);
+            self.clock.unix = unix;
         } else {
             self.clock.unix = unix;
         }
@@ -82,7 +83,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The stamp for the batches that this leader appends now.
     pub(crate) fn stamp(&self) -> Stamp {
         let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        let (since_election, unix) = (nanos(self.clock.since_election), nanos(self.clock.unix));
+        let since_election = nanos(self.clock.since_election);
+        let unix = nanos(self.clock.unix);
         Stamp { since_election, unix, version: self.version_for_stamp(), ..Stamp::default() }
     }
 

@@ -129,7 +129,8 @@ impl MemStorage {
                     entry.term
                 ));
             }
-            (last_index, last_term) = (entry.index, entry.term);
+            last_index = entry.index;
+            last_term = entry.term;
         }
         if !entries.is_empty() {
             self.batches.push_back(EntryBatch { first, entries, digests });
@@ -139,7 +140,8 @@ impl MemStorage {
 
     fn receive(&mut self, chunk: SnapshotChunk) -> Result<(), StorageError> {
         let SnapshotChunk { meta, offset, data, done } = chunk;
-        let (new, installed) = (meta.last_included_index, self.snapshot.meta.last_included_index);
+        let new = meta.last_included_index;
+        let installed = self.snapshot.meta.last_included_index;
         if new <= installed {
             return out_of_order(format!("the snapshot ends at entry {new}, but one up to {installed} is installed"));
         }
@@ -170,7 +172,8 @@ impl MemStorage {
                 return out_of_order(format!("cannot keep entries: the log does not contain entry {index}"));
             }
             if first < self.first_index() || first > index.next() {
-                let (least, most) = (self.first_index(), index.next());
+                let least = self.first_index();
+                let most = index.next();
                 return out_of_order(format!("cannot keep entries from {first} on: expected {least} to {most}"));
             }
             self.before = self.meta(first.prev())?;
@@ -270,7 +273,8 @@ impl Storage for MemStorage {
         if first > last {
             return Ok(Vec::new());
         }
-        let ((at, position), _) = (self.find(first)?, self.find(last)?);
+        let (at, position) = self.find(first)?;
+        let _ = self.find(last)?;
         let found = self.batches.iter().skip(at).flat_map(|batch| batch.entries.iter()).skip(position);
         let mut bytes = 0_usize;
         let mut entries = Vec::new();

@@ -100,7 +100,8 @@ impl ApplyState {
         {
             return None;
         }
-        let (stamp, previous_version) = (Stamp::of(payload), self.version);
+        let stamp = Stamp::of(payload);
+        let previous_version = self.version;
         if stamp.activates || self.version == 0 && !stamp.recovers {
             self.version = self.version.max(stamp.version).max(1);
         }
@@ -109,7 +110,8 @@ impl ApplyState {
         } else {
             (entry.term != self.term).then_some(TimeGap::Election)
         };
-        (self.term, self.term_start) = (entry.term, self.start_of(entry.term));
+        self.term_start = self.start_of(entry.term);
+        self.term = entry.term;
         self.now = self.now.max(self.term_start.saturating_add(stamp.since_election));
         let time = LogTime { now: Duration::from_nanos(self.now), unix: Duration::from_nanos(stamp.unix), gap };
         Some(AdmittedBatch { previous_version, version: self.version, time })
@@ -153,7 +155,9 @@ impl ApplyState {
     pub fn from_bytes(mut bytes: &[u8]) -> Option<Self> {
         let version = bytes.try_get_u32_le().ok()?;
         let mut field = || bytes.try_get_u64_le().ok();
-        let (term, term_start, now) = (field()?, field()?, field()?);
+        let term = field()?;
+        let term_start = field()?;
+        let now = field()?;
         let skipped = if term & HAS_SKIPPED == 0 { Skipped::NONE } else { Skipped::decode(&mut bytes)? };
         let term = Term(term & !HAS_SKIPPED);
         let (origins, disputed) = match bytes.as_chunks::<{ Origins::RECORD_BYTES }>() {

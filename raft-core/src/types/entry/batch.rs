@@ -173,7 +173,8 @@ impl Stamp {
     /// All zeros if the payload is too short.
     pub(crate) fn of(payload: &[u8]) -> Self {
         let Some(mut stamp) = payload.get(BatchHeader::LEN..Batch::HEADER_LEN) else { return Self::default() };
-        let (since_election, unix) = (stamp.get_u64_le(), stamp.get_u64_le());
+        let since_election = stamp.get_u64_le();
+        let unix = stamp.get_u64_le();
         let version = stamp.get_u32_le();
         let flags = stamp.get_u8();
         Self { since_election, unix, version, activates: flags & 1 != 0, recovers: flags & 2 != 0 }
@@ -214,9 +215,11 @@ impl<'a> Commands<'a> {
     #[inline]
     pub(crate) fn next_with_condition(&mut self) -> Option<(Option<Condition>, &'a [u8])> {
         let (length, mut rest) = self.rest.split_first_chunk().filter(|_| self.has_header)?;
-        let (length, mut condition) = (u32::from_le_bytes(*length), None);
+        let length = u32::from_le_bytes(*length);
+        let mut condition = None;
         if length & HAS_CONDITION != 0 {
-            let (version, term) = (rest.try_get_u32_le().ok()?, rest.try_get_u64_le().ok()?);
+            let version = rest.try_get_u32_le().ok()?;
+            let term = rest.try_get_u64_le().ok()?;
             condition = Some(Condition { version, term: (term > 0).then_some(Term(term)) });
         }
         let (command, rest) = rest.split_at_checked(usize::try_from(length & !HAS_CONDITION).ok()?)?;

@@ -65,7 +65,9 @@ type View = Box<dyn FnOnce(&mut dyn Write) -> Result<(), Cause> + Send>;
 impl<H: DatabaseHarness> Run<H> {
     /// Performs the first run.
     pub(super) fn record(harness: H) -> Result<Self, Violation> {
-        let (batches, possible, steps) = (Vec::new(), Vec::new(), Vec::new());
+        let batches = Vec::new();
+        let possible = Vec::new();
+        let steps = Vec::new();
         let mut run =
             Self { harness, batches, clause: Clause::Workload, number: 0, database: None, batch: 0, possible, steps };
         run.test("the first run", Clause::Workload, |run| {
@@ -94,8 +96,11 @@ impl<H: DatabaseHarness> Run<H> {
         clause: Clause,
         test: impl FnOnce(&mut Self) -> Result<R, Violation>,
     ) -> Result<R, Violation> {
-        (self.clause, self.number, self.batch) = (clause, self.number.saturating_add(1), 0);
-        (self.possible, self.steps) = (vec![Expected::Committed(0)], Vec::new());
+        self.clause = clause;
+        self.number = self.number.saturating_add(1);
+        self.batch = 0;
+        self.possible = vec![Expected::Committed(0)];
+        self.steps = Vec::new();
         let result = self.open().and_then(|()| test(self));
         self.database = None;
         result.map_err(|violation| violation.after(self.steps.join(NEXT_STEP)).in_test(name))
@@ -105,7 +110,8 @@ impl<H: DatabaseHarness> Run<H> {
     pub(super) fn apply(&mut self, countdown: &Countdown) -> Result<Vec<u64>, Violation> {
         let replies = self.change(countdown)?;
         let checksum = self.checksum()?;
-        let (previous, next) = (self.possible.last().copied(), Expected::Committed(self.batch));
+        let previous = self.possible.last().copied();
+        let next = Expected::Committed(self.batch);
         let stored = previous.map(Expected::records).unwrap_or_default();
         self.possible.push(next);
         let changed = next.records().into_iter().filter(|(key, value)| stored.get(key) != Some(value));
@@ -206,7 +212,8 @@ impl<H: DatabaseHarness> Run<H> {
             self.harness.power_failure(self.number, writes);
         }
         self.open()?;
-        let (content, records) = (self.content(), self.records()?);
+        let content = self.content();
+        let records = self.records()?;
         let all = (0..=BATCHES).flat_map(|batch| [Expected::Committed(batch), Expected::Restored(batch)]);
         let position = all.into_iter().find(|state| state.mismatch(&records).is_none());
         let found = match (self.batch_with(&content), position) {
@@ -214,7 +221,8 @@ impl<H: DatabaseHarness> Run<H> {
                 ensure(self.possible.contains(&state), || {
                     Violation::new(Clause::Flush, event, "all flushed batches", format!("only those up to {data}"))
                 })?;
-                (self.batch, self.possible) = (data, vec![state]);
+                self.batch = data;
+                self.possible = vec![state];
                 return self.expect_checksum(event, self.recorded_checksum());
             }
             (Some(data), Some(state)) => {
@@ -230,7 +238,8 @@ impl<H: DatabaseHarness> Run<H> {
     }
 
     pub(super) fn expect(&mut self, when: &str, state: Expected) -> Result<(), Violation> {
-        let (content, records) = (self.content(), self.records()?);
+        let content = self.content();
+        let records = self.records()?;
         let expected = self.batches.get(usize::from(state.batch())).map_or("", |batch| &batch.content);
         ensure(content == expected, || Violation::new(self.clause, format!("the content {when}"), expected, &content))?;
         let Some(key) = state.mismatch(&records) else { return self.expect_checksum(when, self.recorded_checksum()) };
@@ -238,7 +247,8 @@ impl<H: DatabaseHarness> Run<H> {
         let describe = |value: Option<&Vec<u8>>| {
             value.map_or("none".into(), |value| format!("{} bytes, beginning with {:?}", value.len(), value.first()))
         };
-        let (expected, found) = (describe(state.records().get(&key)), describe(records.get(&key)));
+        let expected = describe(state.records().get(&key));
+        let found = describe(records.get(&key));
         Err(Violation::new(clause, format!("record {key} {when}"), expected, found))
     }
 

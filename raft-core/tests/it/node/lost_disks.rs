@@ -159,7 +159,8 @@ fn m10_a_server_with_a_replaced_disk_replicates_but_does_not_vote() {
     cluster.isolate(3);
     cluster.tick(3, 200);
     assert_eq!((cluster.node(3).role(), cluster.network.len()), (RoleName::Follower, 0));
-    let (last_log_index, last_log_term) = (LogIndex(99), Term(1));
+    let last_log_index = LogIndex(99);
+    let last_log_term = Term(1);
     let pre_vote =
         Body::PreVote(PreVote { next_term: Term(2), last_log_index, last_log_term, voter: Incarnation::UNKNOWN });
     let answers = sent_to(&cluster.step(3, message(2, 3, 1, pre_vote)), 2);
@@ -184,7 +185,8 @@ fn m5_m10_a_server_with_a_replaced_disk_votes_for_a_candidate_that_has_recorded_
     assert!(cluster.node(3).status().is_replaced);
     cluster.isolate(3);
     cluster.tick(3, 200);
-    let (last_log_index, last_log_term) = (LogIndex(99), Term(1));
+    let last_log_index = LogIndex(99);
+    let last_log_term = Term(1);
     for (voter, term, granted) in [(30, 2, false), (31, 3, true)] {
         let voter = Incarnation(voter);
         let pre_vote = Body::PreVote(PreVote { next_term: Term(term), last_log_index, last_log_term, voter });
@@ -235,7 +237,8 @@ fn m10_leadership_is_not_transferred_to_a_replaced_disk() {
     let mut cluster = cluster_of_three();
     cluster.wipe(3, 31);
     cluster.run(9);
-    let (target, reason) = (NodeId(3), Refusal::NotVoter { id: NodeId(3) });
+    let target = NodeId(3);
+    let reason = Refusal::NotVoter { id: NodeId(3) };
     assert_eq!(
         cluster.step(1, Event::TransferLeadership(target)),
         [Action::Notice(Notice::TransferRefused { target, reason })]

@@ -34,7 +34,8 @@ fn d11_a_follower_that_has_lost_its_last_entries_receives_them_again() {
     ["x", "y"].into_iter().for_each(|command| drop(cluster.propose(1, command)));
     cluster.run(5);
     let mut storage = cluster.node(2).storage().durable().clone();
-    let (id, last) = (storage.persisted().unwrap().next(), storage.last_index());
+    let id = storage.persisted().unwrap().next();
+    let last = storage.last_index();
     storage.write(Write { id, op: WriteOp::Truncate(last) }).unwrap();
     cluster.restart(2, storage.reopen().into());
     assert_eq!(cluster.node(2).storage().last_index(), last.prev());
@@ -94,7 +95,8 @@ fn e15_slow_disks_elect_a_leader_which_stays() {
             slow.run(20 * sync_ticks + 100);
             let leaders = slow.cluster.leaders();
             assert_eq!(leaders.len(), 1, "{voters} voters, {sync_ticks} ticks");
-            let (leader, term) = (leaders[0], slow.cluster.term(leaders[0]));
+            let leader = leaders[0];
+            let term = slow.cluster.term(leaders[0]);
             slow.cluster.propose(leader, "slow");
             slow.run(10 * sync_ticks);
             assert_eq!((slow.cluster.leaders(), slow.cluster.term(leader)), (vec![leader], term), "{sync_ticks} ticks");

@@ -29,7 +29,8 @@ fn read_index(boot_id: u64, sequence: u64) -> Body {
 }
 
 fn read_index_response(boot_id: u64, sequence: u64, index: u64) -> Body {
-    let (token, index) = (token(boot_id, sequence), Some(LogIndex(index)));
+    let token = token(boot_id, sequence);
+    let index = Some(LogIndex(index));
     Body::ReadIndexResponse(ReadIndexResponse { token, index, lease: false })
 }
 
@@ -734,7 +735,8 @@ fn a_learner_does_not_count_for_a_lease() {
 // Promises of voters: after a heartbeat, they vote for nobody else for an election timeout.
 
 fn request_vote(cluster: &mut Cluster, id: u32, term: u64, leadership_transfer: bool) -> Vec<Body> {
-    let (last_log_index, last_log_term) = (LogIndex(9), Term(1));
+    let last_log_index = LogIndex(9);
+    let last_log_term = Term(1);
     let request = RequestVote { last_log_index, last_log_term, leadership_transfer, voter: Incarnation::UNKNOWN };
     cluster.sync = true;
     let before = cluster.network.len();
@@ -844,11 +846,13 @@ fn random_run(seed: u64, steps: u64) -> Vec<ReadKind> {
         config.lease = Some(LeaderLease { drift_ticks: 2 }).filter(|_| !seed.is_multiple_of(4));
         config.seed = seed.wrapping_mul(31).wrapping_add(u64::from(config.id.0));
     });
-    let (mut random, mut ticks) = (seed, [0_u64; 3]);
+    let mut random = seed;
+    let mut ticks = [0_u64; 3];
     for number in 0..steps {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let choice = random >> 33;
-        let (node, at) = (1 + (choice / 64 % 3) as u32, (choice / 256) as usize);
+        let node = 1 + (choice / 64 % 3) as u32;
+        let at = (choice / 256) as usize;
         let in_flight = cluster.network.len();
         match choice % 64 {
             0..12 => {
@@ -864,9 +868,11 @@ fn random_run(seed: u64, steps: u64) -> Vec<ReadKind> {
             44..47 => drop(cluster.propose(node, "x")),
             47..56 => drop(cluster.step(node, read(number))),
             56 => drop(cluster.step(node, Event::Campaign)),
-            57 if at % 4 == 0 => drop(cluster.step(node, Event::TransferLeadership(NodeId(1 + at as u32 % 3)))),
-            58 if at % 2 == 0 => cluster.crash(node, at % 3),
-            59 if at % 2 == 0 => cluster.isolate(node),
+            57 if at.is_multiple_of(4) => {
+                drop(cluster.step(node, Event::TransferLeadership(NodeId(1 + at as u32 % 3))))
+            }
+            58 if at.is_multiple_of(2) => cluster.crash(node, at % 3),
+            59 if at.is_multiple_of(2) => cluster.isolate(node),
             60 => cluster.reconnect(),
             _ => {}
         }

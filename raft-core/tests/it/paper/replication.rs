@@ -119,7 +119,8 @@ fn s5_3_figure_7_every_follower_gets_the_log_of_the_leader() {
 #[test]
 fn s5_3_each_conflicting_term_costs_one_round_trip() {
     let common = [1; 3];
-    let (theirs, mine) = ([&common[..], &[2; 50], &[3; 50]].concat(), [&common[..], &[4; 100]].concat());
+    let theirs = [&common[..], &[2; 50], &[3; 50]].concat();
+    let mine = [&common[..], &[4; 100]].concat();
     let mut cluster = with_logs(&[&mine, &theirs, &mine], 0);
     cluster.step(1, Event::Campaign);
     let mut rejections = 0;
@@ -174,7 +175,8 @@ fn s5_5_requests_are_idempotent() {
     for request in [append((1, 1), &[2, 2], 2), request_vote((9, 9)), heartbeat(1)] {
         let mut cluster = server(&[1, 1]);
         cluster.step(1, message(2, 1, 2, request.clone()));
-        let (log, commit) = (cluster.log(1), cluster.commit(1));
+        let log = cluster.log(1);
+        let commit = cluster.commit(1);
         cluster.step(1, message(2, 1, 2, request.clone()));
         cluster.crash(1, 0);
         cluster.step(1, message(2, 1, 2, request.clone()));

@@ -218,7 +218,8 @@ fn m10_a_learner_rejoins_as_a_learner() {
 #[test]
 fn m13_a_server_does_not_rejoin_another_lineage() {
     let mut servers = Servers::new();
-    let (members, former) = (servers.members(1), FormerMembership { lineage: LineageId(7), was_voter: true });
+    let members = servers.members(1);
+    let former = FormerMembership { lineage: LineageId(7), was_voter: true };
     servers.start(3, None, |config| config.rejoin = Some(former));
     servers.run(300);
     let status = servers[3].status();
@@ -245,7 +246,8 @@ fn n10_a_follower_no_longer_reports_a_refused_server_after_it_was_added_again() 
     servers.stop(3);
     assert_eq!(servers.call(1, remove(3)), Outcome::Done);
     servers.start(3, None, |config| {
-        (config.is_initial_member, config.addresses) = (false, [(NodeId(3), address(3))].into())
+        config.is_initial_member = false;
+        config.addresses = [(NodeId(3), address(3))].into();
     });
     assert_eq!(servers.call(2, add(3)), Outcome::Done);
     assert_eq!(servers[2].status().refused, []);
@@ -282,7 +284,8 @@ fn a_server_remembers_that_it_has_joined() {
 fn n6_a_non_member_and_an_impossible_term_do_not_depose_the_leader() {
     let mut servers = Servers::new();
     let leader = &mut servers[1];
-    let (lineage, settings) = (leader.node().lineage(), leader.node().settings_digest());
+    let lineage = leader.node().lineage();
+    let settings = leader.node().settings_digest();
     for (from, term) in [(9, 100), (2, 1 << 56)] {
         leader.receive(Message {
             lineage,
@@ -297,7 +300,10 @@ fn n6_a_non_member_and_an_impossible_term_do_not_depose_the_leader() {
 #[test]
 fn a7_only_a_new_cluster_needs_all_initial_members() {
     let mut servers = Servers::stopped(|_| Sum::default());
-    servers.configure = Box::new(|config, _| (config.waits_for_all_members, config.discovery_ticks) = (true, 30));
+    servers.configure = Box::new(|config, _| {
+        config.waits_for_all_members = true;
+        config.discovery_ticks = 30;
+    });
     [1, 2].into_iter().for_each(|id| servers.start(id, None, |_| ()));
     servers.run(200);
     assert_eq!((servers[1].status().term, servers.count(1, &Notice::MemberAwaited { peer: NodeId(3) })), (Term(0), 1));

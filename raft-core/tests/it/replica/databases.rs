@@ -32,7 +32,8 @@ impl Databases {
             OnDisk::new(move || Ok(disk.open(None)))
         });
         servers.configure = Box::new(move |config, limits| {
-            (config.tail_entries, limits.snapshot_every_bytes) = (2, snapshot_every_bytes)
+            config.tail_entries = 2;
+            limits.snapshot_every_bytes = snapshot_every_bytes;
         });
         Self { servers: servers.started(), disks, rows: 0 }
     }
@@ -207,7 +208,8 @@ fn s12_an_io_error_halts_only_that_server_and_is_never_a_reply() {
     assert!(matches!(databases.servers.write(2, &insertion(3)), Outcome::Applied { .. }));
     assert_eq!(databases.disks[1].committed().data.rows, [0, 1]);
 
-    (databases.rows, databases.disks[1].lock().is_full) = (4, false);
+    databases.rows = 4;
+    databases.disks[1].lock().is_full = false;
     databases.servers.restart(1);
     databases.assert_complete();
 }
@@ -241,7 +243,8 @@ fn s12_a_server_does_not_start_with_another_database_or_one_that_is_too_old() {
     databases.insert(3);
     let old = databases.disks[3].lock().clone();
     databases.insert(30);
-    let (own, foreign) = (databases.disks[3].lock().clone(), databases.disks[2].lock().clone());
+    let own = databases.disks[3].lock().clone();
+    let foreign = databases.disks[2].lock().clone();
     let storage = databases.servers.stop(3);
     let compacted = storage.snapshot_meta().unwrap().last_included_index;
     let mut start_with = |disk: Disk| {

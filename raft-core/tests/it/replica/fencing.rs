@@ -39,7 +39,8 @@ fn the_fenced_write_of_a_deposed_leader_fails_and_its_other_writes_apply() {
     let mut servers = Servers::new();
     let term = servers[1].status().term;
     servers.is_lost = |message| message.from.0 == 1 || message.to.0 == 1;
-    let (before, fenced) = (servers.submit(1, &[1]), submit(&mut servers, 1, 10, term));
+    let before = servers.submit(1, &[1]);
+    let fenced = submit(&mut servers, 1, 10, term);
     let after = servers.submit(1, &[1]);
     assert!(matches!(servers.write(2, &[100]), Outcome::Applied { .. }));
     servers.is_lost = |_| false;
@@ -68,7 +69,8 @@ fn a_fenced_write_that_a_snapshot_covers_is_not_reported_as_applied() {
     let mut servers = servers.started();
     let term = servers[1].status().term;
     servers.is_lost = |message| matches!(message.body, Body::AppendEntriesResponse(..));
-    let (fenced, plain) = (submit(&mut servers, 1, 10, term), servers.submit(1, &[1]));
+    let fenced = submit(&mut servers, 1, 10, term);
+    let plain = servers.submit(1, &[1]);
     servers.settle();
     servers.is_lost = |message| message.from.0 == 1 || message.to.0 == 1;
     servers.write(2, &[100]);

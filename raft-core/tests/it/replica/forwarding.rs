@@ -70,7 +70,8 @@ fn a_leader_that_announces_commits_lets_all_followers_apply_without_a_tick() {
 #[test]
 fn c8_lost_repeated_and_reordered_batches_apply_once_and_in_order() {
     let mut servers = cluster();
-    let ((first, early), (second, late)) = (servers.forward(1), servers.forward(10));
+    let (first, early) = servers.forward(1);
+    let (second, late) = servers.forward(10);
     let last_index = servers[1].status().last_index.0;
     servers.deliver_all(&[&late, &early, &early]);
     assert_eq!((servers.reply(first), servers.outcomes.get(&second)), ("1".into(), None));

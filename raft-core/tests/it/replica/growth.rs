@@ -56,7 +56,9 @@ fn d17_the_lowest_quota_refuses_growth_on_all_servers_until_a_delete() {
     timeouts(&mut servers, &[1, 2, 3], 9);
     assert_eq!(refusals(&mut servers), [Some(exceeded); 3]);
     assert_eq!(servers[2].status().growth_refusal, Some(exceeded));
-    let (refused, deleted, read) = (servers.submit(2, &[1]), servers.submit(2, DELETE), servers.query(1));
+    let refused = servers.submit(2, &[1]);
+    let deleted = servers.submit(2, DELETE);
+    let read = servers.query(1);
     servers.settle();
     assert_eq!(servers.outcomes[&refused], Outcome::Refused(exceeded));
     assert_eq!([deleted, read].map(|request| servers.reply(request)), ["0", "100"]);
@@ -127,7 +129,8 @@ fn d17_scarce_space_causes_one_compaction_of_the_whole_log() {
 fn d17_deleting_most_data_causes_a_snapshot_for_a_follower_without_space() {
     let mut servers = cluster(|_, limits| limits.snapshot_every_bytes = Some(1 << 20));
     let storage = servers[3].storage_mut();
-    (storage.growth_bytes, storage.is_full) = (0, true);
+    storage.growth_bytes = 0;
+    storage.is_full = true;
     timeouts(&mut servers, &[1, 2, 3], 1);
     assert_eq!((refusal(&mut servers, 1, &[50]), refusal(&mut servers, 1, DELETE)), (None, None));
     assert_eq!(servers[3].machine().unwrap().sum, 100);
@@ -170,7 +173,10 @@ fn d17_low_followers_accept_the_entries_of_a_leader_whose_reports_are_lost() {
 
 #[test]
 fn d17_a_large_entry_is_not_sent_again_and_again_to_a_follower_that_drops_it() {
-    let mut servers = cluster(|_, limits| (limits.max_command_bytes, limits.max_queued_bytes) = (9000, 9000));
+    let mut servers = cluster(|_, limits| {
+        limits.max_command_bytes = 9000;
+        limits.max_queued_bytes = 9000;
+    });
     fill_disks(&mut servers, &[3]);
     assert_eq!(refusal(&mut servers, 1, &[1; 8000]), None);
     record_state(&mut servers);
@@ -187,13 +193,16 @@ fn d17_a_large_entry_is_not_sent_again_and_again_to_a_follower_that_drops_it() {
 fn d17_a_follower_that_drops_snapshots_does_not_delay_the_compaction_of_the_leader() {
     // A snapshot is one chunk.
     let mut servers = Servers::plain_with(3, |config, limits| {
-        (config.tail_entries, limits.snapshot_every_bytes) = (2, Some(700));
+        config.tail_entries = 2;
+        limits.snapshot_every_bytes = Some(700);
     });
     servers.running.values().for_each(|server| server.machine().unwrap().has_size.set(true));
     // A replica reads the size after it has applied an entry.
     servers.increment(1, 1);
     let storage = servers[3].storage_mut();
-    (storage.growth_bytes, storage.free_bytes, storage.is_full) = (0, 0, true);
+    storage.growth_bytes = 0;
+    storage.free_bytes = 0;
+    storage.is_full = true;
     for _ in 0..5 {
         let before = servers[1].status().snapshot_index;
         servers.increment(1, 40);

@@ -41,7 +41,8 @@ fn p4_a_slow_command_costs_no_leadership() {
     let slow = servers.submit(1, &[1]);
     let tasks = begin_tasks(&mut servers);
     assert!(!servers[1].is_idle());
-    let (next, query) = (servers.submit(1, &[2]), servers.query(1));
+    let next = servers.submit(1, &[2]);
+    let query = servers.query(1);
     servers.run(200);
     assert!(servers[1].take_task().is_none(), "one task at a time");
     assert!(servers.outcomes.is_empty());

@@ -201,7 +201,8 @@ fn a_deposed_leader_forwards_its_writes_to_the_next() {
 fn a_failing_disk_halts_the_replica_and_all_requests_are_answered() {
     let mut servers = Servers::plain(3);
     servers[1].storage_mut().fail = true;
-    let (write, read) = (servers.submit(1, &[1]), servers.query(1));
+    let write = servers.submit(1, &[1]);
+    let read = servers.query(1);
     servers.settle();
     assert!(servers[1].is_halted());
     assert_eq!(servers.outcomes[&write], Outcome::Unknown);

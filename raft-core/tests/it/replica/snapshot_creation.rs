@@ -114,7 +114,8 @@ fn a_node_that_halts_refuses_its_unfinished_snapshot() {
 /// A single server that has counted to 3. Its state needs eight chunks of one byte.
 fn single_server(every: Option<usize>) -> Servers {
     let mut servers = Servers::plain_with(1, move |config, limits| {
-        (config.tail_entries, config.max_chunk_bytes) = (0, 1);
+        config.tail_entries = 0;
+        config.max_chunk_bytes = 1;
         limits.snapshot_every_bytes = every;
     });
     servers.increment(1, 3);
@@ -341,7 +342,8 @@ impl StateMachine for ChunkedMachine {
         Bytes::new()
     }
     fn snapshot(&self) -> FrozenState {
-        let (state, is_corrupted) = (self.state.clone(), self.corrupts.get());
+        let state = self.state.clone();
+        let is_corrupted = self.corrupts.get();
         FrozenState::stream(move |out| {
             state.chunks(2).try_for_each(|part| out.append(part))?;
             if is_corrupted { Err(SnapshotError::Corrupted) } else { Ok(()) }
@@ -361,7 +363,8 @@ type ChunkedServer = Replica<MemStorage, Vec<Message>, ChunkedMachine>;
 /// A single server with this state.
 fn server_with_state(bytes: &[u8], chunk: usize) -> ChunkedServer {
     let mut config = crate::support::servers::booted(Config::new(NodeId(1)));
-    (config.max_chunk_bytes, config.tail_entries) = (chunk, 0);
+    config.max_chunk_bytes = chunk;
+    config.tail_entries = 0;
     let storage = MemStorage::new(Configuration::new([NodeId(1)]));
     let mut server = Replica::new(config, Limits::default(), storage, Vec::new(), ChunkedMachine::default()).unwrap();
     server.campaign();
@@ -453,7 +456,8 @@ fn a_frozen_state_that_is_not_needed_is_released_and_its_task_has_no_effect() {
     add_server_2(&mut server);
     server.create_snapshot();
     poll_and_apply(&mut server);
-    let (state, task) = (Arc::downgrade(&server.machine().unwrap().state), server.take_snapshot_task().unwrap());
+    let state = Arc::downgrade(&server.machine().unwrap().state);
+    let task = server.take_snapshot_task().unwrap();
     // The leader of a later term sends a newer snapshot.
     receive(&mut server, install(&SnapshotMeta { state: Some(digest("xyz")), ..meta(9, 2) }, 0, "xyz", true));
     server.poll();

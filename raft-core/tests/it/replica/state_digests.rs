@@ -85,9 +85,11 @@ fn i12_a_follower_with_another_state_halts_and_recovers_after_a_restart() {
     let differs = Notice::StateDiffers { peer: NodeId(3), index: LogIndex(4) };
     assert_eq!(servers.take_notices(1).iter().filter(|notice| **notice == differs).count(), 1);
     // It neither writes, nor answers requests, nor acknowledges entries.
-    let (applied, written) = (servers[3].status().last_applied, servers[3].storage_mut().inner.last_index());
+    let applied = servers[3].status().last_applied;
+    let written = servers[3].storage_mut().inner.last_index();
     submit_all(&mut servers, 1, 6);
-    let (write, read) = (servers.submit(3, &[1]), servers.query(3));
+    let write = servers.submit(3, &[1]);
+    let read = servers.query(3);
     servers.settle();
     servers.run_only(&[3], 100);
     assert_eq!(servers.outcomes[&write], Outcome::Refused(Refusal::Halted));
@@ -164,7 +166,10 @@ fn i12_without_a_majority_the_leader_records_a_dispute() {
 
 /// Like [`cluster`], but without trailing entries, so that a lagging follower needs a snapshot.
 fn cluster_without_tail(every: u64) -> Servers {
-    Servers::plain_with(3, move |config, limits| (config.tail_entries, limits.state_digest_every) = (0, Some(every)))
+    Servers::plain_with(3, move |config, limits| {
+        config.tail_entries = 0;
+        limits.state_digest_every = Some(every);
+    })
 }
 
 /// Submits commands while a follower is isolated, and then sends it a snapshot.

@@ -34,7 +34,8 @@ impl Application for Alarm {
     }
     fn advance(&mut self, time: LogTime) {
         assert!(time.now >= self.now, "log time never goes back");
-        (self.now, self.unix) = (time.now, time.unix);
+        self.now = time.now;
+        self.unix = time.unix;
         if self.deadline.is_some_and(|deadline| deadline <= time.now) {
             self.deadline = self.deadline.filter(|_| self.repeats);
             self.fired += 1;

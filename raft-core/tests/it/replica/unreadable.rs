@@ -13,7 +13,8 @@ use crate::support::sum::UNDECODABLE;
 /// Each server has counted to 3, in the entries 2 to 4. A snapshot is due after 900 bytes, and removes the whole log.
 fn cluster(size: u32) -> Servers {
     let mut servers = Servers::plain_with(size, |config, limits| {
-        (config.tail_entries, limits.snapshot_every_bytes) = (0, Some(900));
+        config.tail_entries = 0;
+        limits.snapshot_every_bytes = Some(900);
     });
     servers.increment(1, 3);
     servers.run_only(&[1], 5);
@@ -125,7 +126,8 @@ fn s11_a_snapshot_of_another_state_changes_neither_the_state_nor_the_log() {
     let mut servers = cluster(1);
     servers[1].machine().unwrap().snapshot_excess.set(1);
     servers[1].create_snapshot();
-    let (write, read) = (servers.submit(1, &[1]), servers.query(1));
+    let write = servers.submit(1, &[1]);
+    let read = servers.query(1);
     servers.run_only(&[1], 3);
     let status = servers[1].status();
     assert_eq!((status.fault, status.first_index), (None, LogIndex(1)));

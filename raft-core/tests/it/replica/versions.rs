@@ -211,7 +211,8 @@ fn v1_an_old_release_does_not_start_after_the_activation_and_names_the_version()
             servers[3].create_snapshot();
             servers.settle();
         }
-        let (index, storage) = (servers[3].status().last_index, servers.stop(3));
+        let index = servers[3].status().last_index;
+        let storage = servers.stop(3);
         let error = UnsupportedVersion { index, version: 2, supported: Versions::FIRST };
         assert!(error.to_string().contains("start a release that supports version 2"));
         assert_eq!(start_error(&mut servers, &storage, release(1, 1)), Some(error.into()));
@@ -246,8 +247,10 @@ fn v1_an_old_release_that_receives_the_activation_stops_and_keeps_its_files() {
 #[test]
 fn v1_a_release_may_drop_a_version_once_a_snapshot_covers_its_entries() {
     let mut servers = upgraded(&[]);
-    servers.configure =
-        Box::new(|config, limits| (config.tail_entries, limits.snapshot_every_bytes) = (0, Some(1 << 20)));
+    servers.configure = Box::new(|config, limits| {
+        config.tail_entries = 0;
+        limits.snapshot_every_bytes = Some(1 << 20);
+    });
     (1..=3).for_each(|id| servers.restart(id));
     let storage = servers[3].storage_mut().inner.clone().reopen();
     let error = start_error(&mut servers, &storage, release(2, 2));
@@ -263,8 +266,10 @@ fn v1_a_release_may_drop_a_version_once_a_snapshot_covers_its_entries() {
 #[test]
 fn v1_a_release_that_has_dropped_a_version_can_join_although_the_log_is_short() {
     let mut servers = upgraded(&[]);
-    servers.configure =
-        Box::new(|config, limits| (config.tail_entries, limits.snapshot_every_bytes) = (1000, Some(1 << 20)));
+    servers.configure = Box::new(|config, limits| {
+        config.tail_entries = 1000;
+        limits.snapshot_every_bytes = Some(1 << 20);
+    });
     (1..=3).for_each(|id| servers.restart(id));
     assert_eq!(servers.call(3, ACTIVATE), Outcome::Done);
     servers.run(10);

@@ -141,7 +141,8 @@ fn progress(interpreter: &Interpreter, expected: &str) -> Result<(bool, String),
     let [node, follower, words @ ..] = &words[..] else {
         return Err("expected a leader and a follower: progress 1 2 match=4".to_owned());
     };
-    let (follower, config) = (number::<u32>(follower)?, &interpreter.setup.config);
+    let follower = number::<u32>(follower)?;
+    let config = &interpreter.setup.config;
     let status = interpreter.cluster.node(interpreter.node(node)?).status();
     let progress = status.followers.iter().find(|(id, _)| id.0 == follower);
     let found = progress.map_or_else(|| "unknown".to_owned(), |(_, progress)| notation::progress(progress, config));
@@ -178,7 +179,8 @@ fn check_recovery(cluster: &mut Cluster) -> Result<(), String> {
             None => Ok(()),
         };
     }
-    let (states, reads) = (cluster.statuses(), cluster.observer.unanswered_reads());
+    let states = cluster.statuses();
+    let reads = cluster.observer.unanswered_reads();
     Err(format!("no recovery within ten election timeouts, {reads} reads without a result: {states:#?}"))
 }
 

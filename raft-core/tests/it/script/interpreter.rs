@@ -28,7 +28,8 @@ pub struct Interpreter {
 
 impl Interpreter {
     pub fn new(is_tracing: bool) -> Self {
-        let (setup, cluster) = (Setup::new(0, 0), Cluster::empty());
+        let setup = Setup::new(0, 0);
+        let cluster = Cluster::empty();
         Self { setup, cluster, is_tracing, last_status: Vec::new(), last_steps: Vec::new(), trace: Vec::new() }
     }
 
@@ -243,7 +244,8 @@ impl Interpreter {
         self.cluster.crash(node, surviving);
         let restarted = self.cluster.node(node);
         let status = restarted.status();
-        let (vote, log) = (trace::or_none(restarted.voted_for()), trace::terms(&status, &all_entries(restarted)));
+        let vote = trace::or_none(restarted.voted_for());
+        let log = trace::terms(&status, &all_entries(restarted));
         self.trace.push(format!("{node}: recovers t{} vote {vote} log {log}", status.term));
         self.last_status[node as usize - 1] = status;
     }

@@ -127,7 +127,8 @@ pub fn parse_body(text: &str) -> Result<Body, String> {
         }
         "RequestVote" => {
             let (last_log_index, last_log_term) = fields.position("last")?;
-            let (leadership_transfer, voter) = (fields.has("transfer"), fields.disk("voter-disk")?);
+            let leadership_transfer = fields.has("transfer");
+            let voter = fields.disk("voter-disk")?;
             Body::RequestVote(RequestVote { last_log_index, last_log_term, leadership_transfer, voter })
         }
         "RequestVoteResponse" => {
@@ -166,7 +167,8 @@ pub fn parse_body(text: &str) -> Result<Body, String> {
         "InstallSnapshot" => Body::InstallSnapshot(parse_chunk(rest)?.into()),
         "InstallSnapshotResponse" => {
             let last_included_index = fields.index()?;
-            let (offset, next_offset) = (fields.number("offset")?, fields.number("next")?);
+            let offset = fields.number("offset")?;
+            let next_offset = fields.number("next")?;
             let response = InstallSnapshotResponse { last_included_index, offset, next_offset };
             Body::InstallSnapshotResponse(incarnation, response)
         }
@@ -328,7 +330,9 @@ fn parse_entry(text: &str) -> Result<Entry, String> {
 
 /// `1,2,3, outgoing 1,2, learners 4`.
 fn parse_configuration(text: &str) -> Result<Configuration, String> {
-    let (mut voters, mut outgoing, mut learners) = (Vec::new(), Vec::new(), Vec::new());
+    let mut voters = Vec::new();
+    let mut outgoing = Vec::new();
+    let mut learners = Vec::new();
     for part in text.split(", ") {
         let (list, ids) = match part.split_once(' ') {
             Some(("outgoing", ids)) => (&mut outgoing, ids),

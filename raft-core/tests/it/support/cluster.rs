@@ -89,7 +89,8 @@ pub fn entries(terms: &[u64]) -> Vec<Entry> {
 /// A membership change without addresses.
 pub fn change(voters: &[u32], learners: &[u32], catch_up: bool) -> Event {
     let ids = |ids: &[u32]| ids.iter().copied().map(NodeId).collect();
-    let (voters, learners) = (ids(voters), ids(learners));
+    let voters = ids(voters);
+    let learners = ids(learners);
     Event::ChangeMembership(MembershipChange { voters, learners, catch_up, addresses: Vec::new() })
 }
 

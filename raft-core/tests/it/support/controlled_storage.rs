@@ -29,7 +29,9 @@ pub struct ControlledStorage {
 
 impl ControlledStorage {
     pub fn new(inner: MemStorage) -> Self {
-        let (free_bytes, steps, reported) = (u64::MAX, Vec::new(), WriteId(0));
+        let free_bytes = u64::MAX;
+        let steps = Vec::new();
+        let reported = WriteId(0);
         Self {
             inner,
             hangs: false,

@@ -175,7 +175,8 @@ impl Database for Table {
         if !self.has(DoesNotFlush) {
             let flushed = self.disk.committed();
             let mut disk = self.disk.lock();
-            (disk.flushed, disk.unflushed) = (flushed, Vec::new());
+            disk.flushed = flushed;
+            disk.unflushed = Vec::new();
         }
         Ok(())
     }
@@ -183,7 +184,8 @@ impl Database for Table {
     fn snapshot(&self) -> Result<impl FnOnce(&mut dyn Write) -> Result<(), Cause> + Send + 'static, Cause> {
         self.check_space()?;
         self.disk.lock().snapshots += 1;
-        let (frozen, live) = (self.disk.committed(), self.has(LiveSnapshot).then(|| self.disk.clone()));
+        let frozen = self.disk.committed();
+        let live = self.has(LiveSnapshot).then(|| self.disk.clone());
         Ok(move |out: &mut dyn Write| Ok(out.write_all(&encode(&live.map_or(frozen, |it| it.committed()).data)?)?))
     }
 

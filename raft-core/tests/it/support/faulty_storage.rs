@@ -113,7 +113,8 @@ pub struct FaultyHarness {
 impl FaultyStorage {
     fn open(fault: StorageFault, entry: StorageState) -> Self {
         let states = vec![entry];
-        let (before_crash, first_ever) = (None, Vec::new());
+        let before_crash = None;
+        let first_ever = Vec::new();
         Self { fault, states, durable: 0, before_crash, first_id: 0, fails: false, failure_reported: false, first_ever }
     }
 
@@ -143,7 +144,8 @@ impl FaultyStorage {
     }
 
     fn check(&mut self, write: &Write) -> Result<(), &'static str> {
-        let (last, last_term) = (self.last_index(), self.term(self.last_index()).unwrap());
+        let last = self.last_index();
+        let last_term = self.term(self.last_index()).unwrap();
         if write.id.0 != self.states.len() as u64 && !self.is(AcceptsAnyId) {
             return Err("unexpected write id");
         }
@@ -330,7 +332,8 @@ impl Storage for FaultyStorage {
         }
         self.entry(first)?;
         self.entry(last)?;
-        let (mut bytes, mut late) = (0_usize, self.is(StopsAnEntryLate));
+        let mut bytes = 0_usize;
+        let mut late = self.is(StopsAnEntryLate);
         let mut entries = Vec::new();
         for index in first.0..=last.0 {
             let mut entry = self.entry(LogIndex(index))?.0.clone();

@@ -33,7 +33,9 @@ pub fn send(from: u32, to: u32, term: u64, body: Body) -> Action {
 
 /// The request of a candidate whose last entry is (term, index).
 pub fn request_vote((term, index): (u64, u64)) -> Body {
-    let (last_log_term, last_log_index, voter) = (Term(term), LogIndex(index), Incarnation::UNKNOWN);
+    let last_log_term = Term(term);
+    let last_log_index = LogIndex(index);
+    let voter = Incarnation::UNKNOWN;
     Body::RequestVote(RequestVote { last_log_index, last_log_term, leadership_transfer: false, voter })
 }
 
@@ -72,7 +74,9 @@ pub fn accepted(match_index: u64) -> Body {
 
 /// The rejection of an append after `prev`, with the hint (term, index).
 pub fn rejected(prev: u64, (term, index): (u64, u64)) -> Body {
-    let (prev_log_index, hint_term, hint_index) = (LogIndex(prev), Term(term), LogIndex(index));
+    let prev_log_index = LogIndex(prev);
+    let hint_term = Term(term);
+    let hint_index = LogIndex(index);
     append_response(AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term })
 }
 

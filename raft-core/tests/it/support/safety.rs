@@ -170,7 +170,8 @@ impl Safety {
     /// leaves it.
     fn commits(&mut self, nodes: &[TestNode], chains: &[Vec<(Term, Digest)>]) {
         for (node, chain) in nodes.iter().zip(chains) {
-            let (commit, compacted) = (node.commit_index(), node.status().first_index.prev());
+            let commit = node.commit_index();
+            let compacted = node.status().first_index.prev();
             for (at, seen) in chain.iter().enumerate().take(commit.0 as usize).skip(compacted.0 as usize) {
                 let index = LogIndex(at as u64 + 1);
                 if let Some(first) = self.committed.get(&index) {

@@ -91,7 +91,8 @@ impl Servers {
     /// Three plain servers. Each creates a snapshot after 700 bytes, and keeps two trailing entries.
     pub fn compacting() -> Self {
         Self::plain_with(3, |config, limits| {
-            (config.tail_entries, config.max_chunk_bytes) = (2, 3);
+            config.tail_entries = 2;
+            config.max_chunk_bytes = 3;
             limits.snapshot_every_bytes = Some(700);
         })
     }

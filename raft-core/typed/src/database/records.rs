@@ -40,7 +40,9 @@ impl Head {
         sessions: &SessionTable,
         stored: &SessionRecords,
     ) -> Record {
-        let (position, limits, opened) = (Bytes::copy_from_slice(position), sessions.limits(), sessions.opened());
+        let position = Bytes::copy_from_slice(position);
+        let limits = sessions.limits();
+        let opened = sessions.opened();
         (0, codec::encode(&Self { format: FORMAT, position, command_digest, limits, opened, slots: stored.slots }))
     }
 }
@@ -78,7 +80,8 @@ pub(super) fn decode(records: Vec<Record>) -> Result<(Option<Head>, SessionTable
     let mut take = |key| records.remove(&key).ok_or_else(|| format!("the library's record {key} is missing"));
     let head = codec::decode::<Head>(&take(0)?).ok().filter(|head| head.format == FORMAT);
     let head = head.ok_or("the library's records have another format: start the release that wrote them")?;
-    let (mut by_id, mut free) = (BTreeMap::new(), Vec::new());
+    let mut by_id = BTreeMap::new();
+    let mut free = Vec::new();
     for slot in 1..=head.slots {
         let record = take(slot)?;
         match record.first_chunk() {
@@ -112,8 +115,8 @@ mod tests {
     #[test]
     fn c3_only_changed_slots_are_written_and_those_of_expired_sessions_are_reused() {
         let mut sessions = SessionTable::new(SessionLimits { sessions_max: 3, ..SessionLimits::default() });
-        let (mut stored, mut database) =
-            (SessionRecords::default(), BTreeMap::from([(4, b"from before a restore".to_vec())]));
+        let mut stored = SessionRecords::default();
+        let mut database = BTreeMap::from([(4, b"from before a restore".to_vec())]);
         let snapshot = |table: &SessionTable| table.prepend_to(FrozenState::stream(|_| Ok(()))).into_bytes().unwrap();
         for client in 1..10 {
             sessions.open(&at(2 * client), client, client);
@@ -125,7 +128,8 @@ mod tests {
 
             let (head, decoded, reloaded) = decode(database.clone().into_iter().collect()).unwrap();
             assert_eq!((snapshot(&decoded), u64::from(head.unwrap().slots)), (snapshot(&sessions), client.min(3)));
-            (sessions, stored) = (decoded, reloaded);
+            sessions = decoded;
+            stored = reloaded;
         }
         database.remove(&2);
         assert_eq!(decode(database.into_iter().collect()).unwrap_err(), "the library's record 2 is missing");

@@ -178,7 +178,8 @@ mod tests {
 
     #[test]
     fn n11_a_direct_command_has_no_client() {
-        let (request, operation) = (OperationId { client: 7, session: 1, number: 1 }, [7_u64; 9]);
+        let request = OperationId { client: 7, session: 1, number: 1 };
+        let operation = [7_u64; 9];
         let claimed = |command: SessionCommand<[u64; 9]>, client| {
             let mut bytes = command.encode();
             claim_session(&mut bytes, client, 5).then(|| SessionCommand::decode(&bytes).unwrap())

@@ -138,7 +138,8 @@ mod tests {
     #[test]
     fn i12_the_order_of_a_hash_map_or_hash_set_is_not_compared() {
         let reply = || (0..99_u8).map(|key| (key, (0..key).collect::<HashSet<_>>())).collect::<HashMap<_, _>>();
-        let (one, other) = (reply(), reply());
+        let one = reply();
+        let other = reply();
         assert_ne!(encode(&one), encode(&other));
         assert_eq!(hash(one), hash(other));
     }

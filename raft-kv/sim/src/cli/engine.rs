@@ -37,7 +37,9 @@ impl SimEngine {
 }
 
 fn empty_report(plan: RunPlan, failure: Option<Failure>) -> Report {
-    let (simulated, faults, trace) = (Time::ZERO, BTreeMap::new(), Vec::new());
+    let simulated = Time::ZERO;
+    let faults = BTreeMap::new();
+    let trace = Vec::new();
     Report { plan, simulated, faults, steps: 0, operations: 0, committed: 0, fingerprint: 0, failure, trace }
 }
 

@@ -168,7 +168,8 @@ fn summary(results: &[HuntedBug<'_>], interrupt: &Interrupt) -> String {
     times.sort_by(f64::total_cmp);
     let median = times.get(times.len() / 2).copied().unwrap_or_default();
     let most = times.last().copied().unwrap_or_default();
-    let (caught, all) = (results.len() - missed.len(), results.len());
+    let caught = results.len() - missed.len();
+    let all = results.len();
     let _ = writeln!(out, "hunt: caught {caught} of {all} bugs, median {median:.1} s, most {most:.1} s");
     out
 }

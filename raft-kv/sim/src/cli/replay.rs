@@ -63,7 +63,8 @@ pub(crate) fn replay(args: &ReplayArgs, engine: SimEngine, out: &mut impl io::Wr
             write!(out, "{}\n{}", file.display(), timeline(&report).from(Time(u64::MAX)))
         }
         None => {
-            let (from, until) = (args.from.unwrap_or(Time::ZERO), args.until.unwrap_or(Time(u64::MAX)));
+            let from = args.from.unwrap_or(Time::ZERO);
+            let until = args.until.unwrap_or(Time(u64::MAX));
             let timeline = timeline(&report).from(from).until(until).messages(args.messages).clients(args.clients);
             write!(out, "{timeline}")
         }

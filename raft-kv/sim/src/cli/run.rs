@@ -84,7 +84,9 @@ pub(crate) fn run(args: &RunArgs, engine: SimEngine, interrupt: &Interrupt) -> (
         }
         total.add(done);
         bar.set_position(total.seeds);
-        let (hours, rate, failures) = (total.hours(), total.rate(began.elapsed()), total.failures.len());
+        let hours = total.hours();
+        let rate = total.rate(began.elapsed());
+        let failures = total.failures.len();
         bar.set_message(format!("{hours:.2} simulated hours, {rate:.1} a minute, {failures} failures"));
     });
     bar.finish_and_clear();

@@ -53,8 +53,12 @@ impl RunTotals {
     }
 
     pub(crate) fn last_line(&self, took: Duration) -> String {
-        let (seeds, hours, seconds, rate) = (self.seeds, self.hours(), took.as_secs_f64(), self.rate(took));
-        let (faults, failures) = (self.faults.values().sum::<u64>(), self.failures.len());
+        let seeds = self.seeds;
+        let hours = self.hours();
+        let seconds = took.as_secs_f64();
+        let rate = self.rate(took);
+        let faults = self.faults.values().sum::<u64>();
+        let failures = self.failures.len();
         format!(
             "sim: {seeds} seeds, {hours:.2} simulated hours, {seconds:.1} s, {rate:.1} simulated hours/min, \
              {faults} faults, {failures} failures"

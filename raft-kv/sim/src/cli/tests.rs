@@ -148,7 +148,8 @@ fn a_failure_is_shrunk_saved_and_replayed() {
 #[test]
 fn a_replay_prints_events_writes_a_page_and_saves_the_plan() {
     let directory = tempfile::tempdir().unwrap();
-    let (page, plan) = (directory.path().join("page.html"), directory.path().join("plan.json"));
+    let page = directory.path().join("page.html");
+    let plan = directory.path().join("plan.json");
     let line = format!("raft-sim replay --seed 7 --html {} --save {} --from 1", page.display(), plan.display());
     let (failed, text) = replayed(&line);
     assert_eq!(failed, Ok(true));

@@ -24,8 +24,11 @@ pub(crate) fn work(work: &SeedRange, interrupt: &Interrupt, mut handle: impl FnM
     let ended = Arc::new(AtomicBool::new(false));
     let (sender, receiver) = channel();
     for _ in 0..work.threads {
-        let (work, next, ended) = (work.clone(), next.clone(), ended.clone());
-        let (sender, interrupt) = (sender.clone(), interrupt.clone());
+        let work = work.clone();
+        let next = next.clone();
+        let ended = ended.clone();
+        let sender = sender.clone();
+        let interrupt = interrupt.clone();
         std::thread::spawn(move || worker(&work, &next, &ended, &sender, &interrupt));
     }
     drop(sender);

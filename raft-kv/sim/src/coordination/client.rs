@@ -109,7 +109,8 @@ impl Coordinator {
     }
 
     pub(super) const fn begin_last(&mut self) {
-        (self.last, self.begin_at) = (Some(LastTask::Write), Time::ZERO);
+        self.last = Some(LastTask::Write);
+        self.begin_at = Time::ZERO;
     }
 
     pub(super) fn pending(&self) -> usize {
@@ -123,14 +124,17 @@ impl Coordinator {
 
 impl CoordinatorStep<'_, '_> {
     pub(super) fn continue_work(&mut self) {
-        let (now, is_finishing) = (self.io.now, self.shared.is_finishing);
+        let now = self.io.now;
+        let is_finishing = self.shared.is_finishing;
         for open in self.client.open.extract_if(.., |open| open.due <= now) {
             self.io.record(|| format!("{}: timed out", open.task.name()));
             self.client.server = next_server(self.client.server, self.io);
         }
         if let Some(lease) = self.client.lease.as_mut().filter(|lease| lease.renew_at <= now && !is_finishing) {
-            (lease.renew_at, lease.server) = (now + lease.renew_every, next_server(lease.server, self.io));
-            let (id, server) = (lease.id, lease.server);
+            lease.renew_at = now + lease.renew_every;
+            lease.server = next_server(lease.server, self.io);
+            let id = lease.id;
+            let server = lease.server;
             self.send_to(server, Task::Renew(id));
         }
         let may_begin = |client: &Coordinator| client.is_idle() && (!is_finishing || client.last.is_some());
@@ -172,7 +176,8 @@ impl CoordinatorStep<'_, '_> {
         };
         self.io.record(|| format!("{} to server {server}", task.name()));
         self.client.calls += 1;
-        let (number, sent) = (self.client.calls, self.io.now);
+        let number = self.client.calls;
+        let sent = self.io.now;
         let due = sent + between(self.io.rng, Time::millis(200), Time::secs(2));
         self.io.calls.push((server, number, call));
         self.client.open.push(OpenCall { number, task, sent, known_revision: self.shared.revision, due });

@@ -98,7 +98,8 @@ impl Draw<'_> {
             match self.rng.random_range(0..6) {
                 0 | 1 if depth > 0 => {
                     let conditions = (0..self.rng.random_range(1..=2)).map(|_| self.condition()).collect();
-                    let (then, otherwise) = (self.transaction(depth - 1), self.transaction(depth - 1));
+                    let then = self.transaction(depth - 1);
+                    let otherwise = self.transaction(depth - 1);
                     operations.extend(Operation::branch(conditions, then, otherwise));
                 }
                 2 => {

@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn an_expiry_before_the_latest_promise_is_found() {
-        let (mut promises, timer) = (Promises::default(), Timer::Lease(LeaseId(1)));
+        let mut promises = Promises::default();
+        let timer = Timer::Lease(LeaseId(1));
         [5, 3].into_iter().for_each(|until| promises.add(timer, secs(until)));
         [(7, 4), (6, 5), (9, 5)].into_iter().for_each(|(index, now)| promises.saw_entry(LogIndex(index), secs(now)));
         let is_in_time = [6, 7, 8, 10].map(|index| promises.check(&[(timer, LogIndex(index))]).is_ok());

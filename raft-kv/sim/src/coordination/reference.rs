@@ -110,7 +110,9 @@ impl ReferenceStore {
                 codec::decode::<Outcomes>(reply)
             ));
         };
-        let (records, events, mut expected) = (self.records.clone(), self.events.len(), Vec::new());
+        let records = self.records.clone();
+        let events = self.events.len();
+        let mut expected = Vec::new();
         let result = self.run(&operation, &records, &actual, &mut expected);
         let must_be_undone = result.is_err();
         if let Err(failed) = result {
@@ -257,7 +259,8 @@ impl ReferenceStore {
 
     /// Returns whether the key existed.
     fn set(&mut self, key: &Key, new: Option<(Value, Lifetime)>) -> bool {
-        let (revision, previous) = (self.revision + 1, self.records.remove(&key.canonical));
+        let revision = self.revision + 1;
+        let previous = self.records.remove(&key.canonical);
         let old = previous.as_ref();
         let (create_revision, version) = old.map_or((revision, 1), |it| (it.meta.create_revision, it.meta.version + 1));
         let meta = |lifetime| RecordMeta { create_revision, mod_revision: revision, version, lifetime };

@@ -74,12 +74,14 @@ impl CoordinatorStep<'_, '_> {
     }
 
     fn renewed(&mut self, open: &OpenCall, lease: &Lease) -> Result<(), String> {
-        let (Lease { id, ttl, .. }, now) = (*lease, self.io.now);
+        let Lease { id, ttl, .. } = *lease;
+        let now = self.io.now;
         let valid_until = self.shared.clock.at(open.sent) + ttl;
         self.shared.promises.add(Timer::Lease(id), valid_until);
         if !matches!(open.task, Task::Renew(_)) {
             let renew_every = Time::micros(u64::try_from(ttl.as_micros() / 4).unwrap_or(u64::MAX));
-            let (renew_at, server) = (now + renew_every, self.client.server);
+            let renew_at = now + renew_every;
+            let server = self.client.server;
             self.client.lease = Some(HeldLease { id, valid_until, token: None, renew_every, renew_at, server });
         }
         let Some(held) = self.client.lease.as_mut().filter(|held| held.id == id) else { return Ok(()) };
@@ -96,7 +98,8 @@ impl CoordinatorStep<'_, '_> {
             QueryReply::Events(page) => self.saw_revision(&open, page.revision, false)?,
             _ => {}
         }
-        let (store, known) = (&self.shared.store, open.known_revision);
+        let store = &self.shared.store;
+        let known = open.known_revision;
         match (open.task, reply) {
             (Task::ReadCounter, QueryReply::Range(page)) => return self.increment(&page),
             (Task::Range { whole, mut rest, mut page }, QueryReply::Range(slice)) => {
@@ -138,7 +141,8 @@ impl CoordinatorStep<'_, '_> {
     }
 
     fn saw_revision(&mut self, open: &OpenCall, revision: u64, is_change: bool) -> Result<(), String> {
-        let (least, most) = (open.known_revision + u64::from(is_change), self.shared.store.revision);
+        let least = open.known_revision + u64::from(is_change);
+        let most = self.shared.store.revision;
         self.shared.revision = self.shared.revision.max(revision);
         if (least..=most).contains(&revision) {
             return Ok(());

@@ -51,7 +51,10 @@ fn contract_2_writes_during_a_sync_wait_for_the_next_one() {
 
 #[test]
 fn contract_3_a_crash_keeps_durable_writes_and_any_part_of_the_others_in_order() {
-    let (mut lengths, mut torn, mut whole, mut renamed) = (BTreeSet::new(), 0, 0, 0);
+    let mut lengths = BTreeSet::new();
+    let mut torn = 0;
+    let mut whole = 0;
+    let mut renamed = 0;
     for seed in 0..2_000 {
         let mut disk = with_file("a", &[1; 1600]);
         disk.submit(write(1600, &[3; 1000])).unwrap();
@@ -75,7 +78,8 @@ fn contract_3_a_crash_keeps_durable_writes_and_any_part_of_the_others_in_order()
         assert_eq!(left[..1600], submitted[..1600], "seed {seed}");
         for start in (1536..left.len()).step_by(512) {
             let sector = start.max(1600)..(start + 512).min(left.len());
-            let (left, was) = (&left[sector.clone()], &submitted[sector]);
+            let left = &left[sector.clone()];
+            let was = &submitted[sector];
             let is_part = left.iter().zip(was).all(|(left, was)| left == was || *left == 0);
             assert!(is_part, "seed {seed}");
         }
@@ -194,10 +198,12 @@ fn reads_fail_until_the_fault_ends() {
 /// written again.
 #[test]
 fn d3_bytes_of_a_failed_sync_are_unreliable_until_they_are_written_again() {
-    let (mut looked_whole, mut went) = (0, 0);
+    let mut looked_whole = 0;
+    let mut went = 0;
     for seed in 0..200 {
         for rewrites in [true, false] {
-            let (mut rng, mut disk) = (rng(seed, "doubtful"), with_file("a", &[1; 600]));
+            let mut rng = rng(seed, "doubtful");
+            let mut disk = with_file("a", &[1; 600]);
             disk.submit(write(600, &[2; 2000])).unwrap();
             disk.fail(io("sync"));
             sync(&disk);
@@ -300,7 +306,8 @@ fn a_frame_covers_bytes_after_a_restart_if_it_survived() {
 
 #[test]
 fn rot_flips_one_to_eight_bits_close_together_or_anywhere() {
-    let (mut counts, mut near) = (BTreeSet::new(), 0);
+    let mut counts = BTreeSet::new();
+    let mut near = 0;
     for seed in 0..400 {
         let mut disk = with_file(ONE, &[1; 10_000]);
         disk.submit(frame(ONE, 10_000, b"x")).unwrap();
@@ -319,7 +326,9 @@ fn rot_flips_one_to_eight_bits_close_together_or_anywhere() {
 #[test]
 fn equal_seeds_give_equal_bytes() {
     let run = |seed| {
-        let (mut rng, mut disk, mut end) = (rng(seed, "disk"), with_file("a", &[7; 300]), 300);
+        let mut rng = rng(seed, "disk");
+        let mut disk = with_file("a", &[7; 300]);
+        let mut end = 300;
         for number in 0..20_u8 {
             let bytes = vec![number + 1; 200 + 31 * usize::from(number)];
             disk.submit(write(end, &bytes)).unwrap();

@@ -56,7 +56,8 @@ impl AppliedWrites {
                 return Ok(());
             }
             let copy = |at, server, reply| format!("at {} by server {server}: {}", describe(at), describe_reply(reply));
-            let (first, second) = (copy(first.position, first.server, &first.reply), copy(position, server, reply));
+            let first = copy(first.position, first.server, &first.reply);
+            let second = copy(position, server, reply);
             return Err(format!("{request} was applied {first}; and {second}"));
         }
         let Ok(KvReply::Done { height, .. }) = KvReply::decode(reply) else {

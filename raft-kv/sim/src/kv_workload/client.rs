@@ -208,7 +208,8 @@ impl ClientStep<'_, '_> {
             _ => self.client.leader,
         };
         let is_last = self.client.last.is_some() && !matches!(task, ClientTask::OpenSession { .. });
-        let (name, now) = (self.client.begun, self.io.now);
+        let name = self.client.begun;
+        let now = self.io.now;
         self.send(PendingOperation { name, task, begun: now, attempt: 0, due: now, server, is_last }, server);
     }
 
@@ -357,7 +358,8 @@ impl ClientStep<'_, '_> {
     }
 
     fn schedule_next(&mut self) {
-        let (Self { client, io, .. }, least) = (self, Time::millis(1));
+        let Self { client, io, .. } = self;
+        let least = Time::millis(1);
         client.begin_at = io.now + if client.last.is_some() { least } else { exponential(io.rng, least, io.think) };
     }
 }

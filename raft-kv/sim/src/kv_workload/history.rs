@@ -38,9 +38,11 @@ impl KvHistory {
             Ok(QueryReply::Range(page)) if page.next_slice.is_none() => page.records,
             _ => return Err(String::from("the recovered state cannot be read in one page")),
         };
-        (self.keys, self.recovered) = (BTreeMap::new(), Some(now));
+        self.keys = BTreeMap::new();
+        self.recovered = Some(now);
         for KeyRecord { key, value, .. } in records {
-            let (invocation, returned) = (Invocation { client: 0, at: Time::ZERO }, (Time::ZERO, KvOutput::Success));
+            let invocation = Invocation { client: 0, at: Time::ZERO };
+            let returned = (Time::ZERO, KvOutput::Success);
             self.add(invocation, key.canonical, KvInput::Put(name(&value)), Some(returned));
         }
         Ok(())

@@ -164,7 +164,8 @@ impl LogRun {
     }
 
     fn append(&mut self, payloads: &[usize]) -> Result<WriteId, StorageError> {
-        let (last, term) = (self.log.last_index(), self.term());
+        let last = self.log.last_index();
+        let term = self.term();
         let entry = |(at, len): (u64, &usize)| Entry {
             index: LogIndex(last.0 + at),
             term,
@@ -185,7 +186,8 @@ impl LogRun {
     }
 
     fn snapshot(&mut self, rng: &mut Rng) {
-        let (first, last) = (self.log.snapshot_meta().unwrap().last_included_index.next(), self.log.last_index());
+        let first = self.log.snapshot_meta().unwrap().last_included_index.next();
+        let last = self.log.last_index();
         if first > last {
             return;
         }
@@ -208,7 +210,8 @@ impl LogRun {
     }
 
     fn random_write(&mut self, rng: &mut Rng) {
-        let (snapshot, last) = (self.log.snapshot_meta().unwrap().last_included_index.0, self.log.last_index().0);
+        let snapshot = self.log.snapshot_meta().unwrap().last_included_index.0;
+        let last = self.log.last_index().0;
         match rng.random_range(0..20) {
             0..4 => drop(self.vote(rng.random_range(1..3)).unwrap()),
             4..6 if last > snapshot => {
@@ -271,10 +274,13 @@ const FIRST: &str = "segment-0000000000000001";
 
 #[test]
 fn d2_random_damage_is_always_found() {
-    let (mut rotten, mut crashed_first, mut of_snapshots) = (0, 0, 0);
+    let mut rotten = 0;
+    let mut crashed_first = 0;
+    let mut of_snapshots = 0;
     let seeds = 3_000 / raft_suite::stride() as u64;
     for seed in 0..seeds {
-        let (mut rng, run) = (rng(seed, "rot"), LogRun::new(if seed % 2 == 0 { SHORT } else { LONG }));
+        let mut rng = rng(seed, "rot");
+        let run = LogRun::new(if seed % 2 == 0 { SHORT } else { LONG });
         let (disk, ..) = run.random_steps(rng.random_range(5..60), 30, &mut rng).end();
         let crashes_first = chance(&mut rng, 500);
         if crashes_first {
@@ -308,7 +314,8 @@ fn d2_random_damage_is_always_found() {
 fn d15_a_bad_sector_in_a_sealed_log_is_always_found() {
     let mut found = BTreeSet::new();
     for seed in (0..1_000).step_by(raft_suite::stride()) {
-        let (mut rng, run) = (rng(seed, "sector"), LogRun::new(if seed % 2 == 0 { SHORT } else { LONG }));
+        let mut rng = rng(seed, "sector");
+        let run = LogRun::new(if seed % 2 == 0 { SHORT } else { LONG });
         let (disk, held, reported) = run.random_steps(rng.random_range(5..60), 30, &mut rng).end();
         let Some(file) = disk.damage_sector(&mut rng) else { continue };
         disk.crash(&mut rng);
@@ -373,7 +380,8 @@ fn d2_damage_in_the_middle_is_not_mistaken_for_the_end_of_the_log() {
     let run = LogRun::with(&[10, 200, 30]);
     let (disk, held, _) = run.end();
     let bytes = disk.contents().remove(FIRST).unwrap();
-    let (mut found, mut cut) = (0, 0);
+    let mut found = 0;
+    let mut cut = 0;
     let end = used(&bytes);
     for at in 0..end {
         let mut bytes = bytes.clone();
@@ -393,7 +401,8 @@ fn d2_damage_in_the_middle_is_not_mistaken_for_the_end_of_the_log() {
 #[test]
 fn d3_a_failed_sync_is_final_until_the_log_is_opened_again() {
     for seed in (0..300).step_by(raft_suite::stride()) {
-        let (mut rng, mut run) = (rng(seed, "d3"), LogRun::with(&[10, 20]));
+        let mut rng = rng(seed, "d3");
+        let mut run = LogRun::with(&[10, 20]);
         let failed = run.append(&[900, 900]).unwrap();
         run.disk.fail(io());
         let _ = run.disk.begin_sync();

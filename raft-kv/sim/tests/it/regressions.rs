@@ -18,7 +18,8 @@ fn plans_that_once_failed_pass() {
         let text = fs::read_to_string(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
         let plan: RunPlan = serde_json::from_str(&text).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
         if let Some(failure) = run_plan(plan, false).failure {
-            let (name, command) = (file.display(), "cargo run --release -p raft-sim -- replay --plan");
+            let name = file.display();
+            let command = "cargo run --release -p raft-sim -- replay --plan";
             let _ = writeln!(broken, "{name} fails again: {failure}\n  to replay it: {command} {name}");
         }
     }
@@ -40,7 +41,8 @@ fn plans() -> Vec<PathBuf> {
 fn equal_plans_give_equal_runs() {
     for seed in [1, 2, 4, 9].into_iter().step_by(raft_suite::stride()) {
         let plan = short(seed);
-        let (first, second) = (run_plan(plan.clone(), true), run_plan(plan, false));
+        let first = run_plan(plan.clone(), true);
+        let second = run_plan(plan, false);
         assert_eq!(first.fingerprint, second.fingerprint, "seed {seed}: recording a trace changes the run");
         assert_eq!(
             (first.steps, first.operations, first.committed),

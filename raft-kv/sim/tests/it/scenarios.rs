@@ -32,7 +32,9 @@ fn world(voters: u32) -> RunPlan {
 /// A server that was isolated needs a snapshot.
 fn compacting(mut plan: RunPlan) -> RunPlan {
     let limits = &mut plan.shape.limits;
-    (limits.snapshot_every_bytes, limits.tail_entries, limits.max_chunk_bytes) = (Some(2_000), 0, 64);
+    limits.snapshot_every_bytes = Some(2_000);
+    limits.tail_entries = 0;
+    limits.max_chunk_bytes = 64;
     plan
 }
 

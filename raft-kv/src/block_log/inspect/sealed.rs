@@ -21,7 +21,8 @@ impl<P: FnMut(u64, u64)> SegmentWalk<'_, P> {
     /// Also after damage, the seal shows everything that the server had promised at its position.
     pub(super) fn apply_seal(&mut self, segment: u64, at: u64) {
         if let Some(LogEnd { hard_state, last, .. }) = self.sealed_in(segment).filter(|end| end.position == at) {
-            (self.hard_state, self.last) = (Some(hard_state), Some(last));
+            self.hard_state = Some(hard_state);
+            self.last = Some(last);
             self.map.truncate(last.height.next());
         }
     }

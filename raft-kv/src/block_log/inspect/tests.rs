@@ -41,8 +41,13 @@ fn an_intact_directory_has_no_findings_and_is_not_changed() {
     let written = written(true);
     let all_files = || [files_in(written.path()), files_in(&written.join(ARCHIVE))];
     let before = all_files();
-    let (mut read, mut total) = (0, 0);
-    let found = Inspection::of(written.path(), |done, of| (read, total) = (done, of)).unwrap();
+    let mut read = 0;
+    let mut total = 0;
+    let found = Inspection::of(written.path(), |done, of| {
+        read = done;
+        total = of;
+    })
+    .unwrap();
     assert_eq!((found.findings(), found.is_intact()), (&[][..], true));
     let counts = found.counts();
     assert!(counts.segments > 1 && counts.archived > 1 && counts.snapshots == 1, "{counts:?}");
@@ -98,7 +103,8 @@ fn inspection_and_opening_agree_on_every_changed_byte() {
     for (name, bytes) in dir.files().iter().filter(|(name, _)| *name != "spare") {
         for at in (0..bytes.len()).step_by(5) {
             dir.flip(name, at, 0x10);
-            let (inspected, opened) = (inspect(&dir), open(MemDisk::from_files(dir.files()), OPTIONS));
+            let inspected = inspect(&dir);
+            let opened = open(MemDisk::from_files(dir.files()), OPTIONS);
             let place = format!("{name} at byte {at}: {:?}", inspected.findings());
             if inspected.is_intact() {
                 assert!(opened.is_ok(), "{place} {opened:?}");
@@ -119,7 +125,8 @@ fn one_inspection_finds_all_damage() {
     written.flip(&archived, 400, 1);
     let live = inspect(&written).counts();
     let first_live = live.archived + 1;
-    let (bad, snapshot) = (segment_name(first_live + 1), "snapshot-0000000000000009");
+    let bad = segment_name(first_live + 1);
+    let snapshot = "snapshot-0000000000000009";
     written.flip(&bad, 40, 1);
     written.flip(snapshot, written.read(snapshot).len() - 50, 1);
     let found = inspect(&written);

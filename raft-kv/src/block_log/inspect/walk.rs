@@ -231,7 +231,8 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         let is_equal = self.replay.as_ref().map(|(_, replay)| replay.checkpoint() == checkpoint);
         self.installed.clone_from(&checkpoint.snapshot);
         self.last = Some(checkpoint.last);
-        (self.incarnation, self.hard_state) = (Some(checkpoint.incarnation), Some(checkpoint.hard_state));
+        self.incarnation = Some(checkpoint.incarnation);
+        self.hard_state = Some(checkpoint.hard_state);
         match &mut self.replay {
             Some((segments, _)) if is_equal == Some(true) => return segments.push(segment),
             Some(_) => {
@@ -280,7 +281,8 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         segment: Segment,
         at: u64,
     ) -> Result<Option<u64>, StorageError> {
-        let (file, start) = (segment.name(), segment.start);
+        let file = segment.name();
+        let start = segment.start;
         let byte = Some(segment.offset(at));
         let is_sealed = self.sealed_in(segment.number).is_some_and(|end| at < end.position);
         if context.is_last && !is_sealed {
@@ -371,7 +373,10 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
     }
 
     pub(super) fn lose_replay(&mut self) {
-        (self.replay, self.last, self.expected_start, self.hard_state) = (None, None, None, None);
+        self.replay = None;
+        self.last = None;
+        self.expected_start = None;
+        self.hard_state = None;
     }
 
     fn check_end(&mut self) {
@@ -396,7 +401,8 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             _ => return,
         };
         if !is_told {
-            let (severity, file) = (FindingSeverity::Damage, self.disk.place());
+            let severity = FindingSeverity::Damage;
+            let file = self.disk.place();
             self.findings.push(Finding { severity, file, byte: None, what, is_archived: false });
         }
     }

@@ -46,7 +46,8 @@ impl LogRewrite {
             FileOperation::Create { file: REPAIRING },
             FileOperation::Write { file: REPAIRING, offset: 0, bytes: &bytes },
         ])?;
-        let (sound, written) = (checkpoint.last, bytes.len() as u64);
+        let sound = checkpoint.last;
+        let written = bytes.len() as u64;
         let mut rewrite = Self {
             inspection: found,
             number,
@@ -104,14 +105,16 @@ impl LogRewrite {
             let bytes = zeros.get(..len).unwrap_or(&zeros);
             disk.settle(&[FileOperation::Write { file: REPAIRING, offset, bytes }])?;
         }
-        (self.last_added, self.written_len) = (self.verified, self.verified_len);
+        self.last_added = self.verified;
+        self.written_len = self.verified_len;
         Ok(())
     }
 
     /// The seal of the complete new log.
     pub(super) fn seal(&self) -> Seal {
         let Checkpoint { incarnation, ref genesis, hard_state, .. } = self.checkpoint;
-        let (segment, segment_start) = (self.number, self.start);
+        let segment = self.number;
+        let segment_start = self.start;
         let end = LogEnd { segment, segment_start, position: self.end(), hard_state, last: self.last };
         let commit_index = self.inspection.salvage.seal.map_or(LogIndex(0), |seal| seal.commit_index);
         Seal { end, commit_index, incarnation, genesis_hash: genesis.block().hash }

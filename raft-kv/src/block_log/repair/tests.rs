@@ -74,7 +74,9 @@ fn complete(mut repair: Repair, entries: &[Entry]) -> usize {
 #[test]
 fn d2_a_damaged_log_is_repaired_from_peers_or_reset() {
     let (whole, held, entries) = written();
-    let (mut repaired, mut fetched, mut resets) = (0, 0, 0);
+    let mut repaired = 0;
+    let mut fetched = 0;
+    let mut resets = 0;
     for (file, bytes) in whole.files() {
         for at in (0..used_len(&bytes)).step_by(61) {
             let dir = whole.copy();

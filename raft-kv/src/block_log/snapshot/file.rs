@@ -74,7 +74,8 @@ pub(crate) fn encode_end(chunks: &[StoredChunk], out: &mut Vec<u8>) {
         out.extend(u32::try_from(chunk.len).unwrap_or(u32::MAX).to_le_bytes());
         out.extend(chunk.crc.to_le_bytes());
     }
-    let (table_crc, trailer_at) = (crc32c(out.get(begin..).unwrap_or_default()), out.len());
+    let table_crc = crc32c(out.get(begin..).unwrap_or_default());
+    let trailer_at = out.len();
     out.extend(chunks.last().map_or(0, StoredChunk::end).to_le_bytes());
     out.extend(u32::try_from(chunks.len()).unwrap_or(u32::MAX).to_le_bytes());
     out.extend(table_crc.to_le_bytes());

@@ -16,7 +16,8 @@ fn append(log: &mut Log, payloads: &[Payload]) {
 fn filled() -> Log {
     let mut log = create(LONG);
     let members = Payload::Configuration(Configuration::new([NodeId(7)]).to_bytes().into());
-    let (noop, later) = (Payload::Noop, Payload::Configuration(servers().to_bytes().into()));
+    let noop = Payload::Noop;
+    let later = Payload::Configuration(servers().to_bytes().into());
     append(&mut log, &[noop.clone(), members, noop.clone(), later, noop]);
     let meta = describe(&log, 3);
     for part in [chunk(&meta, 0, b"the first", false), chunk(&meta, 9, b"the second", true)] {
@@ -79,7 +80,8 @@ fn the_chain_continues_from_the_hash_of_the_snapshot() {
 #[test]
 fn membership_blocks_are_read_from_memory() {
     let mut log = filled();
-    let (first, later) = ((LogIndex(2), Configuration::new([NodeId(7)])), (LogIndex(4), servers()));
+    let first = (LogIndex(2), Configuration::new([NodeId(7)]));
+    let later = (LogIndex(4), servers());
     let asked = |log: &mut Log| {
         log.disk_mut().fail_reads(true);
         let answer = log.configurations();
@@ -99,7 +101,8 @@ fn membership_blocks_are_read_from_memory() {
 #[test]
 fn s3_an_uninstalled_snapshot_is_gone_after_a_restart() {
     let mut log = open(filled().into_disk(), LONG).unwrap();
-    let (index, snapshot) = (LogIndex(3), describe(&log, 3));
+    let index = LogIndex(3);
+    let snapshot = describe(&log, 3);
     assert_eq!(log.snapshot_chunk(index, 0, 9), Err(StorageError::NoSnapshot { index, offset: 0 }));
     let refused = |answer| matches!(answer, Err(StorageError::OutOfOrder { .. }));
     assert!(refused(write(&mut log, install(3, None))));

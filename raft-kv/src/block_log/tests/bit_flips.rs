@@ -40,7 +40,8 @@ struct FlipCounts {
 
 impl TestDirectory {
     fn after(mut log: Log, steps: &[LogOperation]) -> Self {
-        let (mut writer, mut before_last) = (WriterModel::of(read(&log)), None);
+        let mut writer = WriterModel::of(read(&log));
+        let mut before_last = None;
         for step in steps {
             before_last = Some((writer.model.clone(), log.segments.last().name(), end(&log)));
             for op in writes(&log, step) {

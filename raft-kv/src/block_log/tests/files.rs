@@ -159,7 +159,8 @@ fn an_incomplete_or_damaged_archive_returns_errors() {
     assert!(archived.len() > 10);
     contents.extend(archived.iter().map(|name| (name.clone(), log.disk().bytes(name).to_vec())));
     for name in archived {
-        let (mut without, mut changed) = (contents.clone(), contents.clone());
+        let mut without = contents.clone();
+        let mut changed = contents.clone();
         without.remove(&name);
         changed.get_mut(&name).unwrap()[100] ^= 1;
         for (contents, is_gone) in [(without, true), (changed, false)] {

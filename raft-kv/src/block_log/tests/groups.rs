@@ -33,7 +33,8 @@ fn append_bytes(log: &mut Log<TracedDisk>, bytes: usize) {
 #[test]
 fn n3_the_directory_of_another_group_is_refused_even_if_its_log_is_empty() {
     let dir = tempfile::tempdir().unwrap();
-    let (host, misplaced) = (HostDirectory::open(dir.path()).unwrap(), dir.path().join("groups/2"));
+    let host = HostDirectory::open(dir.path()).unwrap();
+    let misplaced = dir.path().join("groups/2");
     close(open_group(&host, 1).unwrap());
     std::fs::rename(dir.path().join("groups/1"), &misplaced).unwrap();
     let before = files_in(&misplaced);

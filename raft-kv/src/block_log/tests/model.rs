@@ -24,7 +24,8 @@ impl LogModel {
         let block_at = |height| -> Result<_, StorageError> {
             Ok(BlockRef { height, term: log.term(height)?, hash: log.digest(height)?.unwrap() })
         };
-        let (before, snapshot) = (block_at(log.first_index().prev())?, log.snapshot_meta()?);
+        let before = block_at(log.first_index().prev())?;
+        let snapshot = log.snapshot_meta()?;
         let index = snapshot.last_included_index;
         let state = if index.0 > 0 { log.snapshot_chunk(index, 0, usize::MAX)?.to_vec() } else { Vec::new() };
         for (offset, part) in (0..).step_by(333).zip(state.chunks(333)) {
@@ -67,7 +68,8 @@ impl LogModel {
 
 /// Like [`LogModel::read`], and also checks the other ways to read blocks.
 pub(crate) fn read(log: &Log<impl Disk>) -> LogModel {
-    let (model, last) = (LogModel::read(log).unwrap(), log.last_index());
+    let model = LogModel::read(log).unwrap();
+    let last = log.last_index();
     let blocks: Vec<_> = log.blocks(log.first_index()).map(Result::unwrap).collect();
     assert_eq!((blocks.len(), log.blocks(LogIndex(0)).next()), (model.blocks.len(), Some(Ok(genesis().block()))));
     if log.first_index() == LogIndex(1) {
@@ -147,7 +149,8 @@ pub(super) fn appends(lens: &[usize]) -> Vec<LogOperation> {
 }
 
 pub(super) fn writes(log: &impl Storage, step: &LogOperation) -> Vec<WriteOp> {
-    let (last, snapshot) = (log.last_index().0, log.snapshot_meta().unwrap().last_included_index.0);
+    let last = log.last_index().0;
+    let snapshot = log.snapshot_meta().unwrap().last_included_index.0;
     let mut term = log.term(LogIndex(last)).unwrap().0;
     match *step {
         LogOperation::Append(ref blocks) => {

@@ -19,7 +19,8 @@ const IN_FLIGHT: u64 = 8;
 
 /// The contents determine the next write, so the parent can compute the writes of a child.
 fn next_op(model: &LogModel) -> WriteOp {
-    let (term, last) = (model.hard_state.current_term.0, model.last());
+    let term = model.hard_state.current_term.0;
+    let last = model.last();
     if term % 3 == 2 && last.height.0 > 0 && last.height.0.is_multiple_of(2) {
         return WriteOp::Truncate(last.height);
     }

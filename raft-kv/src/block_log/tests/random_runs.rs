@@ -62,7 +62,8 @@ fn run_operations(steps: Vec<Step>, options: LogOptions) -> Result<(), TestCaseE
                 let again = log.disk().crash(0, |_, _| false);
                 prop_assert_eq!(&read(&open(again, options).unwrap()), &found);
                 decided.retain(|height, _| *height <= found.snapshot.last_included_index);
-                (writer, states) = (WriterModel::of(found.clone()), vec![found]);
+                writer = WriterModel::of(found.clone());
+                states = vec![found];
             }
             Step::Write(step) => {
                 for op in writes(&log, &step) {
@@ -92,7 +93,8 @@ fn run_operations(steps: Vec<Step>, options: LogOptions) -> Result<(), TestCaseE
 /// The archive has all blocks that snapshots covered, except those that this server never received.
 fn check_archive(log: &mut Log, decided: &BTreeMap<LogIndex, Digest>) -> Result<(), TestCaseError> {
     while log.continue_search() {}
-    let (first, mut is_whole) = (log.first_index(), true);
+    let first = log.first_index();
+    let mut is_whole = true;
     for height in (1..first.0).map(LogIndex) {
         match log.hash(height) {
             Ok(hash) => {

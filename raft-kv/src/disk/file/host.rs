@@ -170,7 +170,8 @@ impl HostDirectory {
     pub fn delete(self: &Arc<Self>, group: GroupId) -> Result<(), DiskError> {
         let _group_lock = self.lock_group(group)?;
         self.finish_delete(group)?;
-        let (from, to) = (below(&self.root, GROUPS, group), below(&self.root, DELETED, group));
+        let from = below(&self.root, GROUPS, group);
+        let to = below(&self.root, DELETED, group);
         // The root cannot be renamed. For group 0, a directory that is not empty takes its place.
         create_dir(&if group == GroupId(0) { from.join(DELETING) } else { from.clone() })?;
         create_dir(parent(&to))?;

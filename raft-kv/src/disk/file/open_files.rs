@@ -85,7 +85,8 @@ impl OpenFiles {
         self.known.retain(|_, replaced| replaced.path != to);
         self.open.retain(|open| self.known.contains_key(&open.number));
         for known in self.known.values_mut().filter(|known| known.path == from) {
-            (known.path, known.next_path) = (to.into(), None);
+            known.path = to.into();
+            known.next_path = None;
         }
     }
 }

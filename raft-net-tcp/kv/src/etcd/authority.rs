@@ -60,7 +60,8 @@ mod tests {
         let stream =
             |name| [vec![0; 24], frame(4, AUTHORITY), frame(HEADERS, name), frame(HEADERS, AUTHORITY)].concat();
         for split in [0, 18, 24, 35, 39, 54] {
-            let (mut repair, mut bytes) = (AuthorityRepair::new(true), stream(AUTHORITY));
+            let mut repair = AuthorityRepair::new(true);
+            let mut bytes = stream(AUTHORITY);
             let (first, second) = bytes.split_at_mut(split);
             [first, second].into_iter().for_each(|part| repair.apply(part));
             assert_eq!(bytes, stream(USER_AGENT), "{split}");

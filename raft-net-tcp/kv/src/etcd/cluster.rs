@@ -44,7 +44,8 @@ struct MemberUrls {
 
 impl Handler {
     pub(super) async fn member_list(&self, (): ()) -> Result<MemberListResponse, Status> {
-        let (cluster, (status, revision)) = (&self.server.cluster, self.own_status().await?);
+        let cluster = &self.server.cluster;
+        let (status, revision) = self.own_status().await?;
         let urls = cluster.urls_of(&status.members).await;
         let scheme = if cluster.peers.tls.is_some() { "https" } else { "http" };
         let member = |MemberStatus { id, role, address }: &MemberStatus| Member {
@@ -86,7 +87,8 @@ impl Handler {
 
 impl ClusterView {
     pub(super) fn start(inbox: &Inbox, urls: Vec<String>, peers: ClientOptions) -> Self {
-        let (id, (sender, is_leaderless)) = (inbox.options().id, watch::channel(false));
+        let id = inbox.options().id;
+        let (sender, is_leaderless) = watch::channel(false);
         spawn_local(follow_leader(inbox.status(), inbox.options().election_timeout * LEADERLESS_TIMEOUTS, sender));
         let urls = Mutex::new(MemberUrls { by_member: [(id, urls)].into(), asked: None });
         Self {

@@ -104,7 +104,8 @@ pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
 
 /// An empty line ends the head of HTTP/1.1, and also the first part of the preface of HTTP/2.
 async fn read_head(socket: &mut AcceptedSocket) -> Option<Bytes> {
-    let (mut head, mut searched) = (Vec::with_capacity(512), 0);
+    let mut head = Vec::with_capacity(512);
+    let mut searched = 0;
     while !head.get(searched..)?.windows(4).any(|bytes| bytes == b"\r\n\r\n") {
         searched = head.len().saturating_sub(3);
         let room = HEAD_BYTES_MAX.saturating_sub(head.len());
@@ -157,7 +158,8 @@ impl Connection {
 
     /// Ends when the client has stopped reading large responses. A slow watcher has only a small one, so it stays connected.
     async fn stalled(&self) {
-        let (limits, mut was_full) = (&self.server.limits, false);
+        let limits = &self.server.limits;
+        let mut was_full = false;
         loop {
             sleep(limits.client_stall_max).await;
             let is_full = self.unsent_bytes.get() > limits.client_queue_bytes_max;

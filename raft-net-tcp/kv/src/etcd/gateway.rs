@@ -96,7 +96,8 @@ async fn probe(connection: &Connection, uri: &Uri) -> Option<MonitorResponse> {
 }
 
 async fn handle(request: Request<Incoming>, output: JsonOutput) {
-    let ((head, body), connection) = (request.into_parts(), output.connection.clone());
+    let (head, body) = request.into_parts();
+    let connection = output.connection.clone();
     let options = CallOptions::new(&head.headers, const { HeaderName::from_static("grpc-metadata-hasleader") });
     let handler = connection.handler(&head.headers);
     let route = Route::of_json_path(head.uri.path()).filter(|_| head.method == Method::POST);
@@ -127,7 +128,8 @@ pub(super) fn line_of_stream<A: Wire>(message: &A, out: &mut Vec<u8>) {
 
 impl JsonInput {
     async fn read(connection: &Rc<Connection>, mut body: Incoming) -> Result<Self, Status> {
-        let (memory, mut all) = (reserve_call(connection)?, Vec::new());
+        let memory = reserve_call(connection)?;
+        let mut all = Vec::new();
         let stall_max = connection.server.limits.client_stall_max;
         let incomplete = || Status::invalid_argument("the request is incomplete");
         let mut fields = 0;
@@ -171,7 +173,9 @@ impl JsonOutput {
     }
 
     pub(super) async fn fail(self, error: &Status) {
-        let (status, code, text) = (http_status(error.code()), error.code() as i32, error.message());
+        let status = http_status(error.code());
+        let code = error.code() as i32;
+        let text = error.message();
         let body = if self.is_stream {
             let name = status.canonical_reason();
             json!({"error": {"grpc_code": code, "http_code": status.as_u16(), "message": text, "http_status": name}})

@@ -60,7 +60,8 @@ impl Handler {
         mut query: RangeQuery,
         mut consistency: Consistency,
     ) -> Result<RangePage, Status> {
-        let (mut all, is_sorted) = (RangePage::default(), query.sort_by != SortBy::Key || query.is_descending);
+        let mut all = RangePage::default();
+        let is_sorted = query.sort_by != SortBy::Key || query.is_descending;
         let mut all_bytes = 0;
         // The query, and its copy for a slice.
         let bounds = self.memory.connection.reservation();
@@ -97,7 +98,9 @@ impl Handler {
     }
 
     pub(super) async fn convert_range(&self, request: &RangeRequest, page: RangePage) -> Result<RangeResponse, Status> {
-        let (header, keys_only, count_only) = (self.header(page.revision), request.keys_only, request.count_only);
+        let header = self.header(page.revision);
+        let keys_only = request.keys_only;
+        let count_only = request.count_only;
         let is_large = page.records.len() > RECORDS_IN_PLACE_MAX;
         on_other_thread_if(is_large, move || range_response(header, page, keys_only, count_only)).await
     }

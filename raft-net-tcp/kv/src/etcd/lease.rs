@@ -62,7 +62,8 @@ impl Handler {
     pub(super) async fn leases(&self, (): ()) -> Result<LeaseLeasesResponse, Status> {
         let store = &self.store;
         let header = self.header(store.status(Consistency::Linearizable).await?.revision);
-        let (mut leases, mut after) = (Vec::new(), LeaseId(0));
+        let mut leases = Vec::new();
+        let mut after = LeaseId(0);
         loop {
             let QueryReply::Leases(page) = store.query(&KvQuery::Leases { after }, Consistency::Local).await? else {
                 return Err(unexpected_reply().into());

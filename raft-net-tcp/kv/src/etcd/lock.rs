@@ -97,7 +97,8 @@ impl Handler {
         let start = store.status(Consistency::Linearizable).await?.revision;
         let from = start.saturating_add(1).into();
         let (mut watcher, _) = store.watch(keys.clone(), Some(from), EventDetail::Keys, EventFilter::default()).await?;
-        let (mut revisions, mut sent) = (vec![start], None);
+        let mut revisions = vec![start];
+        let mut sent = None;
         loop {
             for revision in revisions {
                 let query = RangeQuery { revision: Some(revision), ..oldest(keys.clone()) };
@@ -125,7 +126,8 @@ impl Handler {
             Some(OperationOutcome::Read { reply: QueryReply::Range(mut page), .. }) => page.records.pop(),
             _ => None,
         };
-        let (own, store) = (own.ok_or_else(unexpected_reply)?, &*self.store);
+        let own = own.ok_or_else(unexpected_reply)?;
+        let store = &*self.store;
         let mut candidacy = Candidacy { store: store.clone(), record: Some(own.clone()) };
         let create_revisions = 0..=own.meta.create_revision.saturating_sub(1);
         let predecessor = RangeQuery { create_revisions, is_descending: true, keys_only: true, ..oldest(queue) };
@@ -134,7 +136,8 @@ impl Handler {
             let mut page = self.read_range(predecessor.clone(), Consistency::Local).await?;
             self.memory.release();
             let Some(record) = page.records.pop() else { break };
-            let (keys, from) = (KeyRange::key(&record.key.canonical), page.revision.saturating_add(1));
+            let keys = KeyRange::key(&record.key.canonical);
+            let from = page.revision.saturating_add(1);
             let (mut watcher, _) =
                 store.watch(keys, Some(from.into()), EventDetail::Keys, EventFilter::default()).await?;
             match self.until_stop(async { Ok(watcher.next().await) }).await? {
@@ -148,7 +151,8 @@ impl Handler {
 
     async fn as_leader(&self, leader: LeaderKey, operation: RequestOp) -> Result<TxnResponse, Status> {
         // A missing key has the creation revision 0.
-        let (target, create_revision) = (CompareTarget::Create as i32, if leader.rev == 0 { -1 } else { leader.rev });
+        let target = CompareTarget::Create as i32;
+        let create_revision = if leader.rev == 0 { -1 } else { leader.rev };
         let compare = vec![Compare { key: leader.key, target, create_revision, ..Compare::default() }];
         self.txn(TxnRequest { compare, success: vec![operation], failure: Vec::new() }).await
     }

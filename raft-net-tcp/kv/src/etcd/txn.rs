@@ -126,8 +126,8 @@ impl Handler {
     async fn holds_at(&self, compare: &Compare, revision: u64) -> Result<bool, Status> {
         let Condition { keys, comparison, field, .. } = compare.condition()?;
         let keys_only = !matches!(field, Field::Text(_));
-        let (mut query, mut is_missing) =
-            (RangeQuery { revision: Some(revision), keys_only, ..RangeQuery::new(keys) }, true);
+        let mut query = RangeQuery { revision: Some(revision), keys_only, ..RangeQuery::new(keys) };
+        let mut is_missing = true;
         let holds = |pair: &KeyValue| match (comparison, order(pair, &field)) {
             (Comparison::NotEqual, order) => order.is_ne(),
             (Comparison::Equal, order) => order.is_eq(),
@@ -229,7 +229,8 @@ fn append(request: &RequestOp, count_max: usize, operations: &mut Vec<Operation>
     if let Some(range) = &request.request_range {
         operations.push(read(range.query()?));
     } else if let Some(put) = &request.request_put {
-        let (write, keys) = (put.operation()?, checked_range(&put.key, b"")?);
+        let write = put.operation()?;
+        let keys = checked_range(&put.key, b"")?;
         operations.extend(put.prev_kv.then(|| previous(&keys)));
         if put.ignore_lease {
             // The key must exist. Keeping the value of a missing key fails with the right error.
@@ -261,7 +262,8 @@ fn written_keys(branch: &[RequestOp]) -> Result<WrittenKeys<'_>, Status> {
     let deletes = branch.iter().filter_map(|it| it.request_delete_range.as_ref()).map(|it| (&it.key, &it.range_end));
     let mut written = WrittenKeys { puts: BTreeSet::new(), deletes: deletes.collect() };
     for nested in branch.iter().filter_map(|it| it.request_txn.as_ref()) {
-        let (then, otherwise) = (written_keys(&nested.success)?, written_keys(&nested.failure)?);
+        let then = written_keys(&nested.success)?;
+        let otherwise = written_keys(&nested.failure)?;
         then.puts.union(&otherwise.puts).try_for_each(|key| written.put(key))?;
         written.deletes.extend(then.deletes.into_iter().chain(otherwise.deletes));
     }

@@ -149,7 +149,8 @@ impl WatchStream<'_> {
 
     fn wait_for_change(&mut self, id: i64) {
         if let Some(watch) = self.watches.get(&id) {
-            let (changed, number) = (watch.watcher.changed(), watch.number);
+            let changed = watch.watcher.changed();
+            let number = watch.number;
             self.changed.push(Box::pin(async move {
                 changed.await;
                 (id, number)
@@ -187,8 +188,9 @@ impl WatchStream<'_> {
             let fragment = page.skip > 0;
             if !page.events.is_empty() || follows_fragment {
                 let revision = page.revision.min(last).min(page.next.saturating_sub((!fragment).into()));
-                (watch.has_sent, watch.resumes_at, watch.last_sent) =
-                    (true, revision.saturating_add(1), Some(revision));
+                watch.has_sent = true;
+                watch.resumes_at = revision.saturating_add(1);
+                watch.last_sent = Some(revision);
                 let events = page.events.into_iter().map(event).collect();
                 for response in fragments(events, watch.fragment_bytes) {
                     let fragment = fragment || response.fragment;
@@ -222,7 +224,8 @@ impl WatchStream<'_> {
 
     /// A client resumes its watches after the reported revision. So there is no report while a watch begins later than that.
     async fn report_progress(&mut self) -> Result<(), Status> {
-        let (revision, mut may_report) = (self.revision().await?, true);
+        let revision = self.revision().await?;
+        let mut may_report = true;
         for id in self.watches.keys().copied().collect::<Vec<_>>() {
             may_report &= self.catch_up(id, revision).await?;
         }

@@ -93,7 +93,8 @@ mod tests {
 
     #[tokio::test]
     async fn n7_the_connection_that_is_idle_for_longest_makes_room_for_a_new_one() {
-        let (open, start) = (OpenConnections::new("test"), Instant::now());
+        let open = OpenConnections::new("test");
+        let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
         let tasks: Vec<_> = (0..3).map(|_| tokio::spawn(std::future::pending::<()>())).collect();
         for (id, idle_since) in [(0, None), (1, Some(after(2))), (2, Some(after(1)))] {

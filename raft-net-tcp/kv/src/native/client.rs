@@ -38,7 +38,8 @@ pub use watch::{KeyHistory, KeyWatch};
 ///
 /// # async fn example() -> Result<(), raft_net_kv::KvError> {
 /// let mut client = KvClient::new(Client::new([(Client::ANY_SERVER, "127.0.0.1:8001")], ClientOptions::default()));
-/// let (key, value) = (Key::of_bytes(b"session"), Value::of_bytes(b"ada"));
+/// let key = Key::of_bytes(b"session");
+/// let value = Value::of_bytes(b"ada");
 /// client.put_with(key.clone(), value, Expiry::After(Duration::from_secs(30))).await?;
 ///
 /// let exists = Condition::exists(&key.canonical, true);

@@ -49,7 +49,8 @@ impl LongPolls {
         request: &[u8],
     ) -> Option<impl Future<Output = Result<Vec<u8>, Error>> + use<>> {
         let bytes = u32::try_from(request.len().saturating_add(PENDING_OVERHEAD_BYTES)).unwrap_or(u32::MAX);
-        let (request, store) = (decode(request)?, store.clone());
+        let request = decode(request)?;
+        let store = store.clone();
         let permit = self.memory.clone().try_acquire_many_owned(bytes);
         Some(async move {
             let _permit = permit.map_err(|_| Rejection::Refused(Refusal::Overloaded))?;

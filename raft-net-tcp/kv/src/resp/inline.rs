@@ -18,7 +18,8 @@ pub(super) fn words(line: &[u8]) -> Option<Vec<Bytes>> {
 }
 
 fn word(line: &[u8]) -> Option<(Bytes, &[u8])> {
-    let (mut word, mut rest) = (Vec::new(), line);
+    let mut word = Vec::new();
+    let mut rest = line;
     loop {
         match rest.split_off_first().filter(|byte| !byte.is_ascii_whitespace()) {
             None => return Some((word.into(), rest)),

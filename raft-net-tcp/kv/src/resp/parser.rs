@@ -108,7 +108,8 @@ impl RespParser {
                 return Ok(None);
             }
             self.bytes.advance(self.at);
-            (self.at, self.array_len) = (0, None);
+            self.at = 0;
+            self.array_len = None;
             if let Some(Some(command)) = complete {
                 return Ok(Some(command));
             }
@@ -120,7 +121,8 @@ impl RespParser {
         if self.array_len.is_none() {
             let Some((length, end)) = self.parse_length(ProtocolError::ArrayLength)? else { return Ok(false) };
             let length = usize::try_from(length.max(0)).map_err(|_| ProtocolError::ArrayLength)?;
-            (self.array_len, self.at) = (Some(length), end);
+            self.array_len = Some(length);
+            self.at = end;
         }
         while let Some(array_len) = self.array_len.filter(|length| *length > self.words.len()) {
             let Some(word) = self.parse_word_header()? else { return Ok(false) };
@@ -260,7 +262,8 @@ mod tests {
     }
 
     fn parse<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Vec<Bytes>>, Option<ProtocolError>) {
-        let (mut parser, mut commands) = (RespParser::default(), Vec::new());
+        let mut parser = RespParser::default();
+        let mut commands = Vec::new();
         for piece in pieces {
             parser.read_buffer().extend_from_slice(piece);
             loop {

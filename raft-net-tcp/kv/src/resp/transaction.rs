@@ -104,7 +104,8 @@ impl RedisTransaction {
 
     /// Returns the number of added operations.
     fn add(&mut self, operations: Vec<Operation>, other_bytes: usize) -> Result<usize, &'static str> {
-        let (added, bytes) = (operations.len(), operations.iter().map(Operation::bytes).sum::<usize>());
+        let added = operations.len();
+        let bytes = operations.iter().map(Operation::bytes).sum::<usize>();
         self.check_room(added, bytes + other_bytes)?;
         self.bytes += bytes + other_bytes;
         self.operations.extend(operations);
@@ -135,7 +136,8 @@ impl RedisTransaction {
     }
 
     fn refuse(&mut self, error: &str, out: &mut ReplyBuffer) {
-        (self.has_error, self.operations) = (true, Vec::new());
+        self.has_error = true;
+        self.operations = Vec::new();
         self.queue.get_or_insert_default().clear();
         out.error(error);
     }

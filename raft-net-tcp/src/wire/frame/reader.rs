@@ -275,7 +275,8 @@ mod tests {
         let bodies = [1, 2, 3, 4].into_iter().zip(bodies).map(|(byte, len)| Bytes::from(vec![byte; len]));
         let sent: Vec<_> = kinds.into_iter().zip(bodies).collect();
         let stream: Vec<u8> = sent.iter().flat_map(|(kind, body)| frame(*kind, body)).collect();
-        let (mut frames, mut kept) = (reader(&stream), Vec::new());
+        let mut frames = reader(&stream);
+        let mut kept = Vec::new();
         while let Some(mut frame) = frames.next_frame().unwrap() {
             let shares_memory = matches!(&frame.memory, BufferUse::Body(body) if *body == frame.body);
             kept.push((shares_memory, frame.memory.keep(&frame.body[8..])));

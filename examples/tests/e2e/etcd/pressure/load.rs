@@ -166,7 +166,8 @@ impl Burst<'_> {
     }
 
     async fn redis(&mut self) -> Option<()> {
-        let (key, size) = (self.key(), self.size);
+        let key = self.key();
+        let size = self.size;
         let each = |line: &dyn Fn(usize) -> String| String::from_iter((0..size).map(|n| line(n) + "\r\n")).into_bytes();
         let (name, request) = match self.random.random_range(0..8) {
             0 => ("Redis: KEYS", each(&|_| "KEYS *1*2*".into())),

@@ -214,7 +214,9 @@ impl Shared {
         queues.closed = Some(error.clone());
         let deferred = queues.deferred.remove_if(|_| true);
         let Queues { writes, reads, jobs, .. } = &mut *queues;
-        let (writes, reads, jobs) = (std::mem::take(writes), std::mem::take(reads), std::mem::take(jobs));
+        let writes = std::mem::take(writes);
+        let reads = std::mem::take(reads);
+        let jobs = std::mem::take(jobs);
         let _inspections = std::mem::take(&mut queues.inspections);
         drop(queues);
         deferred.into_iter().chain(writes).for_each(|write| write.caller.finish(Err(error.clone())));

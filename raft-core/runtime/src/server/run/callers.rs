@@ -124,7 +124,8 @@ impl Callers {
 
     /// Ends the reads and snapshots that are overdue.
     pub(super) fn tick(&mut self, now: Instant, has_leader: bool) {
-        (self.now, self.has_leader) = (now, has_leader);
+        self.now = now;
+        self.has_leader = has_leader;
         self.unconfirmed.append(&mut self.refused);
         let limits = self.limits();
         let confirming = self.requests.iter_mut().filter_map(|(_, caller)| match caller {

@@ -16,7 +16,8 @@ pub(super) struct CommitTimer {
 impl CommitTimer {
     /// Call it after each change of the log.
     pub(super) fn update<S: Storage>(&mut self, node: &Node<S>) {
-        let (commit_index, last_index) = (node.commit_index(), node.storage().last_index());
+        let commit_index = node.commit_index();
+        let last_index = node.storage().last_index();
         let has_grown = last_index > std::mem::replace(&mut self.last_index, last_index);
         match self.sample {
             _ if node.role() != RoleName::Leader => self.sample = None,

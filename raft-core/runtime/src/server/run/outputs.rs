@@ -57,7 +57,8 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         let error = ServerError::Halted(fault.clone());
         self.callers.fail_snapshots(&error.clone().into());
         let state = if self.has_remedy(&fault) { ServerState::Recovering } else { ServerState::Halted(error) };
-        (self.fault, self.ready_at) = (Some(fault), None);
+        self.fault = Some(fault);
+        self.ready_at = None;
         self.publish_status();
         self.shared.state.send_replace(state);
     }
@@ -92,7 +93,8 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
             // The summary of the host lists the group as not ready.
             return;
         }
-        let (id, address) = (self.shared.options.id, self.shared.host.address().unwrap_or("ADDRESS"));
+        let id = self.shared.options.id;
+        let address = self.shared.host.address().unwrap_or("ADDRESS");
         info!("waiting to be added to a cluster; run this command in a client: add {id} {address}");
     }
 
@@ -137,7 +139,8 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
 
     /// `end` is the error for requests that were cancelled because the run ends.
     pub(super) fn send_replies(&mut self, end: Option<&Error>) {
-        let (mut has_applied, mut has_confirmed) = (false, false);
+        let mut has_applied = false;
+        let mut has_confirmed = false;
         let mut replies = ReplyBatch::default();
         while let Some(Reply { request, outcome }) = self.replica.next_reply() {
             let Some(caller) = self.callers.remove(request) else { continue };

@@ -132,7 +132,9 @@ impl Layout {
     }
 
     fn append(&mut self, entries: &[Entry]) -> Result<Vec<BackendChange>, StorageError> {
-        let (mut last, mut term, mut new_terms) = (self.last, self.term(self.last)?, Vec::new());
+        let mut last = self.last;
+        let mut term = self.term(self.last)?;
+        let mut new_terms = Vec::new();
         for entry in entries {
             if entry.index != last.next() || entry.term < term {
                 return out_of_order(format!("entry {} does not follow entry {last} of term {term}", entry.index));
@@ -140,7 +142,8 @@ impl Layout {
             if entry.term > term {
                 new_terms.push((entry.index, entry.term));
             }
-            (last, term) = (entry.index, entry.term);
+            last = entry.index;
+            term = entry.term;
         }
         self.last = last;
         self.terms.extend(new_terms);
@@ -158,7 +161,8 @@ impl Layout {
 
     fn receive(&mut self, chunk: SnapshotChunk) -> Result<Vec<BackendChange>, StorageError> {
         let SnapshotChunk { meta, offset, data, done } = chunk;
-        let (index, mut changes) = (meta.last_included_index, Vec::new());
+        let index = meta.last_included_index;
+        let mut changes = Vec::new();
         if index <= self.snapshot.meta.last_included_index {
             return out_of_order(format!("the snapshot of entry {index} is not newer than the installed one"));
         }
@@ -197,9 +201,11 @@ impl Layout {
             let begun = self.terms.partition_point(|(start, _)| *start < first);
             self.terms.drain(..begun.saturating_sub(1));
         } else {
-            (self.terms, self.last) = (vec![(index, snapshot.meta.last_included_term)], index);
+            self.terms = vec![(index, snapshot.meta.last_included_term)];
+            self.last = index;
         }
-        (self.first, self.snapshot) = (keep_from.unwrap_or(index.next()), snapshot);
+        self.first = keep_from.unwrap_or(index.next());
+        self.snapshot = snapshot;
         let entries = delete(Key::Entry(LogIndex(0)), keep_from.map_or(FIRST_PAGE, Key::Entry));
         Ok(vec![entries, delete(FIRST_PAGE, Key::Page(index, 0))])
     }

@@ -31,7 +31,8 @@ impl GatedBackend {
 
     fn allow(&self, permits: u64, is_failing: bool) {
         let mut disk = self.disk();
-        (disk.permits, disk.is_failing) = (permits, is_failing);
+        disk.permits = permits;
+        disk.is_failing = is_failing;
         self.0.1.notify_all();
     }
 
@@ -151,7 +152,8 @@ fn a_snapshot_of_many_pages_is_read_back_and_replaces_older_data() {
     for (index, chunk_bytes) in [(LogIndex(5), 150_000), (LogIndex(9), 25_000)] {
         let meta = SnapshotMeta { last_included_index: index, ..storage.snapshot_meta().unwrap() };
         for (data, offset) in state.chunks(chunk_bytes).zip((0..).step_by(chunk_bytes)) {
-            let (meta, done) = (meta.clone(), offset + data.len() == state.len());
+            let meta = meta.clone();
+            let done = offset + data.len() == state.len();
             let chunk = SnapshotChunk { meta, offset: offset as u64, data: data.to_vec().into(), done };
             ops.push(WriteOp::SnapshotChunk(chunk.into()));
         }

@@ -59,7 +59,8 @@ impl<B: BlockingBackend> Writer<B> {
         let backend = Arc::new(backend);
         let committer =
             Committer { backend: backend.clone(), context: context.clone(), queue: Mutex::default(), results: sender };
-        let (pending, submitted) = (BTreeMap::new(), WriteId(0));
+        let pending = BTreeMap::new();
+        let submitted = WriteId(0);
         Self { backend, committer: Some(committer.into()), results, pending, submitted, persisted: Ok(submitted) }
     }
 

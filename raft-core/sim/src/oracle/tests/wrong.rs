@@ -166,11 +166,13 @@ fn i8_a_commit_without_a_quorum() {
     group.network.clear();
     group.submit(leader);
     group.network.clear();
-    let (term, match_index) = (term(&group, leader), group.servers[&leader].node().storage().last_index());
+    let term = term(&group, leader);
+    let match_index = group.servers[&leader].node().storage().last_index();
     let body =
         Body::AppendEntriesResponse(group.incarnations[&follower], AppendEntriesResponse::Accepted { match_index });
     let node = group.servers[&leader].node();
-    let (lineage, settings) = (node.lineage(), node.settings_digest());
+    let lineage = node.lineage();
+    let settings = node.settings_digest();
     let forged = Message { lineage, settings, ..Message::new(NodeId(follower), NodeId(leader), term, body) };
     group.sync(leader);
     let rule = broken_rule(|| group.input(leader, |server| server.receive(forged)));
@@ -286,7 +288,8 @@ fn i15_a_queue_passes_its_budget() {
 #[test]
 fn i16_an_acknowledgement_is_sent_before_the_entries_are_durable() {
     let (mut group, leader, follower) = settled();
-    let (term, match_index) = (term(&group, leader), group.oracle.committed().next());
+    let term = term(&group, leader);
+    let match_index = group.oracle.committed().next();
     let body =
         Body::AppendEntriesResponse(group.incarnations[&follower], AppendEntriesResponse::Accepted { match_index });
     assert_eq!(rule_broken_by(&mut group, follower, leader, term, body), "acknowledged is durable");
@@ -312,7 +315,8 @@ fn a_snapshot_of_another_lineage_is_sent() {
     let (mut group, leader, follower) = settled();
     let term = term(&group, leader);
     let mut meta = SnapshotMeta::genesis(Configuration::new([NodeId(1)]));
-    (meta.last_included_index, meta.last_included_term) = (LogIndex(2), term);
+    meta.last_included_index = LogIndex(2);
+    meta.last_included_term = term;
     meta.digest = Some(Digest([9; 32]));
     let chunk = raft_core::storage::SnapshotChunk { meta, offset: 0, data: Bytes::new(), done: true };
     assert_eq!(

@@ -52,8 +52,10 @@ fn title(fate: &MessageTrace<'_>) -> String {
 
 /// Draws this `part` of the way to the receiver, and returns where the line ends.
 fn line(out: &mut String, fate: &MessageTrace<'_>, until: Time, part: f64, view: &PageView) -> (f64, f64) {
-    let (x1, y1) = (view.x(fate.sent), view.server_y(fate.from) as f64);
-    let (x2, y2) = (view.x(until), y1 + (view.server_y(fate.to) as f64 - y1) * part);
+    let x1 = view.x(fate.sent);
+    let y1 = view.server_y(fate.from) as f64;
+    let x2 = view.x(until);
+    let y2 = y1 + (view.server_y(fate.to) as f64 - y1) * part;
     let _ = write!(out, "<line class=\"s\" x1=\"{x1:.2}\" y1=\"{y1}\" x2=\"{x2:.2}\" y2=\"{y2:.1}\"/>");
     (x2, y2)
 }

@@ -28,8 +28,11 @@ pub(super) fn drawn(bands: &[(usize, &ScheduledFault)], view: &PageView) -> Stri
     let mut out = String::new();
     for (row, timed) in bands {
         let ScheduledFault { at, fault } = timed;
-        let (x, until, y) = (view.x(*at), view.x(timed.end()), AXIS + row * BAND);
-        let (width, class) = ((until - x).max(2.0), format!("{:?}", fault.category()).to_lowercase());
+        let x = view.x(*at);
+        let until = view.x(timed.end());
+        let y = AXIS + row * BAND;
+        let width = (until - x).max(2.0);
+        let class = format!("{:?}", fault.category()).to_lowercase();
         let lasts = fault.duration().map(|lasts| format!(" for {lasts} s")).unwrap_or_default();
         let _ = writeln!(
             out,

@@ -30,7 +30,8 @@ pub(super) fn axis(view: &PageView) -> String {
     let step = Time::millis(step.unwrap_or(1_000_000));
     let mut at = Time(view.from.0.div_ceil(step.0) * step.0);
     while at <= view.until {
-        let (x, height) = (view.x(at), view.height());
+        let x = view.x(at);
+        let height = view.height();
         let seconds = at.as_secs_f64();
         let _ = write!(
             out,
@@ -85,8 +86,14 @@ pub(super) fn drawn(entries: &[TraceEntry], view: &PageView) -> String {
             TraceEvent::Started { .. } => {
                 *stretch = RoleInterval { since: *at, term: stretch.term, runs: true, ..RoleInterval::NEW }
             }
-            TraceEvent::Halted { .. } => (stretch.runs, stretch.halted_since) = (false, Some(*at)),
-            TraceEvent::Role { role, term, .. } => (stretch.role, stretch.term) = (*role, *term),
+            TraceEvent::Halted { .. } => {
+                stretch.runs = false;
+                stretch.halted_since = Some(*at);
+            }
+            TraceEvent::Role { role, term, .. } => {
+                stretch.role = *role;
+                stretch.term = *term;
+            }
             TraceEvent::Paused { .. } => stretch.paused_since = Some(*at),
             TraceEvent::Resumed { .. } => overlay(&mut out, *server, "veil", stretch.paused_since.take(), *at, view),
             TraceEvent::Crashed { .. } => {
@@ -172,7 +179,8 @@ pub(super) fn marks(entries: &[TraceEntry], view: &PageView) -> String {
             TraceEvent::Client { client, .. } => view.client_y(*client),
             _ => event.server().map_or(view.faults_y(), |server| view.server_y(server)),
         };
-        let (x, title) = (view.x(*at), escape(&format!("{at} s: {title}")));
+        let x = view.x(*at);
+        let title = escape(&format!("{at} s: {title}"));
         let _ = writeln!(
             out,
             "<g class=\"p {class}\" transform=\"translate({x:.2},{y})\"><title>{title}</title>{shape}</g>"
@@ -185,7 +193,8 @@ pub(super) fn vertical_line(class: &str, at: Time, words: &str, view: &PageView)
     if !view.shows(at) {
         return String::new();
     }
-    let (words, bottom) = (escape(words), view.height());
+    let words = escape(words);
+    let bottom = view.height();
     format!(
         "<g class=\"p upright {class}\" transform=\"translate({:.2},0)\"><title>{at} s: {words}</title>\
          <line y1=\"{AXIS}\" y2=\"{bottom}\"/>\

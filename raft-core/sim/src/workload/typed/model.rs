@@ -39,7 +39,8 @@ impl Model {
             drop(instance.durable().map(|database| database.open()));
             instance
         });
-        let (show_command, show_reply) = (show::<C>, show::<R>);
+        let show_command = show::<C>;
+        let show_reply = show::<R>;
         Self {
             instances,
             check_command: M::check_command,
@@ -77,13 +78,16 @@ impl Model {
         if self.replies.len().is_power_of_two() {
             self.restore().map_err(|error| error.to_string())?;
         }
-        let (direct, [original, restored]) = ([DIRECT_PREFIX, command].concat(), &mut self.instances);
-        let (reply, other) = (original.apply(at, &direct), restored.apply(at, &direct));
+        let direct = [DIRECT_PREFIX, command].concat();
+        let [original, restored] = &mut self.instances;
+        let reply = original.apply(at, &direct);
+        let other = restored.apply(at, &direct);
         // A digest reads the whole state. After the first writes, it is only compared before each restore.
         let writes = self.replies.len() + 1;
         let compares_states = writes < WRITES_WITH_DIGEST || writes.is_power_of_two();
         if reply_hash(&reply) != reply_hash(&other) || (compares_states && original.digest() != restored.digest()) {
-            let (command, [reply, other]) = ((self.show_command)(command), [&reply[..], &other].map(self.show_reply));
+            let command = (self.show_command)(command);
+            let [reply, other] = [&reply[..], &other].map(self.show_reply);
             return Err(format!(
                 "two instances differ after {command}, with the replies {reply} and {other}: \
                  `apply` is not deterministic, or the snapshot omits a field"

@@ -70,7 +70,8 @@ impl EntryCache {
     fn position(&self, index: LogIndex) -> usize {
         let begins_after = |at: usize| self.appends.get(at).is_some_and(|append| append.first > index);
         let mut high = self.appends.len();
-        let (mut low, mut step) = (high.saturating_sub(1), 1_usize);
+        let mut low = high.saturating_sub(1);
+        let mut step = 1_usize;
         while begins_after(low) && low > 0 {
             high = low;
             low = low.saturating_sub(step);

@@ -179,7 +179,8 @@ fn perform(log: &mut Log, model: &mut PlainLog, operation: &LogOperation, term: 
 fn check(log: &Log, model: &PlainLog) {
     let last = LogIndex(model.entries.len() as u64);
     assert_eq!((log.last().index, log.commit_index().0), (last, model.commit));
-    let (persisted, durable) = (log.persisted_index().0, model.durable_index());
+    let persisted = log.persisted_index().0;
+    let durable = model.durable_index();
     assert!(persisted <= durable, "a truncated write counts as durable: {persisted} > {durable}");
     if model.persisted == model.writes.len() {
         assert_eq!(log.persisted_index(), last);

@@ -41,7 +41,8 @@ impl Search {
     ) -> Self {
         let deadline = Instant::now().checked_add(time);
         let seeds = SeedRange { engine, seeds, threads: threads.into(), deadline, until_failure: true };
-        let (mut ended, mut failed) = (0, None::<(u64, &'static str)>);
+        let mut ended = 0;
+        let mut failed = None::<(u64, &'static str)>;
         work(&seeds, interrupt, |done| {
             ended += 1;
             if let Some(failure) = &done.failure

@@ -9,7 +9,8 @@ fn hunted(line: &str) -> (Result<bool, String>, String) {
     let Ok(SimulatorCommand::Hunt(args)) = parse(line) else { panic!("{line}") };
     let bugs = [("Sevens", "T1"), ("Panics", "T2"), ("Harmless", "T3"), ("Unbuildable", "T4")]
         .map(|(name, fault)| SeededBug::new(name, fault).effect("a bug of the fake simulator."));
-    let (mut out, interrupt) = (Vec::new(), Interrupt::default());
+    let mut out = Vec::new();
+    let interrupt = Interrupt::default();
     let search = |bug: &SeededBug, seeds: Range<u64>, time| {
         if bug.name == "Unbuildable" {
             return Err(String::from("does not compile"));

@@ -45,7 +45,10 @@ struct Open {
 
 /// Executes each operation at one instant between its invocation and its return, so that the history is linearizable.
 pub(super) fn truth(rng: &mut Rng, shape: Shape) -> Vec<KvOperation> {
-    let (mut history, mut open, mut state, mut seen) = (Vec::new(), Vec::<Open>::new(), None, bytes("0"));
+    let mut history = Vec::new();
+    let mut open = Vec::<Open>::new();
+    let mut state = None;
+    let mut seen = bytes("0");
     let mut begun = 0;
     let mut now = 0;
     while begun < shape.operations || open.iter().any(|one| !one.lost) {

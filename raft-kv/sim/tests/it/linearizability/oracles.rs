@@ -69,7 +69,8 @@ fn gives_every_output(order: &[&KvOperation]) -> bool {
 
 /// Both must be frequent, because an oracle with a constant verdict proves nothing.
 fn compare(cases: u32, strategy: impl Strategy<Value = Vec<KvOperation>>, oracle: impl Fn(&[KvOperation]) -> bool) {
-    let (right, wrong) = (Cell::new(0), Cell::new(0));
+    let right = Cell::new(0);
+    let wrong = Cell::new(0);
     let config = Config { cases, failure_persistence: None, ..Config::default() };
     let outcome = TestRunner::new(config).run(&strategy, |history| {
         let linearizable = oracle(&history);
@@ -81,7 +82,8 @@ fn compare(cases: u32, strategy: impl Strategy<Value = Vec<KvOperation>>, oracle
     if let Err(error) = outcome {
         panic!("{error}");
     }
-    let (right, wrong) = (right.get(), wrong.get());
+    let right = right.get();
+    let wrong = wrong.get();
     assert!(right > cases / 4 && wrong > cases / 4, "{right} are linearizable, {wrong} are not");
 }
 

@@ -17,13 +17,16 @@ fn renewed(observed: &ObservedRun, from: Time, until: Time) -> BTreeSet<&str> {
 
 #[test]
 fn a_lease_that_is_renewed_survives_a_failover_and_an_outage_longer_than_its_ttl() {
-    let (at, down) = (Time::secs(4), Time::secs(4));
+    let at = Time::secs(4);
+    let down = Time::secs(4);
     for targets in [vec![FaultTarget::Leader], vec![server(1), server(2), server(3)]] {
         let mut plan = world(3);
-        (plan.shape.clients, plan.shape.think) = (8, Time::millis(100));
+        plan.shape.clients = 8;
+        plan.shape.think = Time::millis(100);
         let plan = targets.into_iter().fold(plan, |plan, target| plan.with(at, InjectedFault::Crash { target, down }));
         let observed = run_application("coordination", plan);
-        let (before, after) = (renewed(&observed, Time::ZERO, at), renewed(&observed, at + down, Time::secs(10)));
+        let before = renewed(&observed, Time::ZERO, at);
+        let after = renewed(&observed, at + down, Time::secs(10));
         assert!(observed.leaders().len() > 1 && !before.is_disjoint(&after), "{before:?} {after:?}");
         assert_eq!(observed.client_events("loses lease"), 0);
     }
@@ -45,7 +48,8 @@ fn watchers_and_lock_holders_continue_on_servers_that_start_from_snapshots() {
 
 #[test]
 fn k2_revisions_do_not_repeat_after_a_restore_or_a_forced_recovery_that_loses_some() {
-    let (target, down) = (server(3), Time::millis(200));
+    let target = server(3);
+    let down = Time::millis(200);
     let isolation = InjectedFault::Isolate { target, lasts: Time::secs(2) };
     for (name, fault) in [
         ("restore", InjectedFault::Restore { target, down }),

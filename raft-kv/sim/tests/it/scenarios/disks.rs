@@ -93,7 +93,8 @@ fn d3_a_leader_whose_sync_fails_is_replaced() {
 fn run_with_full_disks(targets: &[FaultTarget]) -> ObservedRun {
     let mut plan = world(3);
     // The reserved space is used up in time, but holds several of the largest entries.
-    (plan.shape.limits.segment_bytes, plan.shape.limits.snapshot_every_bytes) = (64_000, None);
+    plan.shape.limits.segment_bytes = 64_000;
+    plan.shape.limits.snapshot_every_bytes = None;
     let full = targets.iter().map(|&target| InjectedFault::FullDisk { target, lasts: Time::secs(2) });
     run(full.fold(plan, |plan, fault| plan.with(Time::secs(3), fault)))
 }
@@ -147,8 +148,10 @@ fn d6_a_write_without_free_space_stops_the_server_until_there_is_space() {
 fn d8_a_server_with_lost_files_counts_as_a_new_one() {
     let leader = run(world(3)).leader_at(Time::secs(9));
     let followers: Vec<u32> = (1..=3).filter(|id| NodeId(*id) != leader).collect();
-    let (lags, loses) = (followers[0], followers[1]);
-    let (dies, comes_back) = (Time::millis(4_050), Time::millis(5_250));
+    let lags = followers[0];
+    let loses = followers[1];
+    let dies = Time::millis(4_050);
+    let comes_back = Time::millis(5_250);
     let observed = run(world(3)
         .with(Time::millis(3_900), InjectedFault::Isolate { target: server(lags), lasts: Time::millis(400) })
         .with(Time::secs(4), InjectedFault::LostFiles { target: server(loses), down: Time::millis(100), torn: false })
@@ -226,7 +229,8 @@ fn d5_nothing_is_acknowledged_before_it_is_durable() {
     }
     let observed = run_in(&kv_simulation(), plan);
     // Entries that were durable before may still be committed for a moment.
-    let (from, until) = (Time::millis(3_100), Time::millis(4_900));
+    let from = Time::millis(3_100);
+    let until = Time::millis(4_900);
     let commits = observed.happens_between(from, until, |what| matches!(what, TraceEvent::Committed { .. }));
     assert!(!commits, "entries were committed without a disk");
     let asked = observed.happens_between(from, until, |what| matches!(what, TraceEvent::Client { .. }));

@@ -43,7 +43,8 @@ fn n12_a_command_that_needs_longer_than_an_election_timeout_causes_no_election_a
 #[test]
 fn n12_the_check_of_progress_fails_if_a_transport_neither_reports_parts_nor_has_a_control_lane() {
     let mut plan = short();
-    (plan.shape.network.is_stream, plan.shape.network.has_control_lane) = (false, false);
+    plan.shape.network.is_stream = false;
+    plan.shape.network.has_control_lane = false;
     assert_eq!(kv_simulation().run_plan(plan, false).failure.map(|failure| failure.rule), Some("progress"));
 }
 

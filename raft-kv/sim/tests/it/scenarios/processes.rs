@@ -54,15 +54,16 @@ fn p2_a_server_recovers_from_a_crash_at_any_write() {
     for round in 0..40 {
         for id in 1..=3 {
             let at = Time::millis(500 + round * 200 + u64::from(id) * 40);
-            let (writes, durable) = (u32::try_from(round).unwrap() % 3 + 1, round % 2 == 0);
+            let writes = u32::try_from(round).unwrap() % 3 + 1;
+            let durable = round % 2 == 0;
             let crash = InjectedFault::CrashAtWrite { target: server(id), writes, durable, down: Time::millis(15) };
             plan = plan.with(at, crash);
         }
     }
     let observed = run_whatever_happens(&raft_sim::kv_simulation(), plan);
     for id in [1, 2, 3].map(NodeId) {
-        let (crashes, starts) =
-            (observed.when(|what| *what == TraceEvent::Crashed { server: id }), observed.when(started(id)));
+        let crashes = observed.when(|what| *what == TraceEvent::Crashed { server: id });
+        let starts = observed.when(started(id));
         assert!(crashes.len() >= 15, "server {id} crashed only {} times", crashes.len());
         assert!(starts.len() > crashes.len(), "server {id} started only {} times", starts.len());
     }
@@ -118,7 +119,8 @@ fn p3_commits_continue_when_the_clock_of_the_leader_jumps() {
     }
     let observed = run(plan);
     for second in 2..9 {
-        let (from, until) = (Time::millis(second * 1_000 + 1), Time::millis(second * 1_000 + 900));
+        let from = Time::millis(second * 1_000 + 1);
+        let until = Time::millis(second * 1_000 + 900);
         let is_commit = |what: &TraceEvent| matches!(what, TraceEvent::Committed { .. });
         assert!(observed.happens_between(from, until, is_commit), "nothing was committed in second {second}");
     }
@@ -155,8 +157,11 @@ fn p3_fast_and_slow_clocks_do_not_disturb_the_leader() {
 #[test]
 fn a_follower_that_lags_far_behind_can_catch_up() {
     let mut plan = world(3);
-    (plan.shape.duration, plan.shape.think) = (Time::secs(26), Time::ZERO);
-    (plan.shape.limits.max_append_bytes, plan.shape.limits.max_inflight, plan.shape.limits.max_batch_bytes) = (1, 1, 1);
+    plan.shape.duration = Time::secs(26);
+    plan.shape.think = Time::ZERO;
+    plan.shape.limits.max_append_bytes = 1;
+    plan.shape.limits.max_inflight = 1;
+    plan.shape.limits.max_batch_bytes = 1;
     run(plan.with(Time::ZERO, InjectedFault::Isolate { target: server(3), lasts: Time::secs(26) }));
 }
 

@@ -11,7 +11,10 @@ use super::{compacting, run_in, server, world};
 
 fn rough(mut plan: RunPlan) -> RunPlan {
     let network = &mut plan.shape.network;
-    (network.loss, network.duplication, network.late, network.late_max) = (200, 300, 100, Time::secs(2));
+    network.loss = 200;
+    network.duplication = 300;
+    network.late = 100;
+    network.late_max = Time::secs(2);
     plan
 }
 
@@ -26,7 +29,8 @@ fn c1_a_retry_is_answered_but_not_applied_again() {
 #[test]
 fn c2_sessions_do_not_expire_by_a_clock() {
     let mut plan = world(3);
-    (plan.shape.duration, plan.shape.think) = (Time::secs(60), Time::secs(4));
+    plan.shape.duration = Time::secs(60);
+    plan.shape.think = Time::secs(4);
     for (id, permille) in [(1, 3_000), (2, 300), (3, 1_300)] {
         plan = plan.with(Time::secs(1), InjectedFault::Drift { target: server(id), permille, lasts: Time::secs(50) });
         plan = plan.with(Time::secs(30), InjectedFault::Jump { target: server(id), ticks: 1_000 });

@@ -42,7 +42,10 @@ fn receives_late_chunk(seed: u64) -> bool {
     let mut plan = away();
     plan.seed = seed;
     let network = &mut plan.shape.network;
-    (network.duplication, network.late, network.late_max, network.in_order) = (500, 50, Time::secs(2), false);
+    network.duplication = 500;
+    network.late = 50;
+    network.late_max = Time::secs(2);
+    network.in_order = false;
     let observed = run(plan);
     let done = installed(&observed, Time::secs(5));
     let chunk = |what: &TraceEvent| match what {
@@ -68,10 +71,13 @@ fn installs_snapshot_over_conflict(seed: u64) -> bool {
     let world = |lasts| {
         let mut plan = compacting(world(3));
         plan.seed = seed;
-        (plan.shape.clients, plan.shape.think, plan.shape.duration) = (10, Time::millis(15), Time::secs(4));
+        plan.shape.clients = 10;
+        plan.shape.think = Time::millis(15);
+        plan.shape.duration = Time::secs(4);
         // Snapshots have a single chunk, so that the new leader has one soon.
         let limits = &mut plan.shape.limits;
-        (limits.snapshot_every_bytes, limits.max_chunk_bytes) = (Some(300), 256 << 10);
+        limits.snapshot_every_bytes = Some(300);
+        limits.max_chunk_bytes = 256 << 10;
         plan.with(cut, InjectedFault::Isolate { target: FaultTarget::Leader, lasts })
     };
     let taken = |observed: &ObservedRun| {
@@ -178,10 +184,12 @@ fn s4_chunks_of_two_snapshots_are_not_mixed() {
 /// snapshot.
 #[test]
 fn s5_a_snapshot_is_not_sent_before_the_disk_has_it() {
-    let (begins, lasts) = (Time::millis(4_900), Time::millis(180));
+    let begins = Time::millis(4_900);
+    let lasts = Time::millis(180);
     let mut plan = away();
     let limits = &mut plan.shape.limits;
-    (limits.snapshot_every_bytes, limits.max_chunk_bytes) = (None, 256 << 10);
+    limits.snapshot_every_bytes = None;
+    limits.max_chunk_bytes = 256 << 10;
     let plan = plan.with(begins, InjectedFault::Snapshot { target: FaultTarget::Leader });
     // The write that installs the snapshot has just begun.
     let calm = run(plan.clone());
@@ -190,7 +198,8 @@ fn s5_a_snapshot_is_not_sent_before_the_disk_has_it() {
     let leader = observed.leader_at(hangs);
     assert_eq!(observed.leader_at(hangs + lasts), leader, "the leader was replaced");
     let answer = |what: &TraceEvent| matches!(what, TraceEvent::Sent { from: AWAY, to, .. } if *to == leader);
-    let (back, whole) = (Time::secs(5), hangs + lasts);
+    let back = Time::secs(5);
+    let whole = hangs + lasts;
     assert!(observed.when(answer).into_iter().any(|at| at > back && at < whole), "server 3 did not return in time");
     let chunks = observed.sent_to(AWAY, "InstallSnapshot ");
     assert!(chunks.first().expect("no snapshot is sent").0 >= whole, "the snapshot was sent before it was durable");
@@ -203,7 +212,8 @@ fn s5_a_snapshot_contains_exactly_the_applied_entries() {
     let mut plan = away();
     // With this seed, a snapshot is created while many entries wait.
     plan.seed = 18;
-    (plan.shape.limits.max_apply_bytes, plan.shape.think) = (1, Time::millis(5));
+    plan.shape.limits.max_apply_bytes = 1;
+    plan.shape.think = Time::millis(5);
     for number in 0..60 {
         let target = if number % 2 == 0 { FaultTarget::Leader } else { server(3) };
         plan = plan.with(Time::millis(1_500 + number * 130), InjectedFault::Snapshot { target });
@@ -247,7 +257,9 @@ fn installs_snapshot_without_key(seed: u64) -> bool {
 fn s7_clients_that_wait_when_a_snapshot_is_installed_get_a_response() {
     let mut plan = compacting(world(3));
     plan.shape.limits.max_chunk_bytes = 256 << 10;
-    (plan.shape.clients, plan.shape.think, plan.shape.duration) = (8, Time::millis(5), Time::secs(6));
+    plan.shape.clients = 8;
+    plan.shape.think = Time::millis(5);
+    plan.shape.duration = Time::secs(6);
     let observed =
         run(plan.with(Time::secs(2), InjectedFault::Pause { target: FaultTarget::Leader, lasts: Time::secs(3) }));
     let old = observed.leader_at(Time::secs(2));
@@ -264,7 +276,9 @@ fn s7_clients_that_wait_when_a_snapshot_is_installed_get_a_response() {
 fn s3_a_snapshot_gets_through_a_slow_and_lossy_link() {
     let lossy = |seed| {
         let mut plan = away();
-        (plan.seed, plan.shape.network.capacity, plan.shape.network.loss) = (seed, Some(20), 200);
+        plan.seed = seed;
+        plan.shape.network.capacity = Some(20);
+        plan.shape.network.loss = 200;
         run(plan)
     };
     // With some seeds, the clients write too little while server 3 is isolated.

@@ -6,7 +6,8 @@ use raft_sim::trace::TraceEvent;
 use super::{ObservedRun, run, server, started, world};
 
 fn altered(id: u32) -> (RunPlan, Time) {
-    let (mut plan, at) = (world(3), Time::secs(3));
+    let mut plan = world(3);
+    let at = Time::secs(3);
     plan.shape.limits.state_digest_every = Some(8);
     (plan.with(at, InjectedFault::AlteredState { target: server(id) }), at)
 }

@@ -40,7 +40,8 @@ impl KvClient {
 
     /// Creates a lease, and spawns a Tokio task that renews it four times per `ttl`. It survives a failover of up to half of `ttl`.
     pub async fn keep_lease(&mut self, ttl: Duration) -> Result<KeptLease, KvError> {
-        let (mut sent, ttl) = (Instant::now(), ttl.min(TTL_MAX));
+        let mut sent = Instant::now();
+        let ttl = ttl.min(TTL_MAX);
         let lease = self.grant_lease(ttl).await?.value;
         if sent.elapsed() > ttl / RENEWALS_PER_TTL {
             sent = Instant::now();

@@ -152,7 +152,8 @@ impl Lock {
 
     /// Waits until the lease may have expired, or the key is deleted. Each call opens a watch, so keep the future.
     pub async fn lost(&self) -> KvError {
-        let (mut client, keys) = (self.template.clone(), KeyRange::key(&self.key.canonical));
+        let mut client = self.template.clone();
+        let keys = KeyRange::key(&self.key.canonical);
         let own = RangeQuery { create_revisions: self.token..=self.token, keys_only: true, ..RangeQuery::new(keys) };
         let deleted = async {
             loop {

@@ -68,15 +68,17 @@ impl KvClient {
         let current = self.range(RangeQuery::new(keys.clone())).await?.value;
         let mut watch = self.watch(keys, Some(1), EventDetail::PreviousValues).await?;
         watch.request.waits = false;
-        let (mut history, mut margin) = (KeyHistory { events: Vec::new(), complete_since: 1 }, 0_u64);
+        let mut history = KeyHistory { events: Vec::new(), complete_since: 1 };
+        let mut margin = 0_u64;
         loop {
             match watch.poll().await {
                 Ok(events) => history.events.extend(events),
                 // The history of a busy store loses revisions all the time. So each attempt begins further from its start.
                 Err(KvError::WatchBehind { oldest, .. }) => {
                     history = KeyHistory { events: Vec::new(), complete_since: oldest.saturating_add(margin) };
-                    (watch.request.from, watch.request.skip, watch.incomplete) =
-                        (history.complete_since, 0, Vec::new());
+                    watch.request.from = history.complete_since;
+                    watch.request.skip = 0;
+                    watch.incomplete = Vec::new();
                     margin = margin.saturating_mul(4).max(16);
                 }
                 Err(error) => return Err(error),
@@ -118,14 +120,16 @@ impl KeyWatch {
             StoreError::Compacted { oldest } => KvError::WatchBehind { next: self.request.from, oldest },
             error => error.into(),
         })?;
-        (self.request.from, self.request.skip) = (page.next, page.skip);
+        self.request.from = page.next;
+        self.request.skip = page.skip;
         self.incomplete.extend(page.events);
         let complete = self.incomplete.partition_point(|event| event.revision < page.next);
         Ok(self.incomplete.drain(..complete).collect())
     }
 
     async fn ask(&mut self) -> Result<PollResponse, KvError> {
-        let (request, mut failures) = (encode(&self.request), 0_u32);
+        let request = encode(&self.request);
+        let mut failures = 0_u32;
         loop {
             let Some(Source { server, client }) = &mut self.source else {
                 // Only a server that is in contact with the leader answers a query.
@@ -139,7 +143,8 @@ impl KeyWatch {
                 Ok(response) => return Ok(decode(&response).ok_or(ClientError::UnexpectedReply)?),
                 Err(error) => client.verifier.explain(error),
             };
-            (self.source, failures) = (None, failures + 1);
+            self.source = None;
+            failures += 1;
             if failures == FAILURES_MAX {
                 return Err(error);
             }

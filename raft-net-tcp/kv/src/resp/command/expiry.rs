@@ -34,7 +34,8 @@ pub(in crate::resp) fn expire(call: &Call<'_>, format: TimeFormat) -> Translatio
     } else if gt && lt {
         return Err("ERR GT and LT options at the same time are not compatible".into());
     }
-    let (key, expiry) = (canonical(call.word(1)), format.parse(call, call.word(2), i64::MIN)?);
+    let key = canonical(call.word(1));
+    let expiry = format.parse(call, call.word(2), i64::MIN)?;
     let present = |comparison, other| Condition::new(&key, comparison, Field::Expiry(other));
     // No comparison of the expiry holds for a missing key.
     let conditions = [

@@ -29,9 +29,10 @@ pub(in crate::resp) fn watch(call: &Call<'_>) -> Translation {
 }
 
 pub(in crate::resp) fn rename(call: &Call<'_>, may_replace: bool) -> Translation {
-    let (source, target) = (Key::of_bytes(call.word(1)), Key::of_bytes(call.word(2)));
-    let (has_source, lacks_target) =
-        (Condition::exists(&source.canonical, true), Condition::exists(&target.canonical, false));
+    let source = Key::of_bytes(call.word(1));
+    let target = Key::of_bytes(call.word(2));
+    let has_source = Condition::exists(&source.canonical, true);
+    let lacks_target = Condition::exists(&target.canonical, false);
     let operations = if source == target {
         Vec::new()
     } else {
@@ -44,7 +45,8 @@ pub(in crate::resp) fn rename(call: &Call<'_>, may_replace: bool) -> Translation
 }
 
 pub(in crate::resp) fn copy(call: &Call<'_>) -> Translation {
-    let (mut options, mut may_replace) = (call.words_from(3), false);
+    let mut options = call.words_from(3);
+    let mut may_replace = false;
     while let Some(word) = options.split_off_first() {
         match &option(word)[..] {
             b"replace" => may_replace = true,
@@ -52,7 +54,8 @@ pub(in crate::resp) fn copy(call: &Call<'_>) -> Translation {
             _ => return Err(SYNTAX.into()),
         }
     }
-    let (source, key) = (canonical(call.word(1)), Key::of_bytes(call.word(2)));
+    let source = canonical(call.word(1));
+    let key = Key::of_bytes(call.word(2));
     if source == key.canonical {
         return Err(SAME_OBJECT.into());
     }
@@ -97,7 +100,9 @@ pub(super) fn reply_with_all(page: &RangePage, pattern: &[u8], out: &mut ReplyBu
 pub(in crate::resp) fn scan(call: &Call<'_>) -> Translation {
     let cursor = str::from_utf8(call.word(1)).ok().and_then(|cursor| cursor.parse::<u64>().ok());
     let cursor = cursor.ok_or("ERR invalid cursor")?;
-    let (mut matching, mut limit, mut has_strings) = (None, SCAN_COUNT, true);
+    let mut matching = None;
+    let mut limit = SCAN_COUNT;
+    let mut has_strings = true;
     for words in call.words_from(2).chunks(2) {
         let [name, value] = words else { return Err(SYNTAX.into()) };
         match &option(name)[..] {

@@ -14,7 +14,8 @@ pub(super) struct LcsOptions {
 }
 
 pub(in crate::resp) fn lcs(call: &Call<'_>) -> Translation {
-    let (mut words, mut options) = (call.words_from(3), LcsOptions::default());
+    let mut words = call.words_from(3);
+    let mut options = LcsOptions::default();
     while let Some(word) = words.split_off_first() {
         match &option(word)[..] {
             b"len" => options.returns_length = true,
@@ -74,17 +75,22 @@ fn matches(one: &[u8], other: &[u8]) -> Vec<[usize; 2]> {
         if i == 0 || j == 0 { 0 } else { lengths.get((i - 1) * other.len() + j - 1).copied().unwrap_or(0) }
     };
     for (i, byte) in one.iter().enumerate() {
-        let (mut left, mut diagonal) = (0, 0);
+        let mut left = 0;
+        let mut diagonal = 0;
         for (j, other_byte) in other.iter().enumerate() {
             let above = of_prefixes(&lengths, i, j + 1);
-            (left, diagonal) = (if byte == other_byte { diagonal + 1 } else { above.max(left) }, above);
+            left = if byte == other_byte { diagonal + 1 } else { above.max(left) };
+            diagonal = above;
             lengths.push(left);
         }
     }
-    let (mut i, mut j, mut matches) = (one.len(), other.len(), Vec::new());
+    let mut i = one.len();
+    let mut j = other.len();
+    let mut matches = Vec::new();
     while i > 0 && j > 0 {
         if one.get(i - 1) == other.get(j - 1) {
-            (i, j) = (i - 1, j - 1);
+            i -= 1;
+            j -= 1;
             matches.push([i, j]);
         } else if of_prefixes(&lengths, i - 1, j) > of_prefixes(&lengths, i, j - 1) {
             i -= 1;

@@ -43,7 +43,8 @@ pub(in crate::resp) fn getrange(call: &Call<'_>) -> Translation {
 }
 
 pub(in crate::resp) fn set(call: &Call<'_>) -> Translation {
-    let (name, value) = (call.word(1), call.word(2));
+    let name = call.word(1);
+    let value = call.word(2);
     if call.words_from(3).is_empty() {
         return write(WriteReplyForm::Ok, [put(name, value)]);
     }
@@ -72,7 +73,8 @@ pub(in crate::resp) fn getdel(call: &Call<'_>) -> Translation {
 }
 
 pub(in crate::resp) fn getex(call: &Call<'_>) -> Translation {
-    let (name, key) = (call.word(1), canonical(call.word(1)));
+    let name = call.word(1);
+    let key = canonical(call.word(1));
     let (condition, expiry) = match SetOptions::parse(call.words_from(2), false)?.expiry(call) {
         Ok(None) => return get(call),
         Ok(Some(Expiry::Never)) => (has_expiry(&key), Expiry::Never),
@@ -93,7 +95,8 @@ pub(in crate::resp) fn msetnx(call: &Call<'_>) -> Translation {
 }
 
 pub(in crate::resp) fn cas(call: &Call<'_>) -> Translation {
-    let (expected, new) = (Value::of_bytes(call.word(2)), Value::of_bytes(call.word(3)));
+    let expected = Value::of_bytes(call.word(2));
+    let new = Value::of_bytes(call.word(3));
     write(WriteReplyForm::Swap, [Operation::CompareAndSwap { key: Key::of_bytes(call.word(1)), expected, new }])
 }
 

@@ -121,7 +121,9 @@ impl RedisConnection {
 
     /// Replies to `KEYS`, beginning with its first slice. Keeps only the matching names, and lets other tasks run (faults N5, P4).
     async fn list_keys(&mut self, pattern: &[u8], mut query: RangeQuery, mut slice: RangePage) -> Result<(), String> {
-        let (glob, mut names, mut count) = (Glob::new(pattern), ReplyBuffer::default(), 0);
+        let glob = Glob::new(pattern);
+        let mut names = ReplyBuffer::default();
+        let mut count = 0;
         loop {
             let mut page = RangePage::default();
             let is_complete = query.add_slice(slice, &mut page);
@@ -152,8 +154,10 @@ impl RedisConnection {
     }
 
     fn group_writes(&mut self, first: WriteCommand) -> Vec<WriteCommand> {
-        let (mut count, mut bytes) = (first.operations.len(), first.bytes());
-        let (can_be_grouped, mut writes) = (first.can_be_grouped(), vec![first]);
+        let mut count = first.operations.len();
+        let mut bytes = first.bytes();
+        let can_be_grouped = first.can_be_grouped();
+        let mut writes = vec![first];
         while can_be_grouped && let Ok(Some(command)) = self.next_command() {
             match command {
                 RedisCommand::Write(write)

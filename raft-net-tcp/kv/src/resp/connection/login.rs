@@ -20,7 +20,8 @@ impl RedisConnection {
         if self.authenticate().await.is_err() {
             return;
         }
-        let (server, id) = (self.server.clone(), self.id);
+        let server = self.server.clone();
+        let id = self.id;
         if server.open.make_room(self.limits.port_clients_max, Instant::now()) {
             self.usage = server.open.insert(id);
             server.open.set_task(id, spawn_local(async move { self.run().await }).abort_handle());
@@ -33,7 +34,8 @@ impl RedisConnection {
 
     /// The buffers are small, so they do not count towards the budget of the clients.
     async fn authenticate(&mut self) -> Result<(), ConnectionClosed> {
-        let (mut commands, mut received_bytes) = (0, 0);
+        let mut commands = 0;
+        let mut received_bytes = 0;
         while self.store.is_stranger().await {
             if let Some(command) = self.next_command().transpose() {
                 commands += 1;
