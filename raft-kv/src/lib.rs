@@ -31,6 +31,8 @@ pub mod proof;
 #[cfg(feature = "kv")]
 pub mod users;
 #[cfg(feature = "kv")]
+mod varint;
+#[cfg(feature = "kv")]
 pub mod watch;
 
 pub use block_log::BlockLog;

@@ -9,7 +9,7 @@
 //! | `access.rs` | the permissions that each operation and each query needs |
 //! | `operations.rs` | operations, conditions and transactions |
 //! | `queries.rs`, `ranges.rs` | reads, also of earlier revisions and of events |
-//! | `pair_map.rs`, `history.rs`, `timers.rs` | the data structures |
+//! | `pair_map.rs`, `stored.rs`, `history.rs`, `timers.rs` | the data structures |
 //! | `retention.rs` | the age and the size of the history |
 //! | `snapshot.rs` | the format of snapshots |
 //! | `import.rs` | the state in a snapshot of etcd |
@@ -36,6 +36,7 @@ pub(crate) mod import;
 mod operations;
 mod pair_map;
 mod pair_sum;
+mod pinned;
 mod queries;
 mod ranges;
 mod retention;
@@ -163,7 +164,7 @@ impl StateMachine for KvMachine {
     }
 
     fn retained_size(&self) -> u64 {
-        count(self.store.pairs.retained_bytes)
+        count(self.store.pinned.bytes())
     }
 
     fn reclaimable_size(&self) -> u64 {
@@ -172,11 +173,6 @@ impl StateMachine for KvMachine {
 
     fn work_done(&self) -> u64 {
         self.work_done
-    }
-
-    fn release_memory(&mut self) -> bool {
-        self.store.pairs.merge(MERGED_PER_TICK);
-        !self.store.pairs.is_merged()
     }
 
     fn has_fast_queries(&self) -> bool {
@@ -225,9 +221,6 @@ fn malformed(what: &'static str) -> Bytes {
 fn count(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
-
-/// Takes about a millisecond.
-const MERGED_PER_TICK: usize = 4096;
 
 /// The newest version of the commands, replies and snapshots.
 const VERSION: u32 = 1;

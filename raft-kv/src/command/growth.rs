@@ -48,7 +48,6 @@ mod tests {
         machine.apply(&at, &codec::encode(&Operations::from(vec![put(1), put(1), delete(1), delete(2), put(4)])));
         assert_eq!(machine.retained_size() / 1000, 2);
         drop(snapshot);
-        machine.release_memory();
         assert_eq!(machine.retained_size(), 0);
     }
 

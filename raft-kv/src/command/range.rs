@@ -17,7 +17,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
-use std::ops::{Bound, RangeInclusive};
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -146,10 +146,6 @@ impl KeyRange {
         self.end.as_ref().is_none_or(|end| *canonical < **end)
     }
 
-    pub(crate) fn start_bound(&self) -> Bound<&[u8]> {
-        Bound::Included(&self.start)
-    }
-
     pub(crate) fn bytes(&self) -> usize {
         self.start.len().saturating_add(self.end.as_ref().map_or(0, Bytes::len))
     }
@@ -180,7 +176,11 @@ impl RangeQuery {
         }
         (all.count, all.more) = (all.count.saturating_add(count), all.more || more);
         let added = u64::try_from(records.len()).unwrap_or(u64::MAX);
-        all.records.append(&mut records);
+        if all.records.is_empty() {
+            all.records = records;
+        } else {
+            all.records.append(&mut records);
+        }
         if self.is_in_key_order() {
             self.limit = self.limit.saturating_sub(added);
         } else if next_slice.is_none() || all.records.len() / 2 > self.records_max() {

@@ -180,12 +180,8 @@ fn append_items(tag: u8, items: &[Literal], bytes: &mut Vec<u8>) {
     }
 }
 
-fn append_length(mut length: usize, bytes: &mut Vec<u8>) {
-    while length > 0x7f {
-        bytes.push((length & 0x7f) as u8 | 0x80);
-        length >>= 7;
-    }
-    bytes.push(length as u8);
+fn append_length(length: usize, bytes: &mut Vec<u8>) {
+    crate::varint::append_varint(length as u64, bytes);
 }
 
 type Result<T, E = LiteralDecodeError> = std::result::Result<T, E>;

@@ -51,7 +51,7 @@ impl Store {
                 rights.cover_key(key.canonical, ReadWrite)
             }
             Operation::Copy { key, source } => {
-                let lease = self.get(source).and_then(|stored| stored.meta.lifetime.lease());
+                let lease = self.get(source).and_then(|stored| stored.lifetime().lease());
                 rights.cover_key(key.canonical, Write)
                     && rights.cover_key(source, Read)
                     && lease.is_none_or(|id| self.permits_lease(rights, id, Write))

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// Keys of up to [`SHORT_BYTES_MAX`] are stored inline, in the nodes of the store's tree, so that a lookup follows no
+/// Keys of up to [`SHORT_BYTES_MAX`] are stored inline, in the leaves of the store's map, so that a lookup follows no
 /// pointer. The pairs, the history and the timers share the bytes of a longer key.
 ///
 /// Invariant: `Long` has more than [`SHORT_BYTES_MAX`]. In `Short`, the bytes after the first `len` are zero.
@@ -15,10 +15,11 @@ pub(super) enum CanonicalKey {
     Long(Arc<[u8]>),
 }
 
-/// Three words that have the same order as the bytes. The last two overlap.
-fn words(bytes: &[u8; SHORT_BYTES_MAX]) -> [u64; 3] {
-    let ([first, second], _) = bytes.as_chunks() else { return [0; 3] };
-    [first, second, bytes.last_chunk().unwrap_or(&[0; 8])].map(|word| u64::from_be_bytes(*word))
+/// Two numbers that have the same order as the bytes. They overlap.
+fn words(bytes: &[u8; SHORT_BYTES_MAX]) -> (u128, u64) {
+    let first = bytes.first_chunk().copied().map_or(0, u128::from_be_bytes);
+    let last = bytes.last_chunk().copied().map_or(0, u64::from_be_bytes);
+    (first, last)
 }
 
 /// Makes the size of [`CanonicalKey`] three words: 22 bytes, the length and the variant.
@@ -58,6 +59,7 @@ impl Borrow<[u8]> for CanonicalKey {
 impl Ord for CanonicalKey {
     /// Compares two short keys word by word. The zeros after the shorter key are never greater than the bytes of the
     /// longer one. If those are zeros too, the lengths decide.
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         match (self, other) {
             (Self::Short { len, bytes }, Self::Short { len: other_len, bytes: other_bytes }) => {
@@ -69,6 +71,7 @@ impl Ord for CanonicalKey {
 }
 
 impl PartialOrd for CanonicalKey {
+    #[inline]
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }

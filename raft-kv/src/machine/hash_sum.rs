@@ -10,7 +10,7 @@ use twox_hash::XxHash3_128;
 pub(super) struct HashSum {
     total: u128,
     /// Reused to avoid allocations.
-    buffer: Vec<u8>,
+    pub(super) buffer: Vec<u8>,
 }
 
 impl HashSum {

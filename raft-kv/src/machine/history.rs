@@ -47,8 +47,8 @@ pub(super) type Chunk = VecDeque<Change>;
 pub(super) struct Change {
     pub(super) canonical: CanonicalKey,
     pub(super) revision: u64,
-    pub(super) before: Option<Arc<StoredValue>>,
-    pub(super) after: Option<Arc<StoredValue>>,
+    pub(super) before: Option<StoredValue>,
+    pub(super) after: Option<StoredValue>,
     /// The number of the previous change of this key, or 0.
     previous: u64,
     /// The same for its last change in an earlier [span](SPAN_LEN). A read skips most changes of a busy key this way.
@@ -92,7 +92,7 @@ impl History {
         canonical: CanonicalKey,
         revision: u64,
         before: Option<Slot>,
-        after: Option<Arc<StoredValue>>,
+        after: Option<StoredValue>,
     ) {
         let (before, previous) = before.map(|slot| (slot.stored, slot.last_change)).unzip();
         let previous = previous.or_else(|| self.deleted.remove(&canonical)).unwrap_or(0);
@@ -102,7 +102,7 @@ impl History {
             self.deleted.insert(canonical.clone(), self.end);
         }
         let change = Change { canonical, revision, before, after, previous, shortcut };
-        let hash = change.hash(&mut self.sum, |before| before.hash);
+        let hash = change.hash(&mut self.sum, StoredValue::hash);
         self.sum.add(hash);
         self.bytes = self.bytes.saturating_add(change.size());
         if self.chunks.len() <= self.chunk_position(self.end) {
@@ -143,7 +143,7 @@ impl History {
     }
 
     fn forget(&mut self, change: &Change, number: u64) {
-        let hash = change.hash(&mut self.sum, |before| before.hash);
+        let hash = change.hash(&mut self.sum, StoredValue::hash);
         self.sum.remove(hash);
         self.bytes = self.bytes.saturating_sub(change.size());
         if change.after.is_none() && self.deleted.get(&change.canonical) == Some(&number) {
@@ -194,7 +194,7 @@ impl History {
     ) -> Option<&'a StoredValue> {
         let later = |number| self.get(number).filter(|change| change.revision > revision);
         for change in iter::successors(later(last_change), |it| later(it.shortcut).or_else(|| later(it.previous))) {
-            current = change.before.as_deref();
+            current = change.before.as_ref();
             raft_core::mark!(EarlierRecordRead);
             budget.visit(&[]);
         }
@@ -202,8 +202,10 @@ impl History {
     }
 
     /// The missing keys that an earlier revision may have, each with the number of its deletion.
-    pub(super) fn deleted_from(&self, start: Bound<&[u8]>) -> impl Iterator<Item = (&CanonicalKey, u64)> + use<'_> {
-        self.deleted.range::<[u8], _>((start, Bound::Unbounded)).map(|(canonical, number)| (canonical, *number))
+    pub(super) fn deleted_from(&self, start: &[u8]) -> impl Iterator<Item = (&CanonicalKey, u64)> + use<'_> {
+        self.deleted
+            .range::<[u8], _>((Bound::Included(start), Bound::Unbounded))
+            .map(|(canonical, number)| (canonical, *number))
     }
 
     pub(super) fn deletion_revision(&self, canonical: &[u8]) -> Option<u64> {
@@ -219,7 +221,7 @@ impl History {
 impl Change {
     /// Omits the new record: it is a current pair, or the old record of a later change.
     fn size(&self) -> usize {
-        let before = self.before.as_ref().map_or(0, |stored| stored.bytes.len() + STORED_OVERHEAD_BYTES);
+        let before = self.before.as_ref().map_or(0, |stored| stored.pair_bytes(&[]) + STORED_OVERHEAD_BYTES);
         let deletion = if self.after.is_none() { DELETION_BYTES } else { 0 };
         CHANGE_BYTES + self.canonical.len() + before + deletion
     }
@@ -228,7 +230,7 @@ impl Change {
     pub(super) fn hash(&self, sum: &mut HashSum, hash_record: impl FnOnce(&StoredValue) -> u128) -> u128 {
         sum.hash(|out| {
             out.extend_from_slice(&self.revision.to_le_bytes());
-            out.extend_from_slice(&self.before.as_deref().map_or(0, hash_record).to_le_bytes());
+            out.extend_from_slice(&self.before.as_ref().map_or(0, hash_record).to_le_bytes());
             out.extend_from_slice(&self.canonical);
         })
     }

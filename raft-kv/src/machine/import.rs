@@ -20,7 +20,7 @@ use raft_core::LogIndex;
 use super::KvMachine;
 use super::canonical_key::CanonicalKey;
 use super::store::Store;
-use super::stored::{Slot, StoredValue};
+use super::stored::{Slot, ValueRecord};
 use crate::command::{KEY_BYTES_MAX, Lease, LeaseId, Lifetime, RecordMeta, TEXT_BYTES_MAX, Value};
 use crate::literal::Literal;
 use crate::users::UserError;
@@ -169,9 +169,9 @@ impl Importer {
         // etcd, too, keeps a key whose lease is missing.
         let lifetime = self.store.timers.lease(LeaseId(lease)).map_or(Lifetime::Permanent, |it| Lifetime::Lease(it.id));
         let meta = RecordMeta { create_revision, mod_revision, version, lifetime };
-        let mut stored = StoredValue::new(None, &Value::of_bytes(value).0, IMPORTED_AT, meta);
-        stored.hash = self.store.sum.hash(canonical, &stored);
-        self.store.set(canonical, Some(Slot { stored: stored.into(), last_change: 0 }));
+        let record = ValueRecord { literal: None, value: &Value::of_bytes(value).0, written: IMPORTED_AT, meta };
+        let stored = self.store.sum.hashed(canonical, &record);
+        self.store.set(canonical, Some(Slot { stored, last_change: 0 }));
         Ok(())
     }
 

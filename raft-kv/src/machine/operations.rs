@@ -151,15 +151,15 @@ impl Execution<'_> {
         if let Some(value) = value {
             return self.store_with(key, value.0, lifetime);
         }
-        let stored = self.store.pairs.get(key.canonical).ok_or(StoreError::KeyNotFound)?.stored.clone();
+        let stored = self.store.get(key.canonical).ok_or(StoreError::KeyNotFound)?.clone();
         self.budget.spend(stored.value().len());
         self.store_with(key, stored.value(), lifetime)
     }
 
     fn copy(&mut self, key: &Key<&[u8]>, source: &[u8]) -> Result<(), StoreError> {
-        let stored = self.store.pairs.get(source).ok_or(StoreError::KeyNotFound)?.stored.clone();
+        let stored = self.store.get(source).ok_or(StoreError::KeyNotFound)?.clone();
         self.budget.spend(stored.value().len());
-        self.store_with(key, stored.value(), Some(stored.meta.lifetime))
+        self.store_with(key, stored.value(), Some(stored.lifetime()))
     }
 
     fn store_with(&mut self, key: &Key<&[u8]>, value: &[u8], lifetime: Option<Lifetime>) -> Result<(), StoreError> {
@@ -191,7 +191,7 @@ impl Execution<'_> {
     /// delete that is undone. After a large one, the deletes that may be undone therefore stay within the budget for a while.
     fn delete_range(&mut self, keys: &KeyRange, will_commit: WillCommit<'_>) -> Result<OperationOutcome, StoreError> {
         let mut selected = Vec::new();
-        for (canonical, _) in self.store.pairs.range(keys.start_bound()).take_while(|(key, _)| keys.ends_after(key)) {
+        for (canonical, _) in self.store.pairs.starting_at(&keys.start).take_while(|(key, _)| keys.ends_after(key)) {
             let work = canonical.len().saturating_add(ITEM_WORK);
             self.budget.spend(work);
             if self.store.revisions.backoff_end <= self.store.time.now {
@@ -282,7 +282,7 @@ impl Store {
     }
 
     fn compare(&self, stored: &StoredValue, field: &Field) -> Option<Ordering> {
-        let meta = stored.meta;
+        let meta = stored.meta();
         let date = |lifetime| if let Lifetime::Until(unix) = lifetime { unix.as_millis() } else { u128::MAX };
         match field {
             Field::Version(version) => Some(meta.version.cmp(version)),

@@ -1,60 +1,43 @@
 //! An ordered map that can be frozen without copying its pairs, so that another thread can write a snapshot.
 //!
+//! The pairs are in *leaves*: short sorted vectors. An index finds the leaf of a key.
+//!
 //! ```text
-//!   changes       b'                 x       written while a frozen view shares the base
-//!   removed             ├──┤
-//!   base       a  b  c  d  e  f              the view reads this
+//!   index            c           k
+//!                    │           │
+//!   leaves    [a  b  c]   [e  h  k]   [m  x]       the last leaf has all greater keys
 //! ```
 //!
-//! Removed keys are recorded as runs, so that a scan skips any number of them in one step (fault P6).
+//! A snapshot shares the leaves, and a write first copies its leaf if that is shared (copy-on-write). The copy shares the values.
 //!
-//! Once the view is dropped, each write and each tick moves a few changes to the base, so no single command pays for all of them.
-//!
-//! The persistent `OrdMap` of imbl 7 would be simpler, but its licence (MPL-2.0) is not among those of `deny.toml`. With it, a store of
-//! 50,000 keys needs 29 % more instructions to add a key, 6 % more to overwrite one, and 12 % fewer to read one. A store of 500,000
-//! short pairs needs 1 to 5 % more memory.
+//! A `BTreeMap` of all pairs would need up to twice the memory, and more cache misses per lookup. The persistent `OrdMap` of imbl
+//! has a licence (MPL-2.0) that is not among those of `deny.toml`.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
-use std::iter;
-use std::ops::Bound;
-use std::sync::Arc;
+use std::mem::{replace, take};
+use std::ops::Bound::{Included, Unbounded};
+
+use triomphe::Arc;
 
 use super::canonical_key::CanonicalKey;
-use super::stored::{STORED_OVERHEAD_BYTES, Slot};
+use super::stored::Slot;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct PairMap {
-    base: Arc<Pairs>,
-    /// Takes precedence over `base` and `removed`.
-    changes: Pairs,
-    /// The first and the last key of each run of removed keys. Invariant: both are in `base`, and so is a key between any two runs.
-    removed: BTreeMap<CanonicalKey, CanonicalKey>,
+    /// All leaves but the last one, by their greatest keys. Invariant: none is empty, so a scan never passes removed keys (fault P6).
+    index: BTreeMap<CanonicalKey, Arc<Leaf>>,
+    last: Arc<Leaf>,
     len: usize,
-    /// The size of the pairs that were replaced or removed since a view began to share the base.
-    pub(super) retained_bytes: usize,
 }
 
-type Pairs = BTreeMap<CanonicalKey, Slot>;
-
-/// Copies the pairs. A clone may live long, as the initial state of a server does, and the changes would grow meanwhile.
-impl Clone for PairMap {
-    fn clone(&self) -> Self {
-        Self { base: Arc::new(Pairs::clone(&self.base)), ..self.freeze() }
-    }
-}
+/// Invariant: it has at most [`LEAF_LEN_MAX`] pairs. Its capacity follows its length, so short leaves need not be merged.
+type Leaf = Vec<(CanonicalKey, Slot)>;
 
 impl PairMap {
-    /// Returns a view that shares the base.
-    pub(super) fn freeze(&self) -> Self {
-        Self {
-            base: self.base.clone(),
-            changes: self.changes.clone(),
-            removed: self.removed.clone(),
-            len: self.len,
-            retained_bytes: 0,
-        }
+    /// Returns the leaves in order, for another thread.
+    pub(super) fn freeze(&self) -> Vec<Arc<Leaf>> {
+        self.index.values().chain([&self.last]).cloned().collect()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -62,263 +45,202 @@ impl PairMap {
     }
 
     pub(super) fn get(&self, canonical: &[u8]) -> Option<&Slot> {
+        self.starting_at(canonical).next().filter(|(found, _)| found[..] == *canonical).map(|(_, slot)| slot)
+    }
+
+    /// The pairs from this key on, in order.
+    pub(super) fn starting_at(&self, start: &[u8]) -> impl Iterator<Item = &(CanonicalKey, Slot)> + use<'_> {
         // Short keys are compared faster as `CanonicalKey` than as slices.
-        match CanonicalKey::short(canonical) {
-            Some(short) => self.find(&short),
-            None => self.find(canonical),
-        }
-    }
-
-    /// The caller must fill a vacant entry: it is already counted.
-    pub(super) fn entry(&mut self, canonical: CanonicalKey) -> Entry<'_, CanonicalKey, Slot> {
-        let entry = if self.prepare_base(&canonical) {
-            Arc::make_mut(&mut self.base).entry(canonical)
-        } else {
-            let in_base = self.find_in_base(&canonical).cloned();
-            match (self.changes.entry(canonical), in_base) {
-                (Entry::Vacant(entry), Some(slot)) => {
-                    self.retained_bytes = self.retained_bytes.saturating_add(pair_size(entry.key(), &slot));
-                    Entry::Occupied(entry.insert_entry(slot))
-                }
-                (entry, _) => entry,
-            }
+        let short = CanonicalKey::short(start);
+        let indexed = match &short {
+            Some(short) => self.index.range::<CanonicalKey, _>(short..),
+            None => self.index.range::<[u8], _>((Included(start), Unbounded)),
         };
-        self.len = self.len.saturating_add(matches!(entry, Entry::Vacant(_)).into());
-        entry
+        let mut leaves = indexed.map(|(_, leaf)| leaf).chain([&self.last]).map(|leaf| leaf.as_slice());
+        let first = leaves.next().unwrap_or_default();
+        let at = short.map_or_else(|| count_below(first, start), |short| count_below(first, &short));
+        first.get(at..).unwrap_or_default().iter().chain(leaves.flatten())
     }
 
-    /// Returns the previous slot.
-    pub(super) fn insert(&mut self, canonical: CanonicalKey, slot: Slot) -> Option<Slot> {
-        fill(self.entry(canonical), slot)
+    pub(super) fn iter(&self) -> impl Iterator<Item = &(CanonicalKey, Slot)> {
+        self.starting_at(&[])
+    }
+
+    /// `new` receives the previous slot, which this also returns.
+    pub(super) fn insert_with(
+        &mut self,
+        canonical: &CanonicalKey,
+        new: impl FnOnce(Option<&Slot>) -> Slot,
+    ) -> Option<Slot> {
+        let leaf = Arc::make_mut(self.leaf_of(canonical));
+        let at = count_below(leaf, canonical);
+        if let Some((_, slot)) = leaf.get_mut(at).filter(|(found, _)| found == canonical) {
+            let new = new(Some(slot));
+            return Some(replace(slot, new));
+        }
+        if leaf.len() == leaf.capacity() {
+            leaf.reserve_exact(STRIDE);
+        }
+        leaf.insert(at, (canonical.clone(), new(None)));
+        if leaf.len() >= LEAF_LEN_MAX {
+            let lower: Leaf = leaf.drain(..LEAF_LEN_MAX / 2).collect();
+            shrink(leaf);
+            self.add_to_index(lower.into());
+        }
+        self.len = self.len.saturating_add(1);
+        None
+    }
+
+    /// Adds a key that is greater than all others, without a search.
+    pub(super) fn push(&mut self, canonical: CanonicalKey, slot: Slot) {
+        if self.last.len() >= LEAF_LEN_MAX / 2 {
+            let full = take(&mut self.last);
+            self.add_to_index(full);
+        }
+        Arc::make_mut(&mut self.last).push((canonical, slot));
+        self.len = self.len.saturating_add(1);
     }
 
     pub(super) fn remove(&mut self, canonical: &CanonicalKey) -> Option<Slot> {
-        let removed = if self.prepare_base(canonical) {
-            Arc::make_mut(&mut self.base).remove(canonical)
-        } else {
-            let before = self.find_in_base(canonical).cloned();
-            if before.is_some() {
-                self.add_to_runs(canonical);
-            }
-            let retain =
-                |slot: &Slot| self.retained_bytes = self.retained_bytes.saturating_add(pair_size(canonical, slot));
-            self.changes.remove(canonical).or_else(|| before.inspect(retain))
-        };
-        self.len = self.len.saturating_sub(removed.is_some().into());
-        removed
-    }
-
-    /// The pairs from `start` on, in the order of their keys.
-    pub(super) fn range(&self, start: Bound<&[u8]>) -> impl Iterator<Item = (&CanonicalKey, &Slot)> + use<'_> {
-        let mut all = self.base.range::<[u8], _>((start, Bound::Unbounded));
-        let remaining = iter::from_fn(move || {
-            let pair = all.next()?;
-            let Some(last) = self.end_of_run(pair.0) else { return Some(pair) };
-            all = self.base.range::<CanonicalKey, _>((Bound::Excluded(last), Bound::Unbounded));
-            all.next()
-        });
-        let mut base = remaining.peekable();
-        let mut changes = self.changes.range::<[u8], _>((start, Bound::Unbounded)).peekable();
-        iter::from_fn(move || {
-            let change = changes.next_if(|(changed, _)| base.peek().is_none_or(|(next, _)| changed <= next));
-            let Some((changed, _)) = change else { return base.next() };
-            base.next_if(|(next, _)| *next == changed);
-            change
-        })
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&CanonicalKey, &Slot)> {
-        self.range(Bound::Unbounded)
-    }
-
-    pub(super) fn is_merged(&self) -> bool {
-        self.changes.is_empty() && self.removed.is_empty()
-    }
-
-    /// Moves up to `count` changes to the base, unless a view shares it. Removals come first: a run must not cover a new key.
-    pub(super) fn merge(&mut self, count: usize) {
-        if self.is_merged() {
-            return;
+        let leaf = self.leaf_of(canonical);
+        let at = count_below(leaf, canonical);
+        leaf.get(at).filter(|(found, _)| found == canonical)?;
+        let leaf = Arc::make_mut(leaf);
+        let (_, slot) = leaf.remove(at);
+        if leaf.len() < leaf.capacity() / 2 {
+            shrink(leaf);
         }
-        let Some(base) = Arc::get_mut(&mut self.base) else { return };
-        self.retained_bytes = 0;
-        for _ in 0..count {
-            if let Some((first, last)) = self.removed.pop_first() {
-                base.remove(&first);
-                if let Some((next, _)) = base.range(first..=last.clone()).next() {
-                    self.removed.insert(next.clone(), last);
-                }
-            } else if let Some((canonical, stored)) = self.changes.pop_first() {
-                base.insert(canonical, stored);
-            } else {
-                return;
-            }
+        let was_greatest = at == leaf.len();
+        if was_greatest && let Some(leaf) = self.index.remove(canonical) {
+            self.add_to_index(leaf);
         }
+        self.len = self.len.saturating_sub(1);
+        Some(slot)
     }
 
-    /// Returns whether this key can be written in the base, which then has its current value and is not shared.
-    fn prepare_base(&mut self, canonical: &CanonicalKey) -> bool {
-        self.merge(MERGED_PER_WRITE);
-        if Arc::strong_count(&self.base) > 1 || !self.removed.is_empty() {
-            return false;
-        }
-        if let Some((canonical, stored)) = self.changes.remove_entry(canonical) {
-            Arc::make_mut(&mut self.base).insert(canonical, stored);
-        }
-        true
+    fn leaf_of(&mut self, canonical: &CanonicalKey) -> &mut Arc<Leaf> {
+        self.index.range_mut::<CanonicalKey, _>(canonical..).next().map_or(&mut self.last, |(_, leaf)| leaf)
     }
 
-    fn find<K: Ord + ?Sized>(&self, canonical: &K) -> Option<&Slot>
-    where
-        CanonicalKey: Borrow<K>,
-    {
-        self.changes.get(canonical).or_else(|| self.find_in_base(canonical))
-    }
-
-    fn find_in_base<K: Ord + ?Sized>(&self, canonical: &K) -> Option<&Slot>
-    where
-        CanonicalKey: Borrow<K>,
-    {
-        let (canonical, stored) = self.base.get_key_value(canonical)?;
-        self.end_of_run(canonical).is_none().then_some(stored)
-    }
-
-    /// The last key of the run that covers this key.
-    #[inline]
-    fn end_of_run(&self, canonical: &CanonicalKey) -> Option<&CanonicalKey> {
-        if self.removed.is_empty() {
-            return None;
-        }
-        let (_, last) = self.removed.range::<CanonicalKey, _>(..=canonical).next_back()?;
-        (canonical <= last).then_some(last)
-    }
-
-    /// Joins a key of the base with the runs directly before and after it.
-    fn add_to_runs(&mut self, canonical: &CanonicalKey) {
-        let previous = self.base.range::<CanonicalKey, _>(..canonical).next_back().map(|(key, _)| key);
-        let next = self.base.range::<CanonicalKey, _>((Bound::Excluded(canonical), Bound::Unbounded)).next();
-        let before = self.removed.range::<CanonicalKey, _>(..canonical).next_back();
-        let first = before.filter(|(_, last)| Some(*last) == previous).map_or(canonical, |(first, _)| first).clone();
-        let last = next.and_then(|(next, _)| self.removed.remove(next)).unwrap_or_else(|| canonical.clone());
-        self.removed.insert(first, last);
-    }
-}
-
-fn pair_size(canonical: &CanonicalKey, slot: &Slot) -> usize {
-    slot.stored.pair_bytes(canonical).saturating_add(STORED_OVERHEAD_BYTES)
-}
-
-/// Returns the previous slot.
-pub(super) fn fill(entry: Entry<'_, CanonicalKey, Slot>, slot: Slot) -> Option<Slot> {
-    match entry {
-        Entry::Occupied(mut entry) => Some(entry.insert(slot)),
-        Entry::Vacant(entry) => {
-            entry.insert(slot);
-            None
+    /// Drops an empty leaf.
+    fn add_to_index(&mut self, leaf: Arc<Leaf>) {
+        if let Some((greatest, _)) = leaf.last() {
+            self.index.insert(greatest.clone(), leaf);
         }
     }
 }
 
-/// The changes are merged after an eighth of the writes that caused them.
-const MERGED_PER_WRITE: usize = 8;
+/// The number of smaller keys. It skips whole strides first. Unlike those of a binary search, these cache misses overlap.
+fn count_below<K: Ord + ?Sized>(leaf: &[(CanonicalKey, Slot)], canonical: &K) -> usize
+where
+    CanonicalKey: Borrow<K>,
+{
+    let is_below = |(key, _): &(CanonicalKey, Slot)| key.borrow() < canonical;
+    let (strides, _) = leaf.as_chunks::<STRIDE>();
+    let skipped = STRIDE * strides.iter().take_while(|[.., last]| is_below(last)).count();
+    skipped + leaf.iter().skip(skipped).take_while(|pair| is_below(pair)).count()
+}
+
+/// Moves the pairs to a new allocation. With `shrink_to_fit`, an allocator may keep one of twice their size.
+fn shrink(leaf: &mut Leaf) {
+    *leaf = leaf.split_off(0);
+}
+
+/// Longer leaves would make the index smaller, but the first writes during a snapshot slower.
+const LEAF_LEN_MAX: usize = 128;
+
+/// The number of pairs that a search skips at once, and by which a leaf grows.
+const STRIDE: usize = 8;
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use raft_core::LogIndex;
 
     use super::*;
-    use crate::machine::stored::StoredValue;
-    use crate::store::RecordMeta;
+    use crate::machine::stored::{StoredValue, tests::RECORD};
 
     /// Short and long keys.
-    fn key(number: u8) -> CanonicalKey {
-        vec![number; usize::from(number % 2) * 30 + 1][..].into()
+    fn key(number: u16) -> CanonicalKey {
+        number.to_be_bytes().repeat(usize::from(number % 2) * 15 + 1)[..].into()
     }
 
     fn written_at(last_change: u64) -> Slot {
-        Slot {
-            stored: StoredValue::new(
-                None,
-                b"",
-                LogIndex(0),
-                RecordMeta {
-                    create_revision: 2,
-                    mod_revision: 2,
-                    version: 1,
-                    lifetime: crate::store::Lifetime::Permanent,
-                },
-            )
-            .into(),
-            last_change,
-        }
+        Slot { stored: StoredValue::new(&RECORD, 0, &mut Vec::new()), last_change }
     }
 
-    fn from(map: &PairMap, start: u8) -> Vec<(u8, u64)> {
-        map.range(Bound::Included(&key(start))).map(|(canonical, stored)| (canonical[0], stored.last_change)).collect()
+    fn numbers((canonical, slot): &(CanonicalKey, Slot)) -> (u16, u64) {
+        (u16::from_be_bytes([canonical[0], canonical[1]]), slot.last_change)
     }
 
-    #[test]
-    fn s13_a_view_shares_the_pairs_and_later_writes_merge_the_changes_in_steps() {
+    fn filled(len: u16) -> PairMap {
         let mut map = PairMap::default();
-        map.insert(key(0), written_at(1));
-        let (view, _clone) = (map.freeze(), map.clone());
-        (1..=20).for_each(|number| _ = map.insert(key(number), written_at(2)));
-        assert!(Arc::ptr_eq(&map.base, &view.base));
-        drop(view);
-        let left = [(); 3].map(|()| {
-            map.remove(&key(99));
-            map.changes.len()
-        });
-        assert_eq!((left, map.base.len()), ([12, 4, 0], 21));
+        (0..len).for_each(|number| map.push(key(number), written_at(0)));
+        map
     }
 
     #[test]
-    fn s13_writes_go_to_the_base_while_a_clone_exists() {
+    fn s13_a_view_shares_the_pairs_and_a_write_copies_only_its_leaf() {
+        let mut map = filled(1000);
+        let view = map.freeze();
+        map.insert_with(&key(500), |_| written_at(1));
+        map.remove(&key(2000));
+        assert_eq!(view.iter().filter(|leaf| leaf.is_unique()).count(), 1);
+    }
+
+    #[test]
+    fn s13_a_clone_keeps_none_of_the_later_writes() {
         let initial = PairMap::default();
         let mut map = initial.clone();
-        map.insert(key(0), written_at(1));
-        assert_eq!((initial.base.len(), map.base.len(), map.changes.len()), (0, 1, 0));
+        map.insert_with(&key(0), |_| written_at(1));
+        assert_eq!((initial.iter().count(), map.iter().count(), map.last.is_unique()), (0, 1, true));
     }
 
     #[test]
-    fn p6_removed_neighbours_are_one_run_that_is_merged_without_a_write() {
-        let mut map = PairMap::default();
-        (0..=200).for_each(|number| _ = map.insert(key(number), written_at(1)));
+    fn p6_removed_keys_leave_nothing_to_scan_although_a_view_has_them() {
+        let mut map = filled(1001);
         let view = map.freeze();
-        (1..200).step_by(2).chain((2..200).step_by(2)).for_each(|number| _ = map.remove(&key(number)));
-        map.insert(key(50), written_at(2));
-        let expected = [(0, 1), (50, 2), (200, 1)];
-        assert_eq!((map.removed.len(), from(&map, 0), view.iter().count()), (1, expected.into(), 201));
-        drop(view);
-        for left in [101, 3] {
-            map.merge(100);
-            assert_eq!((map.base.len(), from(&map, 0)), (left, expected.into()));
+        (1..1000).step_by(2).chain((2..1000).step_by(2)).for_each(|number| _ = map.remove(&key(number)));
+        assert!(map.freeze().iter().map(|leaf| leaf.len()).eq([1, 1]));
+        assert_eq!(view.iter().map(|leaf| leaf.len()).sum::<usize>(), 1001);
+    }
+
+    #[test]
+    fn the_leaves_have_little_spare_capacity_in_any_order_of_insertion() {
+        for step in [1, 617, 1999] {
+            let mut map = PairMap::default();
+            (0..2000_u32).for_each(|at| _ = map.insert_with(&key((at * step % 2000) as u16), |_| written_at(1)));
+            assert!(map.freeze().iter().map(|leaf| leaf.capacity()).sum::<usize>() < 2250);
         }
     }
 
     proptest! {
         #[test]
         fn the_map_and_its_views_behave_like_plain_maps(
-            steps in proptest::collection::vec((0..32_u8, 0..40_u8), 0..200)
+            len in 0..300_u16, steps in proptest::collection::vec((0..16_u8, 0..500_u16, 1..200_u16, 1..4_usize), 0..30)
         ) {
-            let (mut map, mut plain) = (PairMap::default(), BTreeMap::new());
+            let mut map = filled(len);
+            let mut plain: BTreeMap<u16, u64> = (0..len).map(|number| (number, 0)).collect();
             let mut views = Vec::new();
-            for (index, (action, number)) in (0..).zip(steps) {
+            for (index, (action, first, count, step)) in (1..).zip(steps) {
                 match action {
-                    0 => views.push((map.freeze(), plain.clone())),
+                    0 | 15 => views.push((map.freeze(), plain.clone())),
                     1 => views.clear(),
-                    2 => map.merge(number.into()),
-                    3..10 => prop_assert_eq!(map.remove(&key(number)).map(|old| old.last_change), plain.remove(&number)),
-                    _ => {
-                        let before = map.insert(key(number), written_at(index));
-                        prop_assert_eq!(before.map(|old| old.last_change), plain.insert(number, index));
-                    }
+                    _ => {}
                 }
-                for (map, plain) in views.iter().map(|(map, plain)| (map, plain)).chain([(&map, &plain)]) {
-                    prop_assert_eq!(map.len(), plain.len());
-                    prop_assert_eq!(map.get(&key(number)).map(|stored| &stored.last_change), plain.get(&number));
-                    prop_assert!(from(map, number).into_iter().eq(plain.clone().split_off(&number)));
+                for number in (first..first + count).step_by(step) {
+                    prop_assert_eq!(map.get(&key(number)).map(|slot| &slot.last_change), plain.get(&number));
+                    let (before, expected) = match action {
+                        0..6 => (map.remove(&key(number)), plain.remove(&number)),
+                        _ => (map.insert_with(&key(number), |_| written_at(index)), plain.insert(number, index)),
+                    };
+                    prop_assert_eq!(before.map(|old| old.last_change), expected);
+                }
+                prop_assert_eq!(map.len(), plain.len());
+                prop_assert!(map.starting_at(&key(first)).map(numbers).eq(plain.clone().split_off(&first)));
+                prop_assert!(map.index.iter().all(|(greatest, leaf)| leaf.last().unwrap().0 == *greatest));
+                prop_assert!(map.freeze().iter().all(|leaf| leaf.len() <= LEAF_LEN_MAX));
+                for (view, plain) in &views {
+                    prop_assert!(view.iter().flat_map(|leaf| leaf.iter()).map(numbers).eq(plain.clone()));
                 }
             }
         }

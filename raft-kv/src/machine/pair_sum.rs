@@ -1,15 +1,20 @@
 //! The incremental hash of all pairs in the store, for the digest of the state.
 
 use super::hash_sum::HashSum;
-use super::stored::StoredValue;
+use super::stored::{StoredValue, ValueRecord};
 use crate::command::{Lifetime, RecordMeta};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct PairSum(HashSum);
 
 impl PairSum {
-    pub(super) fn hash(&mut self, canonical: &[u8], stored: &StoredValue) -> u128 {
-        self.0.hash(|out| write_pair(canonical, stored, out))
+    pub(super) fn hash(&mut self, canonical: &[u8], record: &ValueRecord<'_>) -> u128 {
+        self.0.hash(|out| write_pair(canonical, record, out))
+    }
+
+    /// Returns the record with its hash, but does not add that.
+    pub(super) fn hashed(&mut self, canonical: &[u8], record: &ValueRecord<'_>) -> StoredValue {
+        StoredValue::new(record, self.hash(canonical, record), &mut self.0.buffer)
     }
 
     pub(super) fn add(&mut self, hash: u128) {
@@ -17,8 +22,8 @@ impl PairSum {
     }
 
     /// Hashes the pair again, so that damaged memory is detected.
-    pub(super) fn add_again(&mut self, canonical: &[u8], stored: &StoredValue) {
-        let hash = self.hash(canonical, stored);
+    pub(super) fn add_again(&mut self, canonical: &[u8], record: &ValueRecord<'_>) {
+        let hash = self.hash(canonical, record);
         self.0.add(hash);
     }
 
@@ -31,15 +36,16 @@ impl PairSum {
     }
 }
 
-fn write_pair(canonical: &[u8], stored: &StoredValue, out: &mut Vec<u8>) {
-    let literal = stored.literal();
+fn write_pair(canonical: &[u8], record: &ValueRecord<'_>, out: &mut Vec<u8>) {
+    let literal = record.literal;
     let mut literal_header = [u8::from(literal.is_some()); 9];
     literal_header[1..].copy_from_slice(&super::count(literal.unwrap_or_default().len()).to_le_bytes());
-    out.extend_from_slice([stored.written.0, super::count(canonical.len())].map(u64::to_le_bytes).as_flattened());
+    out.extend_from_slice([record.written.0, super::count(canonical.len())].map(u64::to_le_bytes).as_flattened());
     out.extend_from_slice(canonical);
     out.extend_from_slice(&literal_header);
-    out.extend_from_slice(&stored.bytes);
-    let RecordMeta { create_revision, mod_revision, version, lifetime } = stored.meta;
+    out.extend_from_slice(literal.unwrap_or_default());
+    out.extend_from_slice(record.value);
+    let RecordMeta { create_revision, mod_revision, version, lifetime } = record.meta;
     out.extend_from_slice([create_revision, mod_revision, version].map(u64::to_le_bytes).as_flattened());
     if lifetime != Lifetime::Permanent {
         raft_typed::codec::encode_into(&lifetime, out);
@@ -51,12 +57,12 @@ mod tests {
     use raft_core::LogIndex;
 
     use super::*;
+    use crate::machine::stored::tests::RECORD;
 
     type KeyLiteralValue = (&'static str, Option<&'static str>, &'static str);
 
-    fn stored((key, literal, value): KeyLiteralValue) -> (&'static [u8], StoredValue) {
-        let meta = RecordMeta { create_revision: 1, mod_revision: 1, version: 1, lifetime: Lifetime::Permanent };
-        (key.as_bytes(), StoredValue::new(literal.map(str::as_bytes), value.as_bytes(), LogIndex(7), meta))
+    fn stored((key, literal, value): KeyLiteralValue) -> (&'static [u8], ValueRecord<'static>) {
+        (key.as_bytes(), ValueRecord { literal: literal.map(str::as_bytes), value: value.as_bytes(), ..RECORD })
     }
 
     fn sum(pairs: &[KeyLiteralValue]) -> [u8; 16] {
@@ -85,7 +91,7 @@ mod tests {
 
     #[test]
     fn any_difference_between_pairs_changes_the_sum() {
-        let changed = |change: fn(&mut StoredValue)| {
+        let changed = |change: fn(&mut ValueRecord<'_>)| {
             let (key, mut stored) = stored(("a", None, "1"));
             change(&mut stored);
             PairSum::default().hash(key, &stored).to_le_bytes()

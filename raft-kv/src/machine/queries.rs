@@ -104,7 +104,7 @@ impl Store {
             KvQuery::Written { key } => {
                 let stored = self.get(key);
                 let checksum = stored.map_or(0, StoredValue::checksum);
-                QueryReply::Written { height: stored.map(|stored| stored.written.0), checksum }
+                QueryReply::Written { height: stored.map(|stored| stored.contents().written.0), checksum }
             }
             KvQuery::Range(range) => {
                 self.range(range, budget).map_or_else(QueryReply::Failed, |page| QueryReply::Range(page.into()))

@@ -33,7 +33,8 @@ impl Store {
             }
             let Some(stored) = self.record_at(key, revision, budget) else { continue };
             page.count = page.count.saturating_add(1);
-            if !query.selects(&stored.meta) {
+            let meta = stored.meta();
+            if !query.selects(&meta) {
                 continue;
             }
             if query.limit == 0 || (query.is_in_key_order() && selected.len() >= query.records_max()) {
@@ -41,14 +42,16 @@ impl Store {
                 if query.counts_all { continue } else { break }
             }
             count_record(key.canonical, stored, query.returns_values(), budget);
-            selected.push((key.canonical, stored));
+            selected.push((key.canonical, meta, stored));
         }
         if !query.is_in_key_order() {
             page.more |=
-                query.sort_and_limit(&mut selected, |(canonical, stored)| (canonical, &stored.meta, stored.value()));
+                query.sort_and_limit(&mut selected, |(canonical, meta, stored)| (canonical, meta, stored.value()));
         }
-        page.records =
-            selected.into_iter().map(|(canonical, stored)| stored.record(canonical, query.returns_values())).collect();
+        page.records = selected
+            .into_iter()
+            .map(|(canonical, _, stored)| stored.record(canonical, query.returns_values()))
+            .collect();
         Ok(page)
     }
 
@@ -64,12 +67,12 @@ impl Store {
 
     /// The keys in the range that may have existed at this revision, in order.
     pub(super) fn keys_at<'a>(&'a self, keys: &'a KeyRange, revision: u64) -> impl Iterator<Item = KnownKey<'a>> {
-        let existing = self.pairs.range(keys.start_bound());
+        let existing = self.pairs.starting_at(&keys.start);
         let mut existing = existing
             .map(|(canonical, slot)| KnownKey { canonical, current: Some(&slot.stored), last_change: slot.last_change })
             .peekable();
         let deleted =
-            (revision < self.revision()).then(|| self.history.deleted_from(keys.start_bound())).into_iter().flatten();
+            (revision < self.revision()).then(|| self.history.deleted_from(&keys.start)).into_iter().flatten();
         let mut deleted =
             deleted.map(|(canonical, last_change)| KnownKey { canonical, current: None, last_change }).peekable();
         let merged = iter::from_fn(move || {
@@ -87,7 +90,7 @@ impl Store {
     ) -> Option<&'a StoredValue> {
         let KnownKey { canonical, current, last_change } = key;
         budget.visit(canonical);
-        if current.is_some_and(|stored| stored.meta.mod_revision <= revision) {
+        if current.is_some_and(|stored| stored.mod_revision() <= revision) {
             return current;
         }
         self.history.record_at(revision, current, last_change, budget)
@@ -157,13 +160,13 @@ impl Store {
 
 fn event(change: &Change, detail: EventDetail, budget: &mut Budget) -> Option<KeyEvent> {
     let Change { canonical, revision, before, after, .. } = change;
-    let (before, after) = (before.as_deref(), after.as_deref());
+    let before = before.as_ref();
     let mut record = |stored: &StoredValue| {
         count_record(canonical, stored, detail != EventDetail::Keys, budget);
         stored.record(canonical, detail != EventDetail::Keys)
     };
     let (new, previous) =
-        (after.map(&mut record), before.filter(|_| detail == EventDetail::PreviousValues).map(&mut record));
+        (after.as_ref().map(&mut record), before.filter(|_| detail == EventDetail::PreviousValues).map(&mut record));
     let key = new.as_ref().map_or_else(|| Some(before?.owned_key(canonical)), |new| Some(new.key.clone()))?;
     budget.reply_with(canonical.len());
     Some(KeyEvent { revision: *revision, key, new, previous })

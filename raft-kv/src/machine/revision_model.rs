@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use raft_core::Term;
 
 use super::pair_sum::PairSum;
+use super::stored::ValueRecord;
 use super::tests::{SnapshotBytes as _, limit_history, total_size};
 use super::*;
 use crate::command::{
@@ -326,8 +327,9 @@ impl Model {
             return QueryReply::Written { height: None, checksum: 0 };
         };
         let height = self.heights[canonical];
-        let mut stored = StoredValue::new(key.literal.as_deref(), &value.0, LogIndex(height), *meta);
-        stored.hash = PairSum::default().hash(canonical, &stored);
+        let record =
+            ValueRecord { literal: key.literal.as_deref(), value: &value.0, written: LogIndex(height), meta: *meta };
+        let stored = PairSum::default().hashed(canonical, &record);
         QueryReply::Written { height: Some(height), checksum: stored.checksum() }
     }
 

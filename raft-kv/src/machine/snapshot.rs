@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use raft_core::error::{RestoreError, SnapshotError};
 use raft_core::machine::{FrozenState, LogTime, SnapshotReader};
-use raft_core::{Digest, LogIndex, StateMachine as _};
+use raft_core::{Digest, StateMachine as _};
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
 use sha2::{Digest as _, Sha256};
@@ -27,10 +27,10 @@ use super::history::{Change, History};
 use super::pair_sum::PairSum;
 use super::retention::Retention;
 use super::store::{Revisions, Store};
-use super::stored::{Slot, StoredValue};
+use super::stored::{Slot, StoredValue, ValueRecord};
 use super::timers::hash_lease;
 use super::{KvMachine, count};
-use crate::command::{Lease, RecordMeta};
+use crate::command::Lease;
 use crate::users::Users;
 use raft_typed::codec::{self, CodecError};
 
@@ -46,9 +46,6 @@ pub(super) struct StateHeader {
     first_change: u64,
     users: Arc<Users>,
 }
-
-/// The literal of a key, the value, the height of the block that wrote the value, and the revisions.
-type ValueRecord<'a> = (Option<&'a Bytes>, &'a Bytes, LogIndex, RecordMeta);
 
 /// The canonical key, the revision, and the previous record.
 type ChangeRecord<'a> = (&'a Bytes, u64, Option<ValueRecord<'a>>);
@@ -89,7 +86,9 @@ pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
     let store = &machine.store;
     let header = StateHeader::of(store);
     let digest = machine.digest();
-    let (pairs, history) = (store.pairs.freeze(), store.history.freeze());
+    let leaves = store.pairs.freeze();
+    let pinned = store.pinned.begin_snapshot(store.history.end());
+    let history = store.history.freeze();
     let leases: Vec<Lease> = store.timers.leases_after(Bound::Unbounded).collect();
     FrozenState::stream(move |out| {
         let (mut pair_sum, mut lease_sum, mut change_sum) = <(PairSum, HashSum, HashSum)>::default();
@@ -105,27 +104,28 @@ pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
             lease_sum.add(hash);
             write(&mut |out| _ = codec::encode_into(&lease, out))?;
         }
-        for (canonical, Slot { stored, .. }) in pairs.iter() {
-            pair_sum.add_again(canonical, stored);
-            write(&mut |out| _ = codec::encode_into(&(Bytes::new(canonical), value_record(stored)), out))?;
-        }
         // Each part is released once it is written, because the store may no longer need it.
-        drop(pairs);
+        for leaf in leaves {
+            // The cache misses of these records overlap if they are decoded together.
+            let records: Vec<_> = leaf.iter().map(|(key, slot)| (Bytes::new(key), slot.stored.contents())).collect();
+            for pair @ (canonical, contents) in &records {
+                pair_sum.add_again(canonical, contents);
+                write(&mut |out| _ = codec::encode_into(pair, out))?;
+            }
+        }
+        drop(pinned);
         for chunk in history.into_iter().rev() {
             for change @ Change { canonical, revision, before, .. } in chunk.iter().rev() {
-                let hash = change.hash(&mut change_sum, |before| pair_sum.hash(canonical, before));
+                let hash = change.hash(&mut change_sum, |before| pair_sum.hash(canonical, &before.contents()));
                 change_sum.add(hash);
-                let change: ChangeRecord<'_> = (Bytes::new(canonical), *revision, before.as_deref().map(value_record));
+                let change: ChangeRecord<'_> =
+                    (Bytes::new(canonical), *revision, before.as_ref().map(StoredValue::contents));
                 write(&mut |out| _ = codec::encode_into(&change, out))?;
             }
         }
         let sums = [pair_sum.to_bytes(), lease_sum.to_bytes(), change_sum.to_bytes()];
         if header.digest(sums) == digest { Ok(()) } else { Err(SnapshotError::Corrupted) }
     })
-}
-
-fn value_record(stored: &StoredValue) -> ValueRecord<'_> {
-    (stored.literal().map(Bytes::new), Bytes::new(stored.value()), stored.written, stored.meta)
 }
 
 /// Accepts only states that [`freeze`] can write. No memory is reserved for the claimed numbers, which may be wrong (fault N1).
@@ -160,7 +160,7 @@ pub(super) fn read(snapshot: &mut SnapshotReader<'_>, previous: &mut Store) -> R
     for _ in 0..pairs {
         let (canonical, stored) = snapshot.record(|bytes| decode_pair(bytes, &mut store.sum))?;
         require(previous.replace(canonical.clone()).is_none_or(|it| it < canonical), "the keys are not in order")?;
-        store.set(&canonical, Some(Slot { stored, last_change: 0 }));
+        store.push(canonical, Slot { stored, last_change: 0 });
     }
     read_history(snapshot, changes, &mut store)?;
     require(snapshot.is_at_end()?, "unexpected bytes at its end")?;
@@ -172,7 +172,7 @@ fn read_history(snapshot: &mut SnapshotReader<'_>, changes: u64, store: &mut Sto
     for _ in 0..changes {
         let (canonical, revision, before) = snapshot.record(|bytes| {
             let (canonical, revision, before): ChangeRecord<'_> = codec::decode_next(bytes)?;
-            let before = before.map(|value| stored_value(canonical, value, &mut store.sum));
+            let before = before.map(|value| store.sum.hashed(canonical, &value));
             Ok::<_, CodecError>((CanonicalKey::from(&canonical[..]), revision, before))
         })?;
         require(revision <= newest, "the changes are not in order")?;
@@ -191,16 +191,9 @@ fn read_history(snapshot: &mut SnapshotReader<'_>, changes: u64, store: &mut Sto
     Ok(())
 }
 
-fn decode_pair(bytes: &mut &[u8], sum: &mut PairSum) -> Result<(CanonicalKey, Arc<StoredValue>), CodecError> {
+fn decode_pair(bytes: &mut &[u8], sum: &mut PairSum) -> Result<(CanonicalKey, StoredValue), CodecError> {
     let (canonical, value): (&Bytes, ValueRecord<'_>) = codec::decode_next(bytes)?;
-    Ok((canonical[..].into(), stored_value(canonical, value, sum)))
-}
-
-fn stored_value(canonical: &[u8], record: ValueRecord<'_>, sum: &mut PairSum) -> Arc<StoredValue> {
-    let (literal, value, written, meta) = record;
-    let mut stored = StoredValue::new(literal.map(|literal| &literal[..]), value, written, meta);
-    stored.hash = sum.hash(canonical, &stored);
-    stored.into()
+    Ok((canonical[..].into(), sum.hashed(canonical, &value)))
 }
 
 fn require(condition: bool, what: &str) -> Result<(), RestoreError> {

@@ -3,7 +3,6 @@
 //! This file has the changes of single keys, and keeps all parts consistent. A command makes any number of them, and then ends with
 //! [`commit`](Store::commit) or [`roll_back`](Store::roll_back). `operations.rs` has the commands, and `queries.rs` the reads.
 
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,10 +13,11 @@ use serde::{Deserialize, Serialize};
 use super::canonical_key::CanonicalKey;
 use super::count;
 use super::history::History;
-use super::pair_map::{PairMap, fill};
+use super::pair_map::PairMap;
 use super::pair_sum::PairSum;
+use super::pinned::PinnedPairs;
 use super::retention::{GRACE_PERIOD, NewRevision, Retention};
-use super::stored::{STORED_OVERHEAD_BYTES, Slot, StoredValue};
+use super::stored::{STORED_OVERHEAD_BYTES, Slot, StoredValue, ValueRecord};
 use super::timers::{Timers, weight};
 use crate::command::{Key, Lease, LeaseId, Lifetime, RecordMeta, StoreError};
 use crate::users::Users;
@@ -29,6 +29,7 @@ pub(super) struct Store {
     pub(super) sum: PairSum,
     /// Invariant: the sum of the sizes of all `pairs`.
     bytes: usize,
+    pub(super) pinned: PinnedPairs,
     pub(super) history: History,
     pub(super) retention: Retention,
     /// The number of changes that the current command has made.
@@ -62,6 +63,7 @@ struct Share {
     hash: u128,
     bytes: usize,
     lifetime: Lifetime,
+    last_change: u64,
 }
 
 impl Default for Revisions {
@@ -104,32 +106,30 @@ impl Store {
     }
 
     pub(super) fn get(&self, canonical: &[u8]) -> Option<&StoredValue> {
-        self.pairs.get(canonical).map(|slot| &*slot.stored)
+        self.pairs.get(canonical).map(|slot| &slot.stored)
     }
 
     /// `lifetime` is `None` to keep that of the key.
     pub(super) fn put(&mut self, key: &Key<&[u8]>, value: &[u8], lifetime: Option<Lifetime>, at: LogIndex) {
         let revision = self.open_revision();
-        let entry = self.pairs.entry(key.canonical.into());
-        let canonical = entry.key().clone();
-        let before = if let Entry::Occupied(entry) = &entry { Some(entry.get()) } else { None };
-        let old = before.map(|slot| slot.stored.meta);
-        let meta = RecordMeta {
-            create_revision: old.map_or(revision, |old| old.create_revision),
-            mod_revision: revision,
-            version: old.map_or(1, |old| old.version.saturating_add(1)),
-            lifetime: lifetime.or(old.map(|old| old.lifetime)).unwrap_or(Lifetime::Permanent),
-        };
-        let literal = before.map_or(key.literal, |slot| slot.stored.literal());
-        let mut stored = StoredValue::new(literal, value, at, meta);
-        stored.hash = self.sum.hash(key.canonical, &stored);
-        let stored = Arc::new(stored);
-        let slot = Slot { stored: stored.clone(), last_change: self.history.end() };
-        let added = Share::of(&canonical, &slot);
-        let before = fill(entry, slot);
+        let canonical = CanonicalKey::from(key.canonical);
+        let mut after = None;
+        let before = self.pairs.insert_with(&canonical, |before| {
+            let old = before.map(|slot| slot.stored.contents());
+            let meta = RecordMeta {
+                create_revision: old.map_or(revision, |old| old.meta.create_revision),
+                mod_revision: revision,
+                version: old.map_or(1, |old| old.meta.version.saturating_add(1)),
+                lifetime: lifetime.or(old.map(|old| old.meta.lifetime)).unwrap_or(Lifetime::Permanent),
+            };
+            let literal = old.map_or(key.literal, |old| old.literal);
+            let stored = self.sum.hashed(&canonical, &ValueRecord { literal, value, written: at, meta });
+            after.insert(Slot { stored, last_change: self.history.end() }).clone()
+        });
         let removed = before.as_ref().map(|slot| Share::of(&canonical, slot));
-        self.account(&canonical, removed, Some(added));
-        self.history.push(canonical, revision, before, Some(stored));
+        let added = after.as_ref().map(|slot| Share::of(&canonical, slot));
+        self.account(&canonical, removed, added);
+        self.history.push(canonical, revision, before, after.map(|slot| slot.stored));
     }
 
     /// Returns whether the key existed.
@@ -144,22 +144,30 @@ impl Store {
     pub(super) fn set(&mut self, canonical: &CanonicalKey, slot: Option<Slot>) -> Option<Slot> {
         let added = slot.as_ref().map(|slot| Share::of(canonical, slot));
         let before = match slot {
-            Some(slot) => self.pairs.insert(canonical.clone(), slot),
+            Some(slot) => self.pairs.insert_with(canonical, |_| slot),
             None => self.pairs.remove(canonical),
         };
         self.account(canonical, before.as_ref().map(|slot| Share::of(canonical, slot)), added);
         before
     }
 
+    /// Like [`set`](Self::set), for a key that is greater than all others.
+    pub(super) fn push(&mut self, canonical: CanonicalKey, slot: Slot) {
+        self.account(&canonical, None, Some(Share::of(&canonical, &slot)));
+        self.pairs.push(canonical, slot);
+    }
+
     fn account(&mut self, canonical: &CanonicalKey, removed: Option<Share>, added: Option<Share>) {
-        if let Some(Share { hash, bytes, lifetime }) = removed {
+        if let Some(Share { hash, bytes, lifetime, last_change }) = removed {
             self.sum.remove(hash);
             self.bytes = self.bytes.saturating_sub(bytes);
+            self.pinned.on_removed(last_change, bytes);
             self.timers.remove_key(canonical, lifetime);
         }
-        if let Some(Share { hash, bytes, lifetime }) = added {
+        if let Some(Share { hash, bytes, lifetime, last_change }) = added {
             self.sum.add(hash);
             self.bytes = self.bytes.saturating_add(bytes);
+            self.pinned.on_added(last_change, bytes);
             self.timers.add_key(canonical, lifetime);
         }
     }
@@ -272,21 +280,21 @@ impl Store {
 }
 
 impl Share {
-    fn of(canonical: &[u8], Slot { stored, .. }: &Slot) -> Self {
-        let lifetime = stored.meta.lifetime;
+    fn of(canonical: &[u8], Slot { stored, last_change }: &Slot) -> Self {
+        let lifetime = stored.lifetime();
         let timer = if lifetime == Lifetime::Permanent { 0 } else { canonical.len().saturating_add(TIMER_BYTES) };
         let bytes = stored.pair_bytes(canonical).saturating_add(SLOT_BYTES + STORED_OVERHEAD_BYTES);
-        Self { hash: stored.hash, bytes: bytes.saturating_add(timer), lifetime }
+        Self { hash: stored.hash(), bytes: bytes.saturating_add(timer), lifetime, last_change: *last_change }
     }
 }
 
 /// More than a store averages between two recoveries. Revisions stay below 2^53 until the year 2112.
 const REVISIONS_PER_MILLISECOND: u64 = 2000;
 
-/// The memory of a key in a node of the tree, which may be only half full.
+/// The memory of a key in its leaf, which may be only half full, or copied during a snapshot.
 const SLOT_BYTES: usize = 80;
 
-/// The same for the index of the timers.
+/// The memory of a key in the index of the timers.
 const TIMER_BYTES: usize = 80;
 
 /// The [`weight`] of the keys. Takes about two milliseconds.

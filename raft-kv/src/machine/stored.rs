@@ -1,49 +1,114 @@
 //! The form in which the store holds a record. The pairs, the history and snapshots share it, so it never changes.
-
-use std::sync::Arc;
+//!
+//! A record is one allocation, behind a pointer of one word:
+//!
+//! ```text
+//!   reference count, Header, length │ mod_revision, create_revision, version, written │ lifetime │ literal │ value
+//!              40 bytes                                  varints                        both usually empty
+//! ```
 
 use bytes::Bytes;
 use raft_core::LogIndex;
+use raft_typed::codec;
+use serde::{Deserialize, Serialize};
+use triomphe::ThinArc;
 
-use crate::command::{Key, KeyRecord, Pair, RecordMeta, Value};
+use crate::command::{Key, KeyRecord, Lifetime, Pair, RecordMeta, Value};
+use crate::varint::{append_varint, next_varint};
 
+/// Clones share the record.
 #[derive(Clone, Debug)]
-pub(super) struct StoredValue {
-    /// The literal, if any, followed by the value: one allocation for both.
-    pub(super) bytes: Box<[u8]>,
-    literal_bytes: Option<u32>,
+pub(super) struct StoredValue(ThinArc<Header, u8>);
+
+/// The starts are offsets from the first varint.
+#[derive(Debug)]
+struct Header {
+    /// A `u128` would need padding.
+    hash: [u8; 16],
+    lifetime_start: u8,
+    literal_start: u8,
+    value_start: u32,
+    has_literal: bool,
+}
+
+/// The contents of a [`StoredValue`], as a snapshot has them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ValueRecord<'a> {
+    /// See [`Key::literal`].
+    #[serde(borrow, with = "serde_bytes")]
+    pub(super) literal: Option<&'a [u8]>,
+    #[serde(with = "serde_bytes")]
+    pub(super) value: &'a [u8],
+    /// The height of the block that wrote the value.
     pub(super) written: LogIndex,
     pub(super) meta: RecordMeta,
-    /// The hash in the store's sum, so that removing the pair needs no hashing. 0 until it is in the store.
-    pub(super) hash: u128,
 }
 
 /// The current state of an existing key.
 #[derive(Clone, Debug)]
 pub(super) struct Slot {
-    pub(super) stored: Arc<StoredValue>,
+    pub(super) stored: StoredValue,
     /// The number of the change that wrote it. The history may no longer have that change.
     pub(super) last_change: u64,
 }
 
 impl StoredValue {
-    /// The codec limits the length of a literal, so it fits in a `u32`.
-    pub(super) fn new(literal: Option<&[u8]>, value: &[u8], written: LogIndex, meta: RecordMeta) -> Self {
-        let bytes = [literal.unwrap_or_default(), value].concat().into();
-        let literal_bytes = literal.map(|literal| u32::try_from(literal.len()).unwrap_or(u32::MAX));
-        Self { bytes, literal_bytes, written, meta, hash: 0 }
+    /// Overwrites `buffer`. The offsets fit: the varints and the lifetime have at most 56 bytes, and the codec limits the literal.
+    pub(super) fn new(record: &ValueRecord<'_>, hash: u128, buffer: &mut Vec<u8>) -> Self {
+        let ValueRecord { literal, value, written, meta } = record;
+        buffer.clear();
+        for number in [meta.mod_revision, meta.create_revision, meta.version, written.0] {
+            append_varint(number, buffer);
+        }
+        let lifetime_start = buffer.len() as u8;
+        if meta.lifetime != Lifetime::Permanent {
+            codec::encode_into(&meta.lifetime, buffer);
+        }
+        let literal_start = buffer.len() as u8;
+        buffer.extend_from_slice(literal.unwrap_or_default());
+        let value_start = buffer.len() as u32;
+        buffer.extend_from_slice(value);
+        let has_literal = literal.is_some();
+        let header = Header { hash: hash.to_le_bytes(), lifetime_start, literal_start, value_start, has_literal };
+        Self(ThinArc::from_header_and_slice(header, buffer))
     }
 
-    pub(super) fn literal(&self) -> Option<&[u8]> {
-        self.literal_bytes.map(|_| self.parts().0)
+    #[inline]
+    pub(super) fn contents(&self) -> ValueRecord<'_> {
+        let mut varints = &self.0.slice;
+        let mut next = || next_varint(&mut varints).unwrap_or_default();
+        let meta =
+            RecordMeta { mod_revision: next(), create_revision: next(), version: next(), lifetime: self.lifetime() };
+        ValueRecord { literal: self.literal(), value: self.value(), written: LogIndex(next()), meta }
+    }
+
+    pub(super) fn meta(&self) -> RecordMeta {
+        self.contents().meta
+    }
+
+    pub(super) fn mod_revision(&self) -> u64 {
+        next_varint(&mut &self.0.slice).unwrap_or_default()
+    }
+
+    #[inline]
+    pub(super) fn lifetime(&self) -> Lifetime {
+        match self.0.slice.get(self.header().lifetime_start.into()..self.header().literal_start.into()) {
+            None | Some([]) => Lifetime::Permanent,
+            Some(encoded) => codec::decode(encoded).unwrap_or(Lifetime::Permanent),
+        }
     }
 
     pub(super) fn value(&self) -> &[u8] {
-        self.parts().1
+        self.0.slice.get(self.header().value_start as usize..).unwrap_or_default()
+    }
+
+    /// The hash in the store's sum. It is stored so that removing a pair costs the same for any size.
+    pub(super) fn hash(&self) -> u128 {
+        u128::from_le_bytes(self.header().hash)
     }
 
     pub(super) fn checksum(&self) -> u64 {
-        u64::try_from(self.hash >> 64).unwrap_or_default()
+        u64::try_from(self.hash() >> 64).unwrap_or_default()
     }
 
     pub(super) fn owned_key(&self, canonical: &[u8]) -> Key {
@@ -60,19 +125,67 @@ impl StoredValue {
 
     pub(super) fn record(&self, canonical: &[u8], with_value: bool) -> KeyRecord {
         let value = if with_value { self.owned_value() } else { Value(Bytes::new()) };
-        KeyRecord { key: self.owned_key(canonical), value, meta: self.meta }
+        KeyRecord { key: self.owned_key(canonical), value, meta: self.meta() }
     }
 
     /// The length of the canonical key, the literal and the value.
     pub(super) fn pair_bytes(&self, canonical: &[u8]) -> usize {
-        canonical.len().saturating_add(self.bytes.len())
+        canonical.len().saturating_add(self.0.slice.len()).saturating_sub(self.header().literal_start.into())
     }
 
-    fn parts(&self) -> (&[u8], &[u8]) {
-        let literal_bytes = self.literal_bytes.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(0);
-        self.bytes.split_at_checked(literal_bytes).unwrap_or_default()
+    fn literal(&self) -> Option<&[u8]> {
+        let header = self.header();
+        self.0.slice.get(header.literal_start.into()..header.value_start as usize).filter(|_| header.has_literal)
+    }
+
+    fn header(&self) -> &Header {
+        &self.0.header.header
     }
 }
 
-/// The memory of a [`StoredValue`] besides its bytes.
+/// The memory of a [`StoredValue`] besides its literal and its value, with the rounding of the allocator.
 pub(super) const STORED_OVERHEAD_BYTES: usize = 128;
+
+#[cfg(test)]
+pub(super) mod tests {
+    use std::time::Duration;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::command::LeaseId;
+
+    pub(in crate::machine) const RECORD: ValueRecord<'_> = ValueRecord {
+        literal: None,
+        value: b"",
+        written: LogIndex(7),
+        meta: RecordMeta { create_revision: 1, mod_revision: 1, version: 1, lifetime: Lifetime::Permanent },
+    };
+
+    #[test]
+    fn a_plain_record_needs_52_bytes_besides_its_value() {
+        let meta = RecordMeta { create_revision: 100_000_000, mod_revision: 200_000_000, ..RECORD.meta };
+        let stored =
+            StoredValue::new(&ValueRecord { meta, written: LogIndex(1_000_000), ..RECORD }, 0, &mut Vec::new());
+        assert_eq!(size_of::<usize>() + size_of_val(&stored.0.header) + stored.0.slice.len(), 52);
+        assert_eq!(size_of::<Slot>(), 16);
+    }
+
+    proptest! {
+        #[test]
+        fn a_stored_value_returns_its_contents(
+            numbers in any::<[(u64, u32); 4]>(), literal in prop::option::of("a{0,2}|b{300}"),
+            value in any::<Vec<u8>>(), hash in any::<u128>()
+        ) {
+            let [create_revision, mod_revision, version, written] = numbers.map(|(bits, shift)| bits.wrapping_shr(shift));
+            for lifetime in [Lifetime::Permanent, Lifetime::Lease(LeaseId(u64::MAX)), Lifetime::Until(Duration::MAX)] {
+                let meta = RecordMeta { create_revision, mod_revision, version, lifetime };
+                let literal = literal.as_deref().map(str::as_bytes);
+                let record = ValueRecord { literal, value: &value, written: LogIndex(written), meta };
+                let stored = StoredValue::new(&record, hash, &mut vec![1]);
+                prop_assert_eq!((stored.contents(), stored.mod_revision(), stored.hash()), (record, mod_revision, hash));
+                prop_assert_eq!(stored.pair_bytes(b"k"), 1 + literal.unwrap_or_default().len() + value.len());
+            }
+        }
+    }
+}

@@ -6,7 +6,7 @@ use raft_typed::session::{OUTSTANDING_MAX, OperationId, SessionLimits, Sessions,
 use sha2::{Digest as _, Sha256};
 
 use super::snapshot::FORMAT;
-use super::stored::Slot;
+use super::stored::{Slot, ValueRecord};
 use super::*;
 use crate::command::OperationOutcome::{Added, Applied, Deleted, NotAdded, NotSwapped, Swapped};
 use crate::command::{
@@ -528,9 +528,9 @@ fn i12_writing_a_snapshot_detects_damaged_memory() {
     let set = |machine: &mut KvMachine, value: &str| {
         let canonical = key_of("'b'").canonical[..].into();
         let Slot { stored, last_change } = machine.store.pairs.get(&key_of("'b'").canonical).unwrap().clone();
-        let mut damaged = StoredValue::new(stored.literal(), &value_of(value).0, stored.written, stored.meta);
-        damaged.hash = stored.hash;
-        machine.store.pairs.insert(canonical, Slot { stored: damaged.into(), last_change });
+        let record = ValueRecord { value: &value_of(value).0, ..stored.contents() };
+        let damaged = StoredValue::new(&record, stored.hash(), &mut Vec::new());
+        machine.store.pairs.insert_with(&canonical, |_| Slot { stored: damaged, last_change });
     };
     set(&mut machine, "3");
     assert_eq!(machine.digest(), intact, "the incremental digest does not notice");

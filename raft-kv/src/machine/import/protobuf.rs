@@ -3,6 +3,7 @@
 use std::iter;
 
 use super::ImportError;
+use crate::varint::next_varint;
 
 /// Invariant: the bytes are a sequence of complete fields.
 #[derive(Clone, Copy)]
@@ -51,18 +52,6 @@ fn next_field<'a>(rest: &mut &'a [u8]) -> Option<TaggedValue<'a>> {
         (tag, LENGTH) => Some(TaggedValue { tag, number: 0, bytes: rest.split_off(..usize::try_from(number).ok()?)? }),
         _ => None,
     }
-}
-
-fn next_varint(rest: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..u64::BITS).step_by(7) {
-        let byte = *rest.split_off_first()?;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
 }
 
 /// The wire types.

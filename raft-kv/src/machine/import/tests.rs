@@ -55,7 +55,7 @@ fn the_newest_pairs_keep_their_revisions_versions_and_leases() {
     assert_eq!((machine.len(), machine.status().revision), (expected.len(), 15));
     for (key, value, numbers, lease) in expected {
         let stored = machine.store.get(&Literal::key_of_bytes(key.as_bytes())).unwrap();
-        let RecordMeta { create_revision, mod_revision, version, lifetime } = stored.meta;
+        let RecordMeta { create_revision, mod_revision, version, lifetime } = stored.meta();
         assert_eq!(stored.owned_value(), Value::of_bytes(value.as_bytes()), "{key}");
         assert_eq!([create_revision, mod_revision, version], numbers, "{key}");
         assert_eq!(lifetime.lease().map(|id| id.0.cast_signed()), lease, "{key}");
@@ -156,6 +156,6 @@ fn a_bumped_revision_adds_no_key_and_a_key_without_its_lease_stays() {
     let mut importer = Importer::new(None);
     importer.add_change(&revision(99, ""), &[]).unwrap();
     importer.add_change(&revision(2, ""), &pair(b"k", 1, 2)).unwrap();
-    let lifetimes: Vec<_> = importer.store.pairs.iter().map(|(_, slot)| slot.stored.meta.lifetime).collect();
+    let lifetimes: Vec<_> = importer.store.pairs.iter().map(|(_, slot)| slot.stored.lifetime()).collect();
     assert_eq!((importer.store.revision(), lifetimes), (99, vec![Lifetime::Permanent]));
 }

@@ -1,7 +1,5 @@
 //! The bounds of the history (fault K1), and work that grows with the data (fault P9).
 
-use std::sync::Arc;
-
 use super::*;
 
 const MIB: u64 = 1 << 20;
@@ -78,7 +76,7 @@ fn k1_each_value_is_held_once_in_memory_and_in_a_snapshot() {
         let store = &run.machine.store;
         let changes = store.history.since(0, 0).flat_map(|change| change.before.iter().chain(&change.after));
         let mut records: Vec<_> = changes.chain(store.pairs.iter().map(|(_, slot)| &slot.stored)).collect();
-        records.dedup_by(|one, other| Arc::ptr_eq(one, other));
+        records.dedup_by_key(|stored| stored.value().as_ptr());
         let snapshot = run.machine.encoded();
         assert_eq!((records.len(), snapshot.len() / 1000, total_size(&run.machine) / 1000), (3, 3, 3));
         run.machine.restore_from(&snapshot).unwrap();

@@ -162,7 +162,7 @@ fn alike(reply: &KvReply, expected: &KvReply) -> bool {
 
 fn fresh_sum(store: &Store) -> [u8; 16] {
     let mut sum = PairSum::default();
-    store.pairs.iter().for_each(|(canonical, slot)| sum.add_again(canonical, &slot.stored));
+    store.pairs.iter().for_each(|(canonical, slot)| sum.add_again(canonical, &slot.stored.contents()));
     sum.to_bytes()
 }
 

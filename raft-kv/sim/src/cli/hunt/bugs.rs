@@ -668,7 +668,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("OldDeadlineStays", "I21")
             .effect("A key keeps its old timer when it is overwritten: a permanent value expires.")
             .in_file("raft-kv/src/machine/store.rs")
-            .replace("self.account(&canonical, removed, Some(added));", "self.account(&canonical, removed, Some(added));\n        removed.iter().for_each(|old| self.timers.add_key(&canonical, old.lifetime));"),
+            .replace("self.account(&canonical, removed, added);", "self.account(&canonical, removed, added);\n        removed.iter().for_each(|old| self.timers.add_key(&canonical, old.lifetime));"),
         SeededBug::new("LeaseHasNoTimer", "I21")
             .effect("The store reports only the deadlines of keys: in an idle cluster a lease never expires.")
             .in_file("raft-kv/src/machine/timers.rs")

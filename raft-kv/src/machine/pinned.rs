@@ -1,0 +1,75 @@
+//! Counts the *pinned* pairs: those that have left the store, but that a running snapshot may still hold (fault P8).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+/// Not a part of the replicated state.
+#[derive(Debug, Default)]
+pub(super) struct PinnedPairs(Arc<Counters>);
+
+/// They are atomic because a snapshot begins with a shared reference to the store.
+#[derive(Debug, Default)]
+struct Counters {
+    /// The newest snapshot has the pairs that the changes before this number have written.
+    next_change: AtomicU64,
+    bytes: AtomicUsize,
+}
+
+/// The snapshots of a store do not count for its clone.
+impl Clone for PinnedPairs {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
+}
+
+impl PinnedPairs {
+    /// The snapshot runs until the result is dropped.
+    pub(super) fn begin_snapshot(&self, next_change: u64) -> impl Send + use<> {
+        self.0.next_change.store(next_change, Relaxed);
+        self.0.bytes.store(self.bytes(), Relaxed);
+        self.0.clone()
+    }
+
+    /// 0 while no snapshot runs.
+    pub(super) fn bytes(&self) -> usize {
+        if Arc::strong_count(&self.0) > 1 { self.0.bytes.load(Relaxed) } else { 0 }
+    }
+
+    pub(super) fn on_removed(&mut self, last_change: u64, bytes: usize) {
+        if self.is_in_snapshot(last_change) {
+            self.0.bytes.store(self.bytes().saturating_add(bytes), Relaxed);
+        }
+    }
+
+    /// A rollback may return a pinned pair to the store.
+    pub(super) fn on_added(&mut self, last_change: u64, bytes: usize) {
+        if self.is_in_snapshot(last_change) {
+            self.0.bytes.store(self.bytes().saturating_sub(bytes), Relaxed);
+        }
+    }
+
+    fn is_in_snapshot(&self, last_change: u64) -> bool {
+        last_change < self.0.next_change.load(Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn p8_a_pair_is_pinned_until_a_rollback_or_the_end_of_the_snapshot() {
+        let mut pinned = PinnedPairs::default();
+        let snapshot = pinned.begin_snapshot(5);
+        pinned.on_removed(3, 100);
+        pinned.on_removed(4, 20);
+        pinned.on_removed(5, 3);
+        assert_eq!((pinned.bytes(), pinned.clone().bytes()), (120, 0));
+        pinned.on_added(4, 20);
+        assert_eq!(pinned.bytes(), 100);
+        drop(snapshot);
+        let _next = pinned.begin_snapshot(9);
+        assert_eq!(pinned.bytes(), 0);
+    }
+}
