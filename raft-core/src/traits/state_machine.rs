@@ -148,13 +148,6 @@ pub trait StateMachine {
         0
     }
 
-    /// Frees a part of the memory that only a finished snapshot has needed, and returns whether more remains. After commands or a
-    /// snapshot, it is called once per tick until it returns `false`. Commands and reads wait for it. It must not change replies, digests or
-    /// snapshots. Default: does nothing.
-    fn release_memory(&mut self) -> bool {
-        false
-    }
-
     /// Replaces [`apply`](Self::apply) for a command that has panicked, and that an operator has
     /// [skipped](crate::replica::ClusterRequest::Skip). Sessions record this, so that a retry does not panic again. Default: does nothing.
     fn skip(&mut self, at: &Position, command: &[u8]) {

@@ -46,8 +46,6 @@ pub(crate) struct MachineLock<M: ?Sized = dyn AnyMachine> {
     end: OnceLock<Error>,
     /// The number of applied commands, which shows the progress within a slow batch.
     pub(crate) applied: AtomicU64,
-    /// Whether [`release_memory`](Self::release_memory) may have work.
-    pub(crate) may_retain_memory: AtomicBool,
     has_fast_queries: bool,
     /// A query keeps its permit until it ends, even if its client has left.
     query_threads: Arc<Semaphore>,
@@ -227,13 +225,6 @@ impl<M: StateMachine> MachineLock<M> {
         Ok(reader.map_or_else(|| self.clone(), |reader| SharedMachine::new(reader).lock))
     }
 
-    /// Does not wait for a reader, because a waiting writer keeps other readers out.
-    pub(crate) fn release_memory(&self) {
-        let remains = self.machine.try_write().map_or(true, |mut machine| machine.release_memory());
-        self.may_retain_memory.fetch_or(remains, Relaxed);
-        self.unlocked.notify_waiters();
-    }
-
     /// Drops the state machine, although readers may still have this lock. The next run can then open its database.
     pub(crate) fn close(&self, unopened: M) {
         let mut machine = self.machine.write().unwrap_or_else(PoisonError::into_inner);
@@ -254,7 +245,6 @@ impl<M: StateMachine> SharedMachine<M> {
             is_closed: false.into(),
             end: OnceLock::new(),
             applied: 0.into(),
-            may_retain_memory: false.into(),
             has_fast_queries: machine.has_fast_queries(),
             query_threads: Semaphore::new(QUERY_THREADS_MAX).into(),
             read_queue: Mutex::default(),
@@ -318,11 +308,6 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
 
     fn work_done(&self) -> u64 {
         self.read().work_done()
-    }
-
-    /// The replica calls this on the event loop, which has [`MachineLock::release_memory`] run on another thread instead (fault P9).
-    fn release_memory(&mut self) -> bool {
-        false
     }
 
     fn has_fast_queries(&self) -> bool {

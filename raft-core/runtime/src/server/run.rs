@@ -244,14 +244,6 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         self.continue_snapshots();
         self.tick_status();
         self.report_availability();
-        if self.task_progress.is_none()
-            && self.initial_command.is_none()
-            && !self.replica.is_halted()
-            && self.machine.may_retain_memory.swap(false, Relaxed)
-        {
-            let machine = self.machine.clone();
-            self.machine_worker.run_detached(move || machine.release_memory());
-        }
     }
 
     /// Call this before all other events, so that a lease ends in time.
@@ -295,7 +287,6 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
             self.count_lease_ticks();
             self.task_progress = None;
             self.replica.finish_task(task);
-            self.machine.may_retain_memory.store(true, Relaxed);
         }
         while let Some(task) = self.decode_worker.finished()? {
             self.count_lease_ticks();
@@ -303,7 +294,6 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         }
         while let Some(task) = self.snapshot_worker.finished()? {
             self.replica.finish_snapshot_task(task);
-            self.machine.may_retain_memory.store(true, Relaxed);
         }
         Ok(())
     }

@@ -40,22 +40,16 @@ struct TaskQueue<T> {
 }
 
 struct State<T> {
-    inputs: VecDeque<Input<T>>,
+    inputs: VecDeque<T>,
     /// `None` once the worker is dropped.
     outputs: Option<VecDeque<Output<T>>>,
     /// Whether the pool has the queue. It stays set after a panic, so that no further task runs.
     is_scheduled: bool,
 }
 
-enum Input<T> {
-    Task(T),
-    Detached(Box<dyn FnOnce() + Send>),
-}
-
 enum Output<T> {
     Request(Request),
     Finished(T),
-    Detached,
     Panicked,
 }
 
@@ -84,12 +78,13 @@ impl<T: Send + 'static> Worker<T> {
     }
 
     pub(crate) fn run(&mut self, task: T) {
-        self.push(Input::Task(task));
-    }
-
-    /// Runs work that has no result.
-    pub(crate) fn run_detached(&mut self, work: impl FnOnce() + Send + 'static) {
-        self.push(Input::Detached(Box::new(work)));
+        self.unfinished += 1;
+        let mut state = lock(&self.queue.state);
+        state.inputs.push_back(task);
+        if !replace(&mut state.is_scheduled, true) {
+            drop(state);
+            self.queue.schedule();
+        }
     }
 
     pub(crate) fn finished(&mut self) -> Result<Option<T>, ServerError> {
@@ -99,7 +94,6 @@ impl<T: Send + 'static> Worker<T> {
                     self.unfinished -= 1;
                     return Ok(Some(task));
                 }
-                Some(Output::Detached) => self.unfinished -= 1,
                 Some(Output::Request(request)) => self.request = Some(request),
                 Some(Output::Panicked) => return Err(ServerError::Panicked),
                 None => break,
@@ -120,16 +114,6 @@ impl<T: Send + 'static> Worker<T> {
         drop(self);
         dropped.map(|dropped| dropped.recv());
     }
-
-    fn push(&mut self, input: Input<T>) {
-        self.unfinished += 1;
-        let mut state = lock(&self.queue.state);
-        state.inputs.push_back(input);
-        if !replace(&mut state.is_scheduled, true) {
-            drop(state);
-            self.queue.schedule();
-        }
-    }
 }
 
 impl<T> Drop for Worker<T> {
@@ -148,14 +132,8 @@ impl<T: Send + 'static> TaskQueue<T> {
 
     /// A further task waits behind those of the other groups.
     fn run_next(self: &Arc<Self>) {
-        let Some(input) = lock(&self.state).inputs.pop_front() else { return };
-        let run = AssertUnwindSafe(|| match input {
-            Input::Task(task) => Output::Finished((self.run)(task, &mut |request| self.serve(request))),
-            Input::Detached(work) => {
-                work();
-                Output::Detached
-            }
-        });
+        let Some(task) = lock(&self.state).inputs.pop_front() else { return };
+        let run = AssertUnwindSafe(|| Output::Finished((self.run)(task, &mut |request| self.serve(request))));
         let Ok(output) = catch_unwind(run) else { return self.send(Output::Panicked) };
         self.send(output);
         let mut state = lock(&self.state);
@@ -173,12 +151,9 @@ impl<T: Send + 'static> TaskQueue<T> {
     }
 
     fn send(&self, output: Output<T>) {
-        let is_awaited = !matches!(output, Output::Detached);
         if let Some(outputs) = &mut lock(&self.state).outputs {
             outputs.push_back(output);
         }
-        if is_awaited {
-            self.shared.request_visit();
-        }
+        self.shared.request_visit();
     }
 }

@@ -131,7 +131,6 @@ impl<M: StateMachine> StateMachine for SimMachine<M> {
             fn reclaimable_size(&self) -> u64;
             fn size(&self) -> Option<u64>;
             fn has_fast_queries(&self) -> bool;
-            fn release_memory(&mut self) -> bool;
             fn skip(&mut self, at: &Position, command: &[u8]);
             fn versions(&self) -> Versions;
             fn next_deadline(&self) -> Option<Duration>;

@@ -140,9 +140,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.is_halted() {
             return;
         }
-        if let Some(applier) = &mut self.applier {
-            applier.machine.release_memory();
-        }
         let Some(size) = self.facts.total_size() else { return };
         let (now, lifetime) = (self.node.now(), self.election_timeouts(REPORT_TIMEOUTS));
         self.growth.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);

@@ -110,10 +110,6 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         self.machine.work_done().wrapping_add(self.sessions.work_done())
     }
 
-    fn release_memory(&mut self) -> bool {
-        self.machine.release_memory()
-    }
-
     fn has_fast_queries(&self) -> bool {
         self.machine.has_fast_queries()
     }
