@@ -1,4 +1,4 @@
-//! One host of the benchmark `benches/groups`: a replicated map per group, and callers in the same process.
+//! One host of `benches/compare groups`: a replicated map per group, and callers in the same process.
 //!
 //! Arguments: the id of the server, the base port, and a directory. Each line of the input is a [`Request`] in JSON, and gets one line
 //! of JSON as its response.
@@ -93,7 +93,7 @@ struct Server {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let [_, id, base_port, dir] = &std::env::args().collect::<Vec<_>>()[..] else { bail!("run benches/groups") };
+    let [_, id, base_port, dir] = &std::env::args().collect::<Vec<_>>()[..] else { bail!("run benches/compare") };
     let (id, base_port) = (id.parse()?, base_port.parse()?);
     metrics::set_global_recorder(SyncCounter)?;
     let host = raft_net_tcp::host(Options::new(id, (1..=3).map(|id| (id, address(base_port, id))), dir)).await?;

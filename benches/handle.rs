@@ -1,4 +1,4 @@
-//! One server of the benchmark `benches/handle`: a replicated map, and callers in the same process.
+//! One server of `benches/compare handle`: a replicated map, and callers in the same process.
 //!
 //! Arguments: the id of the server, the base port, and a directory. Each line of the input is a load, such as `write 64`.
 //! The response is one line with the requests per second. The line `leads` asks whether this server is the leader.
@@ -33,7 +33,7 @@ enum Request {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let [_, id, base_port, dir] = &std::env::args().collect::<Vec<_>>()[..] else { bail!("run benches/handle") };
+    let [_, id, base_port, dir] = &std::env::args().collect::<Vec<_>>()[..] else { bail!("run benches/compare") };
     let (id, base_port): (u32, u32) = (id.parse()?, base_port.parse()?);
     let members = (1..=3).map(|id| (id, format!("127.0.0.1:{}", base_port + id)));
     let raft = raft_net_tcp::start(Options::new(id, members, dir), Map::default()).await?;

@@ -7,10 +7,8 @@
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a benchmark fails by panicking")]
 
 use std::hint::black_box;
-use std::process::ExitCode;
 
 use clap::Parser;
-use raft_benches::figures::end;
 use raft_benches::group::NodeGroup;
 use raft_benches::material::{BenchMachine, PseudoRandom, block, get, key};
 use raft_core::storage::{Incarnation, Write, WriteId, WriteOp};
@@ -76,8 +74,8 @@ const HOT_PATHS: [HotPath; 16] = [
     HotPath::new("block-log-append", 4000, appends),
 ];
 
-fn main() -> ExitCode {
-    end("instructions", run(&InstructionsCommand::parse()))
+fn main() -> Result<(), String> {
+    run(&InstructionsCommand::parse())
 }
 
 fn run(command: &InstructionsCommand) -> Result<(), String> {

@@ -1,7 +1,5 @@
 //! Code that several benchmarks share.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a benchmark fails by panicking")]
 
-pub mod figures;
 pub mod group;
 pub mod material;
-pub mod processes;

@@ -195,8 +195,9 @@ impl<T: LoadTarget> LoadClient<T> {
     }
 }
 
-/// `bench-` and ten decimal digits.
-fn key_bytes(mut number: u64) -> [u8; 16] {
+/// The key with this number: `bench-` and ten decimal digits.
+#[must_use]
+pub fn key_bytes(mut number: u64) -> [u8; 16] {
     let mut key = *b"bench-0000000000";
     for digit in key.iter_mut().skip(6).rev() {
         *digit = b'0' + (number % 10) as u8;

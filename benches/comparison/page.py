@@ -1,0 +1,77 @@
+"""Writes results into the documents, between the lines `<!-- benches/compare NAME -->` and `<!-- end -->`.
+
+The README combines several sections, which can run singly. So their results are also kept as JSON, beside their charts.
+"""
+
+import json
+import os
+import re
+import sys
+from pathlib import Path
+
+from . import tables
+from .charts import chart
+from .results import ENTRY_COST, MEMORY, RATES, RESTART, Results, counted, number
+
+CHARTED_UNITS = (*RATES, MEMORY, RESTART, ENTRY_COST)
+# The sections that have a chart: their subject, and a pattern for the rows that the README shows.
+CHARTED_SECTIONS = {
+    "etcd": ("The etcd port", r"puts, 1 client|(puts|gets), 64 clients"),
+    "sizes": ("Large states", r"1,000,000 keys.*"),
+    "redis": ("The Redis port, beside one unreplicated server", r"SET, 1 client|(SET|GET), 64 clients"),
+    "protocol": ("The protocol, without the hash chain", r".* of 256 B.*"),
+}
+
+
+def write(root, name, results):
+    parts = [tables.of_peers(results), caption(results)]
+    if name in CHARTED_SECTIONS:
+        folder = root / "docs/performance"
+        folder.mkdir(exist_ok=True)
+        (folder / f"{name}.json").write_text(json.dumps(results.rows) + "\n")
+        (folder / f"{name}.svg").write_text(chart([(results, *cell) for cell in charted(results)]))
+        parts.insert(0, f"![A chart of the table below.](performance/{name}.svg)")
+        write_overview(root, folder)
+    replace(root / "docs/PERFORMANCE.md", name, parts)
+
+
+def write_overview(root, folder):
+    panels = []
+    losses = []
+    for name, (subject, pattern) in CHARTED_SECTIONS.items():
+        if (path := folder / f"{name}.json").exists():
+            results = Results(json.loads(path.read_text()))
+            panels += [(results, row, unit) for row, unit in charted(results) if re.fullmatch(pattern, row)]
+            if lost := [cell for cell in charted(results) if results.loses(*cell)]:
+                losses.append(f"* **{subject}:** in {len(lost)} of {len(charted(results))} figures. {worst(results, lost)}")
+    (folder / "overview.svg").write_text(chart(panels))
+    parts = ["![Throughput, memory, restart time and protocol cost, beside those of our peers.](docs/performance/overview.svg)"]
+    if losses:
+        parts += ["Where we lose in throughput, memory or restart time:", "\n".join(losses)]
+    replace(root / "README.md", "overview", parts)
+
+
+def charted(results):
+    return [(row, unit) for row, unit in results.cells() if unit in CHARTED_UNITS]
+
+
+def worst(results, cells):
+    row, unit = max(cells, key=lambda cell: results.best_peer(*cell)[1])
+    peer, _ = results.best_peer(row, unit)
+    medians = results.medians(row, unit)
+    return f'The largest gap is at "{row}" ({unit}):\n  we have {number(medians["ours"])}, and {peer} has {number(medians[peer])}.'
+
+
+def caption(results):
+    count = max(len(results.rows[row][unit]["ours"]) for row, unit in results.cells())
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    machine = f"{counted(len(os.sched_getaffinity(0)), 'core')} ({model[1] if model else os.uname().machine})"
+    return f"Medians of {count} measurements on {machine}." if count > 1 else f"One measurement on {machine}."
+
+
+def replace(path, name, paragraphs):
+    before, begin, rest = path.read_text().partition(f"<!-- benches/compare {name} -->")
+    _, end, after = rest.partition("<!-- end -->")
+    if not end:
+        sys.exit(f"{path} has no place for the section {name}")
+    path.write_text("\n\n".join([before + begin, *paragraphs, end + after]))

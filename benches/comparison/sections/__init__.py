@@ -1,0 +1,49 @@
+"""The list of all sections. docs/PERFORMANCE.md describes their loads."""
+
+from dataclasses import dataclass
+from typing import Callable
+
+from . import groups, grpc, handle, protocol, redis, sqlite
+
+
+@dataclass
+class Section:
+    name: str
+    # One run of one system. It yields pairs of a row and its figures by unit.
+    measure: Callable
+    # The expected time of all runs, for the progress bar.
+    seconds: int
+    runs: int = 3
+    peers: Callable = lambda options: []
+    # Arguments of `cargo build`. Both packages are always selected, so that the sections share their dependencies.
+    targets: str = "--bin server --bin client --example load"
+    packages: str = "-p raft-examples -p raft-benches --features raft-examples/etcd"
+
+    @property
+    def build(self):
+        return f"{self.packages} {self.targets}"
+
+
+def by_name(*sections):
+    return {section.name: section for section in sections}
+
+
+PAGE_SECTIONS = by_name(
+    Section("protocol", protocol.measure, 25, runs=5, peers=protocol.peers, packages="--manifest-path benches/peers/Cargo.toml", targets=""),
+    Section("handle", handle.measure, 55, targets="--example handle"),
+    Section("etcd", grpc.small_with_users, 95, peers=grpc.peers),
+    Section("watches", grpc.watches, 25, peers=grpc.peers),
+    Section("redis", redis.measure, 70, runs=5, peers=redis.peers),
+    Section("sizes", grpc.sizes, 720, runs=1, peers=grpc.peers),
+    Section("failover", grpc.failover, 25),
+    Section("sqlite", sqlite.measure, 90, runs=1, targets="--example sqlite"),
+    Section("group-costs", groups.costs, 70, runs=1, targets="--example groups"),
+    Section("groups", groups.targets, 230, runs=1, targets="--example groups"),
+)
+BUILD_SECTIONS = by_name(
+    Section("small", grpc.small, 105),
+    Section("many-keys", grpc.many_keys, 250),
+    Section("large-values", grpc.large_values, 250),
+    Section("long-link", grpc.long_link, 120),
+)
+SECTIONS = PAGE_SECTIONS | BUILD_SECTIONS

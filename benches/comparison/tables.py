@@ -1,0 +1,44 @@
+"""Results as Markdown tables."""
+
+from .results import MEASURED, is_ours, number, ratio
+
+
+def of_peers(results):
+    """One column per unit and system. Our figure is bold if it is worse than a peer's, or misses its target."""
+    columns = list(dict.fromkeys((unit, system) for row, unit in results.cells() for system in results.rows[row][unit]))
+    has_peers = any(system != "ours" for _, system in columns)
+
+    def heading(unit, system):
+        if system != "ours":
+            return system
+        return f"{unit}: ours" if has_peers else unit
+
+    def cell(row, unit, system):
+        value = results.medians(row, unit).get(system)
+        if value is None:
+            return ""
+        is_bold = results.misses_target(row) if unit == MEASURED else is_ours(system) and results.loses(row, unit, system)
+        return f"**{number(value)}**" if is_bold else number(value)
+
+    lines = [[row, *(cell(row, *column) for column in columns)] for row in results.rows]
+    return markdown(["", *(heading(*column) for column in columns)], lines)
+
+
+def of_builds(results):
+    """One line per row and unit, with the median and the range of each build."""
+    lines = []
+    for row, unit in results.cells():
+        medians = results.medians(row, unit)
+        cells = [number(medians[build]) + spread(runs) for build, runs in results.rows[row][unit].items()]
+        first, *others = medians.values()
+        lines.append([row, unit, *cells, ", ".join(f"{ratio(other, first):.2f}" for other in others)])
+    return markdown(["", "unit", *medians, "relative to the first"], lines)
+
+
+def spread(values):
+    return f" ({number(min(values))} to {number(max(values))})" if len(values) > 1 else ""
+
+
+def markdown(headings, lines):
+    first, *others = (f"| {' | '.join(cells)} |" for cells in [headings, *lines])
+    return "\n".join([first, "|---" * len(headings) + "|", *others])

@@ -1,0 +1,117 @@
+//! The gRPC client of `benches/compare`. It drives both etcd and our servers, and prints its figures as one line of JSON.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow};
+use clap::Parser as _;
+use futures_util::future::try_join_all;
+use raft_examples::client::load_generator::LoadGenerator;
+use serde_json::{Value, json};
+
+use crate::client::Client;
+
+mod client;
+mod watchers;
+
+/// Send requests to running servers through etcd's API.
+#[derive(clap::Parser)]
+struct LoadArgs {
+    load: Load,
+    /// Port of the leader, which gets all puts and gets
+    #[arg(long)]
+    leader: u16,
+    /// Ports of the servers that get the watchers
+    #[arg(long, value_delimiter = ',', required = true)]
+    ports: Vec<u16>,
+    /// Processes whose CPU time is measured
+    #[arg(long, value_delimiter = ',')]
+    pids: Vec<u32>,
+    /// Number of concurrent clients or watchers
+    #[arg(long)]
+    clients: usize,
+    /// Number of different keys
+    #[arg(long)]
+    keys: u32,
+    /// Size of a value
+    #[arg(long)]
+    value_bytes: usize,
+    /// Keys per request of a fill
+    #[arg(long, default_value_t = 1)]
+    batch: usize,
+    /// Measured time, after a warm-up
+    #[arg(long, default_value_t = 1.0)]
+    seconds: f64,
+    /// Log in as this user, whose password is its name
+    #[arg(long)]
+    user: Option<String>,
+}
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum Load {
+    /// Write each key once
+    Fill,
+    /// Overwrite random keys
+    Put,
+    /// Read random keys, linearizably
+    Get,
+    /// Measure the time from a put to its events
+    Watch,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    let args = LoadArgs::parse();
+    let figures = match args.load {
+        Load::Fill => fill(&args).await?,
+        Load::Put => requests(&args, 0.0).await?,
+        Load::Get => requests(&args, 1.0).await?,
+        Load::Watch => watchers::measure(&args).await?,
+    };
+    println!("{figures}");
+    Ok(())
+}
+
+async fn fill(args: &LoadArgs) -> Result<Value> {
+    let keys: &Vec<u64> = &(0..args.keys.into()).collect();
+    let value = &vec![b'x'; args.value_bytes];
+    let write_share = |(number, mut client): (usize, Client)| async move {
+        for batch in keys.chunks(args.batch).skip(number).step_by(args.clients) {
+            client.fill(batch, value).await?;
+        }
+        anyhow::Ok(())
+    };
+    try_join_all(clients(args).await?.into_iter().enumerate().map(write_share)).await?;
+    Ok(json!({}))
+}
+
+async fn requests(args: &LoadArgs, read_ratio: f64) -> Result<Value> {
+    let generator = LoadGenerator {
+        value_bytes: args.value_bytes,
+        keys: args.keys,
+        read_ratio,
+        warm_up: WARM_UP,
+        measured: Duration::from_secs_f64(args.seconds),
+        pids: args.pids.clone(),
+    };
+    let round = generator.round(clients(args).await?, false).await.map_err(|error| anyhow!("{error}"))?;
+    if let Some(error) = &round.first_error {
+        eprintln!("{} requests have failed, and do not count. The first error: {error}", round.failed);
+    }
+    let (_, summary) = round.summaries().next().context("no request was answered")?;
+    let cpu_us: f64 = round.cpu_us.iter().sum();
+    Ok(json!({"per_second": summary.per_second, "p99_us": summary.p99_us, "cpu_us": cpu_us}))
+}
+
+async fn clients(args: &LoadArgs) -> Result<Vec<Client>> {
+    let mut clients = Vec::new();
+    while clients.len() < args.clients {
+        let connection = Client::connect(args.leader, args.user.as_deref()).await?;
+        clients.resize(args.clients.min(clients.len() + CLIENTS_PER_CONNECTION), connection);
+    }
+    Ok(clients)
+}
+
+/// With this number, the benchmark of etcd itself reaches its best throughput.
+const CLIENTS_PER_CONNECTION: usize = 64;
+
+const WARM_UP: Duration = Duration::from_millis(300);
