@@ -113,7 +113,7 @@ marks! {
     ProbeWithoutEntries "A probe has no entries, because the next one is large."
     SnapshotSent "A follower needs a snapshot, and its first chunk is due."
     SnapshotWaitsForDisk "A snapshot is not sent yet, because it is not durable."
-    SnapshotContinued "A follower has received a chunk, and the next one is sent."
+    SnapshotContinued "A follower has received a chunk, and the transfer continues."
     SnapshotUnneeded "A snapshot is ignored, because the log already contains its last entry (S1)."
     ChunkMismatch "A chunk with an unexpected offset is refused, with the expected offset (S4)."
     ReceivingRestarted "A chunk of another snapshot or leader arrives while a snapshot is being received (S4)."

@@ -98,7 +98,7 @@ impl<S: Storage> Node<S> {
             match self.send_append(follower, allow_empty, shared)? {
                 AppendOutcome::Done => return Ok(()),
                 AppendOutcome::MoreEntries => allow_empty = false,
-                AppendOutcome::Compacted => return self.send_snapshot_chunk(follower),
+                AppendOutcome::Compacted => return self.send_snapshot_chunks(follower),
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Small state machines of the protocol. They know nothing of `Node`, so each can be read and tested on its own.
 
+pub(crate) mod chunk_window;
 pub(crate) mod configurations;
 pub(crate) mod disk_identity;
 pub(crate) mod disk_latency;

@@ -136,7 +136,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let is_urgent = self.is_snapshot_urgent();
         let Some(snapshot) = &mut self.snapshot else { return };
         if !snapshot.unwritten.is_empty() {
-            let unit = self.node.own_chunk_bytes().min(Pace::UNIT_BYTES_MAX);
+            let unit = self.node.max_chunk_bytes().min(Pace::UNIT_BYTES_MAX);
             let bytes = snapshot.pace.next_round(self.node.log().last().index, is_urgent).saturating_mul(unit);
             self.write_round(bytes);
         } else if snapshot.write.is_none() {
@@ -154,7 +154,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         while let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| bytes > 0 && Some(snapshot.id) == id)
             && let Some(next) = snapshot.unwritten.front_mut()
         {
-            let data = next.split_to(next.len().min(bytes).min(self.node.own_chunk_bytes()));
+            let data = next.split_to(next.len().min(bytes).min(self.node.max_chunk_bytes()));
             snapshot.unwritten.pop_front_if(|rest| rest.is_empty());
             bytes = bytes.saturating_sub(data.len());
             if !self.node.storage().has_space_for_snapshot(length_of(data.len())) {

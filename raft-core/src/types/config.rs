@@ -25,7 +25,7 @@ pub struct Config {
     /// Maximum size of the entries in one `AppendEntries`, in bytes of [`Entry::cost`](crate::Entry::cost). A single
     /// larger entry is still sent.
     pub max_append_bytes: usize,
-    /// Maximum number of unacknowledged `AppendEntries` per follower.
+    /// Maximum number of unacknowledged `AppendEntries`, or chunks of a snapshot, per follower.
     pub max_inflight: usize,
     /// Unacknowledged bytes per follower at which the leader stops sending.
     pub max_inflight_bytes: usize,
@@ -36,8 +36,8 @@ pub struct Config {
     pub max_apply_bytes: usize,
     /// Size of the in-memory cache of durable, applied entries, in bytes. Older entries are read from the storage.
     pub cache_bytes: usize,
-    /// Size of the snapshot chunks that are sent to followers, in bytes. The first 16 MiB of a transfer, and a snapshot that is
-    /// created here, have chunks of at most 256 KiB.
+    /// Size of the snapshot chunks that are sent to followers, in bytes. Chunks of a snapshot that is created here have
+    /// the same limit.
     pub max_chunk_bytes: usize,
     /// Number of entries that log compaction keeps before the snapshot's end. A follower that lags by fewer entries
     /// needs no snapshot.
@@ -132,7 +132,7 @@ impl Config {
             max_uncommitted_bytes: 256 << 20,
             max_apply_bytes: 16 << 20,
             cache_bytes: 4 << 20,
-            max_chunk_bytes: 1 << 20,
+            max_chunk_bytes: 256 << 10,
             tail_entries: 4096,
             tail_bytes: 64 << 20,
             announce_commits: true,

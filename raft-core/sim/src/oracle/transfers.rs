@@ -20,6 +20,8 @@ pub(super) struct Transfers {
     applied: LogIndex,
     /// A snapshot that the operator has requested does not wait for transfers.
     was_snapshot_requested: bool,
+    /// Whether the current event is the response to a chunk. A chunk that follows a timeout shows no progress.
+    is_after_response: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +30,7 @@ struct Transfer {
     offset: u64,
     /// The leader's last applied entry at the first progress. A snapshot of a later entry has begun during the transfer.
     applied_at_start: LogIndex,
-    /// Ticks since the offset has increased.
+    /// Ticks since a response has caused a chunk.
     idle_ticks: u32,
 }
 
@@ -43,6 +45,7 @@ impl Oracle {
 
 impl Transfers {
     pub(super) fn observe(&mut self, event: &Event) {
+self.is_after_response = matches!(event, Event::Message(message) if matches!(message.body, Body::InstallSnapshotResponse(..)));
         match event {
             Event::Tick => self.open.values_mut().for_each(|open| open.idle_ticks = open.idle_ticks.saturating_add(1)),
             Event::Applied(index) | Event::Restored(index) => self.applied = *index,
@@ -81,13 +84,14 @@ impl Transfers {
         {
             let Transfer { snapshot: old, offset, .. } = open;
             return Err(format!(
-                "sends snapshot {snapshot} to {to}, which has just received {offset} bytes of snapshot {old}"
+                "sends snapshot {snapshot} to {to}, while snapshot {old} makes progress at offset {offset}"
             ));
         }
         if chunk.offset > 0 && !chunk.done {
             let applied_at_start = active.map_or(self.applied, |open| open.applied_at_start);
             let advanced = Transfer { snapshot, offset: chunk.offset, applied_at_start, idle_ticks: 0 };
-            self.open.insert(to, previous.filter(|open| open.offset == chunk.offset).unwrap_or(advanced));
+let current = if self.is_after_response { Some(advanced) } else { previous };
+self.open.extend(current.map(|transfer| (to, transfer)));
         }
         Ok(())
     }

@@ -95,7 +95,7 @@ impl<S: Storage> Node<S> {
         let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return Ok(()) };
         let Some(progress) = leader.follower_mut(from) else { return Ok(()) };
-        progress.resume(self.now, self.config.retry_ticks(progress.chunk_bytes()));
+        progress.resume(self.now, self.config.retry_ticks(progress.chunks().in_flight_bytes()));
         if progress.match_index() < last || progress.state() != ProgressState::Replicate {
             self.replicate(from, true, &mut None)?;
         }

@@ -5,6 +5,9 @@
 //!  follower:          written ───┘          written ────┘             written ──> state restored ──> installed ──> accepted
 //! ```
 //!
+//! Several chunks may be in flight (`chunk_window.rs`). The response to a chunk waits for the follower's disk, so that window also
+//! limits the follower's memory.
+//!
 //! The follower installs the snapshot only after its state machine has restored it, so a rejected snapshot changes
 //! nothing.
 //!
@@ -25,7 +28,6 @@ use crate::node::state::role::Role;
 use crate::node::state::snapshot_transfer::{IncomingSnapshot, ReceivePhase};
 use crate::traits::storage::Storage;
 use crate::types::action::{Action, WriteOp};
-use crate::types::config::Config;
 use crate::types::error::{Fault, PeerFault, Refusal, StorageError};
 use crate::types::message::{AppendEntriesResponse, Body, InstallSnapshotResponse, SnapshotChunk, SnapshotMeta};
 use crate::types::notice::Notice;
@@ -33,39 +35,45 @@ use crate::types::{EntryMeta, LogIndex, NodeId, Term, WriteId};
 
 // On the leader.
 impl<S: Storage> Node<S> {
-    pub(in crate::node) fn send_snapshot_chunk(&mut self, to: NodeId) -> Result<(), Fault> {
+    pub(in crate::node) fn send_snapshot_chunks(&mut self, to: NodeId) -> Result<(), Fault> {
+        while let Some(chunk) = self.next_snapshot_chunk(to)? {
+            self.send(to, Body::InstallSnapshot(Box::new(chunk)));
+        }
+        Ok(())
+    }
+
+    /// Reads the next chunk for this follower and records it as sent, unless it must wait.
+    fn next_snapshot_chunk(&mut self, to: NodeId) -> Result<Option<SnapshotChunk>, StorageError> {
         let (now, index) = (self.now, self.log.snapshot_index());
-        let Role::Leader(leader) = &mut self.role else { return Ok(()) };
-        let Some(progress) = leader.follower_mut(to) else { return Ok(()) };
+        let Role::Leader(leader) = &mut self.role else { return Ok(None) };
+        let Some(progress) = leader.follower_mut(to) else { return Ok(None) };
         progress.start_snapshot(index, now);
         if progress.is_paused(&self.config) || progress.must_delay_snapshot(now) {
-            return Ok(());
+            return Ok(None);
         }
         if !self.gate.is_persisted(self.last_install) {
             // The snapshot cannot be read before it is durable. The next heartbeat response continues here.
             mark!(SnapshotWaitsForDisk);
-            return Ok(());
+            return Ok(None);
         }
         let meta = self.storage.snapshot_meta()?;
         if meta.state.is_none() {
             // The state is in a database. The replica creates a snapshot of it (`replica/compaction.rs`).
-            return Ok(());
+            return Ok(None);
         }
-        let offset = progress.snapshot_offset();
-        let data = match self.storage.snapshot_chunk(index, offset, self.config.chunk_bytes_at(offset)) {
+        let offset = progress.chunks().next_offset();
+        let data = match self.storage.snapshot_chunk(index, offset, self.config.max_chunk_bytes) {
             // The follower claims to have more bytes than the snapshot has: start again.
             Err(StorageError::NoSnapshot { .. }) if offset > 0 => {
-                progress.chunk_received(index, offset, 0, now);
-                self.storage.snapshot_chunk(index, 0, self.config.chunk_bytes_at(0))?
+                progress.restart_snapshot();
+                self.storage.snapshot_chunk(index, 0, self.config.max_chunk_bytes)?
             }
             result => result?,
         };
-        let offset = progress.snapshot_offset();
-        let done = data.len() < self.config.chunk_bytes_at(offset);
-        progress.chunk_sent(now, data.len(), done);
-        let chunk = SnapshotChunk { meta, offset, data, done };
-        self.send(to, Body::InstallSnapshot(Box::new(chunk)));
-        Ok(())
+        let offset = progress.chunks().next_offset();
+        let done = data.len() < self.config.max_chunk_bytes;
+progress.chunk_sent(now, data.len(), done, &self.config);
+Ok(Some(SnapshotChunk { meta, offset, data, done }))
     }
 
     pub(in crate::node) fn on_install_snapshot_response(
@@ -73,14 +81,12 @@ impl<S: Storage> Node<S> {
         from: NodeId,
         response: InstallSnapshotResponse,
     ) -> Result<(), Fault> {
-        let InstallSnapshotResponse { last_included_index, offset, next_offset } = response;
-        let now = self.now;
         if let Role::Leader(leader) = &mut self.role
             && let Some(progress) = leader.follower_mut(from)
-            && progress.chunk_received(last_included_index, offset, next_offset, now)
+            && progress.chunk_received(response, self.now, &self.config)
         {
             mark!(SnapshotContinued);
-            self.send_snapshot_chunk(from)?;
+            self.send_snapshot_chunks(from)?;
         }
         Ok(())
     }
@@ -170,15 +176,17 @@ impl<S: Storage> Node<S> {
     /// and wait for more data chunks. Returns the number of bytes received, and the write that the response waits for.
     fn receive_chunk(&mut self, from: NodeId, chunk: Box<SnapshotChunk>) -> (u64, Option<WriteId>) {
         if let Some(next_offset) = self.chunk_refusal(from, &chunk) {
-            return (next_offset, None);
+// A refusal confirms the earlier chunks, and lets the leader send more.
+let unfinished = self.incoming_snapshot.as_ref().filter(|incoming| incoming.phase == ReceivePhase::Receiving);
+return (next_offset, unfinished.map(|incoming| incoming.write));
         }
         self.abort_own_snapshot();
-        let (term, offset) = (self.current_term, chunk.offset);
+        let term = self.current_term;
         let (meta, is_last, next_offset) = (chunk.meta.clone(), chunk.done, chunk.end());
         let write = self.persist(WriteOp::SnapshotChunk(chunk));
-        let phase = if is_last { ReceivePhase::Writing(write) } else { ReceivePhase::Receiving };
-        self.incoming_snapshot = Some(IncomingSnapshot { from, term, meta, next_offset, phase }.into());
-        (next_offset, (is_last || waits_for_disk(offset, next_offset)).then_some(write))
+        let phase = if is_last { ReceivePhase::Writing } else { ReceivePhase::Receiving };
+        self.incoming_snapshot = Some(IncomingSnapshot { from, term, meta, next_offset, write, phase }.into());
+        (next_offset, Some(write))
     }
 
     /// We write only a chunk that begins a snapshot or continues the current one. For any other, returns the offset from
@@ -223,7 +231,7 @@ impl<S: Storage> Node<S> {
     pub(in crate::node) fn start_restore(&mut self) {
         let commit_index = self.log.commit_index();
         let Some(incoming) = &mut self.incoming_snapshot else { return };
-        if !matches!(incoming.phase, ReceivePhase::Writing(write) if self.gate.is_persisted(write)) {
+        if incoming.phase != ReceivePhase::Writing || !self.gate.is_persisted(incoming.write) {
             return;
         }
         if incoming.index() <= commit_index {
@@ -290,21 +298,4 @@ impl<S: Storage> Node<S> {
             self.send(incoming.from, Body::AppendEntriesResponse(self.identity.incarnation, response));
         }
     }
-}
-
-impl Config {
-    /// Each chunk costs a round trip, so a long transfer needs large ones. The first chunk may be sent many times, and is small.
-    pub(super) fn chunk_bytes_at(&self, offset: u64) -> usize {
-        const SMALL_BYTES: usize = 256 << 10;
-        const LARGE_FROM_OFFSET: u64 = 16 << 20;
-        if offset < LARGE_FROM_OFFSET { self.max_chunk_bytes.min(SMALL_BYTES) } else { self.max_chunk_bytes }
-    }
-}
-
-/// Whether the response to the chunk from `offset` to `end` waits until it is durable. The response promises nothing, because
-/// a restart discards an incomplete snapshot. Waiting only limits the bytes in memory, so a large snapshot waits once per
-/// window. Otherwise each chunk would cost a sync.
-const fn waits_for_disk(offset: u64, end: u64) -> bool {
-    const WINDOW_BYTES: u64 = 4 << 20;
-    offset < WINDOW_BYTES || offset / WINDOW_BYTES != end / WINDOW_BYTES
 }

@@ -42,8 +42,8 @@ impl<S: Storage> Node<S> {
         })
     }
 
-    pub(crate) fn own_chunk_bytes(&self) -> usize {
-        self.config.chunk_bytes_at(0)
+    pub(crate) const fn max_chunk_bytes(&self) -> usize {
+        self.config.max_chunk_bytes
     }
 
     pub(in crate::node) fn on_own_snapshot_chunk(

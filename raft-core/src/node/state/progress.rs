@@ -10,7 +10,7 @@
 //!             an append is rejected, or messages are lost
 //!
 //!   Probe or Replicate ── the next entry is compacted ──> Snapshot ── the snapshot is installed ──> Replicate
-//!                                                         one chunk per round trip
+//!                                                         a window of chunks (`chunk_window.rs`)
 //! ```
 //!
 //! A rejection makes the leader send all appends in flight again. On a network that loses or reorders messages, a large
@@ -22,8 +22,10 @@
 
 use alloc::collections::VecDeque;
 
+use crate::node::state::chunk_window::ChunkWindow;
 use crate::node::state::read_rounds::PendingReadIndex;
 use crate::types::config::Config;
+use crate::types::message::InstallSnapshotResponse;
 use crate::types::{Incarnation, LogIndex};
 
 /// Replication state of one follower.
@@ -43,11 +45,10 @@ pub struct Progress {
     announced_commit: LogIndex,
     /// The follower has forwarded entries up to this one, and its clients wait until it applies them.
     pub(crate) awaited_commit: LogIndex,
-    /// Number of bytes of the snapshot that the follower has.
-    snapshot_offset: u64,
-    /// Tick at which the last chunk was sent, and its size.
-    chunk_sent: u64,
-    chunk_bytes: usize,
+    /// The transfer of the latest snapshot.
+    chunks: ChunkWindow,
+    /// Tick at which a chunk was last sent or confirmed.
+    last_chunk: u64,
     /// Tick at which the transfer of a snapshot, or of the entries after it, last made progress.
     last_progress: u64,
     /// Tick at which the follower last reported that a part of a large message has arrived (`slow_link.rs`).
@@ -108,9 +109,8 @@ impl Progress {
             congestion_window: usize::MAX,
             announced_commit: LogIndex(0),
             awaited_commit: LogIndex(0),
-            snapshot_offset: 0,
-            chunk_sent: 0,
-            chunk_bytes: 0,
+chunks: ChunkWindow::at(0),
+last_chunk: 0,
             last_progress: 0,
             last_arrival: None,
             catch_up_round: None,
@@ -279,6 +279,7 @@ impl Progress {
             if matches!(self.state, ProgressState::Snapshot { .. }) {
                 (self.failed_snapshots, self.snapshot_retry, self.last_progress) = (0, 0, self.last_active);
                 self.catch_up_round = Some((index, u64::MAX));
+self.chunks.rewind();
             }
             self.state = ProgressState::Replicate;
             self.next_index = index.next();
@@ -347,8 +348,9 @@ impl Progress {
     /// large, so it is sent again only after `ticks` in which no part of it has arrived.
     pub(crate) fn resume(&mut self, now: u64, ticks: u32) {
         let is_sending_snapshot = matches!(self.state, ProgressState::Snapshot { .. });
-        let is_recent = now.saturating_sub(self.chunk_sent) < u64::from(ticks) || self.is_receiving(ticks, now);
+        let is_recent = now.saturating_sub(self.last_chunk) < u64::from(ticks) || self.is_receiving(ticks, now);
         self.paused &= is_sending_snapshot && is_recent;
+if is_sending_snapshot && !is_recent { self.chunks.rewind(); }
     }
 
     /// Starts to send the snapshot that ends at `index`, unless that is already in progress.
@@ -361,7 +363,7 @@ impl Progress {
             self.state = ProgressState::Snapshot { index };
             self.paused = false;
             self.clear_in_flight();
-            self.snapshot_offset = 0;
+            self.restart_snapshot();
             self.catch_up_round = None;
             self.last_progress = now;
         }
@@ -373,7 +375,7 @@ impl Progress {
         let is_expected = self.is_snapshot_sent && self.state == (ProgressState::Snapshot { index });
         if is_expected {
             self.is_snapshot_sent = false;
-            self.snapshot_offset = 0;
+            self.restart_snapshot();
             self.snapshot_retry = now.saturating_add(doubled(ticks, self.failed_snapshots));
             self.failed_snapshots = self.failed_snapshots.saturating_add(1);
         }
@@ -388,32 +390,34 @@ impl Progress {
     /// The number of bytes of the snapshot that the follower has, while it receives one.
     #[must_use]
     pub const fn snapshot_offset(&self) -> u64 {
-        self.snapshot_offset
+self.chunks.confirmed()
     }
 
-    /// The size of the last chunk that was sent.
-    pub(crate) const fn chunk_bytes(&self) -> usize {
-        self.chunk_bytes
+    pub(crate) const fn chunks(&self) -> &ChunkWindow {
+        &self.chunks
+    }
+
+    /// Makes the first chunk of the snapshot the next one to send.
+    pub(crate) fn restart_snapshot(&mut self) {
+        self.chunks = ChunkWindow::at(0);
     }
 
     /// Records that the next chunk was sent.
-    pub(crate) const fn chunk_sent(&mut self, now: u64, bytes: usize, is_last: bool) {
-        self.paused = true;
-        (self.chunk_sent, self.chunk_bytes) = (now, bytes);
+    pub(crate) fn chunk_sent(&mut self, now: u64, bytes: usize, is_last: bool, config: &Config) {
+        self.chunks.sent(bytes, is_last);
+        self.paused = self.chunks.is_full(config);
+        self.last_chunk = now;
         self.is_snapshot_sent = is_last;
     }
 
-    /// Records the response to the chunk at `offset`: the follower has the first `next_offset` bytes.
-    ///
-    /// Returns `false` if that is not the response that the leader waits for. Otherwise a duplicated response would
-    /// cause a second stream of chunks.
-    pub(crate) fn chunk_received(&mut self, index: LogIndex, offset: u64, next_offset: u64, now: u64) -> bool {
-        let is_expected = self.state == (ProgressState::Snapshot { index }) && offset == self.snapshot_offset;
-        let is_new = is_expected && next_offset != offset;
+    /// Records the response to a chunk. Returns `false` for an outdated response.
+    pub(crate) fn chunk_received(&mut self, response: InstallSnapshotResponse, now: u64, config: &Config) -> bool {
+        let InstallSnapshotResponse { last_included_index: index, offset, next_offset } = response;
+        let is_new = self.state == (ProgressState::Snapshot { index }) && self.chunks.received(offset, next_offset, now, config);
         if is_new {
-            self.snapshot_offset = next_offset;
+            self.paused = self.chunks.is_full(config);
+            self.last_chunk = now;
             self.last_progress = now;
-            self.paused = false;
         }
         is_new
     }
@@ -427,7 +431,7 @@ impl Progress {
     pub(crate) fn needs_log(&self, commit_index: LogIndex, now: u64, ticks: u32) -> bool {
         const RESTORE_TIMEOUTS: u32 = 16;
         let is_receiving = matches!(self.state, ProgressState::Snapshot { .. });
-        let patience = if self.is_snapshot_sent || self.snapshot_offset > 0 {
+        let patience = if self.is_snapshot_sent || self.snapshot_offset() > 0 {
             doubled(ticks.saturating_mul(RESTORE_TIMEOUTS), self.failed_snapshots)
         } else {
             u64::from(ticks)
@@ -664,25 +668,29 @@ mod tests {
         assert_eq!((progress.state(), progress.snapshot_offset()), (ProgressState::Snapshot { index: LogIndex(9) }, 0));
         assert_eq!((progress.in_flight(), progress.in_flight_bytes()), (0, 0));
         assert!(!progress.is_paused(&window()));
-        progress.chunk_sent(20, 64, false);
+        progress.chunk_sent(20, 64, false, &window());
         assert!(progress.is_paused(&window()));
         progress
+    }
+
+    fn response(index: u64, offset: u64, next_offset: u64) -> InstallSnapshotResponse {
+        InstallSnapshotResponse { last_included_index: LogIndex(index), offset, next_offset }
     }
 
     #[test]
     fn the_next_chunk_is_sent_after_the_response() {
         let mut progress = receiving_a_snapshot();
-        assert!(!progress.chunk_received(LogIndex(8), 0, 64, 20), "another snapshot");
-        assert!(!progress.chunk_received(LogIndex(9), 0, 0, 20), "no new bytes");
-        assert!(!progress.chunk_received(LogIndex(9), 32, 64, 20), "not the last chunk that was sent");
+        assert!(!progress.chunk_received(response(8, 0, 64), 20, &window()), "another snapshot");
+        assert!(!progress.chunk_received(response(9, 0, 0), 20, &window()), "no new bytes");
+        assert!(!progress.chunk_received(response(9, 32, 64), 20, &window()), "no such chunk was sent");
         assert_eq!((progress.snapshot_offset(), progress.is_paused(&window())), (0, true));
         assert!(progress.needs_log(LogIndex(4), 29, 10));
         assert!(!progress.needs_log(LogIndex(4), 30, 10), "ten ticks without progress");
-        assert!(progress.chunk_received(LogIndex(9), 0, 64, 25));
+        assert!(progress.chunk_received(response(9, 0, 64), 25, &window()));
         assert!(progress.needs_log(LogIndex(4), 184, 10));
         assert!(!progress.needs_log(LogIndex(4), 185, 10), "16 timeouts without progress");
         assert_eq!((progress.snapshot_offset(), progress.is_paused(&window())), (64, false));
-        progress.chunk_sent(25, 64, false);
+        progress.chunk_sent(25, 64, false, &window());
         progress.start_snapshot(LogIndex(9), 20);
         assert_eq!(
             (progress.snapshot_offset(), progress.is_paused(&window())),
@@ -754,7 +762,7 @@ mod tests {
     #[test]
     fn s14_the_log_is_kept_after_a_snapshot_while_the_lag_shrinks() {
         let mut progress = receiving_a_snapshot();
-        progress.chunk_sent(20, 64, true);
+        progress.chunk_sent(20, 64, true, &window());
         let acknowledgements = [(9, 50), (30, 99), (50, 80), (80, 120), (90, 130)];
         let is_kept = [0, 1, 2, 3, 4].map(|step| {
             let ((index, last), now) = (acknowledgements[step], 1000 * (step as u64 + 1));

@@ -13,6 +13,8 @@ pub(crate) struct IncomingSnapshot {
     pub(crate) meta: SnapshotMeta,
     /// Number of bytes that were given to the storage.
     pub(crate) next_offset: u64,
+    /// The write of the latest chunk.
+    pub(crate) write: WriteId,
     pub(crate) phase: ReceivePhase,
 }
 
@@ -21,7 +23,7 @@ pub(crate) enum ReceivePhase {
     /// More chunks are expected.
     Receiving,
     /// The last chunk is being written.
-    Writing(WriteId),
+    Writing,
     /// The state machine is restoring the snapshot. This cannot be interrupted.
     Restoring,
 }

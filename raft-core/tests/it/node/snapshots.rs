@@ -4,7 +4,7 @@ use bytes::Bytes;
 use raft_core::error::{Fault, PeerFault, Refusal, StorageError};
 use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, InstallSnapshotResponse};
 use raft_core::status::{Notice, ProgressState};
-use raft_core::storage::{Incarnation, Snapshot, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::storage::{Incarnation, Snapshot, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{
     Action, Config, Configuration, Digest, Entry, Event, LogIndex, MemStorage, Message, Node, NodeId, Payload, Storage,
     Term,
@@ -189,18 +189,22 @@ fn l11_a_follower_that_needs_compacted_entries_gets_the_snapshot_in_chunks() {
 }
 
 #[test]
-fn a_long_transfer_continues_with_larger_chunks() {
+fn a_long_transfer_has_up_to_8_mib_in_flight() {
     let mut solo = SingleNode::leader(Config { tail_entries: 0, ..Config::new(NodeId(1)) }, &[1, 2]);
-    let snapshot = Snapshot { state: vec![0; (18 << 20) + (512 << 10)].into(), ..solo.describe("") };
-    snapshot_chunks(snapshot, 1 << 20).for_each(|chunk| drop(solo.step(chunk)));
-    let mut response = reject_without_entries(2);
-    let mut sizes_kib = Vec::new();
-    while let [Action::Send(Message { body: Body::InstallSnapshot(chunk), .. })] = &solo.step(response)[..] {
-        sizes_kib.push(chunk.data.len() >> 10);
+    let snapshot = Snapshot { state: vec![0; (25 << 20) - 1].into(), ..solo.describe("") };
+    snapshot_chunks(snapshot, 256 << 10).for_each(|chunk| drop(solo.step(chunk)));
+    let respond = |action| {
+        let Action::Send(Message { body: Body::InstallSnapshot(chunk), .. }) = action else { return None };
         let end = chunk.offset + chunk.data.len() as u64;
-        response = message(3, 1, 3, if chunk.done { accepted(3) } else { received(3, chunk.offset, end) });
+        Some(message(3, 1, 3, if chunk.done { accepted(3) } else { received(3, chunk.offset, end) }))
+    };
+    let mut responses = vec![reject_without_entries(2)];
+    let mut chunks_per_round_trip = Vec::new();
+    while !responses.is_empty() {
+        responses = responses.into_iter().flat_map(|response| solo.step(response)).filter_map(respond).collect();
+        chunks_per_round_trip.push(responses.len());
     }
-    assert_eq!(sizes_kib, [&[256; 64][..], &[1024, 1024, 512]].concat());
+    assert_eq!(chunks_per_round_trip, [1, 1, 2, 4, 8, 16, 32, 32, 4, 0]);
 }
 
 #[test]
@@ -336,6 +340,15 @@ fn a_received_snapshot_is_restored_installed_and_then_acknowledged() {
     let actions = solo.step(message(2, 1, 2, append_entries((2, 9), vec![entry], 10)));
     assert!(actions.contains(&send(1, 2, 2, accepted(10))) && solo.terms() == [2], "{actions:?}");
     assert_eq!(solo.node.last_applied(), LogIndex(10));
+}
+
+#[test]
+fn s13_a_repeated_chunk_is_not_confirmed_before_the_disk_has_it() {
+    let mut solo = SingleNode::follower(&[1], 1);
+    solo.is_prompt = false;
+    solo.step(install(&meta(9, 2), 0, "1234", false));
+    assert_eq!(solo.step(install(&meta(9, 2), 0, "1234", false)), []);
+    assert_eq!(solo.step(Event::Persisted(WriteId(1))), [send(1, 2, 2, received(9, 0, 4))]);
 }
 
 #[test]
@@ -507,14 +520,16 @@ fn a_leader_whose_log_lacks_a_restored_snapshot_halts() {
     assert_eq!(solo.step(Event::Restored(LogIndex(9))).last(), Some(&halt));
 }
 
+/// The wait limits the memory, and one sync serves all chunks in flight.
 #[test]
 fn s13_a_large_snapshot_waits_for_the_disk_once_per_window() {
     let mut solo = SingleNode::follower(&[1], 1);
     solo.is_prompt = false;
-    let data = Bytes::from(vec![7; 1 << 20]);
-    let waiting = (0..14_u64).filter(|mib| {
-        let chunk = SnapshotChunk { meta: meta(9, 2), offset: mib << 20, data: data.clone(), done: *mib == 13 };
-        sent(&solo.step(message(2, 1, 2, Body::InstallSnapshot(chunk.into()))), 2).is_empty()
-    });
-    assert_eq!(waiting.collect::<Vec<_>>(), [0, 1, 2, 3, 7, 11, 13]);
+    let offsets = [0, 4, 8];
+    for (id, offset) in (1..).zip(offsets) {
+        let op = WriteOp::SnapshotChunk(chunk(&meta(9, 2), offset, "1234", false).into());
+        assert_eq!(solo.step(install(&meta(9, 2), offset, "1234", false)), [write(id, op)]);
+    }
+    let responses = offsets.map(|offset| send(1, 2, 2, received(9, offset, offset + 4)));
+    assert_eq!(solo.step(Event::Persisted(WriteId(3))), responses);
 }

@@ -229,7 +229,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A follower that needs compacted entries receives nothing: its log never becomes complete.")
             .in_file("raft-core/src/node/log_changes.rs")
             .replace(
-                "AppendOutcome::Compacted => return self.send_snapshot_chunk(follower),",
+                "AppendOutcome::Compacted => return self.send_snapshot_chunks(follower),",
                 "AppendOutcome::Compacted => return Ok(()),",
             ),
         SeededBug::new("UncommittedLeaks", "L12")

@@ -170,6 +170,9 @@ fn s3_a_crash_while_creating_a_snapshot_leaves_nothing() {
 #[test]
 fn s4_chunks_of_two_snapshots_are_not_mixed() {
     let mut plan = away();
+    // The transfer must outlast a leader.
+    plan.shape.limits.max_inflight = 2;
+    plan.shape.limits.max_chunk_bytes = 32;
     plan.shape.network.latency_min = Time::millis(10);
     for (number, to) in [1, 2, 1, 2].into_iter().enumerate() {
         plan = plan.with(Time::millis(5_150 + 150 * number as u64), InjectedFault::Transfer { to });
