@@ -45,7 +45,7 @@ impl Sqlite {
         fs::create_dir_all(dir)?;
         let mut writer = Connection::open(dir.join("data.db"))?;
         // A commit does not wait for the disk: the log has the statements until `flush`.
-        writer.execute_batch("PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL")?;
+        writer.execute_batch("PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL; PRAGMA fullfsync=ON")?;
         writer.execute_batch(&format!("PRAGMA journal_size_limit=64000000; {CREATE_RECORDS}"))?;
         // The authorizer does not see the functions in a DEFAULT clause, so they are replaced.
         for name in NONDETERMINISTIC.split_whitespace() {

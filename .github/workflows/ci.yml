@@ -28,6 +28,16 @@ jobs:
           cache-key: ${{ matrix.parts }}
       - run: .ci/run ${{ matrix.parts }}
 
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install 1.95 --profile minimal --component clippy && rustup default 1.95
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo clippy --locked --workspace --all-targets --all-features -- -D warnings
+      - run: ulimit -n 10240 && cargo test --locked --no-fail-fast
+
   full:
     if: github.event_name == 'push'
     strategy:

@@ -5,4 +5,5 @@ pub(crate) mod http_server;
 pub mod options;
 pub mod settings;
 pub(crate) mod signals;
+pub mod system;
 pub mod terminal;

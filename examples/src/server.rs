@@ -17,13 +17,13 @@ use raft_net_tcp::{
     ClientOptions, Options, PortSecurity, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, TcpOptions, Tls, port_of,
 };
 use raft_typed::session::Sessions;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{Instrument as _, error, info, info_span, warn};
 
 use crate::common::options::{SharedArgs, TlsArgs, etcd_port, host_and_port};
+use crate::common::system::raise_open_files_max;
 use crate::common::terminal::print_line;
 
 pub mod certs;
@@ -349,13 +349,6 @@ fn listen_address(args: &ServerArgs, own: &str) -> Result<SocketAddr, String> {
     listen.ok_or_else(|| {
         format!("{own} has a host name: also give --listen 0.0.0.0:{}", port_of(own).unwrap_or_default())
     })
-}
-
-/// Raises this process's limit of open files as far as the system allows.
-fn raise_open_files_max() {
-    let limit = getrlimit(Resource::Nofile);
-    // If it cannot be raised, the server accepts fewer clients.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
 const CLIENTS_MAX: usize = 10_000;

@@ -28,6 +28,7 @@ pub mod literal;
 #[cfg(feature = "kv")]
 mod machine;
 pub mod proof;
+mod system;
 #[cfg(feature = "kv")]
 pub mod users;
 #[cfg(feature = "kv")]

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use tokio::task::JoinSet;
 
+use crate::common::system;
 use crate::common::terminal::progress_bar;
 
 /// A client of the system under test.
@@ -132,13 +133,8 @@ impl LoadGenerator {
 
 /// Returns the CPU time that the process has used since its start.
 fn process_cpu_us(pid: u32) -> Result<f64, String> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
-    let stat = stat.map_err(|error| format!("process {pid}: {error}"))?;
-    // The name of the process is in parentheses and may contain spaces. The 12th and 13th fields after it are the user
-    // and the system time.
-    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-    let ticks: u64 = fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
-    Ok(ticks as f64 * 1e6 / rustix::param::clock_ticks_per_second() as f64)
+    let time = system::cpu_time(pid).ok_or_else(|| format!("process {pid} does not exist"))?;
+    Ok(time.as_secs_f64() * 1e6)
 }
 
 struct LoadClient<T> {

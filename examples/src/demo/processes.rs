@@ -3,7 +3,7 @@
 //! The servers read commands from standard input: after `failLink PORT`, a server neither sends to nor accepts anything
 //! from the server with this port, until `fixLink PORT`. An empty line ends the output of each command.
 //!
-//! A child never outlives its parent: the kernel kills it when the parent dies (`PR_SET_PDEATHSIG`).
+//! A child is killed when its parent dies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
@@ -18,9 +18,10 @@ use std::time::{Duration, Instant};
 use clap::Parser as _;
 use raft_core::NodeId;
 use raft_net_tcp::port_of;
-use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::options::SharedArgs;
+use crate::common::system;
 use crate::server::{self, ServerArgs};
 
 /// All servers of the demo, running or not.
@@ -56,8 +57,7 @@ pub const SERVE: &str = "serve";
 #[must_use]
 pub fn serve(mut arguments: impl Iterator<Item = String>) -> ExitCode {
     let parent = arguments.next().and_then(|argument| argument.parse().ok()).and_then(Pid::from_raw);
-    // If the parent died before the signal was requested, the signal never comes.
-    if set_parent_process_death_signal(Some(Signal::KILL)).is_err() || getppid() != parent {
+    if parent.is_none_or(|parent| system::end_with_parent(parent).is_err()) {
         return ExitCode::FAILURE;
     }
     let args = ServerArgs::parse_from(std::iter::once("server".into()).chain(arguments));

@@ -21,7 +21,8 @@ fn wait_for_contenders(cluster: &Cluster, count: u64) {
 const STUBBORN: &str = "trap '' TERM; sleep 600 & echo $!; wait";
 
 fn is_running(pid: &str) -> bool {
-    std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
+    let state = std::process::Command::new("ps").args(["-o", "stat=", "-p", pid]).output().unwrap().stdout;
+    state.trim_ascii().first().is_some_and(|state| *state != b'Z')
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use raft_examples::common::system::raise_open_files_max;
 
 use crate::support::{Cluster, Process, free_ports, http};
 
@@ -39,8 +39,7 @@ fn start() -> (Cluster, Process, u16) {
 
 #[test]
 fn n14_idle_strangers_on_all_ports_lock_out_nobody() {
-    let limit = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
+    raise_open_files_max();
     let (cluster, server, http_port) = start();
     let known = connect(cluster.redis_port(1));
     assert_eq!(first_line(&known, "AUTH secret\r\n"), "+OK\r\n");

@@ -114,10 +114,7 @@ fn d9_an_unreadable_file_is_reported_but_not_as_damaged() {
     std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o777)).unwrap();
     let scrubbed = std::thread::scope(|scope| {
         let scrub = || {
-            // The superuser can read everything, so this thread gives up its privileges.
-            if rustix::process::geteuid().is_root() {
-                rustix::thread::set_thread_res_uid(None, rustix::process::Uid::from_raw(65534), None).unwrap();
-            }
+            crate::system::tests::drop_privileges();
             scrub(dir.path(), |_| true)
         };
         scope.spawn(scrub).join().unwrap()

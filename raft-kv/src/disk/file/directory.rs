@@ -7,12 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 
-use rustix::fs::{FallocateFlags, fallocate};
-use rustix::io::Errno;
-
 use super::device::Device;
 use super::open_files::OpenFiles;
 use super::{DiskError, lock};
+use crate::system;
 
 /// The files that a host keeps open for later use. Each group has an equal share, and at most half.
 const OPEN_MAX: u64 = 128;
@@ -25,7 +23,7 @@ const FREED_AT_ONCE_MAX: u64 = 64 << 20;
 pub(super) trait FileSystem: Send + Sync + 'static {
     fn create(&self, file: u64, name: &str) -> Result<(), DiskError>;
     fn write(&self, file: u64, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
-    /// Allocates space for at least `len` bytes, if the file system supports that.
+    /// Extends the file to at least `len` bytes with zeros, and allocates their space.
     fn reserve(&self, file: u64, name: &str, len: u64) -> Result<(), DiskError>;
     fn sync(&self, file: u64, name: &str) -> Result<(), DiskError>;
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError>;
@@ -99,10 +97,7 @@ impl FileSystem for Directory {
     }
 
     fn reserve(&self, file: u64, name: &str, len: u64) -> Result<(), DiskError> {
-        let reserved = self.open(file).and_then(|file| match fallocate(&file, FallocateFlags::empty(), 0, len) {
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
-            answer => Ok(answer?),
-        });
+        let reserved = self.open(file).and_then(|file| system::allocate(&file, len));
         reserved.map_err(|error| self.failed("reserve", name, &error))
     }
 

@@ -15,12 +15,9 @@ use super::pool::Pool;
 use super::{DiskError, HostDirectory, lock};
 use crate::block_log::{RECEIVING, SEGMENT};
 use crate::disk::clear_buffer;
+use crate::system::ZEROS_WRITTEN;
 
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
-
-/// Number of zeros per write. Linux keeps the data of one write in one folio of the page cache, and each later write or
-/// sync of the folio visits all of its blocks. With folios of 1 MiB, small writes take 50 % longer.
-const ZEROS_WRITTEN: usize = 64 << 10;
 
 /// Short syncs do not delay the syncs of the log.
 const ZEROS_SYNCED: u64 = 1 << 20;

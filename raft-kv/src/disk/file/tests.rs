@@ -4,8 +4,6 @@ use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-use rustix::process::Uid;
-
 use super::directory::FileSystem;
 use super::*;
 
@@ -390,10 +388,7 @@ fn an_unreadable_subdirectory_is_ignored() {
     std::fs::write(dir.path().join("a"), b"").unwrap();
     let opened = std::thread::scope(|scope| {
         let open = || {
-            // The superuser can read everything, so this thread gives up its privileges.
-            if rustix::process::geteuid().is_root() {
-                rustix::thread::set_thread_res_uid(None, Uid::from_raw(65534), None).unwrap();
-            }
+            crate::system::tests::drop_privileges();
             FileDisk::open(dir.path(), || ()).map(|disk| disk.files())
         };
         scope.spawn(open).join().unwrap()

@@ -1,0 +1,56 @@
+//! Everything in this crate that differs between operating systems.
+//!
+//! Syncs need nothing here: on macOS, the standard library uses `F_FULLFSYNC`, which also flushes the cache of the device.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+
+/// Number of zeros per write. Linux keeps the data of one write in one folio of the page cache, and each later write or
+/// sync of the folio visits all of its blocks. With folios of 1 MiB, small writes take 50 % longer.
+pub(crate) const ZEROS_WRITTEN: usize = 64 << 10;
+
+/// Extends a file to at least `len` bytes with zeros, and allocates their space. Never shortens the file.
+pub(crate) fn allocate(file: &File, len: u64) -> io::Result<()> {
+    // On macOS, this function of rustix sets the length, and would cut a longer file.
+    #[cfg(target_os = "linux")]
+    match rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, len) {
+        Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {}
+        result => return Ok(result?),
+    }
+    append_zeros(file, len)
+}
+
+fn append_zeros(file: &File, len: u64) -> io::Result<()> {
+    let mut zeros = vec![0; ZEROS_WRITTEN];
+    for offset in (file.metadata()?.len()..len).step_by(ZEROS_WRITTEN) {
+        zeros.truncate(usize::try_from(len.saturating_sub(offset)).unwrap_or(usize::MAX));
+        file.write_all_at(&zeros, offset)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    /// The superuser can read everything, so the calling thread gives up its privileges. Only Linux can do that for one thread.
+    pub(crate) fn drop_privileges() {
+        #[cfg(target_os = "linux")]
+        if rustix::process::geteuid().is_root() {
+            rustix::thread::set_thread_res_uid(None, rustix::process::Uid::from_raw(65534), None).unwrap();
+        }
+    }
+
+    #[test]
+    fn allocating_adds_zeros_and_never_cuts_a_file() {
+        for allocate in [allocate, append_zeros] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, b"data").unwrap();
+            for (len, zeros) in [(2, 0), (4, 0), (100_004, 100_000), (5, 100_000)] {
+                allocate(file.as_file(), len).unwrap();
+                assert_eq!(std::fs::read(&file).unwrap(), [b"data".to_vec(), vec![0; zeros]].concat());
+            }
+        }
+    }
+}
