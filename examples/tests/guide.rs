@@ -202,6 +202,7 @@ async fn a_backup_becomes_a_new_cluster() -> Result<(), Cause> {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 async fn two_groups_share_their_servers() -> Result<(), Cause> {
     let dir = tempfile::tempdir()?;
     let servers = [1, 2, 3].map(|id| (id, format!("127.200.{}.{id}:7000", std::process::id() % 250)));

@@ -129,6 +129,7 @@ const CERTIFICATE: &str = "--client-tls=DIR/host.pem";
 const AUTHORITY: &str = "--client-tls-ca=DIR/foreign.pem";
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn n9_each_certificate_of_the_authority_for_clients_is_a_client_and_nothing_else() {
     let ports = Ports::start(&[REACHABLE, CERTIFICATE, AUTHORITY]);
     for version in [&TLS12, &TLS13] {
@@ -148,6 +149,7 @@ fn n9_each_certificate_of_the_authority_for_clients_is_a_client_and_nothing_else
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn n9_a_certificate_of_version_1_needs_its_authority_its_dates_and_its_key() {
     let ports = Ports::start(&[REACHABLE, CERTIFICATE, AUTHORITY]);
     ports.cluster.script(1, &[], "user add root\nuser grant root root\nauth enable\n").code(0);
@@ -187,6 +189,7 @@ fn root_of_version_1(key: &KeyPair, signer: &KeyPair, years: [i32; 2]) -> Certif
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn the_ports_inherit_the_certificate_of_the_server_but_not_its_rules() {
     let mut ports = Ports::new(&[REACHABLE]);
     let authorities = ["ca", "foreign"].map(|name| fs::read(ports.file(name, "pem")).unwrap());
@@ -198,6 +201,7 @@ fn the_ports_inherit_the_certificate_of_the_server_but_not_its_rules() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn n15_the_ports_for_clients_use_renewed_files() {
     let ports = Ports::start(&[REACHABLE, CERTIFICATE, AUTHORITY]);
     let old = ports.visitor("foreign", Some("app"), &TLS12);
@@ -210,6 +214,7 @@ fn n15_the_ports_for_clients_use_renewed_files() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn n11_a_port_without_certificates_serves_everybody_if_it_is_local_or_insecure() {
     for options in [&[CERTIFICATE, "--client-listen=127.0.0.2"][..], &[CERTIFICATE, REACHABLE, "--insecure"]] {
         assert_eq!(Ports::start(options).visitor("foreign", None, &TLS13).reads(), [true; 2], "{options:?}");
@@ -230,6 +235,7 @@ fn n11_unsafe_options_of_the_ports_are_refused() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn each_member_advertises_its_own_urls() {
     let (mut cluster, port) = (Cluster::new(3), free_ports(3));
     cluster.create_certificates(0);
@@ -246,6 +252,7 @@ fn each_member_advertises_its_own_urls() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn the_common_name_is_the_user_and_no_name_makes_an_operator() {
     let ports = Ports::start(&[REACHABLE, CERTIFICATE, AUTHORITY]);
     let users = "user add root\nuser grant root root\nuser add app\nuser grant app root\nauth enable\n";
@@ -257,6 +264,7 @@ fn the_common_name_is_the_user_and_no_name_makes_an_operator() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn n11_a_reachable_port_without_certificates_serves_nobody_while_users_are_off() {
     let ports = Ports::start(&[REACHABLE, CERTIFICATE]);
     let visitor = ports.visitor("foreign", None, &TLS12);

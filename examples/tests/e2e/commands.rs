@@ -214,6 +214,7 @@ fn bench_reports_throughput_for_each_number_of_clients() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
 fn c5_output_that_cannot_be_written_is_an_error() {
     let mut cluster = Cluster::storing(1, "1", "2");
     let into_full_disk = |command: &mut Command| {

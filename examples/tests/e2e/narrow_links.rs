@@ -55,6 +55,7 @@ impl LinkedCluster {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn p7_a_rolling_restart_waits_until_the_restarted_server_has_caught_up() {
     let mut linked = LinkedCluster::start(&[3], &[]);
     linked.cluster.kill(3);
@@ -79,6 +80,7 @@ fn p7_a_rolling_restart_waits_until_the_restarted_server_has_caught_up() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn n12_large_values_on_a_narrow_link_are_written_without_an_election() {
     let linked = LinkedCluster::start(&[1, 2, 3], &[]);
     let term = linked.number(1, "term");
@@ -90,6 +92,7 @@ fn n12_large_values_on_a_narrow_link_are_written_without_an_election() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn s14_a_snapshot_crosses_a_narrow_link_once() {
     let mut linked = LinkedCluster::start(&[3], &["--snapshot-mib=1"]);
     linked.cluster.kill(3);

@@ -299,6 +299,7 @@ fn c4_a_long_pipeline_is_answered_although_the_client_reads_late() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn n5_replies_to_a_pipeline_of_large_reads_are_sent_in_parts() {
     let cluster = cluster();
     let port = cluster.redis_port(1);
@@ -322,6 +323,7 @@ fn n5_commands_without_keys_count_towards_the_size_of_a_transaction() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn n7_four_thousand_connected_redis_clients_are_served() {
     // Both this process and the server need a file for each connection.
     let limit = getrlimit(Resource::Nofile);

@@ -104,6 +104,7 @@ fn d17_short_commands_that_create_large_values_stop_near_the_quota() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn d17_the_memory_of_deleted_values_returns_to_the_system() {
     let (cluster, mut redis) = start(Cluster::new(1));
     let resident_mib = || {

@@ -30,6 +30,7 @@ fn run_all_commands(cluster: &mut Cluster, options: &[&str]) {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn c8_every_command_works_through_a_load_balancer_with_tls() {
     let mut cluster = Cluster::with_spare_ports(3, 4);
     cluster.create_certificates(1);
@@ -56,6 +57,7 @@ fn c8_every_command_works_if_only_one_follower_can_be_reached() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn c8_a_client_dials_the_addresses_of_members_only_if_it_was_given_one_of_them() {
     let mut cluster = Cluster::new(3);
     let follower = cluster.start_all() % 3 + 1;
@@ -86,6 +88,7 @@ fn a_client_without_a_majority_prints_why_it_waits() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn n12_transfers_that_outlast_the_timeout_of_a_client_complete_and_are_not_repeated() {
     const BYTES: usize = 600_000;
     let cluster = Cluster::storing(1, "0", "0");
@@ -103,6 +106,7 @@ fn n12_transfers_that_outlast_the_timeout_of_a_client_complete_and_are_not_repea
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn n13_servers_and_clients_connect_over_a_long_round_trip() {
     let mut cluster = Cluster::new(2);
     cluster.create_certificates(0);

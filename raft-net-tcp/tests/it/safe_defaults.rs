@@ -22,6 +22,7 @@ impl Application for Nothing {
 const EVERYWHERE: &str = "0.0.0.0:0";
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 async fn n11_a_server_on_localhost_accepts_no_other_connections_and_has_private_files() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("data");

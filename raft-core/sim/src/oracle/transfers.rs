@@ -45,7 +45,8 @@ impl Oracle {
 
 impl Transfers {
     pub(super) fn observe(&mut self, event: &Event) {
-self.is_after_response = matches!(event, Event::Message(message) if matches!(message.body, Body::InstallSnapshotResponse(..)));
+        self.is_after_response =
+            matches!(event, Event::Message(message) if matches!(message.body, Body::InstallSnapshotResponse(..)));
         match event {
             Event::Tick => self.open.values_mut().for_each(|open| open.idle_ticks = open.idle_ticks.saturating_add(1)),
             Event::Applied(index) | Event::Restored(index) => self.applied = *index,
@@ -90,8 +91,8 @@ self.is_after_response = matches!(event, Event::Message(message) if matches!(mes
         if chunk.offset > 0 && !chunk.done {
             let applied_at_start = active.map_or(self.applied, |open| open.applied_at_start);
             let advanced = Transfer { snapshot, offset: chunk.offset, applied_at_start, idle_ticks: 0 };
-let current = if self.is_after_response { Some(advanced) } else { previous };
-self.open.extend(current.map(|transfer| (to, transfer)));
+            let current = if self.is_after_response { Some(advanced) } else { previous };
+            self.open.extend(current.map(|transfer| (to, transfer)));
         }
         Ok(())
     }

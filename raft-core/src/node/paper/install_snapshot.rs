@@ -72,8 +72,8 @@ impl<S: Storage> Node<S> {
         };
         let offset = progress.chunks().next_offset();
         let done = data.len() < self.config.max_chunk_bytes;
-progress.chunk_sent(now, data.len(), done, &self.config);
-Ok(Some(SnapshotChunk { meta, offset, data, done }))
+        progress.chunk_sent(now, data.len(), done, &self.config);
+        Ok(Some(SnapshotChunk { meta, offset, data, done }))
     }
 
     pub(in crate::node) fn on_install_snapshot_response(
@@ -176,9 +176,10 @@ impl<S: Storage> Node<S> {
     /// and wait for more data chunks. Returns the number of bytes received, and the write that the response waits for.
     fn receive_chunk(&mut self, from: NodeId, chunk: Box<SnapshotChunk>) -> (u64, Option<WriteId>) {
         if let Some(next_offset) = self.chunk_refusal(from, &chunk) {
-// A refusal confirms the earlier chunks, and lets the leader send more.
-let unfinished = self.incoming_snapshot.as_ref().filter(|incoming| incoming.phase == ReceivePhase::Receiving);
-return (next_offset, unfinished.map(|incoming| incoming.write));
+            // A refusal confirms the earlier chunks, and lets the leader send more.
+            let unfinished =
+                self.incoming_snapshot.as_ref().filter(|incoming| incoming.phase == ReceivePhase::Receiving);
+            return (next_offset, unfinished.map(|incoming| incoming.write));
         }
         self.abort_own_snapshot();
         let term = self.current_term;

@@ -31,7 +31,13 @@ pub(crate) struct ChunkWindow {
 impl ChunkWindow {
     /// A window of one chunk, for a follower that has the first `confirmed` bytes.
     pub(crate) const fn at(confirmed: u64) -> Self {
-        Self { confirmed, next_offset: confirmed, in_flight: VecDeque::new(), is_at_end: false, recent: VecDeque::new() }
+        Self {
+            confirmed,
+            next_offset: confirmed,
+            in_flight: VecDeque::new(),
+            is_at_end: false,
+            recent: VecDeque::new(),
+        }
     }
 
     /// The number of bytes that the follower has.

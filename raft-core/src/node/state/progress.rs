@@ -109,8 +109,8 @@ impl Progress {
             congestion_window: usize::MAX,
             announced_commit: LogIndex(0),
             awaited_commit: LogIndex(0),
-chunks: ChunkWindow::at(0),
-last_chunk: 0,
+            chunks: ChunkWindow::at(0),
+            last_chunk: 0,
             last_progress: 0,
             last_arrival: None,
             catch_up_round: None,
@@ -279,7 +279,7 @@ last_chunk: 0,
             if matches!(self.state, ProgressState::Snapshot { .. }) {
                 (self.failed_snapshots, self.snapshot_retry, self.last_progress) = (0, 0, self.last_active);
                 self.catch_up_round = Some((index, u64::MAX));
-self.chunks.rewind();
+                self.chunks.rewind();
             }
             self.state = ProgressState::Replicate;
             self.next_index = index.next();
@@ -350,7 +350,9 @@ self.chunks.rewind();
         let is_sending_snapshot = matches!(self.state, ProgressState::Snapshot { .. });
         let is_recent = now.saturating_sub(self.last_chunk) < u64::from(ticks) || self.is_receiving(ticks, now);
         self.paused &= is_sending_snapshot && is_recent;
-if is_sending_snapshot && !is_recent { self.chunks.rewind(); }
+        if is_sending_snapshot && !is_recent {
+            self.chunks.rewind();
+        }
     }
 
     /// Starts to send the snapshot that ends at `index`, unless that is already in progress.
@@ -390,7 +392,7 @@ if is_sending_snapshot && !is_recent { self.chunks.rewind(); }
     /// The number of bytes of the snapshot that the follower has, while it receives one.
     #[must_use]
     pub const fn snapshot_offset(&self) -> u64 {
-self.chunks.confirmed()
+        self.chunks.confirmed()
     }
 
     pub(crate) const fn chunks(&self) -> &ChunkWindow {
@@ -413,7 +415,8 @@ self.chunks.confirmed()
     /// Records the response to a chunk. Returns `false` for an outdated response.
     pub(crate) fn chunk_received(&mut self, response: InstallSnapshotResponse, now: u64, config: &Config) -> bool {
         let InstallSnapshotResponse { last_included_index: index, offset, next_offset } = response;
-        let is_new = self.state == (ProgressState::Snapshot { index }) && self.chunks.received(offset, next_offset, now, config);
+        let is_new =
+            self.state == (ProgressState::Snapshot { index }) && self.chunks.received(offset, next_offset, now, config);
         if is_new {
             self.paused = self.chunks.is_full(config);
             self.last_chunk = now;

@@ -333,6 +333,7 @@ fn d6_a_prepared_file_never_replaces_another_file() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn many_files_can_be_read_with_few_open() {
     let (dir, mut disk, notified) = open_empty();
     let names: Vec<String> = (0..200).map(|number| number.to_string()).collect();

@@ -62,6 +62,7 @@ fn d6_an_accepted_write_takes_its_space_from_all_groups_at_once() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn d3_a_file_stays_open_between_a_write_and_its_sync() {
     let (dir, host) = host();
     let (disk, group_dir) = (disk_with(&host, 1, "a"), dir.path().join(GROUPS));
