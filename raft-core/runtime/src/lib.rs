@@ -63,6 +63,7 @@ mod host;
 mod options;
 mod server;
 mod storage;
+mod system;
 mod test_cluster;
 
 pub use backup::{BackupError, BackupSource, configuration_in_backup};

@@ -7,10 +7,10 @@
 
 use std::time::{Duration, Instant};
 
-use rustix::time::{ClockId, clock_gettime};
 use tracing::warn;
 
 use crate::options::{ELECTION_TICKS, RaftOptions};
+use crate::system::{thread_time, uptime};
 
 #[derive(Debug)]
 pub(crate) struct LeaseClock {
@@ -32,12 +32,12 @@ impl LeaseClock {
     /// Returns `None` if leases are off.
     pub(crate) fn new(options: &RaftOptions) -> Option<Self> {
         options.lease_drift?;
-        Some(Self { tick: options.tick(), ticks_max: 2 * u64::from(ELECTION_TICKS), start: now(), ticks: 0 })
+        Some(Self { tick: options.tick(), ticks_max: 2 * u64::from(ELECTION_TICKS), start: uptime(), ticks: 0 })
     }
 
     /// The number of ticks since the last call.
     pub(crate) fn elapsed_ticks(&mut self) -> u64 {
-        self.ticks_until(now())
+        self.ticks_until(uptime())
     }
 
     fn ticks_until(&mut self, now: Duration) -> u64 {
@@ -65,21 +65,7 @@ impl BusyWarning {
     }
 }
 
-/// The time for which this thread has run. It does not count the time in which other processes run.
-fn thread_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
-}
-
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
-
-fn now() -> Duration {
-    #[cfg(target_os = "linux")]
-    let clock = ClockId::Boottime;
-    #[cfg(not(target_os = "linux"))]
-    let clock = ClockId::Monotonic;
-    // The clock never shows a negative time.
-    Duration::try_from(clock_gettime(clock)).unwrap_or_default()
-}
 
 #[cfg(test)]
 mod tests {
