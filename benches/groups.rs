@@ -94,7 +94,8 @@ struct Server {
 #[tokio::main]
 async fn main() -> Result<()> {
     let [_, id, base_port, dir] = &std::env::args().collect::<Vec<_>>()[..] else { bail!("run benches/compare") };
-    let (id, base_port) = (id.parse()?, base_port.parse()?);
+    let id = id.parse()?;
+    let base_port = base_port.parse()?;
     metrics::set_global_recorder(SyncCounter)?;
     let host = raft_net_tcp::host(Options::new(id, (1..=3).map(|id| (id, address(base_port, id))), dir)).await?;
     let mut server = Server { id, base_port, host, groups: BTreeMap::new(), callers: JoinSet::new() };

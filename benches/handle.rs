@@ -34,7 +34,8 @@ enum Request {
 #[tokio::main]
 async fn main() -> Result<()> {
     let [_, id, base_port, dir] = &std::env::args().collect::<Vec<_>>()[..] else { bail!("run benches/compare") };
-    let (id, base_port): (u32, u32) = (id.parse()?, base_port.parse()?);
+    let id: u32 = id.parse()?;
+    let base_port: u32 = base_port.parse()?;
     let members = (1..=3).map(|id| (id, format!("127.0.0.1:{}", base_port + id)));
     let raft = raft_net_tcp::start(Options::new(id, members, dir), Map::default()).await?;
     for line in std::io::stdin().lines() {

@@ -118,7 +118,8 @@ fn hash(bytes: usize) -> Box<dyn FnMut()> {
 const KEYS: u64 = 1000;
 
 fn puts(iterations: usize) -> Box<dyn FnMut()> {
-    let (mut machine, mut random) = (BenchMachine::new(KEYS, 256), PseudoRandom::default());
+    let mut machine = BenchMachine::new(KEYS, 256);
+    let mut random = PseudoRandom::default();
     let commands: Vec<_> = (0..iterations).map(|_| machine.next_put(key(random.below(KEYS)), 256)).collect();
     let mut commands = commands.into_iter();
     Box::new(move || {
@@ -130,7 +131,8 @@ fn puts(iterations: usize) -> Box<dyn FnMut()> {
 }
 
 fn gets(iterations: usize) -> Box<dyn FnMut()> {
-    let (machine, mut random) = (BenchMachine::new(KEYS, 256).machine, PseudoRandom::default());
+    let machine = BenchMachine::new(KEYS, 256).machine;
+    let mut random = PseudoRandom::default();
     let queries: Vec<_> = (0..iterations).map(|_| get(&key(random.below(KEYS)))).collect();
     let mut next = 0;
     Box::new(move || {

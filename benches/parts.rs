@@ -46,7 +46,8 @@ fn codec(criterion: &mut Criterion) {
     ] {
         let mut group = criterion.benchmark_group(name);
         group.throughput(Throughput::Bytes(sent.bytes().len() as u64));
-        let (mut decode, mut encode) = (sent.decoder(), sent.encoder());
+        let mut decode = sent.decoder();
+        let mut encode = sent.encoder();
         group.bench_function("encode", |bencher| bencher.iter(&mut encode));
         group.bench_function("decode", |bencher| bencher.iter(&mut decode));
     }

@@ -52,7 +52,8 @@ impl WireMessage {
 
     /// Each call of the result decodes this message.
     pub(crate) fn decoder(&self) -> Box<dyn FnMut()> {
-        let (bytes, mut frames) = (self.bytes(), FrameReader::new(frame::PEER_FRAME_BYTES_MAX));
+        let bytes = self.bytes();
+        let mut frames = FrameReader::new(frame::PEER_FRAME_BYTES_MAX);
         Box::new(move || {
             frames.read_buffer().extend_from_slice(&bytes);
             let body = read_body(frames.next_frame().unwrap().unwrap()).unwrap();

@@ -71,7 +71,8 @@ fn blocks(mut bytes: &mut [u8], last: &mut Digest) {
             3 => Payload::StateDigest(payload_bytes),
             _ => Payload::Configuration(payload_bytes),
         };
-        let (index, term) = (LogIndex(u64_at(header, 0).unwrap_or(0)), Term(u64_at(header, 8).unwrap_or(0)));
+        let index = LogIndex(u64_at(header, 0).unwrap_or(0));
+        let term = Term(u64_at(header, 8).unwrap_or(0));
         *last = raft_kv::log::link(last, &Entry { index, term, payload });
         put(header, 21, &last.0);
         put(header, 53, &crc32c(body).to_le_bytes());

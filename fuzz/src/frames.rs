@@ -17,7 +17,8 @@ use crate::log::members;
 /// Input: whether to correct checksums, bytes per read, the stream.
 pub fn run(input: &[u8]) {
     let mut input = FuzzInput(input);
-    let (correct_checksums, read_bytes) = (input.number(1) % 2 == 1, 1 + input.number(1) as usize);
+    let correct_checksums = input.number(1) % 2 == 1;
+    let read_bytes = 1 + input.number(1) as usize;
     let mut stream = input.0.to_vec();
     if correct_checksums {
         correct(&mut stream);
@@ -67,7 +68,8 @@ fn check(kind: FrameKind, body: &[u8], node: &mut Node<MemStorage>) {
 
 /// Also performs the writes of the node. Returns the messages that it sends.
 pub(crate) fn step_all(node: &mut Node<impl Storage>, event: Event) -> Vec<Message> {
-    let (mut events, mut sent) = (vec![event], Vec::new());
+    let mut events = vec![event];
+    let mut sent = Vec::new();
     while let Some(event) = events.pop() {
         for action in node.step(event) {
             match action {
@@ -125,7 +127,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
 
 fn messages() -> Vec<Message> {
     let mut nodes = [1, 2, 3].map(node);
-    let (mut sent, mut waiting) = (Vec::new(), step_all(&mut nodes[0], Event::Campaign));
+    let mut sent = Vec::new();
+    let mut waiting = step_all(&mut nodes[0], Event::Campaign);
     while sent.len() < 40
         && let Some(message) = waiting.pop()
     {

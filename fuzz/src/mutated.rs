@@ -26,7 +26,9 @@ pub fn run(input: &[u8]) {
     let mut is_shortened = false;
     while !input.is_empty() {
         let name = &names[input.number(1) as usize % names.len()];
-        let (kind, at, byte) = (input.number(1), input.number(2) as usize, input.number(1) as u8);
+        let kind = input.number(1);
+        let at = input.number(2) as usize;
+        let byte = input.number(1) as u8;
         let Some(bytes) = files.get_mut(name).filter(|bytes| !bytes.is_empty()) else { continue };
         let at = at % bytes.len();
         match kind % 16 {

@@ -37,8 +37,10 @@ pub fn run(input: &[u8]) {
 
 pub(crate) fn final_state(input: &[u8]) -> Sessions<KvMachine> {
     let mut input = FuzzInput(input);
-    let (mut one, mut restored) = (machine(), machine());
-    let (mut index, mut time) = (0, LogTime::default());
+    let mut one = machine();
+    let mut restored = machine();
+    let mut index = 0;
+    let mut time = LogTime::default();
     while !input.is_empty() && index < 100 && one.size() < Some(STATE_BYTES_MAX) {
         index += 1;
         match (input.number(1) as u8 % 4, input.sized()) {
@@ -124,7 +126,9 @@ fn seed_with_session() -> Vec<u8> {
 
 /// It ends with a lease, keys that expire, and a history.
 pub(crate) fn seed_with_history() -> Vec<u8> {
-    let (key, id, ttl) = (|name| Key::of_bytes(&[name]), LeaseId(5), Duration::from_millis(200));
+    let key = |name| Key::of_bytes(&[name]);
+    let id = LeaseId(5);
+    let ttl = Duration::from_millis(200);
     let write = |name, expiry| Operation::Write { key: key(name), value: Some(Value::of_bytes(b"1")), expiry };
     let conditions = [Field::ModRevision(9), Field::LastChange(9), Field::Text("2".into())]
         .map(|field| Condition::new(&key(1).canonical, Comparison::Less, field));

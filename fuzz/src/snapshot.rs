@@ -88,7 +88,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let mut machine = Sessions::<KvMachine>::default();
     let at = |index| Position { index: LogIndex(index), term: Term(1), digest: Some(Digest([1; 32])), number: 0 };
     let session = crate::requests::open_session(&mut machine);
-    let (key, value) = (Literal::Int(5.into()), Literal::Str("five".into()));
+    let key = Literal::Int(5.into());
+    let value = Literal::Str("five".into());
     let operation = Operation::put(Key::from(&key), Value::from(&value)).into();
     let request = OperationId { client: 7, session, number: 1 };
     machine.apply(&at(2), &KvCommand::Write { request, acknowledged: 0, operation }.encode());

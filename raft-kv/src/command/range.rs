@@ -174,7 +174,8 @@ impl RangeQuery {
         if all.revision == 0 {
             all.revision = revision;
         }
-        (all.count, all.more) = (all.count.saturating_add(count), all.more || more);
+        all.count = all.count.saturating_add(count);
+        all.more = all.more || more;
         let added = u64::try_from(records.len()).unwrap_or(u64::MAX);
         if all.records.is_empty() {
             all.records = records;
@@ -187,7 +188,8 @@ impl RangeQuery {
             all.more |= self.sort_and_limit(&mut all.records, |it| (&it.key.canonical, &it.meta, &it.value.0));
         }
         let Some(start) = next_slice else { return true };
-        (self.keys.start, self.revision) = (start, self.revision.or(Some(revision)));
+        self.keys.start = start;
+        self.revision = self.revision.or(Some(revision));
         false
     }
 
@@ -218,7 +220,8 @@ impl RangeQuery {
         let text = |record: &R| is_by_value.then(|| Value::text(fields(record).2)).flatten().map(Cow::into_owned);
         let mut sorted: Vec<_> = records.drain(..).map(|record| (text(&record), record)).collect();
         sorted.sort_by(|(text, one), (other_text, other)| {
-            let ((key, meta, _), (other_key, other_meta, _)) = (fields(one), fields(other));
+            let (key, meta, _) = fields(one);
+            let (other_key, other_meta, _) = fields(other);
             let order: Ordering = match self.sort_by {
                 SortBy::Key => key.cmp(other_key),
                 SortBy::Version => meta.version.cmp(&other_meta.version),

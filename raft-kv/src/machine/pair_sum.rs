@@ -76,7 +76,9 @@ mod tests {
 
     #[test]
     fn a_removed_pair_leaves_no_trace_and_the_order_does_not_matter() {
-        let (a, b, c) = (("a", None, "1"), ("b", Some("'b'"), "2"), ("c", None, "3"));
+        let a = ("a", None, "1");
+        let b = ("b", Some("'b'"), "2");
+        let c = ("c", None, "3");
         assert_eq!(sum(&[a, b, c]), sum(&[c, a, b]));
         let mut less = PairSum::default();
         let [_, b, _] = [a, b, c].map(|pair| {

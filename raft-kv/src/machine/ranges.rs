@@ -24,7 +24,8 @@ impl Store {
     /// Ends the slice once the budget is exceeded.
     pub(super) fn range(&self, query: &RangeQuery, budget: &mut Budget) -> Result<RangePage, StoreError> {
         let revision = query.revision.map_or(Ok(self.revision()), |revision| self.check_readable(revision))?;
-        let (mut page, mut selected) = (RangePage { revision: self.revision(), ..RangePage::default() }, Vec::new());
+        let mut page = RangePage { revision: self.revision(), ..RangePage::default() };
+        let mut selected = Vec::new();
         for key in self.keys_at(&query.keys, revision) {
             if budget.is_exceeded() {
                 mark!(RangeSliced);
@@ -165,8 +166,8 @@ fn event(change: &Change, detail: EventDetail, budget: &mut Budget) -> Option<Ke
         count_record(canonical, stored, detail != EventDetail::Keys, budget);
         stored.record(canonical, detail != EventDetail::Keys)
     };
-    let (new, previous) =
-        (after.as_ref().map(&mut record), before.filter(|_| detail == EventDetail::PreviousValues).map(&mut record));
+    let new = after.as_ref().map(&mut record);
+    let previous = before.filter(|_| detail == EventDetail::PreviousValues).map(&mut record);
     let key = new.as_ref().map_or_else(|| Some(before?.owned_key(canonical)), |new| Some(new.key.clone()))?;
     budget.reply_with(canonical.len());
     Some(KeyEvent { revision: *revision, key, new, previous })

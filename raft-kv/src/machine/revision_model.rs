@@ -97,7 +97,9 @@ impl Run {
     }
 
     fn events(&self, keys: &KeyRange, mut from: u64) -> Result<Vec<KeyEvent>, StoreError> {
-        let (mut events, mut skip, detail) = (Vec::new(), 0, crate::store::EventDetail::PreviousValues);
+        let mut events = Vec::new();
+        let mut skip = 0;
+        let detail = crate::store::EventDetail::PreviousValues;
         while from <= self.machine.status().revision {
             match self.machine.read(&[KvQuery::Events { keys: keys.clone(), from, skip, detail }]).pop().unwrap() {
                 QueryReply::Events(page) => {
@@ -105,7 +107,8 @@ impl Run {
                     assert!(page.events.iter().all(|event| revisions.contains(&event.revision)));
                     assert!((page.next, page.skip) > (from, skip));
                     assert!(page.events.len() == 1 || raft_typed::codec::encode(&page).len() < 1 << 20);
-                    (from, skip) = (page.next, page.skip);
+                    from = page.next;
+                    skip = page.skip;
                     events.extend(page.events);
                 }
                 QueryReply::Failed(error) => return Err(error),
@@ -136,7 +139,8 @@ impl Model {
     }
 
     fn set(&mut self, key: &Key, new: Option<(Value, Lifetime)>) {
-        let (revision, previous) = (count(self.states.len()) + 1, self.current.remove(&key.canonical));
+        let revision = count(self.states.len()) + 1;
+        let previous = self.current.remove(&key.canonical);
         // An existing key keeps its literal.
         let key = previous.as_ref().map_or(key, |it| &it.key).clone();
         self.heights.insert(key.canonical.clone(), self.height);
@@ -603,7 +607,9 @@ fn p6_a_command_that_touches_too_much_is_undone() {
 
 #[test]
 fn k4_all_due_keys_expire_in_one_entry_and_those_of_a_lease_in_one_revision() {
-    let (mut run, id, ttl) = (Run::new(), LeaseId(7), Duration::from_secs(5));
+    let mut run = Run::new();
+    let id = LeaseId(7);
+    let ttl = Duration::from_secs(5);
     let keys = 35_000;
     run.apply(Operation::GrantLease { id: Some(id), ttl });
     run.fill(0..keys, Expiry::Lease(id));
@@ -673,7 +679,8 @@ fn d17_the_history_stays_within_its_limit_and_a_delete_frees_space() {
     (0..100_u8).for_each(|key| _ = run.apply(write(&[key % 20], &[7; 10_000], Expiry::Never)));
     assert!((390_000..=400_000).contains(&run.machine.status().history_bytes), "a burst has an allowance");
     run.wait(1);
-    let (full, status) = (total_size(&run.machine), run.machine.status());
+    let full = total_size(&run.machine);
+    let status = run.machine.status();
     assert!((90_000..=100_000).contains(&status.history_bytes) && status.compact_revision == 92, "{status:?}");
     assert_eq!(run.events(&KeyRange::ALL, 92), Err(StoreError::Compacted { oldest: 93 }));
     run.apply(Operation::Delete { key: Key::of_bytes(&[0]) });
@@ -706,7 +713,8 @@ fn p6_a_revision_above_the_limit_of_the_history_can_be_read_in_pages_for_a_secon
 fn n5_the_replies_of_a_transaction_fit_into_a_frame() {
     let mut run = Run::new();
     [b"a", b"b", b"c"].into_iter().for_each(|key| _ = run.apply(write(key, &vec![7; 1_300_000], Expiry::Never)));
-    let (key, others) = (Key::of_bytes(b"a").canonical, KeyRange { start: Key::of_bytes(b"b").canonical, end: None });
+    let key = Key::of_bytes(b"a").canonical;
+    let others = KeyRange { start: Key::of_bytes(b"b").canonical, end: None };
     let reads = [KvQuery::Get { key }, KvQuery::Range(RangeQuery::new(others).into())];
     let operations: Vec<_> = reads.map(Operation::read).into();
     assert_eq!(run.apply(operations).error(), Some(StoreError::TooMuchWork));

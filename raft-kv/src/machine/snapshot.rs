@@ -58,8 +58,9 @@ const KEPT_BYTES_MAX: u64 = 8 << 20;
 
 impl StateHeader {
     pub(super) fn of(store: &Store) -> Self {
-        let (LogTime { now, unix, .. }, leases, changes) =
-            (store.time, count(store.timers.lease_count()), store.history.len());
+        let LogTime { now, unix, .. } = store.time;
+        let leases = count(store.timers.lease_count());
+        let changes = store.history.len();
         Self {
             pairs: count(store.pairs.len()),
             revisions: store.revisions,
@@ -168,7 +169,8 @@ pub(super) fn read(snapshot: &mut SnapshotReader<'_>, previous: &mut Store) -> R
 }
 
 fn read_history(snapshot: &mut SnapshotReader<'_>, changes: u64, store: &mut Store) -> Result<(), RestoreError> {
-    let (mut undone, mut newest) = (Vec::new(), store.revisions.committed);
+    let mut undone = Vec::new();
+    let mut newest = store.revisions.committed;
     for _ in 0..changes {
         let (canonical, revision, before) = snapshot.record(|bytes| {
             let (canonical, revision, before): ChangeRecord<'_> = codec::decode_next(bytes)?;

@@ -312,7 +312,8 @@ fn c1_a_client_cannot_use_the_session_of_another() {
 
 #[test]
 fn c6_a_log_that_went_back_does_not_give_out_the_id_of_a_lost_session() {
-    let (mut lost, mut recovered) = (Run::new(4, 1000), Run::new(4, 1000));
+    let mut lost = Run::new(4, 1000);
+    let mut recovered = Run::new(4, 1000);
     let old = lost.open_with(11);
     lost.outcome(old, 1, put("'before'", "1"));
     // Another process with the same client id, at the same positions of the log.
@@ -335,7 +336,8 @@ fn c6_a_delayed_request_for_a_session_does_not_revive_it() {
 
 #[test]
 fn c6_a_condition_on_a_lost_write_fails_although_another_write_has_its_height() {
-    let ((mut lost, session), (mut recovered, _)) = (Run::with_session(), Run::with_session());
+    let (mut lost, session) = Run::with_session();
+    let (mut recovered, _) = Run::with_session();
     lost.outcome(session, 1, put("'k'", "1"));
     recovered.outcome(session, 1, put("'k'", "2"));
     let read = |expected| Operation::Read { query: KvQuery::Written { key: key_of("'k'").canonical }.into(), expected };
@@ -388,7 +390,9 @@ fn too_large_keys_and_values_are_refused_and_change_nothing() {
 #[test]
 fn c2_the_session_least_recently_used_in_the_log_expires() {
     let mut run = Run::new(3, 1000);
-    let (first, second, third) = (run.open(), run.open(), run.open());
+    let first = run.open();
+    let second = run.open();
+    let third = run.open();
     run.outcome(first, 1, put("1", "1"));
     let fourth = run.open();
     assert_eq!(run.apply(&write(second, 1, 0, put("1", "2"))), KvReply::SessionExpired);
@@ -424,7 +428,8 @@ fn c2_one_session_may_be_open_even_if_the_limit_is_0() {
 #[test]
 fn c3_a_snapshot_contains_the_sessions_with_their_replies() {
     let mut run = Run::new(2, 1000);
-    let (idle, session) = (run.open(), run.open());
+    let idle = run.open();
+    let session = run.open();
     run.outcome(session, 1, put("'k'", "1"));
     let command = write(session, 2, 1, swap("'k'", "1", "2"));
     let reply = run.bytes(&command);
@@ -497,7 +502,8 @@ fn s6_the_error_for_another_snapshot_format_names_it() {
 
 #[test]
 fn s6_equal_states_have_equal_digests_whatever_their_past() {
-    let (mut one, mut other) = (Run::new(4, 0), Run::new(4, 0));
+    let mut one = Run::new(4, 0);
+    let mut other = Run::new(4, 0);
     let session = (one.open(), other.open()).0;
     one.outcome(session, 1, put("1", "'x'"));
     other.outcome(session, 1, put("2", "'y'"));
@@ -776,7 +782,8 @@ fn a_transaction_is_limited_in_number_and_in_size() {
 fn p6_an_undo_copies_no_large_value_even_during_a_snapshot() {
     let (mut run, session) = Run::with_session();
     run.outcome(session, 1, Operation::put(raw_key("k"), raw_value(vec![7; 100_000])));
-    let (address, frozen) = (run.machine.machine().value(b"k").unwrap().as_ptr(), run.machine.snapshot());
+    let address = run.machine.machine().value(b"k").unwrap().as_ptr();
+    let frozen = run.machine.snapshot();
     let undone =
         [Operation::put(raw_key("k"), raw_value("v")), Operation::Delete { key: raw_key("k") }, swap("1", "2", "3")];
     assert!(!run.outcomes(session, 2, transaction(undone)).is_committed());

@@ -98,7 +98,8 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         check_not_restoring(&storage)?;
         let options = &shared.options;
         let machine = SharedMachine::new(initial.machine());
-        let (lock, has_database) = (machine.lock.clone(), machine.is_durable);
+        let lock = machine.lock.clone();
+        let has_database = machine.is_durable;
         let former = config.rejoin;
         let replica = Replica::new(config, options.limits, storage, Outbox::default(), machine)?;
         let pools = &shared.host.pools;
@@ -307,7 +308,8 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         if (is_awaited || now - self.last_task >= TASK_INTERVAL)
             && let Some(task) = self.replica.take_task()
         {
-            (self.task_progress, self.last_task) = (Some(None), now);
+            self.task_progress = Some(None);
+            self.last_task = now;
             self.machine_worker.run(task);
         }
         if let Some(task) = self.replica.take_snapshot_task() {

@@ -170,7 +170,8 @@ impl<M: StateMachine> StateMachine for WatchedMachine<M> {
     }
 
     fn digest(&self) -> Digest {
-        let (Digest(mut digest), tap) = (self.inner.digest(), self.tap.borrow());
+        let Digest(mut digest) = self.inner.digest();
+        let tap = self.tap.borrow();
         if tap.state.is_altered {
             // The replies are the same, and so is the first half.
             digest.iter_mut().rev().zip(tap.server.0.to_le_bytes()).for_each(|(byte, flipped)| *byte ^= flipped);

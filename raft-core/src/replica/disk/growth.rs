@@ -69,7 +69,8 @@ impl Growth {
     /// Reports are only valid between a leader and its followers.
     pub(crate) fn forget_reports(&mut self) {
         self.reports.clear();
-        (self.reported, self.leader_reported_at) = (None, None);
+        self.reported = None;
+        self.leader_reported_at = None;
     }
 
     pub(crate) fn is_reported_low(&self, id: NodeId) -> bool {
@@ -141,7 +142,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return;
         }
         let Some(size) = self.facts.total_size() else { return };
-        let (now, lifetime) = (self.node.now(), self.election_timeouts(REPORT_TIMEOUTS));
+        let now = self.node.now();
+        let lifetime = self.election_timeouts(REPORT_TIMEOUTS);
         self.growth.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
         self.growth.size_max = self.growth.size_max.max(size);
         self.check_disk();
@@ -172,7 +174,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn should_free_space(&self, size: u64) -> bool {
         let Some(interval) = self.limits.snapshot_every_bytes.map(length_of) else { return false };
-        let (now, storage) = (self.node.now(), self.node.storage());
+        let now = self.node.now();
+        let storage = self.node.storage();
         // A low disk may stay low, however often it is compacted.
         let is_paused = now < self.compaction.retry_at
             || (self.growth.low_since.is_some() && !now.is_multiple_of(self.election_timeouts(1)));
@@ -258,7 +261,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if id == self.node.id() {
             return self.growth.low_since.is_none();
         }
-        let (timeout, now) = (self.node.config().election_timeout_ticks, self.node.now());
+        let timeout = self.node.config().election_timeout_ticks;
+        let now = self.node.now();
         let progress = self.node.as_leader().and_then(|leader| leader.recognized(id));
         !self.growth.is_reported_low(id) && progress.is_some_and(|progress| progress.has_responded_within(timeout, now))
     }
