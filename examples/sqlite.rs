@@ -105,7 +105,8 @@ impl Database for Sqlite {
         if lock(&self.writer).query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))? {
             return Err("a query blocks the checkpoint".into());
         }
-        let (frozen, mut file) = (open_reader(&self.dir)?, self.file.clone());
+        let frozen = open_reader(&self.dir)?;
+        let mut file = self.file.clone();
         frozen.execute_batch("BEGIN; SELECT count(*) FROM raft_records")?;
         Ok(move |out: &mut dyn Write| {
             file.rewind()?;
@@ -221,7 +222,8 @@ async fn main() -> Result<(), Cause> {
     if let Ok(bytes) = std::env::var("COMPACT_EVERY_BYTES") {
         options.raft.limits.snapshot_every_bytes = Some(bytes.parse()?);
     }
-    let (options, dir) = (if id > 3 { options.join(address(id)) } else { options }, format!("data/sqlite-{id}"));
+    let options = if id > 3 { options.join(address(id)) } else { options };
+    let dir = format!("data/sqlite-{id}");
     let raft = raft_net_tcp::start(options, OnDisk::new(move || Sqlite::open(dir.as_ref()))).await?;
     let add = async move |raft: Server, UrlPath(id)| raft.add_member(id, &address(id)).await.map_err(failure);
     let routes = Router::new().route("/execute", routing::post(execute)).route("/query", routing::post(query));

@@ -212,7 +212,8 @@ async fn force_new_cluster(args: &ServerArgs, options: Options, assume_stopped: 
 async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     // Registered first, so that a signal during the start stops the server cleanly.
     let stop = stop_signal();
-    let (cluster, tls) = (args.shared.cluster.clone(), options.tcp.tls.clone());
+    let cluster = args.shared.cluster.clone();
+    let tls = options.tcp.tls.clone();
     let recorded = (args.http.is_some() || args.etcd_port.is_some()).then(monitoring::record_metrics).transpose()?;
     // Records the expiry for the first scrape. An error is logged by the next check of the files.
     drop(tls.as_ref().map(Tls::reload));
@@ -230,14 +231,16 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     server.raft.inbox().spawn(memory::return_free_memory);
     if let Some(address) = args.http {
         // It creates a runtime of its own, which must not happen within this one.
-        let (monitored, client) =
-            (server.clone(), ClientOptions { cluster, tls: tls.clone(), ..ClientOptions::default() });
+        let monitored = server.clone();
+        let client = ClientOptions { cluster, tls: tls.clone(), ..ClientOptions::default() };
         spawn_blocking(move || monitoring::start(address, monitored, client, recorded))
             .await
             .map_err(|error| error.to_string())??;
         info!("monitoring on http://{address}/metrics, and for a browser on http://{address}");
     }
-    let (console_args, console, span) = (args.clone(), server.clone(), info_span!("server", message = args.id));
+    let console_args = args.clone();
+    let console = server.clone();
+    let span = info_span!("server", message = args.id);
     std::thread::spawn(move || commands::read(&console_args, &console));
     let result = tokio::select! {
         () = stop => server.raft.shutdown().await,
@@ -257,7 +260,8 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
 
 /// If this server refuses another one because of a setting, logs the options that determine it. Never returns.
 async fn name_options(server: &Server) {
-    let (mut status, mut logged) = (server.raft.status(), BTreeSet::new());
+    let mut status = server.raft.status();
+    let mut logged = BTreeSet::new();
     while status.changed().await.is_ok() {
         for (_, mismatch) in status.borrow_and_update().iter().flat_map(|status| &status.refused) {
             let Mismatch::Setting { name, .. } = mismatch else { continue };
@@ -320,7 +324,8 @@ fn options(args: &ServerArgs) -> Result<Options, String> {
     let delay = Duration::from_millis(args.delay_ms);
 
     let Options { raft, files, tcp, .. } = &mut options;
-    (raft.join, raft.address) = (args.join, Some(own_address.clone()));
+    raft.join = args.join;
+    raft.address = Some(own_address.clone());
     // Numbered servers share a directory, so the files of server 1 show whether their number has changed (fault A7).
     let first = Inspection::genesis_of(&args.data_dir.join("server-1"));
     let has_changed = first.is_some_and(|genesis| genesis.configuration.members() != initial_members);
@@ -333,14 +338,18 @@ fn options(args: &ServerArgs) -> Result<Options, String> {
     raft.limits.snapshot_every_bytes = usize::try_from(u64::from(args.snapshot_mib) << 20).ok();
     raft.limits.max_state_bytes = args.quota_mib.map(|mib| u64::from(mib) << 20).or_else(memory::default_quota);
 
-    (files.log.archive, files.scrub_mib_per_second) = (args.archive, args.scrub_mib_s);
+    files.log.archive = args.archive;
+    files.scrub_mib_per_second = args.scrub_mib_s;
 
-    (tcp.tls, tcp.insecure) = (args.tls.load()?, args.insecure);
+    tcp.tls = args.tls.load()?;
+    tcp.insecure = args.insecure;
     tcp.port_security = args.client_ports.security()?;
-    (tcp.listen, tcp.delay) = (Some(listen_address(args, &own_address)?), delay);
+    tcp.listen = Some(listen_address(args, &own_address)?);
+    tcp.delay = delay;
     tcp.connections.client_buffers_bytes_max = memory::client_bytes_max(raft.limits.max_state_bytes);
     raise_open_files_max();
-    (tcp.connections.clients_max, tcp.connections.port_clients_max) = (CLIENTS_MAX, CLIENTS_MAX);
+    tcp.connections.clients_max = CLIENTS_MAX;
+    tcp.connections.port_clients_max = CLIENTS_MAX;
     Ok(options)
 }
 

@@ -177,7 +177,8 @@ async fn an_upgrade_can_be_rolled_back_until_it_is_activated() -> Result<(), Err
 #[tokio::test]
 async fn the_report_ends_with_the_last_seat() -> Result<(), Error> {
     let cluster = TestCluster::start(3, Seats::default).await;
-    let (reader, writer) = (cluster.server(1), cluster.server(2));
+    let reader = cluster.server(1);
+    let writer = cluster.server(2);
     let bookings = async { tokio::try_join!(book(&writer, 1, "Ada"), book(&writer, 2, "Bob")) };
     tokio::try_join!(report_until_sold_out(&reader, 2), bookings).map(drop)
 }
@@ -192,7 +193,8 @@ async fn the_lock_expires_without_a_command() -> Result<(), Error> {
 
 #[tokio::test]
 async fn a_backup_becomes_a_new_cluster() -> Result<(), Cause> {
-    let (cluster, dir) = (TestCluster::start(3, Seats::default).await, tempfile::tempdir()?);
+    let cluster = TestCluster::start(3, Seats::default).await;
+    let dir = tempfile::tempdir()?;
     book(&cluster.server(1), 7, "Ada").await?;
     let backup = dir.path().join("monday.backup");
     cluster.server(2).backup(&backup).await?;

@@ -86,7 +86,8 @@ impl LoadGenerator {
         let mut connecting = JoinSet::new();
         for (number, target) in targets.into_iter().enumerate() {
             let client = LoadClient::new(self, target, number);
-            let (share, bar) = ((number..keys).step_by(clients), bar.clone());
+            let share = (number..keys).step_by(clients);
+            let bar = bar.clone();
             connecting.spawn(client.write_keys(share, move || bar.inc(1)));
         }
         let mut connected = Vec::with_capacity(clients);
@@ -147,7 +148,8 @@ struct LoadClient<T> {
 
 impl<T: LoadTarget> LoadClient<T> {
     fn new(load: &LoadGenerator, target: T, number: usize) -> Self {
-        let (value, random) = (vec![b'x'; load.value_bytes], u64::try_from(number).unwrap_or(0) + 1);
+        let value = vec![b'x'; load.value_bytes];
+        let random = u64::try_from(number).unwrap_or(0) + 1;
         Self { target, keys: u64::from(load.keys.max(1)), value, read_ratio: load.read_ratio, random }
     }
 
@@ -236,7 +238,10 @@ impl LoadRound {
     pub fn json(&self) -> serde_json::Value {
         let answered: serde_json::Map<_, _> =
             self.summaries().map(|(kind, summary)| (kind.to_owned(), json!(summary))).collect();
-        let (clients, seconds, failed, cpu_us) = (self.clients, self.seconds, self.failed, &self.cpu_us);
+        let clients = self.clients;
+        let seconds = self.seconds;
+        let failed = self.failed;
+        let cpu_us = &self.cpu_us;
         json!({"clients": clients, "seconds": seconds, "answered": answered, "failed": failed, "cpu_us_an_answer": cpu_us})
     }
 }

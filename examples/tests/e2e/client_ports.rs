@@ -237,13 +237,15 @@ fn n11_unsafe_options_of_the_ports_are_refused() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn each_member_advertises_its_own_urls() {
-    let (mut cluster, port) = (Cluster::new(3), free_ports(3));
+    let mut cluster = Cluster::new(3);
+    let port = free_ports(3);
     cluster.create_certificates(0);
     let options = ["--client-plain", "--client-listen=127.0.0.2", "--etcd-advertise=https://a:1,http://[::1]:2"];
     let own_options = |(id, option): (u16, &str)| (id, vec![format!("--etcd-port={}", port + id), option.into()]);
     cluster.own_options = (1..).zip(options).map(own_options).collect();
     cluster.start_all();
-    let (first, second) = (format!("http://127.0.0.1:{}", port + 1), format!("https://127.0.0.2:{}", port + 2));
+    let first = format!("http://127.0.0.1:{}", port + 1);
+    let second = format!("https://127.0.0.2:{}", port + 2);
     wait_until("all URLs", || {
         let mut members = String::new();
         http(port + 1, "POST /v3/cluster/member/list", "", "{}").unwrap().read_to_string(&mut members).unwrap();

@@ -18,8 +18,11 @@ struct LinkedCluster {
 impl LinkedCluster {
     /// All connections of the `remote` servers to other servers cross the link.
     fn start(remote: &[u16], options: &[&'static str]) -> Self {
-        let (mut cluster, link, http_base_port) = (Cluster::new(3), Proxy::default(), free_ports(3));
-        (cluster.redis, cluster.options) = (true, options.into());
+        let mut cluster = Cluster::new(3);
+        let link = Proxy::default();
+        let http_base_port = free_ports(3);
+        cluster.redis = true;
+        cluster.options = options.into();
         let addresses = [1, 2, 3].map(|id| (id, link.forward([cluster.base_port + id])));
         for id in 1..=3 {
             let crosses = |other: u16| other != id && (remote.contains(&id) || remote.contains(&other));
@@ -97,7 +100,8 @@ fn s14_a_snapshot_crosses_a_narrow_link_once() {
     let mut linked = LinkedCluster::start(&[3], &["--snapshot-mib=1"]);
     linked.cluster.kill(3);
     linked.write((0..40).map(|number| number % 20), 100_000);
-    let (goal, term) = (linked.number(1, "applied"), linked.number(1, "term"));
+    let goal = linked.number(1, "applied");
+    let term = linked.number(1, "term");
     wait_until("a snapshot with all writes", || {
         // This fails for server 3.
         linked.cluster.client(1, &["snapshot"]);

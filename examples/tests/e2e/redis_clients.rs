@@ -57,7 +57,8 @@ fn run_all_commands(connection: &mut Connection, name: &str) -> RedisResult<()> 
 }
 
 fn scan(connection: &mut Connection, pattern: &str, count: u32) -> RedisResult<Vec<String>> {
-    let (mut cursor, mut found) = (0_u64, Vec::new());
+    let mut cursor = 0_u64;
+    let mut found = Vec::new();
     loop {
         let mut scan = cmd("SCAN");
         scan.arg(cursor).arg("MATCH").arg(pattern).arg("COUNT").arg(count);
@@ -194,13 +195,18 @@ fn ordinary_clients_and_redis_clients_see_the_same_bytes() {
 #[test]
 fn c1_each_increment_is_applied_once_while_leaders_are_killed() {
     let mut cluster = cluster();
-    let (stop, counted) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let counted = Arc::new(AtomicU64::new(0));
     let ports: Vec<u16> = (1..=3).map(|id| cluster.redis_port(id)).collect();
     let counters: Vec<_> = (0..6)
         .map(|n| {
-            let (stop, counted, port) = (Arc::clone(&stop), Arc::clone(&counted), ports[n % 3]);
+            let stop = Arc::clone(&stop);
+            let counted = Arc::clone(&counted);
+            let port = ports[n % 3];
             std::thread::spawn(move || {
-                let (mut seen, mut unknown, mut connection) = (Vec::new(), 0, connect(port).ok());
+                let mut seen = Vec::new();
+                let mut unknown = 0;
+                let mut connection = connect(port).ok();
                 while !stop.load(Ordering::Relaxed) {
                     let Some(open) = &mut connection else {
                         std::thread::park_timeout(Duration::from_millis(20));
@@ -234,7 +240,9 @@ fn c1_each_increment_is_applied_once_while_leaders_are_killed() {
         cluster.start_server(leader);
     }
     stop.store(true, Ordering::Relaxed);
-    let (mut seen, mut all, mut unknown) = (BTreeSet::new(), 0, 0);
+    let mut seen = BTreeSet::new();
+    let mut all = 0;
+    let mut unknown = 0;
     for counter in counters {
         let (sums, perhaps) = counter.join().unwrap();
         assert!(sums.is_sorted(), "the counter never decreases for a client");
@@ -287,7 +295,8 @@ fn n2_invalid_input_closes_only_its_own_connection() {
 #[test]
 fn c4_a_long_pipeline_is_answered_although_the_client_reads_late() {
     let cluster = cluster();
-    let (port, value) = (cluster.redis_port(1), "v".repeat(100_000));
+    let port = cluster.redis_port(1);
+    let value = "v".repeat(100_000);
     let mut sent = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$100000\r\n{value}\r\n").into_bytes();
     let filler = "x".repeat(20_000);
     for _ in 0..1000 {

@@ -68,7 +68,8 @@ fn p6_a_transaction_of_scans_does_not_enter_the_log() {
 
 #[test]
 fn d17_the_quota_refuses_each_write_that_adds_data_and_no_delete() {
-    let (mut cluster, port) = (Cluster::new(1), free_ports(1));
+    let mut cluster = Cluster::new(1);
+    let port = free_ports(1);
     cluster.options = vec!["--quota-mib=2", format!("--http=127.0.0.1:{port}").leak()];
     let (cluster, mut redis) = start(cluster);
     (0..5).for_each(|key| set(&mut redis, key, 500_000).unwrap());
@@ -124,7 +125,8 @@ fn d17_the_memory_of_deleted_values_returns_to_the_system() {
 /// Three servers, each with a disk of its own. Server 3 has the small one.
 fn with_disks(mib: u32, small_mib: u32) -> Cluster {
     let mut cluster = Cluster::new(3);
-    let (programs, data) = (cluster.dir.path().to_owned(), cluster.data_dir());
+    let programs = cluster.dir.path().to_owned();
+    let data = cluster.data_dir();
     std::fs::create_dir(&data).unwrap();
     let size = format!("$(($2 == 3 ? {small_mib} : {mib}))m");
     let mount = format!("mount -t tmpfs -o size={size} data {} && exec \"$@\"", data.display());

@@ -16,7 +16,8 @@ fn ports(cluster: &Cluster, ids: impl IntoIterator<Item = u16>) -> Vec<u16> {
 
 fn run_all_commands(cluster: &mut Cluster, options: &[&str]) {
     cluster.start_server(4);
-    let (backup, new) = (cluster.dir.path().join("backup"), cluster.base_port + 4);
+    let backup = cluster.dir.path().join("backup");
+    let new = cluster.base_port + 4;
     let script = format!(
         "status\nput 1 2\nget 1\nscan\nverify\nprove 1\nmembers\nactivate 1\nadd 4 127.0.0.1:{new} learner\npromote 4\n\
          transfer 4\nremove 4\nsnapshot\nbackup {}\n",

@@ -26,9 +26,11 @@ fn first_line(mut socket: &TcpStream, request: &str) -> String {
 
 /// Returns the HTTP port too.
 fn start() -> (Cluster, Process, u16) {
-    let (mut cluster, http_port) = (Cluster::new(1), free_ports(1) + 1);
+    let mut cluster = Cluster::new(1);
+    let http_port = free_ports(1) + 1;
     cluster.redis = true;
-    let (server, mut limited) = (cluster.server_command(1), Command::new("sh"));
+    let server = cluster.server_command(1);
+    let mut limited = Command::new("sh");
     limited.arg("-c").arg(format!("ulimit -n {FILES_MAX} && exec \"$0\" \"$@\"")).arg(server.get_program());
     let server = Process::start(limited.args(server.get_args()).arg(format!("--http=127.0.0.1:{http_port}")));
     server.wait_for_log("monitoring on");
@@ -67,7 +69,8 @@ fn n14_a_stranger_can_send_only_small_requests() {
     let value = "v".repeat(100_000);
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$100000\r\n{value}\r\n");
     let replies = |sent: &str| {
-        let (mut socket, mut replies) = (connect(cluster.redis_port(1)), String::new());
+        let mut socket = connect(cluster.redis_port(1));
+        let mut replies = String::new();
         socket.write_all(sent.as_bytes()).unwrap();
         socket.read_to_string(&mut replies).unwrap();
         replies

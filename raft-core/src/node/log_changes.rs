@@ -67,7 +67,9 @@ impl<S: Storage> Node<S> {
 
     /// Brings everything that depends on the members in line with the current configuration.
     pub(super) fn on_configuration_changed(&mut self) {
-        let (index, now, id) = (self.configurations.index(), self.now, self.config.id);
+        let index = self.configurations.index();
+        let now = self.now;
+        let id = self.config.id;
         let configuration = self.configurations.current();
         if let Role::Leader(leader) = &mut self.role {
             leader.set_followers(configuration.members().into_iter().filter(|member| *member != id), index, now);

@@ -168,8 +168,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn write_chunk(&mut self, data: Bytes, done: bool) {
         let Some(snapshot) = &mut self.snapshot else { return };
-        let (id, chunk) =
-            (snapshot.id, SnapshotChunk { meta: snapshot.meta.clone(), offset: snapshot.written_bytes, data, done });
+        let id = snapshot.id;
+        let chunk = SnapshotChunk { meta: snapshot.meta.clone(), offset: snapshot.written_bytes, data, done };
         snapshot.written_bytes = chunk.end();
         self.handle(Event::SnapshotChunk { chunk: chunk.into(), discards_tail: self.compaction.discards_tail });
         if let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == id) {
@@ -193,7 +193,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     pub(crate) fn snapshot_progress(&self) -> Option<SnapshotProgress> {
         if let Some(incoming) = self.node.active_incoming_snapshot() {
-            let (done, total) = (self.restored_bytes, incoming.next_offset);
+            let done = self.restored_bytes;
+            let total = incoming.next_offset;
             let is_restoring = self.node.is_restoring();
             return Some(if is_restoring {
                 SnapshotProgress::Restoring { done, total }

@@ -44,7 +44,8 @@ impl<S: Storage> Node<S> {
 
     /// Reads the next chunk for this follower and records it as sent, unless it must wait.
     fn next_snapshot_chunk(&mut self, to: NodeId) -> Result<Option<SnapshotChunk>, StorageError> {
-        let (now, index) = (self.now, self.log.snapshot_index());
+        let now = self.now;
+        let index = self.log.snapshot_index();
         let Role::Leader(leader) = &mut self.role else { return Ok(None) };
         let Some(progress) = leader.follower_mut(to) else { return Ok(None) };
         progress.start_snapshot(index, now);
@@ -95,7 +96,8 @@ impl<S: Storage> Node<S> {
     /// follower needs next. A follower that `lacks_space` only counts once it has accepted a chunk (fault D17).
     pub(crate) fn must_delay_compaction(&self, lacks_space: impl Fn(NodeId) -> bool) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let (commit_index, timeout) = (self.log.commit_index(), self.config.election_timeout_ticks);
+        let commit_index = self.log.commit_index();
+        let timeout = self.config.election_timeout_ticks;
         let mut needing = leader.followers().iter().filter(|(_, its)| its.needs_log(commit_index, self.now, timeout));
         needing.any(|(id, its)| its.snapshot_offset() > 0 || !lacks_space(*id))
     }
@@ -114,7 +116,8 @@ impl<S: Storage> Node<S> {
             return Ok(());
         }
         let snapshot_end = chunk.meta.last_entry();
-        let (index, commit) = (snapshot_end.index, self.log.commit_index());
+        let index = snapshot_end.index;
+        let commit = self.log.commit_index();
         let own = self.entry_at(index)?;
         if index <= commit || own == Some(snapshot_end) {
             // Receiver 6: If existing log entry has same index and term as snapshot's last included entry, retain log
@@ -183,7 +186,9 @@ impl<S: Storage> Node<S> {
         }
         self.abort_own_snapshot();
         let term = self.current_term;
-        let (meta, is_last, next_offset) = (chunk.meta.clone(), chunk.done, chunk.end());
+        let meta = chunk.meta.clone();
+        let is_last = chunk.done;
+        let next_offset = chunk.end();
         let write = self.persist(WriteOp::SnapshotChunk(chunk));
         let phase = if is_last { ReceivePhase::Writing } else { ReceivePhase::Receiving };
         self.incoming_snapshot = Some(IncomingSnapshot { from, term, meta, next_offset, write, phase }.into());
@@ -254,7 +259,8 @@ impl<S: Storage> Node<S> {
             return Ok(());
         };
         let IncomingSnapshot { from, term, meta, .. } = *incoming;
-        let (own, snapshot_end) = (self.entry_at(index)?, meta.last_entry());
+        let own = self.entry_at(index)?;
+        let snapshot_end = meta.last_entry();
         if own == Some(snapshot_end) {
             mark!(SnapshotInstalledOver);
             self.compact_log(index, self.log.compacted_index().next());

@@ -64,7 +64,8 @@ impl<S: Storage> Node<S> {
             self.notify(Notice::SnapshotRefused(Refusal::OutOfOrder));
             return Ok(());
         };
-        let (index, is_last) = (chunk.meta.last_included_index, chunk.done);
+        let index = chunk.meta.last_included_index;
+        let is_last = chunk.done;
         // A new server may lack the version with which the log began, so it must get a snapshot instead (fault V1).
         let removed_min = LogIndex((chunk.meta.apply_state.version() > 1).into());
         own.next_offset = chunk.end();

@@ -224,7 +224,8 @@ impl Progress {
         if last >= self.match_index {
             return false;
         }
-        let (first_incarnation, replaced_by) = (self.first_incarnation, self.replaced_by);
+        let first_incarnation = self.first_incarnation;
+        let replaced_by = self.replaced_by;
         *self = Self { first_incarnation, replaced_by, last_response: Some(now), ..Self::new(last.next(), now) };
         true
     }
@@ -277,7 +278,9 @@ impl Progress {
         self.congestion_window = self.congestion_window.saturating_add(1);
         if starts_replicating {
             if matches!(self.state, ProgressState::Snapshot { .. }) {
-                (self.failed_snapshots, self.snapshot_retry, self.last_progress) = (0, 0, self.last_active);
+                self.failed_snapshots = 0;
+                self.snapshot_retry = 0;
+                self.last_progress = self.last_active;
                 self.catch_up_round = Some((index, u64::MAX));
                 self.chunks.rewind();
             }
@@ -709,7 +712,9 @@ mod tests {
 
     #[test]
     fn m10_another_disk_stays_unrecognized() {
-        let (unrecorded, first, other) = (Incarnation::UNKNOWN, Incarnation(1), Incarnation(2));
+        let unrecorded = Incarnation::UNKNOWN;
+        let first = Incarnation(1);
+        let other = Incarnation(2);
         let mut progress = replicating(4);
         progress.record_response(first, unrecorded, LogIndex(9), 20);
         assert!(progress.is_recognized());
@@ -768,7 +773,8 @@ mod tests {
         progress.chunk_sent(20, 64, true, &window());
         let acknowledgements = [(9, 50), (30, 99), (50, 80), (80, 120), (90, 130)];
         let is_kept = [0, 1, 2, 3, 4].map(|step| {
-            let ((index, last), now) = (acknowledgements[step], 1000 * (step as u64 + 1));
+            let (index, last) = acknowledgements[step];
+            let now = 1000 * (step as u64 + 1);
             assert!(progress.accepted(LogIndex(index), LogIndex(9)));
             progress.continue_catch_up(LogIndex(last), now);
             progress.needs_log(LogIndex(last), now, 10)

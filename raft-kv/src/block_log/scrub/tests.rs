@@ -32,7 +32,8 @@ fn d2_damage_is_found_while_the_server_writes() {
     assert_eq!(reported, log.segment_count() as u64 * (256 << 10), "a short file counts as 256 KiB");
     assert_eq!(scrub(dir.path(), |_| false), Ok(ScrubOutcome::Stopped));
     // There is no evidence that the last frame was durable.
-    let (last, end) = (*log.segments.last(), end(&log));
+    let last = *log.segments.last();
+    let end = end(&log);
     let mut found = 0;
     for number in 1..=last.number {
         let name = segment_name(number);
@@ -65,7 +66,8 @@ fn s13_a_wrong_hash_before_the_newest_segments_is_left_to_the_scrub() {
     let (first, last) = (*log.segments.first(), log.segments.last_name());
     close(log);
     // Block 1 gets another payload of the same length, with valid checksums.
-    let (mut bytes, mut frame) = (dir.read(&first.name()), Vec::new());
+    let mut bytes = dir.read(&first.name());
+    let mut frame = Vec::new();
     let hash = link(&genesis().block().hash, &command(1, 1, "what block 1 says ".repeat(3)));
     encode_frame(first.checkpoint_end, 0, &mut frame, |out| {
         encode_append(out);

@@ -84,7 +84,8 @@ impl Directory {
 impl FileSystem for Directory {
     /// Replaces a file that an earlier attempt may have left.
     fn create(&self, file: u64, name: &str) -> Result<(), DiskError> {
-        let (path, parent) = (self.path.join(name), self.open_parent_of(name)?);
+        let path = self.path.join(name);
+        let parent = self.open_parent_of(name)?;
         let created = OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(path);
         created.map_err(|error| self.failed("create", name, &error))?;
         self.add(file, name);
@@ -109,7 +110,8 @@ impl FileSystem for Directory {
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        let (old, new) = (self.path.join(from), self.path.join(to));
+        let old = self.path.join(from);
+        let new = self.path.join(to);
         create_dir(parent(&new))?;
         let mut parents = vec![self.open_parent_of(to)?];
         if parent(&old) != parent(&new) {

@@ -178,7 +178,9 @@ impl WriteQueue {
     /// The turn of a writer: performs all waiting operations. Later ones wait behind the other groups.
     pub(super) fn write_batch(self: &Arc<Self>) {
         let mut queue = self.lock();
-        let (batch, ticket, failure) = (take(&mut queue.waiting), queue.submitted, queue.failed.clone());
+        let batch = take(&mut queue.waiting);
+        let ticket = queue.submitted;
+        let failure = queue.failed.clone();
         drop(queue);
         let write = || perform(&*self.file_system, &batch, || !self.lock().closing);
         let result = failure.map_or_else(|| catch_panic(write).flatten(), Err);
@@ -245,7 +247,10 @@ impl WriteQueue {
         self.preparers.end_turn();
         let mut queue = self.lock();
         match written {
-            Ok(()) => (queue.prepared, queue.full_since) = (Some(spare), None),
+            Ok(()) => {
+                queue.prepared = Some(spare);
+                queue.full_since = None;
+            }
             Err(DiskError::Full { .. }) => queue.full_since = Some(Instant::now()),
             Err(_) => {}
         }

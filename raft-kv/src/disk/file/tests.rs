@@ -251,7 +251,8 @@ fn shutdown_completes_all_submitted_operations() {
     disk.reserve("b", 1500);
     disk.reserve("b", 1200);
     complete(&mut disk, &notified, write("b", 18, b"!"));
-    let (bytes, zeros) = (read(&disk, "b"), vec![0; 1481]);
+    let bytes = read(&disk, "b");
+    let zeros = vec![0; 1481];
     assert_eq!((&bytes[..19], &bytes[19..]), (b"head0123456789tail!".as_slice(), zeros.as_slice()));
     assert!(matches!(disk.read_at("b", 1, &mut [0; 1500]), Err(DiskError::PastEnd { end: 1501, .. })));
     assert!(matches!(disk.read_at("a", 0, &mut [0]), Err(DiskError::NoFile { .. })));

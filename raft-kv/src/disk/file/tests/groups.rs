@@ -49,7 +49,8 @@ fn e14_a_free_writer_takes_the_whole_batch_of_the_group_that_has_waited_longest(
 #[test]
 fn d6_an_accepted_write_takes_its_space_from_all_groups_at_once() {
     let (_dir, host) = host();
-    let (mut writing, other) = (scripted_group(&host, 1), disk_with(&host, 2, "a"));
+    let mut writing = scripted_group(&host, 1);
+    let other = disk_with(&host, 2, "a");
     assert!(other.has_space_for(1000));
     let before = other.unclaimed_bytes();
     writing.disk.submit(write("a", 0, &[1; 1000])).unwrap();
@@ -65,7 +66,8 @@ fn d6_an_accepted_write_takes_its_space_from_all_groups_at_once() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn d3_a_file_stays_open_between_a_write_and_its_sync() {
     let (dir, host) = host();
-    let (disk, group_dir) = (disk_with(&host, 1, "a"), dir.path().join(GROUPS));
+    let disk = disk_with(&host, 1, "a");
+    let group_dir = dir.path().join(GROUPS);
     host.device.set_groups(1000);
     assert_eq!((read(&disk, "a"), open_files_in(&group_dir)), (b"kept".to_vec(), 0));
     let file = disk.entry("a").unwrap().file;
@@ -81,7 +83,8 @@ fn d12_a_file_that_was_replaced_while_it_was_closed_is_neither_read_nor_written(
     let mut disk = disk_with(&host, 1, "a");
     host.device.set_groups(1000);
     assert_eq!(disk.check_file("a", 4), Ok(()));
-    let (path, copy) = (disk.dir().join("a"), disk.dir().join("copy"));
+    let path = disk.dir().join("a");
+    let copy = disk.dir().join("copy");
     fs::copy(&path, &copy).unwrap();
     fs::rename(&copy, &path).unwrap();
     let missing = Err(DiskError::NoFile { place: disk.place_of("a") });
