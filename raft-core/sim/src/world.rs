@@ -41,7 +41,6 @@ mod leases;
 mod machine;
 mod maintenance;
 mod operator;
-mod outputs;
 mod process;
 mod quota;
 mod recovery;

@@ -20,6 +20,8 @@ use crate::simulation::{DiskWithStorage, Simulation, StorageConfig};
 use crate::time::Time;
 use crate::workload::{Call, CallOutcome};
 
+mod outputs;
+
 pub(super) type SimReplica<S, M> = Replica<WatchedStorage<S>, Outbox, WatchedMachine<SimMachine<M>>>;
 
 /// All servers, with the ids from 1 on.

@@ -4,17 +4,17 @@ use raft_core::error::Fault as NodeFault;
 use raft_core::status::Notice;
 use raft_core::{Message, NodeId, StateMachine, Storage};
 
-use super::faults::FaultEnd;
-use super::{CLIENTS, World, WorldEvent};
 use crate::network::wire_bytes;
 use crate::oracle::AppliedBatch;
 use crate::report::Failure;
 use crate::time::Time;
 use crate::trace::TraceEvent;
 use crate::workload::Workload;
+use crate::world::faults::FaultEnd;
+use crate::world::{CLIENTS, World, WorldEvent};
 
 impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
-    pub(super) fn after_input(&mut self, id: NodeId) -> Result<(), Failure> {
+    pub(in crate::world) fn after_input(&mut self, id: NodeId) -> Result<(), Failure> {
         self.steps = self.steps.saturating_add(1);
         if let Some(process) = self.servers.process_mut(id)
             && process.snapshot_beyond.take_if(|beyond| process.replica.node().last_applied() > *beyond).is_some()
@@ -171,7 +171,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         Ok(())
     }
 
-    pub(super) fn record_state(&mut self, id: NodeId) {
+    pub(in crate::world) fn record_state(&mut self, id: NodeId) {
         let (Some(_), Some(process)) = (&self.trace, self.servers.process_mut(id)) else { return };
         let node = process.replica.node();
         let role = node.role();
@@ -187,7 +187,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         }
     }
 
-    pub(super) fn send(&mut self, message: Message) {
+    pub(in crate::world) fn send(&mut self, message: Message) {
         self.messages = self.messages.saturating_add(1);
         let number = self.messages;
         let from = message.from;
@@ -197,7 +197,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         self.transmit(number, Box::new(message));
     }
 
-    pub(super) fn transmit(&mut self, number: u64, message: Box<Message>) {
+    pub(in crate::world) fn transmit(&mut self, number: u64, message: Box<Message>) {
         let (from, to) = (message.from.0, message.to.0);
         if self.hosts.network().is_clogged(from, to) {
             self.clogged.push((number, message));
