@@ -57,6 +57,13 @@ impl BlockMap {
         }
     }
 
+    /// Records that the chain of the last block is committed up to this height. Before a gap, that height may have an overruled block.
+    pub(super) fn commit_in_last_run(&mut self, height: LogIndex) {
+        if self.runs.last().is_some_and(|run| run.first <= height.0) {
+            self.commit(height);
+        }
+    }
+
     pub(super) fn committed(&self) -> impl Iterator<Item = RangeInclusive<LogIndex>> + '_ {
         self.runs.iter().map(|run| LogIndex(run.first)..=run.committed).filter(|heights| !heights.is_empty())
     }
@@ -98,6 +105,17 @@ impl BlockRun {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn c9_a_digest_after_a_gap_proves_nothing_about_the_blocks_before_it() {
+        let mut map = BlockMap::default();
+        for height in [1, 2, 3, 8, 9] {
+            map.append(LogIndex(height), height, Some(Digest([1; 32])));
+        }
+        map.commit_in_last_run(LogIndex(3));
+        map.commit_in_last_run(LogIndex(8));
+        assert_eq!(Vec::from_iter(map.committed()), [LogIndex(8)..=LogIndex(8)]);
+    }
 
     #[test]
     fn blocks_are_found_across_gaps_and_truncations() {

@@ -366,7 +366,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             self.map.append(entry.index, position, self.last.map(|last| last.hash));
             if let Payload::StateDigest(record) = &entry.payload {
                 // Only a committed block is applied.
-                StateDigest::from_bytes(record).inspect(|record| self.map.commit(record.index));
+                StateDigest::from_bytes(record).inspect(|record| self.map.commit_in_last_run(record.index));
             }
             self.last = Some(BlockRef { height: entry.index, term: entry.term, hash });
         }
