@@ -158,13 +158,14 @@ async fn a_head_covers_only_committed_blocks() {
     let mut writer = cluster.client(7001);
     put(&mut writer, 3).await;
     let leader = cluster.leader().await;
+    let mut connection = cluster.connect(leader, 7002).await;
     for other in cluster.others(leader) {
         cluster.cut(leader, Link::Server(other));
     }
-    let mut connection = cluster.connect(leader, 7002).await;
     let open = KvCommand::OpenSession { client: 7002, nonce: 0 }.encode();
     send(&mut connection, &[RequestBody::Submit(&open)]).await;
-    let status = wait_for("the block", || cluster.status(leader), |it| it.persisted_index > it.commit_index).await;
+    wait_for("the block", || cluster.status(leader), |it| it.persisted_index > it.commit_index).await;
+    let status = wait_for("the end of the leadership", || cluster.status(leader), |it| it.leader.is_none()).await;
     let mut ask =
         async |request| ProofResponse::decode(&writer.cluster().ask(leader, &codec::encode(&request)).await.unwrap());
     let head = ask(ProofRequest::Head { since: None }).await;

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::local::{Consistency, LocalError, LocalStore};
 use crate::native::long_poll::{LongPolls, catch_up};
-use crate::native::proofs::{ProofRequest, Proofs};
+use crate::native::proofs::{ProofRequest, ProofResponse, Proofs};
 
 #[derive(Clone)]
 struct StoreService {
@@ -83,16 +83,16 @@ impl ClientService for StoreService {
 impl StoreService {
     async fn prove(self, request: Option<ProofRequest>) -> Result<Vec<u8>, ServiceError> {
         let response = self.proofs.respond(request).await?;
-        match request {
+        match response {
             // A block also contains the commands of other users. The state that is checked now includes the block.
-            Some(ProofRequest::Block { .. }) => {
+            ProofResponse::Block(_) => {
                 catch_up(&self.store).await?;
                 require_root(&self.store, true).await?;
             }
-            // The response has only hashes.
-            Some(ProofRequest::Head { .. }) | None => {}
+            // The response has only hashes and heights, so it needs no quorum.
+            ProofResponse::Head(..) | ProofResponse::NoProof(_) => {}
         }
-        Ok(response)
+        Ok(codec::encode(&response))
     }
 }
 

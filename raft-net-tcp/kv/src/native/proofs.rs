@@ -81,7 +81,7 @@ impl Proofs {
         }
     }
 
-    pub(crate) async fn respond(self, request: Option<ProofRequest>) -> Result<Vec<u8>, Error> {
+    pub(crate) async fn respond(self, request: Option<ProofRequest>) -> Result<ProofResponse, Error> {
         let proved = self.with_prover(move |prover, source, _| match request.ok_or(NoProof::NotServed)? {
             ProofRequest::Head { since } => {
                 let head = prover.head()?;
@@ -94,7 +94,7 @@ impl Proofs {
                 Ok(ProofResponse::Block(prover.prove_block(source, height, head)?.into()))
             }
         });
-        Ok(codec::encode(&proved.await?.unwrap_or_else(ProofResponse::NoProof)))
+        Ok(proved.await?.unwrap_or_else(ProofResponse::NoProof))
     }
 
     /// Follows some more blocks first. `use_prover` also learns whether more remain.
