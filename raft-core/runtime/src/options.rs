@@ -121,6 +121,7 @@ impl RaftOptions {
         let own = address.map(|address| (self.id, address.to_owned()));
         let mut config = Config {
             election_timeout_ticks: ELECTION_TICKS,
+            heartbeat_ticks: HEARTBEAT_TICKS,
             announce_commits: self.announce_commits,
             seed: rand::random(),
             boot_id: Some(rand::random()),
@@ -160,6 +161,8 @@ fn step_from_environment() -> Option<ApplyStep> {
 }
 
 pub(crate) const ELECTION_TICKS: u32 = 15;
+
+pub(crate) const HEARTBEAT_TICKS: u32 = 3;
 
 /// A server that crashes soon after each start must not become the leader.
 const PREFERRED_AFTER: Duration = Duration::from_secs(5);

@@ -59,6 +59,13 @@ impl Scheduler {
         self.transfers.visit(group, &mut replica.shares.transfer_turn, transfer, stall_ticks);
     }
 
+    /// Whether a replica that only exchanges heartbeats may *rest*: it then gets the ticks of a heartbeat interval at once. Timers, leases
+    /// and turns need each tick on time. A single group would save nothing, because its host wakes at each tick anyway.
+    #[must_use]
+    pub fn allows_rest<S: Storage, T: Transport, M: StateMachine>(&self, replica: &Replica<S, T, M>) -> bool {
+        self.groups > 1 && replica.is_idle() && !replica.needs_each_tick()
+    }
+
     fn write_divisor(&self, was_heavy: bool) -> usize {
         let for_heavy = self.previous_tick.heavy.saturating_mul(2);
         if !(1..self.groups).contains(&for_heavy) {

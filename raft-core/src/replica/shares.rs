@@ -90,6 +90,14 @@ impl Turn {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    pub(crate) fn needs_each_tick(&self) -> bool {
+        let turns = [self.shares.snapshot_turn, self.shares.transfer_turn];
+        self.facts.next_deadline.is_some()
+            || self.node.config().lease.is_some()
+            || self.is_seeking_leadership()
+            || turns.iter().any(|turn| !matches!(turn, Turn::Unlimited | Turn::Idle))
+    }
+
     /// Divides the queued and uncommitted bytes by `write_divisor`, and the other budgets by `groups`.
     pub(crate) fn share_budgets(&mut self, groups: usize, write_divisor: usize) {
         if core::mem::replace(&mut self.shares.divisors, (groups, write_divisor)) == (groups, write_divisor) {

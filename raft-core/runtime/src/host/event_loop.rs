@@ -4,7 +4,8 @@
 //!   wait for a tick or a wake-up ──> visit each group that has work ──> flush the transport ──> let it read its sockets
 //! ```
 //!
-//! One such round is a *pass*. At a tick, all groups have work, so their heartbeats share one write per peer.
+//! One such round is a *pass*. At a tick, all groups have work, so their heartbeats share one write per peer. Only an idle group
+//! [rests](Scheduler::allows_rest): it gets its ticks with its next visit, because most of its cost is to load its memory into the cache.
 //!
 //! A group is a future (`server/supervisor.rs`), and a *visit* polls it once. It handles the inputs that wait at that moment, which its
 //! shares of the budgets limit. It hands all work that may block to a pool.
@@ -48,6 +49,7 @@ struct OpenGroup {
     future: GroupFuture,
     waker: Waker,
     span: Span,
+    end_of_rest: Option<u64>,
 }
 
 /// The parts of the event loop that a group uses during a visit.
@@ -60,6 +62,8 @@ pub(crate) struct LoopContext {
     pub(crate) skipped_ticks: Cell<u32>,
     /// A group sets this if it expects more writes for its batch (`open_batch.rs`).
     pub(crate) pause: Cell<Option<Duration>>,
+    /// A group sets this if it needs no visit before that tick, unless it is woken.
+    pub(crate) end_of_rest: Cell<Option<u64>>,
     is_last_visit: Cell<bool>,
     busy: RefCell<BusyWarning>,
 }
@@ -77,6 +81,7 @@ impl EventLoop {
             ticks: 0.into(),
             skipped_ticks: 0.into(),
             pause: None.into(),
+            end_of_rest: None.into(),
             is_last_visit: false.into(),
             busy: BusyWarning::new().into(),
         });
@@ -121,8 +126,8 @@ impl EventLoop {
                 HostKind::OneGroup => Span::none(),
                 HostKind::ManyGroups => info_span!("group", message = %id),
             };
-            self.groups
-                .insert(id, OpenGroup { future: start(self.context.clone()), waker: shared.waker(), shared, span });
+            let future = start(self.context.clone());
+            self.groups.insert(id, OpenGroup { future, waker: shared.waker(), shared, span, end_of_rest: None });
             self.work.ready.push(id);
         }
         for (group, response) in self.work.responses.drain(..) {
@@ -140,8 +145,12 @@ impl EventLoop {
         let elapsed_ticks = (now - replace(&mut self.last_tick, now)).div_duration_f32(options.tick()) as u32;
         self.context.skipped_ticks.set(elapsed_ticks.saturating_sub(1));
         pools.tick(now, self.groups.len());
-        self.work.ready.clear();
-        self.work.ready.extend(self.groups.keys());
+        // After a pause, heartbeats are due at once.
+        let is_due = |end| end <= self.context.ticks.get() || elapsed_ticks > 1;
+        let due = self.groups.iter().filter(|(_, group)| group.end_of_rest.is_none_or(is_due));
+        self.work.ready.extend(due.map(|(id, _)| id));
+        self.work.ready.sort_unstable();
+        self.work.ready.dedup();
         if *kind == HostKind::ManyGroups
             && self.context.ticks.get().is_multiple_of(options.ticks(REPORT_INTERVAL).into())
             && replace(&mut self.reported, self.host.status()) != self.reported
@@ -156,7 +165,7 @@ impl EventLoop {
         let mut ready = self.work.ready.drain(..);
         while let Some(id) = ready.next() {
             self.context.is_last_visit.set(ready.len() == 0);
-            if let Some(Poll::Ready(reason)) = self.groups.get_mut(&id).map(OpenGroup::visit) {
+            if let Some(Poll::Ready(reason)) = self.groups.get_mut(&id).map(|group| group.visit(&self.context)) {
                 match reason {
                     _ if self.host.kind == HostKind::OneGroup => return Some(reason),
                     ServerError::ShutDown | ServerError::Removed => {}
@@ -178,25 +187,27 @@ impl EventLoop {
 }
 
 impl OpenGroup {
-    fn visit(&mut self) -> Poll<ServerError> {
+    fn visit(&mut self, context: &LoopContext) -> Poll<ServerError> {
         let _span = self.span.enter();
         self.shared.begin_visit();
-        self.future.as_mut().poll(&mut Context::from_waker(&self.waker))
+        let result = self.future.as_mut().poll(&mut Context::from_waker(&self.waker));
+        self.end_of_rest = context.end_of_rest.take();
+        result
     }
 }
 
 impl LoopContext {
-    /// Ends this visit, and waits for the next one. Returns whether that is a tick.
-    pub(crate) async fn next_visit(&self) -> bool {
+    /// Ends this visit, and waits for the next one. Returns the number of ticks between them.
+    pub(crate) async fn next_visit(&self) -> u64 {
         let ticks = self.ticks.get();
         let mut has_waited = false;
         poll_fn(|_| if replace(&mut has_waited, true) { Poll::Ready(()) } else { Poll::Pending }).await;
-        self.ticks.get() > ticks
+        self.ticks.get() - ticks
     }
 
     pub(crate) async fn wait_ticks(&self, count: u32) {
         for _ in 0..count {
-            while !self.next_visit().await {}
+            while self.next_visit().await == 0 {}
         }
     }
 

@@ -198,22 +198,29 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         context: &LoopContext,
         mut result: impl FnMut(&Self) -> Option<R>,
     ) -> Result<R, ServerError> {
-        let mut is_tick = true;
+        let mut ticks = 1;
         loop {
-            if is_tick {
+            if ticks > 0 {
                 context.scheduler.borrow_mut().visit(self.shared.options.group, &mut self.replica);
                 if let count @ 1.. = context.skipped_ticks.get() {
                     self.replica.skip_ticks(count);
                 }
-                self.tick();
+                (0..ticks).for_each(|_| self.tick());
             }
             self.iterate(context)?;
             if let Some(result) = result(self) {
                 return Ok(result);
             }
             context.pause.set(self.batch.pause());
-            is_tick = context.next_visit().await;
+            context.end_of_rest.set(self.end_of_rest(context));
+            ticks = context.next_visit().await;
         }
+    }
+
+    fn end_of_rest(&self, context: &LoopContext) -> Option<u64> {
+        let is_leader = self.replica.node().leader() == Some(self.shared.options.id);
+        let end = self.activity.end_of_rest(context.ticks.get(), is_leader)?;
+        (self.callers.is_empty() && context.scheduler.borrow().allows_rest(&self.replica)).then_some(end)
     }
 
     fn tick(&mut self) {

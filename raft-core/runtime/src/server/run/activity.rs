@@ -1,4 +1,4 @@
-//! Decides when a tick publishes the status, so that the tick of an idle group allocates nothing.
+//! Detects an idle group. Its ticks publish no status, so they allocate nothing, and several of them share one visit.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use raft_core::message::Body;
 use raft_core::status::Readiness;
 use raft_core::{LogIndex, Message, NodeId};
 
-use crate::options::ELECTION_TICKS;
+use crate::options::{ELECTION_TICKS, HEARTBEAT_TICKS};
 
 /// A group is *idle* once it has been ready for two election timeouts, in which it has only exchanged heartbeats, and always with the same
 /// peers. Only the timers in its status change then.
@@ -48,8 +48,21 @@ impl Activity {
 
     /// An idle group whose status `was_read` before renews it once per election timeout.
     pub(super) fn is_status_due(&self, was_read: bool) -> bool {
-        let timeout = u64::from(ELECTION_TICKS);
-        self.quiet_ticks <= 2 * timeout || (was_read && self.quiet_ticks.is_multiple_of(timeout))
+        !self.is_idle() || (was_read && self.quiet_ticks.is_multiple_of(ELECTION_TICKS.into()))
+    }
+
+    /// The tick of the host until which the group needs no visit, or `None` if it needs the tick after `now`.
+    ///
+    /// All leaders choose the same tick, so that their heartbeats share a write. A follower expects a heartbeat before its tick. If none
+    /// arrives, it stops resting well before its election timeout.
+    pub(super) fn end_of_rest(&self, now: u64, is_leader: bool) -> Option<u64> {
+        let interval = u64::from(HEARTBEAT_TICKS);
+        let end = if is_leader { (now + 1).next_multiple_of(interval) } else { now + 2 * interval };
+        (self.is_idle() && self.silences.values().all(|ticks| *ticks <= HEARTBEAT_TICKS)).then_some(end)
+    }
+
+    const fn is_idle(&self) -> bool {
+        self.quiet_ticks > 2 * ELECTION_TICKS as u64
     }
 }
 
@@ -59,6 +72,21 @@ mod tests {
     use raft_core::message::Heartbeat;
 
     use super::*;
+
+    #[test]
+    fn an_idle_group_rests_until_a_heartbeat_is_due_but_not_while_one_is_late() {
+        let mut activity = Activity::default();
+        let body = Body::Heartbeat(Heartbeat { leader_commit: LogIndex(0), round: 1 });
+        for _ in 0..=2 * ELECTION_TICKS {
+            assert_eq!(activity.end_of_rest(100, false), None);
+            activity.receive(&Message::new(NodeId(2), NodeId(1), Term(1), body.clone()));
+            activity.tick(Readiness::Ready, Default::default());
+        }
+        assert_eq!([100, 101, 102].map(|now| activity.end_of_rest(now, true)), [102, 102, 105].map(Some));
+        assert_eq!(activity.end_of_rest(100, false), Some(106));
+        (0..HEARTBEAT_TICKS).for_each(|_| activity.tick(Readiness::Ready, Default::default()));
+        assert_eq!(activity.end_of_rest(103, false), None);
+    }
 
     #[test]
     fn an_idle_group_renews_its_status_when_a_peer_falls_silent_or_returns() {
