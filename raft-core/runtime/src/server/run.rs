@@ -220,6 +220,10 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
     fn end_of_rest(&self, context: &LoopContext) -> Option<u64> {
         let is_leader = self.replica.node().leader() == Some(self.shared.options.id);
         let end = self.activity.end_of_rest(context.ticks.get(), is_leader)?;
+        // The replica detects a pause of the process at the tick after it, and must not take a rest for one (fault P7).
+        if context.skipped_ticks.get() > 0 || self.shared.options.tick() > RESTING_TICK_MAX {
+            return None;
+        }
         (self.callers.is_empty() && context.scheduler.borrow().allows_rest(&self.replica)).then_some(end)
     }
 
@@ -419,3 +423,6 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
 /// A task costs two context switches. While no caller or watcher waits for it, a server collects entries for this time, or until its
 /// next tick.
 const TASK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// With longer ticks, an idle group costs little even without rests.
+const RESTING_TICK_MAX: Duration = Duration::from_millis(500);
