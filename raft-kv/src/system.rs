@@ -10,6 +10,9 @@ use std::os::unix::fs::FileExt as _;
 /// sync of the folio visits all of its blocks. With folios of 1 MiB, small writes take 50 % longer.
 pub(crate) const ZEROS_WRITTEN: usize = 64 << 10;
 
+/// Number of zeros per sync. Short syncs do not delay the syncs of the log.
+pub(crate) const ZEROS_SYNCED: u64 = 1 << 20;
+
 /// Extends a file to at least `len` bytes with zeros, and allocates their space. Never shortens the file.
 pub(crate) fn allocate(file: &File, len: u64) -> io::Result<()> {
     // On macOS, this function of rustix sets the length, and would cut a longer file.
@@ -26,6 +29,9 @@ fn append_zeros(file: &File, len: u64) -> io::Result<()> {
     for offset in (file.metadata()?.len()..len).step_by(ZEROS_WRITTEN) {
         zeros.truncate(usize::try_from(len.saturating_sub(offset)).unwrap_or(usize::MAX));
         file.write_all_at(&zeros, offset)?;
+        if offset % ZEROS_SYNCED >= ZEROS_SYNCED - ZEROS_WRITTEN as u64 {
+            file.sync_data()?;
+        }
     }
     Ok(())
 }

@@ -15,12 +15,9 @@ use super::pool::Pool;
 use super::{DiskError, HostDirectory, lock};
 use crate::block_log::{RECEIVING, SEGMENT};
 use crate::disk::clear_buffer;
-use crate::system::ZEROS_WRITTEN;
+use crate::system::{ZEROS_SYNCED, ZEROS_WRITTEN};
 
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
-
-/// Short syncs do not delay the syncs of the log.
-const ZEROS_SYNCED: u64 = 1 << 20;
 
 /// The first write to an allocated block also changes the metadata of its file, which makes a sync slower. Writing zeros in advance
 /// avoids that, but writes each block twice. From this number of bytes per sync on, that costs more than it saves.
