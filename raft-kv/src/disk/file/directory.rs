@@ -12,8 +12,8 @@ use super::open_files::OpenFiles;
 use super::{DiskError, lock};
 use crate::system;
 
-/// The files that a host keeps open for later use. Each group has an equal share, and at most half.
-const OPEN_MAX: u64 = 128;
+/// The files that a host keeps open for later use. Each group has an equal share, and at most a quarter.
+const OPEN_MAX: u64 = 256;
 
 const FREED_PER_STEP: u64 = 16 << 20;
 
@@ -62,7 +62,7 @@ impl Directory {
     fn with_files<T>(&self, action: impl FnOnce(&mut OpenFiles) -> T) -> T {
         let mut files = lock(&self.files);
         let result = action(&mut files);
-        files.close_unused(OPEN_MAX / self.device.groups().max(2));
+        files.close_unused(OPEN_MAX / self.device.groups().max(4));
         result
     }
 
