@@ -16,9 +16,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicBool, atomic:
 
 use axum::{Json, Router, extract::Path as UrlPath, extract::State, http::StatusCode, routing};
 use raft_net_tcp::{Cause, Database, Error, OnDisk, Options, Raft, Record};
-use rusqlite::backup::{Backup, StepResult};
-use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::{Connection, ErrorCode, OpenFlags, functions::FunctionFlags, types::Value as Sql};
+use rusqlite::{backup::Backup, backup::StepResult, hooks::AuthAction, hooks::AuthContext, hooks::Authorization};
 use serde_json::{Value, json};
 use tokio::task::block_in_place;
 
@@ -122,8 +121,8 @@ impl Database for Sqlite {
         let path = &temporary.path().join("copy.db");
         io::copy(snapshot, &mut File::create(path)?)?;
         let received = Connection::open(path)?;
-        received.execute_batch(&format!("PRAGMA synchronous=OFF; BEGIN; {CREATE_RECORDS}"))?;
-        received.execute_batch("DELETE FROM raft_records")?;
+        received
+            .execute_batch(&format!("PRAGMA synchronous=OFF; BEGIN; {CREATE_RECORDS}; DELETE FROM raft_records"))?;
         commit_with(&received, records)?;
         // One step replaces the database in one transaction.
         let is_done = Backup::new(&received, &mut lock(&self.writer))?.step(-1)? == StepResult::Done;
@@ -218,12 +217,12 @@ async fn main() -> Result<(), Cause> {
     tracing_subscriber::fmt().with_writer(io::stderr).init();
     let id: u32 = std::env::args().nth(1).ok_or("which server? 1, 2 or 3, or 4 to join")?.parse()?;
     let address = |id| format!("127.0.0.1:750{id}");
-    let mut options = Options::new(id, [1, 2, 3].map(|id| (id, address(id))), format!("data/sqlite-{id}/log"));
+    let dir = format!("data/sqlite-{id}");
+    let mut options = Options::new(id, [1, 2, 3].map(|id| (id, address(id))), format!("{dir}/log"));
     if let Ok(bytes) = std::env::var("COMPACT_EVERY_BYTES") {
         options.raft.limits.snapshot_every_bytes = Some(bytes.parse()?);
     }
     let options = if id > 3 { options.join(address(id)) } else { options };
-    let dir = format!("data/sqlite-{id}");
     let raft = raft_net_tcp::start(options, OnDisk::new(move || Sqlite::open(dir.as_ref()))).await?;
     let add = async move |raft: Server, UrlPath(id)| raft.add_member(id, &address(id)).await.map_err(failure);
     let routes = Router::new().route("/execute", routing::post(execute)).route("/query", routing::post(query));
