@@ -27,7 +27,7 @@ use crate::block_log::belongs_to_log;
 use crate::crc::crc32c;
 use crate::disk::lock::DirectoryLock;
 
-/// The directory of a host. Its groups share a lock, 16 writer threads, 128 open files and the free space.
+/// The directory of a host. Its groups share a lock, 16 writer threads, 256 open files and the free space.
 ///
 /// The directory is locked while this value or one of its disks exists.
 #[derive(Debug)]
