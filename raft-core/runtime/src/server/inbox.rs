@@ -266,6 +266,7 @@ impl Inbox {
         let (caller, result) = self.waiting(self.timeout);
         let number = self.shared.push_request(caller.is_remote, |queues| {
             queues.last_write = queues.last_write.saturating_add(1);
+            queues.collected_bytes = queues.collected_bytes.saturating_add(command.len());
             match queues.admit(&caller) {
                 Ok(()) => {
                     queues.writes.push_back(Write { number: queues.last_write, lane, command, needs, term, caller })

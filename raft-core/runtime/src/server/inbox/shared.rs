@@ -83,6 +83,8 @@ pub(crate) struct Queues {
     pub(crate) is_collecting: bool,
     /// Decides when that ends.
     pub(crate) collected: OpenBatch,
+    /// The size of the commands since it began.
+    pub(super) collected_bytes: usize,
     pub(crate) availability: Availability,
     pub(super) last_write: u64,
     /// Whether the server stops without a record of its state, as in a crash.
@@ -150,8 +152,11 @@ impl Shared {
     pub(super) fn push_request<R>(&self, is_remote: bool, push: impl FnOnce(&mut Queues) -> R) -> R {
         let mut queues = self.queues();
         let was_collecting = queues.is_collecting;
-        let is_collecting =
-            is_remote && (was_collecting || queues.requests() == 0) && queues.reads.len() < COLLECTED_READS_MAX;
+        if !was_collecting {
+            queues.collected_bytes = 0;
+        }
+        let has_room = queues.reads.len() < COLLECTED_READS_MAX && queues.collected_bytes < COLLECTED_BYTES_MAX;
+        let is_collecting = is_remote && (was_collecting || queues.requests() == 0) && has_room;
         queues.is_collecting = is_collecting;
         queues.collected.count_request();
         // Writes stay here while the replica has no room, so a read cannot rely on them.
@@ -293,3 +298,6 @@ const MESSAGES_MIN: usize = 1 << 10;
 
 /// Reads share no disk sync. So the event loop confirms this many, while the client thread decodes the next ones.
 const COLLECTED_READS_MAX: usize = 32;
+
+/// From this size on, the bytes of a batch cost more than its sync. So the servers write it while the client thread reads the next one.
+const COLLECTED_BYTES_MAX: usize = 256 << 10;
