@@ -39,6 +39,7 @@ pub(super) struct LeaderSearch {
     /// The number of attempts whose transfer has postponed the deadline.
     long_transfers: u32,
     started: Instant,
+    has_failed_to_connect: bool,
     has_logged_wait: bool,
 }
 
@@ -221,6 +222,7 @@ impl LeaderSearch {
             connections: PendingConnections::default(),
             long_transfers: 0,
             started: Instant::now(),
+            has_failed_to_connect: false,
             has_logged_wait: false,
         }
     }
@@ -252,6 +254,10 @@ impl LeaderSearch {
             && !self.outcome_unknown
         {
             return Err(ClientError::Rejected { server, refusal: *refusal });
+        }
+        // The deadline of the request cuts its last attempt short. That timeout must not hide why the earlier attempts failed.
+        if std::mem::replace(&mut self.has_failed_to_connect, true) && self.remaining().is_zero() {
+            return Ok(());
         }
         let has_reached_none = matches!(self.last_error, ClientError::Unreachable { .. });
         if let HandshakeError::Refused(refusal) = error
@@ -325,3 +331,16 @@ const LONG_TRANSFERS_MAX: u32 = 3;
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 
 const PAUSE_MAX: Duration = Duration::from_millis(200);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_the_time_does_not_hide_why_connections_failed() {
+        let mut search = LeaderSearch::new(LONG_WAIT, Instant::now());
+        search.on_not_sent(NodeId(1), &HandshakeError::Io(std::io::ErrorKind::InvalidData.into())).unwrap();
+        search.on_not_sent(NodeId(2), &HandshakeError::Deadline).unwrap();
+        assert!(search.final_error().to_string().contains("same authority"));
+    }
+}
