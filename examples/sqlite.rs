@@ -120,12 +120,11 @@ impl Database for Sqlite {
         let temporary = tempfile::Builder::new().prefix("restore").rand_bytes(0).tempdir_in(&self.dir)?;
         let path = &temporary.path().join("copy.db");
         io::copy(snapshot, &mut File::create(path)?)?;
-        let received = Connection::open(path)?;
-        received
-            .execute_batch(&format!("PRAGMA synchronous=OFF; BEGIN; {CREATE_RECORDS}; DELETE FROM raft_records"))?;
-        commit_with(&received, records)?;
+        let copy = Connection::open(path)?;
+        copy.execute_batch(&format!("PRAGMA synchronous=OFF; BEGIN; {CREATE_RECORDS}; DELETE FROM raft_records"))?;
+        commit_with(&copy, records)?;
         // One step replaces the database in one transaction.
-        let is_done = Backup::new(&received, &mut lock(&self.writer))?.step(-1)? == StepResult::Done;
+        let is_done = Backup::new(&copy, &mut lock(&self.writer))?.step(-1)? == StepResult::Done;
         if is_done { Ok(()) } else { Err("the database is locked".into()) }
     }
 
