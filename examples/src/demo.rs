@@ -71,6 +71,10 @@ pub fn run(args: &ClusterArgs) -> Result<(), String> {
     let SharedArgs { servers, base_port, .. } = args.shared;
     let [first, last] = [1, servers].map(|id| base_port.saturating_add(id));
     print_line(&format!("{servers} servers on ports {first} to {last}, files in {}", args.data_dir.display()));
+    if let Some(base) = args.resp_base_port {
+        let [first, last] = [1, servers].map(|id| base.saturating_add(id));
+        print_line(&format!("Redis clients on ports {first} to {last}"));
+    }
     if let Some(first) = args.etcd_port {
         print_line(&format!("etcd clients on ports {first} to {}", first.saturating_add(servers - 1)));
     }

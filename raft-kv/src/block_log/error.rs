@@ -13,7 +13,7 @@ pub enum OpenError {
     /// The log has another cluster or initial configuration (fault N3).
     #[error(
         "{place} was created for {found}, but this server was started for {expected}: \
-         start it with the settings of the log. To add a member, keep the original list on \
+         use the cluster name and the members of the first start. To add a member, keep the original list on \
          all servers, start the new one with `join`, and add it with `add_member` or the client's `add`"
     )]
     OtherGenesis {
