@@ -80,8 +80,9 @@ impl Cluster {
                 cluster.servers[&leader.0].write(line(number)).await.is_ok()
             })
             .await;
+            // A slow follower would write several lines in one frame, and damage to one of them would destroy all.
+            cluster.wait_for_first_lines(number + 1).await;
         }
-        cluster.wait_for_lines().await;
         cluster
     }
 
@@ -118,7 +119,11 @@ impl Cluster {
     }
 
     async fn wait_for_lines(&self) {
-        let has_all = |lines: &Lines| (0..LINES).all(|number| lines.0.contains(&line(number)));
+        self.wait_for_first_lines(LINES).await;
+    }
+
+    async fn wait_for_first_lines(&self, count: usize) {
+        let has_all = |lines: &Lines| (0..count).all(|number| lines.0.contains(&line(number)));
         for raft in self.servers.values() {
             wait_until("all lines", async || raft.read_local(has_all).await.unwrap_or(false)).await;
         }
