@@ -303,7 +303,7 @@ pub struct Forward {
 pub struct ForwardResponse {
     /// The boot id in the batch.
     pub boot_id: u64,
-    /// Copied from the batch. It orders the starts of the follower, each of which numbers its batches anew (`origins.rs`).
+    /// Copied from the batch. It orders the runs of the follower. Each run has its own batch numbers (`origins.rs`).
     pub since: LogIndex,
     /// The number of the batch.
     pub number: u64,
