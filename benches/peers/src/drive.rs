@@ -28,7 +28,9 @@ impl Driven {
     /// The pipeline is full at the start and at the end.
     pub(crate) fn pass(&mut self, duration: Duration) -> Pass {
         self.warm_up();
-        let (applied, messages, start) = (self.cluster.applied(), self.cluster.messages(), thread_time());
+        let applied = self.cluster.applied();
+        let messages = self.cluster.messages();
+        let start = thread_time();
         let mut elapsed = Duration::ZERO;
         while elapsed < duration {
             self.run_rounds(self.entries_per_clock_read());

@@ -89,7 +89,8 @@ impl RoundReplica for OmniReplica {
 
     /// Compacts the log. The leader refuses until it knows that all replicas have these entries.
     fn end_round(cluster: &mut RoundCluster<Self>) {
-        let (applied, leader) = (cluster.applied(), &mut cluster.replicas[0]);
+        let applied = cluster.applied();
+        let leader = &mut cluster.replicas[0];
         if applied >= leader.trimmed + COMPACT_EVERY && leader.node.trim(Some((applied - KEPT) as usize)).is_ok() {
             leader.trimmed = applied;
         }

@@ -65,7 +65,8 @@ impl RaftCoreReplica {
 
     /// Returns the last write and the last applied entry, which must be reported to the node.
     fn perform(&mut self, network: &mut Network<Message>) -> (Option<WriteId>, Option<LogIndex>) {
-        let (mut written, mut applied) = (None, None);
+        let mut written = None;
+        let mut applied = None;
         for action in self.actions.drain(..) {
             match action {
                 Action::Send(message) => network.send(message.to.0 as usize - 1, message),
