@@ -57,6 +57,10 @@ const PROGRESS_TIMEOUT: Time = Time::secs(20);
 
 const CHECK_INTERVAL: Time = Time::millis(50);
 
+/// No multiple of a tick. The followers of a leader with a slow clock are ready only for a part of each heartbeat
+/// interval, and checks in step with the heartbeats could always miss that part.
+const EQUAL_CHECK_INTERVAL: Time = Time::millis(47);
+
 impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     pub(super) fn heal(&mut self) -> Result<(), Failure> {
         let now = self.now;
@@ -117,7 +121,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             },
             RunPhase::Ended => return Ok(()),
         }
-        self.queue.push(now + CHECK_INTERVAL, WorldEvent::Heal);
+        let interval = if matches!(self.phase, RunPhase::Equal { .. }) { EQUAL_CHECK_INTERVAL } else { CHECK_INTERVAL };
+        self.queue.push(now + interval, WorldEvent::Heal);
         Ok(())
     }
 
