@@ -78,7 +78,8 @@ pub struct Config {
     /// Addresses that take precedence over the replicated ones, for members that have moved (fault M11).
     pub moved: BTreeMap<NodeId, String>,
     /// A server with an empty log takes part in elections only when all initial members have responded, or after this
-    /// number of ticks. If one of them has data, it creates no cluster (fault M12).
+    /// number of ticks. If one of them has data, it creates no cluster (fault M12). A candidate that has recorded
+    /// this server's disk can have its vote earlier.
     pub discovery_ticks: u32,
     /// Whether a new cluster begins only after all initial members have responded, however long that takes. A silent one may have the
     /// data of an existing cluster (fault A7). Default: `false`.

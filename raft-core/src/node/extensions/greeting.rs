@@ -6,7 +6,8 @@
 //!
 //! A server with an empty log also greets the other initial members. It takes no part in elections until all have
 //! responded, or until [`discovery_ticks`](crate::Config::discovery_ticks) have passed. If one of them has data, the
-//! empty server adopts its lineage, and therefore never creates a second cluster (`lineage.rs`).
+//! empty server adopts its lineage, and therefore never creates a second cluster (`lineage.rs`). A candidate that has
+//! recorded this very disk can have its vote without the wait.
 //!
 //! A member with data may be down, or refuse to start because the list of members was extended. So with
 //! [`waits_for_all_members`](crate::Config::waits_for_all_members), the time limit applies only after a cluster was found (fault A7).

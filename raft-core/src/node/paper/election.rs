@@ -124,7 +124,9 @@ impl<S: Storage> Node<S> {
 
     /// Whether this disk may be the replacement of one that has voted. The candidate expects the disk `recorded`.
     fn may_have_lost_votes(&self, recorded: Incarnation) -> bool {
-        self.is_discovering() || !self.identity.may_vote(recorded, self.configurations.current())
+        // A record settles the question. Discovery may never end: a damaged member responds only after an election.
+        let is_in_doubt = !recorded.is_known() && self.is_discovering();
+        is_in_doubt || !self.identity.may_vote(recorded, self.configurations.current())
     }
 
     pub(in crate::node) fn on_request_vote_response(

@@ -115,6 +115,19 @@ fn m12_an_empty_server_does_not_vote_before_it_has_tried_to_reach_the_others() {
 }
 
 #[test]
+fn an_empty_server_votes_at_once_for_a_candidate_that_has_recorded_its_disk() {
+    let mut cluster = with_data();
+    cluster.down.insert(1);
+    // The same disk, as if none of its entries had become durable.
+    wipe(&mut cluster, 2, 2);
+    for _ in 0..2 * DISCOVERY_TICKS {
+        cluster.step(2, Event::PeerCannotGreet);
+        cluster.run(1);
+    }
+    assert_eq!(cluster.node(2).leader(), Some(NodeId(3)));
+}
+
+#[test]
 fn m12_a_halted_server_still_shows_that_it_has_data() {
     let mut cluster = with_data();
     cluster.step(1, Event::WriteFailed(StorageError::Io { what: "no space".into() }));
