@@ -211,7 +211,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.members.contacts.insert(contact, contact.id == from && has_same_lineage, node.now());
         }
         // The node adopts the lineage. Otherwise, it could create a second cluster (fault M12).
-        if node.is_empty() && node.awaits_lineage() && message.lineage.is_known() {
+        if node.awaits_lineage() && message.lineage.is_known() {
             self.handle(Event::Message(message.clone()));
         }
         self.record_versions(from, body.versions);

@@ -16,6 +16,7 @@ use alloc::boxed::Box;
 use alloc::string::ToString;
 
 use crate::node::Node;
+use crate::node::state::role::Role;
 use crate::traits::storage::Storage;
 use crate::types::action::Action;
 use crate::types::error::Mismatch;
@@ -48,8 +49,12 @@ impl<S: Storage> Node<S> {
         }
     }
 
+    /// Also ends a campaign of an empty server, because the votes may already be on their way.
     pub(in crate::node) fn prolong_discovery(&mut self) {
         self.peers.prolong_discovery(self.now, self.config.discovery_ticks);
+        if self.is_discovering() && matches!(self.role, Role::PreCandidate { .. } | Role::Candidate { .. }) {
+            self.become_follower(self.current_term, None);
+        }
     }
 
     /// A server with an empty log greets the initial members that have not responded yet.

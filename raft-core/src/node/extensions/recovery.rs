@@ -14,21 +14,24 @@ impl<S: Storage> Node<S> {
     /// they wait for no write.
     pub(in crate::node) fn answer_recovery(&mut self, message: &Message) -> bool {
         let Body::Recovery(request) = &message.body else { return false };
+        if matches!(request.content, Content::Fetch { .. } | Content::WhoLeads | Content::Closed) {
+            self.on_peer_closed(message.from, Notice::PeerRepairing { peer: message.from });
+        }
         let response = match request.content {
             Content::Fetch { first, last } => {
                 Some(Content::Entries { first, entries: self.fetched(message.lineage, first, last) })
             }
             Content::WhoLeads => self.leader().map(|leader| self.describe_leader(leader, message.from)),
-            Content::Closed => {
-                self.on_peer_closed(message.from, Notice::PeerRepairing { peer: message.from });
-                None
-            }
             // With a lineage, this server creates no cluster, and the existing one may need its vote.
             Content::GroupClosed if !self.lineage.is_known() => {
                 self.on_peer_closed(message.from, Notice::PeerClosed { peer: message.from });
                 None
             }
-            Content::GroupClosed | Content::Entries { .. } | Content::Leading(_) | Content::Following { .. } => None,
+            Content::Closed
+            | Content::GroupClosed
+            | Content::Entries { .. }
+            | Content::Leading(_)
+            | Content::Following { .. } => None,
         };
         if let Some(response) = response {
             // Only the term of a leader is sure to be durable.

@@ -128,6 +128,23 @@ fn an_empty_server_votes_at_once_for_a_candidate_that_has_recorded_its_disk() {
 }
 
 #[test]
+fn m12_an_empty_candidate_gives_up_when_it_reaches_a_member_that_may_have_data() {
+    let mut cluster = new_cluster(|_| ());
+    (1..=3).for_each(|id| cluster.isolate(id));
+    cluster.run(DISCOVERY_TICKS);
+    cluster.reconnect();
+    cluster.isolate(3);
+    cluster.step(1, Event::Campaign);
+    cluster.step(1, Event::PeerCannotGreet);
+    cluster.settle();
+    assert_eq!(cluster.leaders(), []);
+
+    // The member stays silent, so the wait ends.
+    cluster.run(2 * DISCOVERY_TICKS);
+    assert_eq!(cluster.leaders().len(), 1);
+}
+
+#[test]
 fn m12_a_halted_server_still_shows_that_it_has_data() {
     let mut cluster = with_data();
     cluster.step(1, Event::WriteFailed(StorageError::Io { what: "no space".into() }));

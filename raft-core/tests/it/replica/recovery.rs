@@ -336,6 +336,9 @@ fn m12_empty_servers_create_no_cluster_while_a_damaged_one_waits() {
     servers.run(30 * T);
     assert!(!has_leader(&servers));
     assert_eq!(servers.take_notices(1), [Notice::PeerRepairing { peer: NodeId(3) }]);
+    servers.is_lost = |message| message.to == NodeId(3);
+    servers.run(30 * T);
+    assert!(!has_leader(&servers), "its own requests also show that it may have data");
     servers.damaged.clear();
     servers.run(30 * T);
     assert!(has_leader(&servers), "a server that does not respond at all is not awaited forever");
