@@ -154,13 +154,10 @@ fn exit_stops_a_server_without_an_error() {
 fn a_server_prints_its_chain_its_store_and_its_links() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader();
-    // The incarnations of all members are now recorded, so no block for them follows the put.
-    cluster.converged();
     let put = cluster.client(7, &["put", "'a'", "[1]"]).ok();
     cluster.converged();
-    let hash = format!("  hash {}", put["hash"].as_str().unwrap());
     for command in ["print blockchain", "print bc"] {
-        let chain = cluster.server(leader).console(command, |line| line == hash);
+        let chain = cluster.server(leader).chain(command, &put["hash"]);
         assert!(chain[0].starts_with("block 0 term 0 committed"), "{chain:?}");
         let block = chain.iter().position(|line| line.contains("(7, 1) put 'a' [1]")).expect("the request is shown");
         assert!(chain[block - 1].starts_with(&format!("block {} term ", put["height"])), "{chain:?}");
@@ -168,7 +165,8 @@ fn a_server_prints_its_chain_its_store_and_its_links() {
     }
     let run = |command: &str| cluster.server(leader).console(command, |_| true).join("\n");
     assert_eq!(["print kvstore", "print kv"].map(run), ["'a': [1]"; 2]);
-    assert_eq!(run("\n print  depth "), put["height"].to_string(), "empty lines and extra spaces are ignored");
+    let depth = run("\n print  depth ").parse().expect("empty lines and extra spaces are ignored");
+    assert!((put["height"].as_u64()..=cluster.converged()["last"].as_u64()).contains(&Some(depth)), "{depth}");
     assert_eq!(["print requestQueue", "print rq"].map(run), ["no requests are pending"; 2]);
     assert_eq!(run("print bl"), "no link is cut");
     for command in ["print serverList", "print sl"] {

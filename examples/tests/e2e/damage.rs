@@ -40,6 +40,29 @@ fn frames(bytes: &[u8]) -> Vec<Frame> {
     frames
 }
 
+/// The offset after the last frame of the segment.
+fn log_end(cluster: &Cluster, id: u16) -> u64 {
+    let (at, len) = frames(&std::fs::read(segment(cluster, id)).unwrap()).pop().unwrap();
+    (at + 24 + len) as u64
+}
+
+/// Kills a server when its seal covers the whole log, so that damage at the end cannot look like a torn write.
+fn kill_when_sealed(cluster: &mut Cluster, id: u16) {
+    let is_sealed = |cluster: &Cluster| {
+        let seal = std::fs::read(cluster.server_dir(id).join("seal")).unwrap();
+        seal.chunks(4096).any(|slot| slot[24..32] == (log_end(cluster, id) - 32).to_le_bytes())
+    };
+    loop {
+        wait_until("the seal to cover the log", || is_sealed(cluster));
+        cluster.kill(id);
+        if is_sealed(cluster) {
+            return;
+        }
+        // A block with the digests of the state has arrived just before the signal.
+        cluster.start_server(id);
+    }
+}
+
 fn damage(cluster: &Cluster, id: u16, choose: impl Fn(&[Frame]) -> Frame) {
     let path = segment(cluster, id);
     let bytes = std::fs::read(&path).unwrap();
@@ -117,9 +140,7 @@ fn d8_a_server_whose_vote_is_damaged_is_reset_and_rejoins() {
 fn d10_damage_in_the_last_block_is_repaired() {
     let mut cluster = cluster_with_writes();
     let id = (1..=3).find(|id| *id != cluster.leader()).unwrap();
-    // An idle server seals its log.
-    std::thread::sleep(std::time::Duration::from_millis(500));
-    cluster.kill(id);
+    kill_when_sealed(&mut cluster, id);
     damage(&cluster, id, |frames| *frames.iter().rfind(|(_, len)| *len > SHORT_FRAME).unwrap());
     cluster.start_server(id);
     expect_remark(&cluster, id, &["repaired: damage in 1 place; 1 blocks from server"]);
@@ -135,18 +156,10 @@ fn d15_a_bad_sector_at_the_end_of_the_log_loses_no_write() {
     let third = (leader + 1) % 3 + 1;
     cluster.kill(third);
     cluster.client(1, &["--timeout=30s", "put", "40", "40"]).ok();
-    let end = |cluster: &Cluster| {
-        let (at, len) = frames(&std::fs::read(segment(cluster, damaged)).unwrap()).pop().unwrap();
-        (at + 24 + len) as u64
-    };
-    wait_until("the seal to cover the write", || {
-        let seal = std::fs::read(cluster.server_dir(damaged).join("seal")).unwrap();
-        seal.chunks(4096).any(|slot| slot[24..32] == (end(&cluster) - 32).to_le_bytes())
-    });
-    cluster.kill(damaged);
+    kill_when_sealed(&mut cluster, damaged);
     cluster.kill(leader);
     let file = std::fs::File::options().write(true).open(segment(&cluster, damaged)).unwrap();
-    file.write_all_at(&[0xa5; 512], (end(&cluster) - 1) / 512 * 512).unwrap();
+    file.write_all_at(&[0xa5; 512], (log_end(&cluster, damaged) - 1) / 512 * 512).unwrap();
     cluster.start_damaged_server(damaged);
     cluster.start_server(third);
     wait_until("the repair to begin", || cluster.server_dir(damaged).join("repairing").exists());

@@ -208,8 +208,7 @@ fn one_run(run: u32, crash_interval: Duration) {
     cluster.assert_stored("--timeout=30s", acknowledged.iter().map(|n| (n.to_string(), format!("'value {n}'"))));
     let last = cluster.converged();
     let end = last["last"].to_string();
-    let head = format!("  hash {}", last["head"].as_str().unwrap());
-    let chains = [1, 2, 3].map(|id| cluster.server(id).console("print blockchain", |line| line == head));
+    let chains = [1, 2, 3].map(|id| cluster.server(id).chain("print blockchain", &last["head"]));
     assert!(chains[0] == chains[1] && chains[1] == chains[2], "all hashes are equal at equal height");
     for n in 0..WRITES {
         let write = format!(") put {n} 'value {n}'");

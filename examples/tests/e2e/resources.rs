@@ -37,13 +37,9 @@ fn p6_a_transaction_of_scans_does_not_enter_the_log() {
     }
     // The digests of the state enter the log at any time.
     let logged_requests = || {
-        let head = format!("  hash {}", cluster.converged()["head"].as_str().unwrap());
-        let server = cluster.server(1);
-        let start = server.output().len();
-        server.send("print blockchain");
-        wait_until("the chain", || server.output()[start..].contains(&head));
+        let chain = cluster.server(1).chain("print blockchain", &cluster.converged()["head"]);
         let others = ["block", "  prev", "  hash", "  (no requests"];
-        server.output()[start..].iter().filter(|line| !others.iter().any(|other| line.starts_with(other))).count()
+        chain.iter().filter(|line| !others.iter().any(|other| line.starts_with(other))).count()
     };
     let before = logged_requests();
     let mut queued = pipe();

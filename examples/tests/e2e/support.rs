@@ -311,6 +311,17 @@ impl Process {
         })
     }
 
+    /// The lines of `print blockchain` or its short form, up to the block with this hash. More blocks may follow it, because
+    /// the digests of the state enter the log at any time.
+    pub fn chain(&self, command: &str, hash: &Value) -> Vec<String> {
+        // The depth marks the end of the output.
+        let mut lines = self.console(format!("{command}\nprint depth"), |line| line.parse::<u64>().is_ok());
+        let last = format!("  hash {}", hash.as_str().unwrap());
+        let end = lines.iter().position(|line| *line == last);
+        lines.truncate(end.unwrap_or_else(|| panic!("no block has the hash {hash}: {lines:?}")) + 1);
+        lines
+    }
+
     pub fn output(&self) -> MutexGuard<'_, Vec<String>> {
         self.stdout.lock().unwrap()
     }
