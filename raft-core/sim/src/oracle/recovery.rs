@@ -5,12 +5,15 @@
 //! the checks that concern a single server.
 
 use raft_core::error::StorageError;
-use raft_core::{LogIndex, NodeId, Storage};
+use raft_core::{Configuration, LogIndex, NodeId, Storage};
 
 use super::past::{ClusterPast, check};
 use super::shadow::{EntryMark, ShadowState};
 use super::{NodeView, ObservedServer, Oracle};
 use crate::report::Failure;
+
+/// The number of a lineage that wiped servers have begun.
+const WIPED_LINEAGE: u32 = u32::MAX;
 
 /// The origin of a server's data.
 #[derive(Debug, Default)]
@@ -110,7 +113,10 @@ impl ObservedServer {
         }
         if origin.is_outsider && now.leads() {
             // Wiped servers can only elect a leader of a lineage of their own.
-            origin.lineage.get_or_insert(u32::MAX);
+            origin.lineage.get_or_insert(WIPED_LINEAGE);
+        } else if origin.lineage == Some(WIPED_LINEAGE) && tap.live.hard_state.lineage.is_known() {
+            // Until its log records disks, a former leader has no commands, and may join the lineage of another server.
+            origin.lineage.take_if(|_| !tap.configurations.iter().any(|(_, held)| records_disks(held)));
         }
         let creates_cluster = now.leads() && !before.leads() && log.last() == LogIndex(1);
         check(!(creates_cluster && origin.has_reached_data), "no second cluster", || {
@@ -121,4 +127,8 @@ impl ObservedServer {
             format!("server {id} has lost {mark} at {index}, which a client has seen acknowledged")
         })
     }
+}
+
+fn records_disks(configuration: &Configuration) -> bool {
+    configuration.voters().iter().any(|id| configuration.incarnation(*id).is_known())
 }
