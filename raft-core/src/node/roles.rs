@@ -1,6 +1,7 @@
 //! Transitions between the roles: Figure 4 of the Raft paper, with the pre-vote. No other code changes the role.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 
 use rand::RngExt;
@@ -71,7 +72,7 @@ impl<S: Storage> Node<S> {
         self.vote_for(self.config.id);
         // The own vote counts only when this write is durable.
         let own_vote = self.persist_hard_state();
-        self.role = Role::Candidate { votes: Votes::default(), own_vote };
+        self.role = Role::Candidate { votes: Votes::default(), own_vote, disks: BTreeMap::new() };
     }
 
     /// Leaders 1 (Figure 2): appends a no-op, which is then sent to each follower. Entries of earlier terms commit together with it (§5.4.2), and reads wait for it (§8).
@@ -83,7 +84,12 @@ impl<S: Storage> Node<S> {
         let mut leader = Leader::new(others, last, self.now);
         // If the disk of this server is new, the leader records it in the configuration (`incarnation.rs`).
         leader.has_unrecorded_incarnation = self.identity.incarnation.is_known() && !current.incarnation(id).is_known();
+        // In a new cluster, a configuration may take the place of the no-op (`lineage.rs`).
+        let overdue = self.overdue_configuration();
         self.role = Role::Leader(Box::new(leader));
+        if let Some(configuration) = overdue {
+            return self.append_configuration(configuration);
+        }
         let noop = Entry { index: last.next(), term: self.current_term, payload: Payload::Noop };
         self.append_as_leader(Arc::new([noop]))
     }

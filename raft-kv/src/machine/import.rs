@@ -201,8 +201,8 @@ fn shown(name: &[u8]) -> String {
     name.get(..SHOWN_BYTES_MAX).unwrap_or(name).escape_ascii().to_string()
 }
 
-/// An imported state takes the place of the first block.
-const IMPORTED_AT: LogIndex = LogIndex(1);
+/// An imported state takes the place of the first two blocks.
+const IMPORTED_AT: LogIndex = LogIndex(2);
 
 const REVISION_BYTES: usize = 17;
 

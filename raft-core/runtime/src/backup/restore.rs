@@ -52,7 +52,7 @@ impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {
 }
 
 impl<A, S: OpenStorage, T> Builder<A, S, T> {
-    /// Like [`restore`](Self::restore), but for data from another system. The state of `machine` becomes a snapshot of entry 1,
+    /// Like [`restore`](Self::restore), but for data from another system. The state of `machine` becomes a snapshot of entry 2,
     /// with its newest version and a log time of 0. The server must then start with the same type of state machine.
     ///
     /// # Errors
@@ -199,7 +199,8 @@ fn write_backup(storage: &mut impl Storage, file: &File, verified: EndMark) -> R
 fn write_state(storage: &mut impl Storage, options: &RaftOptions, machine: &impl StateMachine) -> Result<(), Cause> {
     let state = Some(machine.digest());
     let meta = SnapshotMeta {
-        last_included_index: LogIndex(1),
+        // A server that joins may still have a no-op at index 1, and would mistake it for this state.
+        last_included_index: LogIndex(2),
         last_included_term: Term(1),
         // So the hashes of all later entries depend on the imported data.
         digest: state,

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use raft_core::{Bytes, Digest, Entry, MemStorage, Message, NodeId};
+use raft_core::{Bytes, Digest, Entry, LogIndex, MemStorage, Message, NodeId, Storage};
 use raft_runtime::{
     BackendChange, BackupError, BlockingBackend, BlockingStorage, Builder, Cause, OpenStorage, Raft, RaftOptions,
     ServerError, StorageContext, configuration_in_backup,
@@ -117,6 +117,14 @@ async fn a_backup_moves_between_storages_with_and_without_hash_chains() {
         assert_eq!(journal, [1, 2, 3, 4, 5, 6, 7]);
         assert_eq!(configuration_in_backup(&backup).unwrap().unwrap().members(), [NodeId(1)]);
     }
+}
+
+#[tokio::test]
+async fn m12_an_imported_state_does_not_have_the_index_of_a_first_no_op() {
+    let storage = Chained(Arc::default(), short_hash);
+    builder(1, storage.clone()).import(raft_typed::Typed::new(Journal::default())).await.unwrap();
+    let imported = storage.0.lock().unwrap().take().unwrap();
+    assert_eq!(imported.snapshot_meta().unwrap().last_included_index, LogIndex(2));
 }
 
 #[tokio::test]

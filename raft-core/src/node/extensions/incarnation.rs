@@ -55,9 +55,15 @@ impl<S: Storage> Node<S> {
         false
     }
 
-    /// Records which disk has responded to this leader. If it is not the recorded one, its acknowledgements are
-    /// tracked, but do not count.
+    /// Records which disk has responded to this candidate or leader. If it is not the recorded one, its
+    /// acknowledgements are tracked, but do not count.
     pub(in crate::node) fn record_response(&mut self, from: NodeId, body: &Body) {
+        if let (Role::Candidate { disks, .. }, Body::RequestVoteResponse(disk, response)) = (&mut self.role, body)
+            && response.vote_granted
+            && self.configurations.current().is_voter(from)
+        {
+            disks.entry(from).or_insert(*disk);
+        }
         let Role::Leader(leader) = &mut self.role else { return };
         let (Body::AppendEntriesResponse(incarnation, _)
         | Body::HeartbeatResponse(incarnation, _)

@@ -24,19 +24,35 @@
 //! Invariants, for storages with incarnations:
 //!
 //! * The id is durable before the first command of the log. A server without an id therefore has no data to lose.
+//! * At most one no-op precedes the first configuration that records disks. A server that takes over another id than
+//!   its provisional one keeps only that no-op, and no lineage has data at its index and term.
 //! * A server with an id and an entry never changes its id, not even after a reset.
 //! * A server with an id campaigns only if its log records disks. A quorum has such a log, so this prevents no
 //!   election. But servers that have lost their disks cannot begin the log again under the same id.
 
 use crate::node::Node;
+use crate::node::state::role::Role;
 use crate::traits::storage::Storage;
-use crate::types::LineageId;
 use crate::types::action::WriteOp;
 use crate::types::error::StorageError;
 use crate::types::message::{Body, Message};
 use crate::types::notice::StepDownReason;
+use crate::types::quorum::Configuration;
+use crate::types::{LineageId, LogIndex};
 
 impl<S: Storage> Node<S> {
+    /// If the first leader has recorded no disks, the winner of an election appends this configuration in place of its
+    /// no-op. It has the same members, and the disks that have voted.
+    ///
+    /// A further no-op would not show its origin. It could have the index and term of a command in another lineage, and
+    /// a server that joins that lineage would skip the command.
+    pub(in crate::node) fn overdue_configuration(&self) -> Option<Configuration> {
+        let Role::Candidate { disks, .. } = &self.role else { return None };
+        let current = self.configurations.current();
+        let is_overdue = self.awaits_lineage() && self.log.last().index == LogIndex(1);
+        is_overdue.then(|| disks.iter().fold(current.clone(), |all, (id, disk)| all.with_incarnation(*id, *disk)))
+    }
+
     /// The leader of a new cluster fixes the id as soon as the provisional one is committed.
     pub(in crate::node) fn commit_lineage(&mut self) {
         if self.awaits_lineage()
@@ -69,13 +85,11 @@ impl<S: Storage> Node<S> {
                 return Ok(());
             }
         } else if provisional.is_some_and(|provisional| provisional != message.lineage) {
-            if self.configurations.index() <= self.log.commit_index() {
+            if !self.has_provisional_lineage() {
                 return Ok(());
             }
             // Another entry was committed in place of this one, perhaps with the same index and term.
-            // The term stays, so a waiting acknowledgement of the removed entry would still be sent.
-            self.gate.discard_messages();
-            self.truncate_log(self.configurations.index())?;
+            self.discard_provisional_lineage()?;
         }
         if provisional != Some(message.lineage) {
             mark!(LineageAdopted);
@@ -83,6 +97,20 @@ impl<S: Storage> Node<S> {
         }
         self.persist_lineage(message.lineage);
         Ok(())
+    }
+
+    /// Whether the log has a first configuration with disks that is not known to be committed, and thus no commands.
+    pub(in crate::node) fn has_provisional_lineage(&self) -> bool {
+        self.awaits_lineage()
+            && self.configurations.current().lineage().is_some()
+            && self.configurations.index() > self.log.commit_index()
+    }
+
+    /// Removes that configuration, and the no-ops after it.
+    pub(in crate::node) fn discard_provisional_lineage(&mut self) -> Result<(), StorageError> {
+        // The term stays, so a waiting acknowledgement of the removed entry would still be sent.
+        self.gate.discard_messages();
+        self.truncate_log(self.configurations.index())
     }
 
     /// Messages need not wait for this write: it precedes all later entries, and a crash only repeats the adoption.

@@ -217,7 +217,7 @@ impl<S: Storage> Node<S> {
                 leader.recognized(voter).map_or(LogIndex(0), |progress| progress.match_index())
             }
         });
-        // The entries of the current term are exactly those from the leader's no-op on.
+        // The entries of the current term are exactly those from the leader's first one on.
         if index < leader.first_index {
             return false;
         }
@@ -283,6 +283,8 @@ impl<S: Storage> Node<S> {
     fn refuse_append(&mut self, from: NodeId, reason: InvalidAppend, leader_commit: LogIndex) -> Result<(), Fault> {
         match reason {
             InvalidAppend::Malformed => self.drop_message(from, PeerFault::Malformed),
+            // A server has lost its disk before any was recorded, and has elected a second leader (`lineage.rs`).
+            InvalidAppend::Diverged(_) if self.has_provisional_lineage() => self.discard_provisional_lineage()?,
             InvalidAppend::Diverged(index) => self.report_divergence(from, index),
             InvalidAppend::LacksCommitted(index) => {
                 self.report_divergence(from, index);

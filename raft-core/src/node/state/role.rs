@@ -12,7 +12,7 @@
 //! This is Figure 4 of the paper with pre-votes (dissertation §9.6). Only `node/roles.rs` changes the role.
 
 use alloc::boxed::Box;
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use crate::node::state::fastest_quorum::FastestQuorum;
@@ -21,7 +21,7 @@ use crate::node::state::read_rounds::ReadRounds;
 use crate::node::state::state_digests::StateDigests;
 use crate::types::action::RoleName;
 use crate::types::event::MembershipChange;
-use crate::types::{LogIndex, NodeId, WriteId};
+use crate::types::{Incarnation, LogIndex, NodeId, WriteId};
 
 #[derive(Clone, Debug)]
 pub(crate) enum Role {
@@ -35,6 +35,8 @@ pub(crate) enum Role {
     Candidate {
         votes: Votes,
         own_vote: WriteId,
+        /// The disks of the servers that have granted their votes (`lineage.rs`).
+        disks: BTreeMap<NodeId, Incarnation>,
     },
     Leader(Box<Leader>),
 }
@@ -50,7 +52,7 @@ pub(crate) struct Leader {
     followers: Vec<(NodeId, Progress)>,
     /// Ticks since the last heartbeats.
     pub(crate) heartbeat_elapsed: u32,
-    /// Index of this leader's no-op. Entries from here on belong to its term.
+    /// Index of this leader's first entry, usually a no-op. Entries from here on belong to its term.
     pub(crate) first_index: LogIndex,
     pub(crate) reads: ReadRounds,
     pub(crate) fastest: FastestQuorum,
@@ -125,7 +127,7 @@ impl Votes {
 }
 
 impl Leader {
-    /// A new leader whose log ends at `last`. Its no-op will be the next entry.
+    /// A new leader whose log ends at `last`. Its term will begin with the next entry.
     pub(crate) fn new(followers: impl Iterator<Item = NodeId>, last: LogIndex, now: u64) -> Self {
         Self {
             followers: followers.map(|id| (id, Progress::new(last.next(), now))).collect(),

@@ -5,8 +5,8 @@ use raft_core::error::{Mismatch, Refusal, StorageError};
 use raft_core::recovery::force_new_cluster;
 use raft_core::status::Notice;
 use raft_core::storage::{Incarnation, LineageId};
-use raft_core::{Action, Config, Configuration, Event, LogIndex, MemStorage, Node, NodeId, Storage};
-use raft_suite::Cluster;
+use raft_core::{Action, Config, Configuration, Event, LogIndex, MemStorage, Node, NodeId, Storage, Term};
+use raft_suite::{BufferedStorage, Cluster};
 
 const DISCOVERY_TICKS: u32 = 100;
 
@@ -227,6 +227,89 @@ fn m12_a_provisional_lineage_is_replaced_by_the_committed_one() {
     assert_eq!(cluster.applied, [["y"]; 3]);
     let second = |id| cluster.node(id).storage().entries(LogIndex(2), LogIndex(2), 1);
     assert_eq!(second(1), second(2));
+}
+
+/// Runs an election until it is won. The entries of the new leader reach nobody.
+fn elect_and_crash(cluster: &mut Cluster, id: u32) {
+    cluster.step(id, Event::Campaign);
+    while cluster.leaders().is_empty() {
+        cluster.deliver(0);
+    }
+    cluster.network.clear();
+    cluster.crash(id, 0);
+}
+
+#[test]
+fn m12_a_second_leader_records_the_disks_of_its_voters_at_once() {
+    let mut cluster = new_cluster(|_| ());
+    cluster.run(1);
+    cluster.isolate(2);
+    (0..2).for_each(|_| elect_and_crash(&mut cluster, 1));
+    let disks = [1, 2, 3].map(|id| cluster.node(1).configuration().incarnation(NodeId(id)));
+    assert_eq!(disks, [Incarnation(1), Incarnation::UNKNOWN, Incarnation(3)]);
+    assert_eq!(cluster.node(1).status().last_index, LogIndex(2));
+}
+
+#[test]
+fn m12_a_cluster_is_created_although_a_wiped_server_has_elected_two_leaders_in_one_term() {
+    let mut cluster = new_cluster(|_| ());
+    cluster.run(1);
+    cluster.step(1, Event::Campaign);
+    while cluster.node(2).status().last_index == LogIndex(0) {
+        cluster.deliver(0);
+    }
+    cluster.network.clear();
+    (1..=3).for_each(|id| cluster.crash(id, 0));
+    cluster.cut.extend([(1, 2), (2, 1)]);
+    for id in [1, 2] {
+        wipe(&mut cluster, 3, (30 + id).into());
+        cluster.run(1);
+        elect_and_crash(&mut cluster, id);
+    }
+    assert_eq!([1, 2].map(|id| cluster.node(id).storage().term(LogIndex(2))), [Ok(Term(2)), Ok(Term(2))]);
+    assert_ne!(cluster.node(1).configuration(), cluster.node(2).configuration());
+
+    cluster.reconnect();
+    cluster.elect(1);
+    cluster.run(10);
+    cluster.propose(1, "x");
+    cluster.run(10);
+    assert_eq!(cluster.applied[..2], [["x"]; 2]);
+}
+
+#[test]
+fn m12_a_no_op_is_not_mistaken_for_an_entry_of_another_lineage() {
+    // No hash chain: it would detect the mistake.
+    let unchained = |incarnation: u32| BufferedStorage::new(disk(3, incarnation.into()));
+    let mut cluster = Cluster::empty();
+    (1..=3).for_each(|id| cluster.add(config(id), unchained(id)));
+    cluster.run(1);
+    (0..3).for_each(|_| elect_and_crash(&mut cluster, 1));
+    cluster.isolate(1);
+    (2..=3).for_each(|id| cluster.restart(id, unchained(10 * id)));
+    (2..=3).for_each(|id| cluster.tick(id, DISCOVERY_TICKS));
+    // Two elections fail, so the second cluster begins in term 3.
+    while cluster.term(2) < 2 {
+        cluster.network.clear();
+        let term = cluster.term(2);
+        cluster.step(2, Event::Campaign);
+        while cluster.term(2) == term {
+            cluster.deliver(0);
+        }
+    }
+    cluster.network.clear();
+    cluster.elect(2);
+    cluster.propose(2, "x");
+    cluster.settle();
+    // The same index and term now name a no-op on server 1, and the command on the others.
+    assert_eq!([1, 2].map(|id| cluster.node(id).storage().term(LogIndex(3))), [Ok(Term(3)), Ok(Term(3))]);
+
+    (2..=3).for_each(|id| cluster.crash(id, 0));
+    cluster.elect(2);
+    cluster.propose(2, "y");
+    cluster.reconnect();
+    cluster.run(DISCOVERY_TICKS);
+    assert_eq!(cluster.applied, [["x", "y"]; 3]);
 }
 
 #[test]

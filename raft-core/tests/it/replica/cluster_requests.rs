@@ -216,6 +216,23 @@ fn m10_a_learner_rejoins_as_a_learner() {
 }
 
 #[test]
+fn m12_a_leader_without_a_lineage_steps_down_for_the_address_of_a_member_with_data() {
+    let mut old = Servers::new();
+    // A server that campaigns announces its address.
+    old.cut = Some(3);
+    old.run(60);
+    let address = old.sent.iter().rfind(|message| (message.from.0, message.to.0) == (3, 1)).unwrap();
+
+    let mut wiped = Servers::stopped(|_| Sum::default());
+    // The leader keeps its no-op, and commits nothing.
+    wiped.is_lost = |message| matches!(message.body, Body::AppendEntries(_));
+    let mut wiped = wiped.started();
+    assert!(!wiped[1].node().lineage().is_known());
+    wiped.deliver(address.clone());
+    assert_eq!((wiped[1].node().role(), wiped[1].node().lineage()), (RoleName::Follower, old[3].node().lineage()));
+}
+
+#[test]
 fn m13_a_server_does_not_rejoin_another_lineage() {
     let mut servers = Servers::new();
     let members = servers.members(1);
