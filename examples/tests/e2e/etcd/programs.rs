@@ -39,8 +39,11 @@ fn etcdctl_works_with_tls() {
     ran("lease list").prints(&lease);
     ran("lock job echo locked").prints("locked");
     wait_until("all ports to be known", || ran("member list").stdout.matches("https://").count() == 6);
-    let health = ran("endpoint health --cluster");
-    assert_eq!((health.stdout + &health.stderr).matches(" is healthy").count(), 3);
+    // This call may get the list from another server, which has not learned all ports yet.
+    wait_until("three healthy ports", || {
+        let health = ran("endpoint health --cluster");
+        (health.stdout + &health.stderr).matches(" is healthy").count() == 3
+    });
     ran("endpoint status").prints("3.5.16");
 
     let has_line = |process: &Process, line: &str| process.output().iter().any(|printed| printed == line);
