@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use crc32c::{crc32c, crc32c_append};
 use raft_core::{Digest, Entry, LogIndex, Payload, Term};
+use twox_hash::XxHash3_128;
 
 const SEGMENT_HEADER: usize = 32;
 const FRAME_HEADER: usize = 24;
@@ -54,7 +55,7 @@ fn frame(bytes: &mut [u8], at: usize, position: u64, last: &mut Digest) -> Optio
         _ => {}
     }
     put(header, 0, &[0xb1, 0x0c, 0xf7, 0x3d])?;
-    put(header, 16, &crc32c(body).to_le_bytes())?;
+    put(header, 16, &XxHash3_128::oneshot(body).to_le_bytes()[..4])?;
     let crc = crc32c_append(crc32c(&position.to_le_bytes()), &header[..20]);
     put(header, 20, &crc.to_le_bytes())?;
     Some(end)

@@ -1,4 +1,4 @@
-//! CRC-32C, the checksum of all files.
+//! CRC-32C, the checksum of all files. Only the body of a frame has another one.
 
 use crc_fast::{CrcAlgorithm, Digest};
 

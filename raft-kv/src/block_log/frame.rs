@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! segment header  magic 8 | version 4 | number 8 | start 8 | crc32c 4 (of the 28 bytes before)
-//! frame header    magic 4 | body length 4 | synced 8 | body crc32c 4 | header crc32c 4 (of the frame's position, 8 bytes,
+//! frame header    magic 4 | body length 4 | synced 8 | body xxh3 4 | header crc32c 4 (of the frame's position, 8 bytes,
 //!                 and the 20 bytes before)
 //! frame body      0 checkpoint  incarnation 8 | hard state 13 | last block: height 8 | term 8 | hash 32 |
 //!                               genesis length 4 | genesis: the payload of block 0 |
@@ -30,6 +30,7 @@ use bytes::Bytes;
 use raft_core::replica::ApplyState;
 use raft_core::storage::{HardState, Incarnation, LineageId, SnapshotMeta};
 use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Term};
+use twox_hash::XxHash3_128;
 
 use crate::block::{Genesis, payload};
 use crate::crc::{crc32c, crc32c_of_both};
@@ -38,7 +39,7 @@ pub(super) const SEGMENT_HEADER_LEN: usize = 32;
 pub(super) const FRAME_HEADER_LEN: usize = 24;
 pub(super) const BLOCK_HEADER_LEN: usize = 61;
 
-pub(super) const VERSION: u32 = 12;
+pub(super) const VERSION: u32 = 13;
 
 /// Longer writes are refused.
 pub(super) const MAX_BODY_LEN: usize = 1 << 30;
@@ -84,7 +85,7 @@ impl SegmentHeader {
 pub(super) struct FrameHeader {
     pub len: usize,
     pub synced: u64,
-    body_crc: u32,
+    body_checksum: u32,
 }
 
 impl FrameHeader {
@@ -94,11 +95,11 @@ impl FrameHeader {
         let magic = fields.array()?;
         let len = fields.u32()?;
         let synced = fields.u64()?;
-        let body_crc = fields.u32()?;
+        let body_checksum = fields.u32()?;
         let crc = fields.u32()?;
         let len = usize::try_from(len).ok()?;
         let written = magic == FRAME_MAGIC && crc == crc32c_of_both(&at.to_le_bytes(), bytes.get(..20)?);
-        (written && synced <= at && len <= MAX_BODY_LEN).then_some(Self { len, synced, body_crc })
+        (written && synced <= at && len <= MAX_BODY_LEN).then_some(Self { len, synced, body_checksum })
     }
 
     pub(super) fn find_all(position: u64, bytes: &[u8]) -> impl Iterator<Item = (u64, Self)> + '_ {
@@ -109,8 +110,15 @@ impl FrameHeader {
     }
 
     pub(super) fn matches(&self, body: &[u8]) -> bool {
-        body.len() == self.len && crc32c(body) == self.body_crc
+        body.len() == self.len && checksum_of_body(body) == self.body_checksum
     }
+}
+
+/// Not a CRC: bytes that end with their own CRC, such as the header of a block, cancel out of a CRC around them. After a
+/// torn write to a reused file, an old block could pass for the new one (fault D1).
+fn checksum_of_body(body: &[u8]) -> u32 {
+    let [a, b, c, d, ..] = XxHash3_128::oneshot(body).to_le_bytes();
+    u32::from_le_bytes([a, b, c, d])
 }
 
 /// Returns `None` if the body is too long.
@@ -121,7 +129,7 @@ pub(super) fn encode_frame(at: u64, synced: u64, out: &mut Vec<u8>, body: impl F
     let (header, body) = out.get_mut(start..)?.split_first_chunk_mut::<FRAME_HEADER_LEN>()?;
     let len = u32::try_from(body.len()).ok().filter(|_| body.len() <= MAX_BODY_LEN)?;
     let fields = FRAME_MAGIC.into_iter().chain(len.to_le_bytes()).chain(synced.to_le_bytes());
-    header.iter_mut().zip(fields.chain(crc32c(body).to_le_bytes())).for_each(|(to, from)| *to = from);
+    header.iter_mut().zip(fields.chain(checksum_of_body(body).to_le_bytes())).for_each(|(to, from)| *to = from);
     let crc = crc32c_of_both(&at.to_le_bytes(), header.get(..20)?);
     header.iter_mut().skip(20).zip(crc.to_le_bytes()).for_each(|(to, from)| *to = from);
     Some(())
@@ -441,6 +449,18 @@ mod tests {
         assert_eq!(framed(0, 0, &[]).len(), FRAME_HEADER_LEN + 1);
         let noop = Entry { index: LogIndex(1), term: Term(1), payload: Payload::Noop };
         assert_eq!(framed(0, 0, &[noop]).len(), FRAME_HEADER_LEN + 1 + BLOCK_HEADER_LEN);
+    }
+
+    #[test]
+    fn d1_an_old_block_behind_a_new_frame_header_is_a_torn_write() {
+        // Like the header of its block, this command ends with its own CRC.
+        let command = |byte| Payload::Command([&[byte][..], &crc32c(&[byte]).to_le_bytes()].concat().into());
+        for (old, new) in [(Payload::Noop, Payload::Noop), (command(1), command(2))] {
+            let old = framed(0, 0, &[Entry { index: LogIndex(17), term: Term(4), payload: old }]);
+            let new = framed(5000, 0, &[Entry { index: LogIndex(168), term: Term(32), payload: new }]);
+            let header = FrameHeader::parse(5000, new.first_chunk().unwrap()).unwrap();
+            assert!(header.matches(&new[FRAME_HEADER_LEN..]) && !header.matches(&old[FRAME_HEADER_LEN..]));
+        }
     }
 
     proptest! {

@@ -13,7 +13,7 @@ use raft_kv::log::{ClusterId, FileDisk, Genesis, LogOptions, OpenError};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
 
-const CURRENT: &str = "v12";
+const CURRENT: &str = "v13";
 
 fn open(dir: &Path) -> Result<BlockLog<FileDisk>, OpenError> {
     let disk = FileDisk::open(dir, || ()).unwrap();
@@ -122,10 +122,10 @@ const HASHES: [&str; 2] = [
 
 #[test]
 fn the_previous_version_is_refused_and_not_changed() {
-    let dir = copy_of("v11");
+    let dir = copy_of("v12");
     let before = files_in(dir.path());
     let error = open(dir.path()).unwrap_err().to_string();
-    assert!(error.contains("has format version 11, but this program supports version 12"), "{error}");
+    assert!(error.contains("has format version 12, but this program supports version 13"), "{error}");
     assert_eq!(files_in(dir.path()), before);
 }
 
