@@ -344,6 +344,11 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
+        if std::thread::panicking()
+            && let (Ok(Some(status)), Ok(log)) = (self.child.try_wait(), self.stderr.lock())
+        {
+            eprintln!("a process has ended with {status}:\n{}", log[log.len().saturating_sub(60)..].join("\n"));
+        }
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
