@@ -3,6 +3,8 @@
 //! The two servers keep running between the cases, so a generated revision is a distance from the current one. The requests avoid the
 //! differences that `docs/ETCD.md` lists.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 use proptest::prelude::*;
@@ -34,9 +36,10 @@ fn random_requests_have_the_same_responses_as_in_etcd() {
     let (_processes, servers) = start_both(&runtime);
     // After a difference, the two states differ, so a case cannot be repeated.
     let config = Config { max_shrink_iters: 0, failure_persistence: None, ..Config::default() };
+    let double_writes = RefCell::default();
     let result = TestRunner::new(config).run(&prop::collection::vec(step(), 1..30), |steps| {
-        let [ours, theirs] = &servers;
-        let (ours, theirs) = runtime.block_on(async { tokio::join!(run(ours, &steps), run(theirs, &steps)) });
+        let [ours, theirs] = servers.each_ref().map(|server| run(server, &steps, &double_writes));
+        let (ours, theirs) = runtime.block_on(async { tokio::join!(ours, theirs) });
         ours.iter().zip(&theirs).try_for_each(|(ours, theirs)| {
             prop_assert!(ours == theirs, "\nours: {ours}\netcd: {theirs}\n");
             Ok(())
@@ -58,7 +61,9 @@ fn start_both(runtime: &Runtime) -> ((RealEtcd, EtcdCluster), [Etcd; 2]) {
 }
 
 /// Returns a line per step, and one with all events. Writes of `start` mark the first and the last event.
-async fn run(etcd: &Etcd, steps: &[Step]) -> Vec<String> {
+///
+/// `double_writes` collects the revisions at which a transaction wrote one key twice.
+async fn run(etcd: &Etcd, steps: &[Step], double_writes: &RefCell<BTreeSet<i64>>) -> Vec<String> {
     let start = etcd.put("start", "").await;
     let mut lines = Vec::new();
     let mut watch = etcd.watch("", start + 1).await;
@@ -67,9 +72,14 @@ async fn run(etcd: &Etcd, steps: &[Step]) -> Vec<String> {
         match &mut step {
             Step::Single(operation) => resolve(operation, current),
             Step::Txn(txn) => resolve_txn(txn, current, &mut false),
+            Step::Compact(distance @ 0) => *distance = current + 1,
             // etcd reads the previous values of events late, and omits them after a compaction.
             Step::Compact(distance) => {
-                *distance = if *distance == 0 { current + 1 } else { (start - *distance).max(1) }
+                *distance = (start - *distance).max(1);
+                // etcd 3.5.16 crashes after a compaction at a revision that deletes a key and puts it again.
+                if double_writes.borrow().contains(distance) {
+                    continue;
+                }
             }
             _ => {}
         }
@@ -81,10 +91,13 @@ async fn run(etcd: &Etcd, steps: &[Step]) -> Vec<String> {
         events.extend(next_response(&mut watch).await.events);
     }
     // The previous value differs if one transaction writes a key twice.
-    let mut changed = std::collections::BTreeSet::new();
+    let mut changed = BTreeSet::new();
     for Event { kv, prev_kv, .. } in &mut events {
-        prev_kv.take_if(|_| kv.as_ref().is_some_and(|kv| changed.contains(&(kv.mod_revision, kv.key.clone()))));
-        changed.extend(kv.as_ref().map(|kv| (kv.mod_revision, kv.key.clone())));
+        let kv = kv.as_ref().unwrap();
+        if !changed.insert((kv.mod_revision, kv.key.clone())) {
+            *prev_kv = None;
+            double_writes.borrow_mut().insert(kv.mod_revision);
+        }
     }
     lines.push(format!("{events:?}"));
     lines
