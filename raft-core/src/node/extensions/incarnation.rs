@@ -91,8 +91,8 @@ impl<S: Storage> Node<S> {
             return Ok(());
         }
         let current = self.configurations.current();
-        if current.is_joint() || !self.has_committed_in_term() || self.configurations.index() > self.log.commit_index()
-        {
+        let quorum_has_noop = self.has_committed_in_term() || self.precedes_lineage(self.quorum_match_index());
+        if current.is_joint() || !quorum_has_noop || self.configurations.index() > self.log.commit_index() {
             return Ok(());
         }
         mark!(IncarnationsRecorded);

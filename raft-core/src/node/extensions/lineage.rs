@@ -24,6 +24,7 @@
 //! Invariants, for storages with incarnations:
 //!
 //! * The id is durable before the first command of the log. A server without an id therefore has no data to lose.
+//! * A server learns the id no later than the first commit. Until then, a leader may replace all of its entries.
 //! * At most one no-op precedes the first configuration that records disks. A server that takes over another id than
 //!   its provisional one keeps only that no-op, and no lineage has data at its index and term.
 //! * A server with an id and an entry never changes its id, not even after a reset.
@@ -51,6 +52,14 @@ impl<S: Storage> Node<S> {
         let current = self.configurations.current();
         let is_overdue = self.awaits_lineage() && self.log.last().index == LogIndex(1);
         is_overdue.then(|| disks.iter().fold(current.clone(), |all, (id, disk)| all.with_incarnation(*id, *disk)))
+    }
+
+    /// Whether this is the no-op before the first configuration that records disks. It commits only together with that
+    /// configuration: a server that knew it to be committed could not join a lineage with another first entry.
+    pub(in crate::node) fn precedes_lineage(&self, index: LogIndex) -> bool {
+        index == LogIndex(1)
+            && self.awaits_lineage()
+            && (index < self.configurations.index() || self.configurations.current().lineage().is_none())
     }
 
     /// The leader of a new cluster fixes the id as soon as the provisional one is committed.

@@ -207,22 +207,31 @@ impl<S: Storage> Node<S> {
     /// Leaders 4 (Figure 2): if there exists an N such that N > commitIndex, a majority of matchIndex[i] ≥ N, and
     /// log[N].term == currentTerm: set commitIndex = N. Returns whether the commit index has increased.
     pub(in crate::node) fn update_commit_index(&mut self) -> bool {
+        let index = self.quorum_match_index();
+        if self.precedes_lineage(index) {
+            return false;
+        }
         let Role::Leader(leader) = &mut self.role else { return false };
-        let id = self.config.id;
-        let own_match_index = self.log.persisted_index();
-        let index = self.configurations.current().quorum_value(self.log.commit_index(), |voter| {
-            if voter == id {
-                own_match_index
-            } else {
-                leader.recognized(voter).map_or(LogIndex(0), |progress| progress.match_index())
-            }
-        });
         // The entries of the current term are exactly those from the leader's first one on.
         if index < leader.first_index {
             return false;
         }
         leader.uncommitted.remove_committed(index);
         self.log.commit(index)
+    }
+
+    /// The last entry that a quorum is known to have.
+    pub(in crate::node) fn quorum_match_index(&self) -> LogIndex {
+        let Role::Leader(leader) = &self.role else { return self.log.commit_index() };
+        let id = self.config.id;
+        let own_match_index = self.log.persisted_index();
+        self.configurations.current().quorum_value(self.log.commit_index(), |voter| {
+            if voter == id {
+                own_match_index
+            } else {
+                leader.recognized(voter).map_or(LogIndex(0), |progress| progress.match_index())
+            }
+        })
     }
 
     /// The transport has lost messages to this peer.

@@ -229,6 +229,42 @@ fn m12_a_provisional_lineage_is_replaced_by_the_committed_one() {
     assert_eq!(second(1), second(2));
 }
 
+#[test]
+fn m12_a_server_without_a_lineage_joins_a_cluster_that_begins_in_a_later_term() {
+    for survivor in [1, 2] {
+        let mut cluster = new_cluster(|_| ());
+        cluster.run(1);
+        cluster.step(1, Event::Campaign);
+        while cluster.node(survivor).status().last_index < LogIndex(2) {
+            cluster.deliver(0);
+        }
+        cluster.network.clear();
+        (1..=3).filter(|id| *id != survivor).for_each(|id| wipe(&mut cluster, id, (10 * id).into()));
+        cluster.isolate(survivor);
+        (1..=3).for_each(|id| cluster.tick(id, DISCOVERY_TICKS));
+        fail_elections(&mut cluster, 3, 1);
+        cluster.elect(3);
+        assert_eq!(cluster.node(3).storage().term(LogIndex(1)), Ok(Term(2)));
+        cluster.propose(3, "x");
+        cluster.reconnect();
+        cluster.run(10);
+        assert_eq!(cluster.applied, [["x"]; 3], "server {survivor} has kept its disk");
+    }
+}
+
+/// The server campaigns until it has reached `last_term`. Its requests for votes reach nobody.
+fn fail_elections(cluster: &mut Cluster, id: u32, last_term: u64) {
+    while cluster.term(id) < last_term {
+        cluster.network.clear();
+        let term = cluster.term(id);
+        cluster.step(id, Event::Campaign);
+        while cluster.term(id) == term {
+            cluster.deliver(0);
+        }
+    }
+    cluster.network.clear();
+}
+
 /// Runs an election until it is won. The entries of the new leader reach nobody.
 fn elect_and_crash(cluster: &mut Cluster, id: u32) {
     cluster.step(id, Event::Campaign);
@@ -289,15 +325,7 @@ fn m12_a_no_op_is_not_mistaken_for_an_entry_of_another_lineage() {
     (2..=3).for_each(|id| cluster.restart(id, unchained(10 * id)));
     (2..=3).for_each(|id| cluster.tick(id, DISCOVERY_TICKS));
     // Two elections fail, so the second cluster begins in term 3.
-    while cluster.term(2) < 2 {
-        cluster.network.clear();
-        let term = cluster.term(2);
-        cluster.step(2, Event::Campaign);
-        while cluster.term(2) == term {
-            cluster.deliver(0);
-        }
-    }
-    cluster.network.clear();
+    fail_elections(&mut cluster, 2, 2);
     cluster.elect(2);
     cluster.propose(2, "x");
     cluster.settle();

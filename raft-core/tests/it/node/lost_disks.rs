@@ -373,7 +373,7 @@ fn m10_before_an_incarnation_is_recorded_the_first_disk_that_responds_counts() {
     assert!(cluster.step(1, message(4, 1, 1, from_disk(41, accepted(1)))).contains(&replaced));
     assert_eq!((progress(&cluster).is_recognized(), progress(&cluster).match_index()), (false, LogIndex(1)));
     cluster.step(1, message(2, 1, 1, from_disk(20, accepted(1))));
-    assert_eq!(cluster.commit(1), 0, "servers 1 and 2, but not the new disk of server 4");
+    assert_eq!(recorded(&cluster, 1), [0; 5], "no quorum: servers 1 and 2, but not the new disk of server 4");
     cluster.step(1, message(4, 1, 1, from_disk(40, heartbeat_response(0))));
     assert_eq!(
         (progress(&cluster).is_recognized(), progress(&cluster).match_index()),
@@ -381,8 +381,11 @@ fn m10_before_an_incarnation_is_recorded_the_first_disk_that_responds_counts() {
         "the replication progress is reset"
     );
     cluster.step(1, message(4, 1, 1, from_disk(40, accepted(1))));
-    assert_eq!(cluster.commit(1), 1);
     assert_eq!(recorded(&cluster, 1), [10, 20, 0, 40, 0], "the disk that responded first is recorded");
+    cluster.step(1, message(2, 1, 1, from_disk(20, accepted(2))));
+    assert_eq!(cluster.commit(1), 0);
+    cluster.step(1, message(4, 1, 1, from_disk(40, accepted(2))));
+    assert_eq!(cluster.commit(1), 2);
 }
 
 /// A server that lost its disk must not campaign, even if an earlier configuration did not record any disk for it.
