@@ -55,6 +55,7 @@ impl Oracle {
         self.recoveries.push(log.last());
         if let Some(server) = self.servers.get_mut(&id) {
             server.is_known = false;
+            server.origin.is_outsider = false;
         }
         Ok(())
     }

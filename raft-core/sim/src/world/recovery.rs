@@ -9,6 +9,9 @@
 //!
 //! From the disaster until they are erased, the other servers are *outsiders*. They may elect leaders of their own.
 //! The clients keep running, and all their calls go to the survivor.
+//!
+//! A survivor without a lineage has no commands, and may join the cluster of the wiped servers. So it is an outsider too,
+//! until the recovery. Its replies do not reach the clients meanwhile.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -37,6 +40,7 @@ pub(super) struct Disaster {
     /// The servers that the operator adds again.
     voters: Vec<NodeId>,
     is_recovered: bool,
+    is_survivor_outsider: bool,
 }
 
 /// A snapshot and the entries after it.
@@ -63,7 +67,11 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             return Ok(false);
         }
         let voters = replica.node().configuration().voters().to_vec();
-        self.disaster = Some(Disaster { survivor, voters, is_recovered: false });
+        let is_survivor_outsider = is_wipe && !replica.node().lineage().is_known();
+        self.disaster = Some(Disaster { survivor, voters, is_recovered: false, is_survivor_outsider });
+        if is_survivor_outsider {
+            self.oracle.excluded(survivor);
+        }
         for id in self.plan.shape.servers().filter(|id| *id != survivor) {
             self.crash(id);
             let Some(server) = self.servers.get_mut(id) else { continue };
@@ -90,6 +98,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     pub(super) fn recover(&mut self, is_restore: bool, down: Time) -> Result<(), Failure> {
         let Some(disaster) = self.disaster.as_mut().filter(|disaster| !disaster.is_recovered) else { return Ok(()) };
         disaster.is_recovered = true;
+        disaster.is_survivor_outsider = false;
         let survivor = disaster.survivor;
         for id in self.plan.shape.servers() {
             self.crash(id);
@@ -172,7 +181,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     }
 
     pub(super) fn is_outsider(&self, id: NodeId) -> bool {
-        self.disaster.as_ref().is_some_and(|disaster| disaster.survivor != id)
+        self.disaster.as_ref().is_some_and(|disaster| disaster.survivor != id || disaster.is_survivor_outsider)
     }
 }
 

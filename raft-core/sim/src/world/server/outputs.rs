@@ -86,6 +86,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     }
 
     fn send_replies(&mut self, id: NodeId) -> Result<(), Failure> {
+        let is_outsider = self.is_outsider(id);
         loop {
             let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
             let Some(reply) = process.replica.next_reply() else { return Ok(()) };
@@ -101,7 +102,11 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 let what = format!("server {id} replies to {:?}, which is not pending", reply.request);
                 return Err(Failure::new("answered once", what));
             };
-            if let Some((tag, _)) = process.commands.remove(&reply.request) {
+            let command = process.commands.remove(&reply.request);
+            if is_outsider {
+                continue;
+            }
+            if let Some((tag, _)) = command {
                 self.submissions.replied(tag, &reply.outcome)?;
             }
             self.oracle.replied(id, &reply.outcome)?;
