@@ -33,7 +33,9 @@ pub(super) struct OwnState {
     pub(super) has_changed_past: bool,
     /// The entry of an open dispute that this process has applied.
     disputed: Option<LogIndex>,
-    /// Contains no digests from before the last snapshot.
+    /// The last entry of the last received snapshot.
+    restored: LogIndex,
+    /// Contains no digests from before that snapshot.
     digests: VecDeque<StateDigest>,
 }
 
@@ -43,13 +45,15 @@ impl OwnState {
 
     pub(super) fn observe(&mut self, event: &Event) {
         match event {
-            Event::StateDigested(report) => {
+            // On request, a server repeats its last report, even if a snapshot has replaced that state.
+            Event::StateDigested(report) if report.digest.index >= self.restored => {
                 if self.digests.len() >= Self::KEPT {
                     self.digests.pop_front();
                 }
                 self.digests.push_back(report.digest);
             }
-            Event::Restored(_) => {
+            Event::Restored(index) => {
+                self.restored = *index;
                 self.digests.clear();
                 self.disputed = None;
             }
