@@ -15,7 +15,11 @@ fn m12_two_wiped_servers_create_no_cluster_beside_the_one_with_data() {
     for id in [2, 3] {
         cluster.server(id).wait_for_log("server 1 has the data of this cluster");
     }
-    cluster.client(1, &["--timeout=4s", "get", "'balance'"]).prints("there is no leader");
+    // On a busy machine, the last attempt of the client may time out instead. No get may succeed.
+    wait_for("the report that there is no leader", || {
+        let error = cluster.client(1, &["--timeout=4s", "get", "'balance'"]).code(3).error();
+        error.contains("there is no leader").then_some(())
+    });
 
     // The empty servers need not be erased again.
     cluster.kill_all();
