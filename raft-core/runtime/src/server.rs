@@ -9,6 +9,7 @@ pub(crate) mod open_batch;
 pub(crate) mod recovery;
 pub(crate) mod run;
 pub(crate) mod server_view;
+mod starving_readers;
 pub(crate) mod stop_guard;
 pub(crate) mod supervisor;
 pub(crate) mod unread_reply;

@@ -80,5 +80,5 @@ fn p8_abandoned_writes_neither_block_the_cluster_nor_delay_a_renewal() {
     drop(flood);
     assert_eq!(post("kv/txn", txn)["code"], 5);
     let appended = entries() - before;
-    assert!(appended < 200, "an entry has at most two of the 400 Txns, and {appended} were appended");
+    assert!(appended < 100, "an entry has at most two of the 400 Txns, and {appended} were appended");
 }

@@ -2,7 +2,7 @@
 //!
 //! A read runs on its caller's thread, under a read lock. So it needs no message to the event loop, and a panic in it
 //! harms nobody else. A caller never blocks on the lock: it waits asynchronously until a batch is applied. The
-//! next batch then leaves it a moment, so that slow commands do not starve it.
+//! next batch then lets it read first, so that slow commands do not starve it (`starving_readers.rs`).
 //!
 //! The query of a remote client arrives on the thread that all clients share. Unless it is fast, it moves to another one (fault A6).
 
@@ -13,7 +13,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_core::error::{DatabaseError, DecodeError, RestoreError, StartError};
@@ -27,6 +26,7 @@ use tokio::task::{spawn_blocking, yield_now};
 use crate::error::{Error, Rejection, ServerError};
 use crate::server::client_thread::ClientThread;
 use crate::server::inbox::{Inbox, STALL_MAX};
+use crate::server::starving_readers::StarvingReaders;
 use crate::server::workers::Serve;
 
 pub(crate) trait AnyMachine: StateMachine + Any + Send + Sync {}
@@ -36,8 +36,7 @@ impl<M: StateMachine + Any + Send + Sync> AnyMachine for M {}
 /// Each run of a server has a new one. A reader therefore never sees a state that is being rebuilt.
 pub(crate) struct MachineLock<M: ?Sized = dyn AnyMachine> {
     pub(crate) unlocked: Notify,
-    /// Set by a reader that has waited for long, and cleared by the next one that gets the lock.
-    is_starving: AtomicBool,
+    starving: StarvingReaders,
     /// Set while a task replays entries whose result it has not checked yet (fault A1). Readers wait.
     is_doubtful: AtomicBool,
     /// Set when the state is wrong, or when the run has ended and its database is closed.
@@ -71,16 +70,15 @@ impl<M: ?Sized> MachineLock<M> {
         let start = Instant::now();
         let mut last_progress = start;
         let mut applied = self.applied.load(Relaxed);
+        // It must last until the next attempt has the lock.
+        let mut _starving;
         loop {
             if replace(&mut applied, self.applied.load(Relaxed)) != applied && timeout.is_none() {
                 last_progress = Instant::now();
             }
             let unlocked = self.unlocked.notified();
             match self.try_read(read) {
-                Ok(result) => {
-                    self.is_starving.store(false, Relaxed);
-                    return result;
-                }
+                Ok(result) => return result,
                 Err(_) if last_progress.elapsed() >= timeout.unwrap_or(STALL_MAX) => {
                     return Err(Rejection::Timeout.into());
                 }
@@ -89,7 +87,7 @@ impl<M: ?Sized> MachineLock<M> {
             if let Some(error) = self.end.get() {
                 return Err(error.clone());
             }
-            self.is_starving.fetch_or(start.elapsed() > WAIT_MAX, Relaxed);
+            _starving = (start.elapsed() > WAIT_MAX).then(|| self.starving.join());
             unlocked.await;
         }
     }
@@ -102,9 +100,7 @@ impl<M: ?Sized> MachineLock<M> {
 
     /// Runs a task of the state machine, and wakes the readers afterwards.
     pub(crate) fn run_task<N: StateMachine>(&self, task: MachineTask<N>, serve: Serve<'_>) -> MachineTask<N> {
-        if self.is_starving.swap(false, Relaxed) {
-            thread::sleep(READERS_PAUSE);
-        }
+        self.starving.wait(READERS_PAUSE_MAX);
         self.is_doubtful.store(task.is_state_doubtful(), Release);
         let result = catch_unwind(AssertUnwindSafe(|| task.run(serve)));
         if result.as_ref().is_ok_and(MachineTask::is_state_doubtful) {
@@ -240,7 +236,7 @@ impl<M: StateMachine> SharedMachine<M> {
         let is_durable = machine.durable().is_some();
         let lock = Arc::new(MachineLock {
             unlocked: Notify::new(),
-            is_starving: false.into(),
+            starving: StarvingReaders::default(),
             is_doubtful: false.into(),
             is_closed: false.into(),
             end: OnceLock::new(),
@@ -365,7 +361,8 @@ fn panicked(panic: &(dyn Any + Send)) -> Error {
 /// After this time, a reader is starving.
 const WAIT_MAX: Duration = Duration::from_millis(10);
 
-const READERS_PAUSE: Duration = Duration::from_millis(1);
+/// The longest time for which a task waits for starving readers.
+const READERS_PAUSE_MAX: Duration = Duration::from_millis(50);
 
 const READ_TIME_PER_TURN: Duration = Duration::from_millis(2);
 
