@@ -146,7 +146,7 @@ fn the_largest_value_can_be_written_read_and_watched() {
     assert!(lines[2]["result"] == second && lines[3]["result"][0][1] == second);
     assert!(lines[4]["result"][0]["value"] == first && lines[4]["result"][1]["value"] == second);
     assert!(lines[5]["value"] == first);
-    cluster.script(1, &[], &format!("put 1 '{}'", "x".repeat((3 << 19) + 1))).code(1).prints("1.5 MiB");
+    cluster.script(1, &["--timeout=60s"], &format!("put 1 '{}'", "x".repeat((3 << 19) + 1))).code(1).prints("1.5 MiB");
 }
 
 #[test]
