@@ -23,6 +23,9 @@ impl StateMachine for Faulty {
         if command == b"panic" {
             panic!("a bug in the state machine")
         }
+        if command == b"slow" {
+            std::thread::sleep(Duration::from_millis(50));
+        }
         Bytes::new()
     }
     fn query(&self, query: &[u8]) -> Bytes {
@@ -132,4 +135,33 @@ async fn p8_a_read_overtakes_the_many_slow_reads_of_another_client() {
         earlier += 1;
     }
     assert!(earlier < 20, "{earlier}");
+}
+
+#[tokio::test]
+async fn p8_slow_batches_leave_time_for_many_slow_reads() {
+    let (raft, _) = faulty_server(&Log::default()).await;
+    let raft = raft.with_timeout(PATIENCE);
+    raft.write(b"first".into()).await.unwrap();
+    let (done, mut results) = tokio::sync::mpsc::unbounded_channel();
+    for _ in 0..100 {
+        let inbox = raft.inbox().for_client();
+        let done = done.clone();
+        raft.inbox().spawn(async move || {
+            drop(done.send(inbox.read_local(|_: &Faulty| std::thread::sleep(Duration::from_millis(3))).await));
+        });
+    }
+    let write_until_all_have_read = async |delay| {
+        tokio::time::sleep(delay).await;
+        let mut writes = 0;
+        while results.len() < 100 {
+            raft.write(b"slow".into()).await.unwrap();
+            writes += 1;
+            assert!(writes < 20, "only {} reads have ended", results.len());
+        }
+    };
+    // The two writers alternate, so that a batch is always waiting.
+    tokio::join!(write_until_all_have_read(Duration::ZERO), write_until_all_have_read(Duration::from_millis(25)));
+    while let Ok(result) = results.try_recv() {
+        result.unwrap();
+    }
 }

@@ -100,9 +100,10 @@ impl<M: ?Sized> MachineLock<M> {
 
     /// Runs a task of the state machine, and wakes the readers afterwards.
     pub(crate) fn run_task<N: StateMachine>(&self, task: MachineTask<N>, serve: Serve<'_>) -> MachineTask<N> {
-        self.starving.wait(READERS_PAUSE_MAX);
-        self.is_doubtful.store(task.is_state_doubtful(), Release);
-        let result = catch_unwind(AssertUnwindSafe(|| task.run(serve)));
+        let result = self.starving.run_after_pause(|| {
+            self.is_doubtful.store(task.is_state_doubtful(), Release);
+            catch_unwind(AssertUnwindSafe(|| task.run(serve)))
+        });
         if result.as_ref().is_ok_and(MachineTask::is_state_doubtful) {
             self.is_closed.store(true, Relaxed);
         }
@@ -140,7 +141,7 @@ impl MachineLock {
     }
 
     /// Reads for a remote client. Many reads can become ready at once. So they share a time limit, after which the other
-    /// clients on the thread run first (fault P6). A read that misses two turns joins a queue (fault P8).
+    /// clients on the thread run first (fault P6). A read that misses two turns is starving, and joins a queue (fault P8).
     pub(crate) async fn read_in_turn<R>(&self, inbox: &Inbox, read: impl Fn(&dyn AnyMachine) -> R) -> Result<R, Error> {
         thread_local! {
             /// The number of the current turn, and the time that its reads have taken.
@@ -160,6 +161,7 @@ impl MachineLock {
         let timeout = inbox.timeout.or(Some(inbox.options().election_timeout));
         let mut has_missed_turn = false;
         let mut place = None;
+        let mut _starving;
         loop {
             let turn = match self.read(timeout, read_if_in_time).await {
                 Ok(Ok(result)) => return Ok(result),
@@ -171,6 +173,7 @@ impl MachineLock {
                 }
                 Err(error) => return Err(error),
             };
+            _starving = has_missed_turn.then(|| self.starving.join());
             if replace(&mut has_missed_turn, true) && place.is_none() && ClientThread::is_current(&inbox.shared) {
                 // Boxed, because it is rare and would enlarge the future of each read.
                 place = Box::pin(self.wait_in_queue(inbox)).await;
@@ -360,9 +363,6 @@ fn panicked(panic: &(dyn Any + Send)) -> Error {
 
 /// After this time, a reader is starving.
 const WAIT_MAX: Duration = Duration::from_millis(10);
-
-/// The longest time for which a task waits for starving readers.
-const READERS_PAUSE_MAX: Duration = Duration::from_millis(50);
 
 const READ_TIME_PER_TURN: Duration = Duration::from_millis(2);
 
