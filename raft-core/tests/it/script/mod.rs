@@ -15,7 +15,6 @@ use std::fs;
 use std::path::PathBuf;
 
 use interpreter::Interpreter;
-use similar::TextDiff;
 
 fn folder() -> PathBuf {
     PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts"))
@@ -33,7 +32,7 @@ fn run(name: &str) {
         fs::write(&path, actual).unwrap();
         return;
     }
-    let difference = TextDiff::from_lines(&expected, &actual).unified_diff().to_string();
+    let difference = diffy::create_patch(&expected, &actual);
     panic!(
         "{name}.script: the trace has changed (- file, + actual):\n{difference}\n\
          To accept it: UPDATE=1 cargo test -p raft-core --test it script::cases::{name}"
