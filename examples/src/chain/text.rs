@@ -1,7 +1,7 @@
 //! Blocks as text and as JSON.
 
 use raft_core::message::StateDigest;
-use raft_core::replica::Commands;
+use raft_core::replica::{Commands, SkipDecision};
 use raft_core::{Configuration, LogIndex};
 use raft_kv::log::inspect::FoundBlock;
 use raft_kv::log::{GENESIS_KIND, Genesis};
@@ -11,13 +11,28 @@ use raft_typed::session::client_id;
 use serde_json::{Value as Json, json};
 
 use crate::client::execute::merged;
-use crate::common::block_text::{self, canonical_text, key_text, literal, operation_text};
+use crate::common::block_text::{self, Content, canonical_text, key_text, literal, operation_text};
 
-/// The format is that of the server's command `print blockchain`.
+/// A block with its complete hashes.
 pub(super) fn block(block: &FoundBlock) -> String {
-    let content = block_text::content(block.kind, &block.payload);
+    let content = content_lines(block).join("\n  ");
     let prev = block.prev_hash.map_or_else(|| "unknown: the previous block is damaged".into(), |hash| hash.to_string());
-    format!("block {} term {}{content}\n  prev {prev}\n  hash {}", block.height, block.term, block.hash)
+    format!("block {} term {}\n  {content}\n  prev {prev}\n  hash {}", block.height, block.term, block.hash)
+}
+
+/// Unlike [`Content`], this omits no command, and names the cluster.
+fn content_lines(FoundBlock { kind, payload, .. }: &FoundBlock) -> Vec<String> {
+    if *kind == GENESIS_KIND
+        && let Some(genesis) = Genesis::from_bytes(payload)
+    {
+        return vec![genesis.to_string()];
+    }
+    let has_commands =
+        *kind == 1 && SkipDecision::from_payload(payload).is_none() && Commands::of(payload).next().is_some();
+    match Content::of(*kind, payload) {
+        Content::Internal(phrase) if !has_commands => vec![phrase],
+        _ => Commands::of(payload).map(block_text::request).collect(),
+    }
 }
 
 /// The content is in `transactions`, `members`, `cluster` or, if it is unknown, `payload`.
@@ -173,17 +188,17 @@ mod tests {
         let text = block(&of(0, Vec::new()));
         assert_eq!(text.lines().next(), Some("block 3 term 2"));
         assert!(text.contains("first block of a new leader") && text.ends_with(&format!("hash {}", "02".repeat(32))));
-        assert!(block(&of(2, vec![1])).contains("members unreadable"));
+        assert!(block(&of(2, vec![1])).contains("1 unreadable bytes of kind 2"));
         let digest = StateDigest { index: LogIndex(2), state: Digest([0x9f; 32]) };
         let about = of(3, digest.to_bytes().to_vec());
         let shown = json(&about);
         let hex = "9f".repeat(32);
-        assert!(block(&about).contains(&format!("(no requests: state digest {hex} after block 2)")));
+        assert!(block(&about).contains("digest of the state after block 2"));
         assert_eq!(
             (&shown["kind"], &shown["after"], &shown["state"]),
             (&json!("state digest"), &json!(2), &json!(hex))
         );
-        assert!(block(&of(9, vec![1])).contains("1 bytes of unknown kind 9"));
+        assert!(block(&of(9, vec![1])).contains("1 unreadable bytes of kind 9"));
         assert!(block(&FoundBlock { prev_hash: None, ..of(0, Vec::new()) }).contains("prev unknown"));
     }
 }

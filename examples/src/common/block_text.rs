@@ -1,11 +1,11 @@
 //! The text form of blocks, requests and keys.
 
+use raft_core::Configuration;
 use raft_core::message::StateDigest;
 use raft_core::replica::{Commands, SkipDecision};
-use raft_core::{Configuration, Digest, Entry, LogIndex};
 use raft_kv::literal::Literal;
 use raft_kv::log::{GENESIS_KIND, Genesis};
-use raft_kv::store::{Key, KvCommand, Pair};
+use raft_kv::store::{Key, KvCommand, Operation, Pair};
 use raft_kv::users::Caller;
 use raft_typed::session::client_id;
 
@@ -13,39 +13,65 @@ mod operations;
 
 pub(crate) use operations::{canonical_text, command_text, date_text, operation_text, permission_text, query_text};
 
-/// A block as text.
-#[must_use]
-pub fn block(entry: &Entry, prev: Option<Digest>, hash: Option<Digest>, commit_index: LogIndex) -> String {
-    let state = if entry.index <= commit_index { "committed" } else { "not committed" };
-    let content = content(entry.payload.kind(), entry.payload.bytes());
-    let [prev, hash] = [prev, hash].map(|digest| digest.map_or_else(|| "none".into(), |digest| digest.to_string()));
-    format!("block {} term {} {state}{content}\n  prev {prev}\n  hash {hash}", entry.index, entry.term)
+/// The content of a block.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Content {
+    /// One line per request of a user.
+    Requests(Vec<String>),
+    /// One short phrase, for a block without such a request.
+    Internal(String),
 }
 
-/// The content of a block of this [kind](raft_core::Payload::kind). A line break precedes each line.
-pub(crate) fn content(kind: u8, payload: &[u8]) -> String {
-    fn shown(decoded: Option<impl ToString>) -> String {
-        decoded.map_or_else(|| "unreadable".into(), |decoded| decoded.to_string())
+impl Content {
+    /// Decodes the payload of a block of this [kind](raft_core::Payload::kind).
+    pub(crate) fn of(kind: u8, payload: &[u8]) -> Self {
+        let phrase = match kind {
+            // A leader begins its term with an empty block (§8).
+            0 => Some("no-op: first block of a new leader".into()),
+            1 => match SkipDecision::from_payload(payload) {
+                Some(SkipDecision::Skip(step)) => Some(format!("an operator skips step {step}")),
+                Some(SkipDecision::ResumeTimers) => Some("an operator resumes the timers".into()),
+                None => return Self::of_commands(payload),
+            },
+            2 => Configuration::from_bytes(payload).map(|members| format!("members {members}")),
+            3 => StateDigest::from_bytes(payload).map(|digest| {
+                let what = if digest.is_dispute() { "the states differ" } else { "digest of the state" };
+                format!("{what} after block {}", digest.index)
+            }),
+            GENESIS_KIND => Genesis::from_bytes(payload).map(|it| format!("genesis: servers {}", it.configuration)),
+            _ => None,
+        };
+        Self::Internal(phrase.unwrap_or_else(|| format!("{} unreadable bytes of kind {kind}", payload.len())))
     }
-    let digest = |record: StateDigest| {
-        let state = if record.is_dispute() { "disputed".into() } else { record.state.to_string() };
-        format!("{state} after block {}", record.index)
-    };
-    match kind {
-        // A leader begins its term with an empty block (§8).
-        0 => "\n  (no requests: first block of a new leader)".into(),
-        1 => match SkipDecision::from_payload(payload) {
-            Some(SkipDecision::Skip(step)) => format!("\n  (no requests: an operator has skipped step {step})"),
-            Some(SkipDecision::ResumeTimers) => "\n  (no requests: an operator has resumed the timers)".into(),
-            None if Commands::of(payload).next().is_none() => {
-                "\n  (no requests: a timer, a new version or a recovery)".into()
+
+    fn of_commands(payload: &[u8]) -> Self {
+        let mut requests = Vec::new();
+        let mut phrases = Vec::new();
+        for command in Commands::of(payload) {
+            match internal_command(command) {
+                Some(phrase) => phrases.push(phrase),
+                None => requests.push(request(command)),
             }
-            None => Commands::of(payload).map(|command| format!("\n  {}", request(command))).collect(),
-        },
-        2 => format!("\n  (no requests: members {})", shown(Configuration::from_bytes(payload))),
-        3 => format!("\n  (no requests: state digest {})", shown(StateDigest::from_bytes(payload).map(digest))),
-        GENESIS_KIND => format!("\n  {}", shown(Genesis::from_bytes(payload))),
-        _ => format!("\n  ({} bytes of unknown kind {kind})", payload.len()),
+        }
+        if !requests.is_empty() {
+            return Self::Requests(requests);
+        }
+        Self::Internal(match phrases.as_slice() {
+            [] => "a timer, a new version or a recovery".into(),
+            [only] => only.clone(),
+            [first, others @ ..] => format!("{first}, and {} more", others.len()),
+        })
+    }
+}
+
+/// Describes a command that a client or a server sends by itself. Returns `None` for the request of a user.
+fn internal_command(command: &[u8]) -> Option<String> {
+    match Caller::decode_command(command).ok()?.1 {
+        KvCommand::OpenSession { client, .. } => Some(format!("client {} opens a session", client_id(client))),
+        KvCommand::Direct { operation } if matches!(*operation, [Operation::LimitHistory { .. }]) => {
+            Some(command_text(&operation))
+        }
+        KvCommand::Direct { .. } | KvCommand::Write { .. } => None,
     }
 }
 
@@ -82,30 +108,31 @@ pub fn literal(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use raft_core::replica::Batch;
-    use raft_core::{Payload, Term};
-    use raft_kv::store::{Operation, Value};
+    use raft_kv::store::Value;
     use raft_typed::session::OperationId;
 
     use super::*;
 
     #[test]
-    fn a_block_shows_its_requests_and_whether_it_is_committed() {
+    fn a_block_is_internal_unless_it_has_a_request_of_a_user() {
         let literal = |text| Literal::parse(text).unwrap();
         let operation = Operation::put(Key::from(&literal("'a'")), Value::from(&literal("[1, None]")));
         let request = OperationId { client: 7, session: 1, number: 2 };
-        let mut batch = Batch::default();
-        batch.push(&KvCommand::Write { request, acknowledged: 1, operation: operation.into() }.encode());
-        batch.push(b"garbage");
-        let direct = KvCommand::Direct { operation: Operation::Delete { key: Key::from(&literal("1")) }.into() };
-        assert_eq!(super::request(&direct.encode()), "(server) del 1");
-        let entry = Entry { index: LogIndex(3), term: Term(2), payload: Payload::Command(batch.into_payload()) };
-        let text = block(&entry, Some(Digest([1; 32])), Some(Digest([2; 32])), LogIndex(2));
-        let lines: Vec<&str> = text.lines().collect();
-        assert_eq!(lines[0], "block 3 term 2 not committed");
-        assert_eq!(lines[1], "  (7, 2) put 'a' [1, None]");
-        assert!(lines[2].starts_with("  (unreadable request: "));
-        assert_eq!(lines[3], format!("  prev {}", "01".repeat(32)));
-        assert_eq!(lines[4], format!("  hash {}", "02".repeat(32)));
-        assert!(block(&entry, None, None, LogIndex(3)).starts_with("block 3 term 2 committed"));
+        let write = KvCommand::Write { request, acknowledged: 1, operation: operation.into() }.encode();
+        let open = KvCommand::OpenSession { client: 7, nonce: 0 }.encode();
+        let direct = |operation: Operation| KvCommand::Direct { operation: operation.into() }.encode();
+        let delete = direct(Operation::Delete { key: Key::from(&literal("1")) });
+        let limit = direct(Operation::LimitHistory { server: 1.into(), limits: None });
+        let content = |commands: &[&[u8]]| {
+            let mut batch = Batch::default();
+            for command in commands {
+                batch.push(command);
+            }
+            Content::of(1, &batch.into_payload())
+        };
+        assert_eq!(content(&[&open, &limit]), Content::Internal("client 7 opens a session, and 1 more".into()));
+        let Content::Requests(lines) = content(&[&open, &write, &delete, b"garbage"]) else { panic!("no requests") };
+        assert_eq!(lines[..2], ["(7, 2) put 'a' [1, None]", "(server) del 1"]);
+        assert!(lines[2].starts_with("(unreadable request: "));
     }
 }

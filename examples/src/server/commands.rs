@@ -4,9 +4,7 @@ use std::error::Error;
 use std::io::{BufRead as _, IsTerminal as _};
 
 use raft_core::status::MemberStatus;
-use raft_core::{Entry, LogIndex, NodeId, Payload};
-use raft_kv::BlockLog;
-use raft_kv::log::FileDisk;
+use raft_core::{NodeId, Payload};
 use raft_net_tcp::{Link, ServerView, port_of};
 use rustix::process::{Signal, getpid, kill_process};
 
@@ -15,6 +13,8 @@ use crate::client::execute::{member_address, status_text};
 use crate::common::block_text::{self, request};
 use crate::common::options::CLIENT_MAX;
 use crate::common::terminal::print_line;
+
+mod blockchain;
 
 /// Every valid command fails while the server repairs its files.
 type Output = Result<String, Box<dyn Error>>;
@@ -71,7 +71,7 @@ async fn run_line(args: &ServerArgs, server: &Server, line: &str) -> Output {
             change_link(args, server, port, command == "failLink").await?
         }
         [command @ ("failLink" | "fixLink"), ..] => format!("usage: {command} <port>"),
-        ["print", "blockchain" | "bc"] => print_blocks(server).await?,
+        ["print", "blockchain" | "bc"] => blockchain::print(server, args.is_in_demo).await?,
         ["print", "kvstore" | "kv"] => {
             let pairs: Vec<_> = server.raft.read_local(|store| store.machine().pairs().collect()).await?;
             lines_or(pairs.iter().map(block_text::pair), "the store is empty")
@@ -128,45 +128,6 @@ fn link_of_port(args: &ServerArgs, members: &[MemberStatus], port: u16) -> Optio
 fn lines_or(lines: impl IntoIterator<Item = impl ToString>, if_empty: &str) -> String {
     let lines: Vec<String> = lines.into_iter().map(|line| line.to_string()).collect();
     if lines.is_empty() { if_empty.into() } else { lines.join("\n") }
-}
-
-/// Prints in parts, so that the server's event loop is blocked only briefly. Returns the last part.
-async fn print_blocks(server: &Server) -> Output {
-    const BLOCKS_PER_PART: u64 = 200;
-    let inbox = server.raft.inbox();
-    let genesis = |server: &mut dyn ServerView| {
-        let genesis = server.storage_mut().downcast_ref::<BlockLog<FileDisk>>()?.genesis();
-        Some(format!("block 0 term 0 committed\n  {genesis}\n  hash {}", genesis.block().hash))
-    };
-    print_line(&inbox.inspect(genesis).await?.unwrap_or_default());
-    let mut next = LogIndex(1);
-    loop {
-        let (text, last) = inbox.inspect(move |server| blocks(server, next, BLOCKS_PER_PART)).await?;
-        let Some(last) = last else { return Ok(text) };
-        print_line(&text);
-        next = last.next();
-    }
-}
-
-/// Returns at most `count` blocks, and the index of the last one. The index is `None` after the end of the log, or if a
-/// block cannot be read; then the text is the error.
-fn blocks(server: &dyn ServerView, first: LogIndex, count: u64) -> (String, Option<LogIndex>) {
-    let status = server.status();
-    if first > status.last_index {
-        return (String::new(), None);
-    }
-    if first < status.first_index {
-        let last = status.first_index.prev();
-        return (format!("blocks {first} to {last} are in the snapshot"), Some(last));
-    }
-    let last = status.last_index.min(LogIndex(first.0.saturating_add(count.saturating_sub(1))));
-    let entries = match server.entries(first, last) {
-        Ok(entries) => entries,
-        Err(error) => return (format!("block {first} cannot be read: {error}"), None),
-    };
-    let hash = |index| server.digest(index);
-    let text = |it: &Entry| block_text::block(it, hash(it.index.prev()), hash(it.index), status.commit_index);
-    (lines_or(entries.iter().map(text), ""), entries.last().map(|entry| entry.index))
 }
 
 /// Requests in blocks that are not yet applied, followed by requests that are not yet in a block.

@@ -158,10 +158,11 @@ fn a_server_prints_its_chain_its_store_and_its_links() {
     cluster.converged();
     for command in ["print blockchain", "print bc"] {
         let chain = cluster.server(leader).chain(command, &put["hash"]);
-        assert!(chain[0].starts_with("block 0 term 0 committed"), "{chain:?}");
-        let block = chain.iter().position(|line| line.contains("(7, 1) put 'a' [1]")).expect("the request is shown");
-        assert!(chain[block - 1].starts_with(&format!("block {} term ", put["height"])), "{chain:?}");
-        assert!(chain[block - 1].ends_with(" committed"));
+        let rows: Vec<Vec<&str>> = chain[1..].iter().map(|line| line.split_whitespace().collect()).collect();
+        assert!(rows.windows(2).all(|pair| pair[1][2] == pair[0][3]), "each prev is the hash before it: {chain:?}");
+        assert_eq!(put["height"], rows.len() - 1, "one line per block: {chain:?}");
+        let requests: Vec<&str> = chain.iter().filter_map(|line| line.split(" * ").nth(1)).collect();
+        assert_eq!(requests, ["(7, 1) put 'a' [1]"]);
     }
     let run = |command: &str| cluster.server(leader).console(command, |_| true).join("\n");
     assert_eq!(["print kvstore", "print kv"].map(run), ["'a': [1]"; 2]);

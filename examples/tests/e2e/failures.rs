@@ -212,7 +212,8 @@ fn one_run(run: u32, crash_interval: Duration) {
     assert!(chains[0] == chains[1] && chains[1] == chains[2], "all hashes are equal at equal height");
     for n in 0..WRITES {
         let write = format!(") put {n} 'value {n}'");
-        let numbers: Vec<&String> = chains[0].iter().filter(|line| line.ends_with(&write)).collect();
+        let requests = chains[0].iter().filter_map(|line| line.split(" * ").nth(1));
+        let numbers: Vec<&str> = requests.filter(|request| request.ends_with(&write)).collect();
         let mut distinct = numbers.clone();
         distinct.dedup();
         assert!(distinct.len() <= 1, "write {n} keeps its number in all attempts: {numbers:?}");

@@ -38,8 +38,7 @@ fn p6_a_transaction_of_scans_does_not_enter_the_log() {
     // The digests of the state enter the log at any time.
     let logged_requests = || {
         let chain = cluster.server(1).chain("print blockchain", &cluster.converged()["head"]);
-        let others = ["block", "  prev", "  hash", "  (no requests"];
-        chain.iter().filter(|line| !others.iter().any(|other| line.starts_with(other))).count()
+        chain.iter().filter(|line| line.contains(" * ")).count()
     };
     let before = logged_requests();
     let mut queued = pipe();

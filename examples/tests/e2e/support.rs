@@ -316,8 +316,8 @@ impl Process {
     pub fn chain(&self, command: &str, hash: &Value) -> Vec<String> {
         // The depth marks the end of the output.
         let mut lines = self.console(format!("{command}\nprint depth"), |line| line.parse::<u64>().is_ok());
-        let last = format!("  hash {}", hash.as_str().unwrap());
-        let end = lines.iter().position(|line| *line == last);
+        let last = &hash.as_str().unwrap()[..8];
+        let end = lines.iter().position(|line| line.split_whitespace().nth(3) == Some(last));
         lines.truncate(end.unwrap_or_else(|| panic!("no block has the hash {hash}: {lines:?}")) + 1);
         lines
     }

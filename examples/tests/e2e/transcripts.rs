@@ -40,9 +40,8 @@ fn matches(shown: &[&str], printed: &[String]) -> bool {
 
 /// Removes hashes, ports, terms, heights and the leader, which differ from run to run.
 fn stable(line: &str) -> String {
-    if line.starts_with("  prev ") || line.starts_with("  hash ") {
-        return line[..6].into();
-    }
+    // A row of `print blockchain` has its content after these columns.
+    let line = if line.starts_with("   ") { &line["block term  prev      hash    ".len()..] } else { line };
     let varies = ["block ", " leads ", " ports "].iter().any(|word| line.contains(word));
     line.replace(|c: char| varies && c.is_ascii_digit(), "")
 }
@@ -62,8 +61,6 @@ fn the_transcript_of_the_servers_and_clients_is_real() {
         let process = if program == "client" { &clients[&id] } else { cluster.server(id) };
         let before = process.output().len();
         process.send(command.replace("8002", &(cluster.base_port + 2).to_string()));
-        // A new leader may have added blocks.
-        let shown = [&shown[..], if command.starts_with("print") { &["..."] } else { &[] }].concat();
         wait_until(&format!("{terminal} to print {shown:?}"), || matches(&shown, &process.output()[before..]));
         if command == "failProcess" {
             assert_eq!(cluster.wait_for_exit(id).signal(), Some(9));
@@ -83,5 +80,4 @@ fn the_transcript_of_the_demo_is_real() {
     let directory = cluster.data_dir().display().to_string();
     let printed: Vec<String> = ran.stdout.lines().map(|line| line.replace(&directory, "./data")).collect();
     assert!(matches(&shown, &printed), "{ran:?}");
-    ran.prints("put 'greeting' 'hello'\n  prev ");
 }

@@ -1,12 +1,12 @@
 //! The newest blocks of a log for the page, newest first.
 
-use raft_core::{Digest, Entry, LogIndex, NodeId, Payload, Term};
+use raft_core::{Digest, Entry, LogIndex, NodeId, Term};
 use raft_kv::log::link;
 use raft_net_tcp::{Client, ServerView};
 use serde_json::{Value, json};
 
 use crate::client::execute::merged;
-use crate::common::block_text;
+use crate::common::block_text::Content;
 use crate::server::Server;
 
 /// The blocks of server `id` up to `last`, with their commands.
@@ -50,10 +50,10 @@ fn header(index: LogIndex, term: Term, previous: Digest, hash: Digest) -> Value 
 }
 
 fn contents(entry: &Entry) -> Value {
-    let content = block_text::content(entry.payload.kind(), entry.payload.bytes());
-    let (commands, note) = if matches!(entry.payload, Payload::Command(_)) { (&*content, "") } else { ("", &*content) };
-    let commands: Vec<&str> = commands.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    json!({ "commands": commands, "note": note.trim() })
+    match Content::of(entry.payload.kind(), entry.payload.bytes()) {
+        Content::Requests(commands) => json!({ "commands": commands }),
+        Content::Internal(note) => json!({ "note": note }),
+    }
 }
 
 /// Number of blocks that the page shows.
