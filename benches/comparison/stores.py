@@ -83,10 +83,10 @@ class OurStore(Store):
     def command(self, id):
         # Builds get the same history, whatever their defaults are.
         history = ["env", "RAFT_HISTORY_MIB=8"] if self.system.options.builds else []
-        return [*history, self.system.program("server"), id, "--base-port", self.base_port, self.port_option, self.port(id)]
+        return [*history, self.system.program("raftkv"), "server", id, "--base-port", self.base_port, self.port_option, self.port(id)]
 
     def client(self, *command):
-        run(self.system.program("client"), 1, "--base-port", self.base_port, "--timeout", 60, *command)
+        run(self.system.program("raftkv"), "client", "--base-port", self.base_port, "--timeout", 60, *command)
 
     def join_seconds(self, route=lambda port: port):
         """An empty server is added as a learner, and removed again. It and the others connect to `route(port)` instead of `port`."""

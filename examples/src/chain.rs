@@ -1,4 +1,4 @@
-//! `chain`: verifies, prints and proves the block chain in the directory of a stopped server.
+//! `raftkv chain`: verifies, prints and proves the block chain in the directory of a stopped server.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -21,8 +21,10 @@ mod prove;
 mod text;
 mod verify;
 
-/// Inspect the block chain in the directory of a stopped server, such as data/server-1. Nothing there is changed. Exit
-/// codes: 0 success, 1 damage or an invalid proof was found, 2 invalid usage or a file that cannot be read
+/// Inspect the block chain in the directory of a stopped server, such as data/server-1
+///
+/// Nothing there is changed. Exit codes: 0 success, 1 damage or an invalid proof was found, 2 invalid usage or a file that cannot
+/// be read
 #[derive(Clone, Debug, clap::Parser)]
 #[command(name = "chain", version)]
 pub struct ChainArgs {
@@ -50,14 +52,17 @@ enum ChainCommand {
         #[arg(short, long, value_name = "FORMAT", default_value = "text")]
         output: ChainOutputFormat,
     },
-    /// Create a proof that a block is in the chain, or with --since that the chain continues an older one. This needs
-    /// every block from 0: use a server that was always started with --archive, or that has taken no snapshot yet
+    /// Prove that a block is in the chain, or that the chain continues an older one
+    ///
+    /// This needs every block from 0: use a server that was always started with --archive, or that has taken no snapshot yet
     Prove(prove::ProveArgs),
     /// Check a proof, without the chain
     Check(prove::CheckArgs),
-    /// Print one line of JSON per block: height, term, kind, hash, prev_hash, its transactions or other content, and committed,
-    /// which is false if the cluster may have replaced the block. If old blocks were deleted, the keys and values of the snapshot replace
-    /// them, one per line: snapshot, key, value
+    /// Print one line of JSON per block
+    ///
+    /// It has height, term, kind, hash, prev_hash, the transactions or other content, and committed, which is false if the cluster may
+    /// have replaced the block. If old blocks were deleted, the keys and values of the snapshot replace them, one per line: snapshot,
+    /// key, value
     Export {
         /// Directory of a stopped server, or a copy of it
         dir: PathBuf,
@@ -154,7 +159,7 @@ fn show(dir: &Path, range: HeightRange, output: ChainOutputFormat) -> Result<(),
         (true, _) => Ok(()),
         (false, true) => Err(ChainError::Invalid("the output does not have all data of this server".into())),
         (false, false) => Err(ChainError::Invalid(format!(
-            "{} is damaged, and blocks may be missing. For details: chain verify",
+            "{} is damaged, and blocks may be missing. For details: raftkv chain verify",
             dir.display()
         ))),
     }

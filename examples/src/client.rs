@@ -1,4 +1,4 @@
-//! `client <id>`: runs one command, a script from a pipe, or a prompt.
+//! `raftkv client`: runs one command, a script from a pipe, or a prompt.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -9,7 +9,7 @@ use raft_net_kv::KvClient;
 use raft_net_tcp::ClientOptions;
 use tokio::runtime::Runtime;
 
-use crate::common::options::{CLIENT_MAX, SharedArgs, TlsArgs, UserArgs};
+use crate::common::options::{SharedArgs, TlsArgs, UserArgs};
 use crate::common::terminal::{CommandInput, print_client_log, print_error, print_line};
 use command::{ClientCommand, UsageError, time};
 use execute::{CommandOutput, CommandSource, Console, Exit, execute_in};
@@ -18,39 +18,41 @@ pub mod bench;
 pub mod command;
 pub mod execute;
 pub mod load_generator;
+pub(crate) mod shell;
 pub mod watchdog;
 
-/// Read and write keys: with a command on the command line, a script on standard input, or a prompt. To measure the
-/// performance of a cluster, see client bench --help.
+/// Read and write keys: with one command, a script on standard input, or a prompt
 #[derive(Clone, Debug, clap::Parser)]
-#[command(name = "client", version, args_override_self = true, after_help = AFTER_HELP)]
+#[command(name = "client", version, args_override_self = true)]
+#[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
+#[command(subcommand_value_name = "TOOL", subcommand_help_heading = "Tools")]
 pub struct ClientArgs {
-    /// Id of this client, 1 to 999. Each start opens a new session
-    #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(CLIENT_MAX)))]
-    id: u16,
     #[command(flatten)]
     shared: SharedArgs,
     #[command(flatten)]
     tls: TlsArgs,
     #[command(flatten)]
     login: UserArgs,
-    /// Print results as Python literals, or as one line of JSON per command
-    #[arg(short, long, value_enum, default_value_t = ClientOutputFormat::Repr)]
+    /// Python literals, or JSON lines
+    #[arg(short, long, value_name = "FORMAT", value_enum, default_value_t = ClientOutputFormat::Repr)]
     output: ClientOutputFormat,
     /// Maximum time per command, such as 10s or 500ms. Without a unit: seconds. The time in which large values are
     /// transferred does not count
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time, hide_short_help = true)]
     timeout: Duration,
     /// Detect a rewritten chain: store the newest verified head of the block chain in FILE, and check with each
     /// connection that the server's chain continues from there. The servers must still have every block
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", hide_short_help = true)]
     head: Option<PathBuf>,
     /// Continue a script after a command that fails
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     keep_going: bool,
-    /// Command to run, for example: put "'key'" "[1, 2]"
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-    command: Vec<String>,
+    /// An optional id from 1 to 999, and the command to run
+    ///
+    /// The id names this client in the blocks and for failLink. The default is the id in its certificate, or a random one. Each start
+    /// opens a new session, so clients with the same id can run at the same time
+    #[arg(trailing_var_arg = true, value_names = ["ID", "COMMAND"], num_args = 1..)]
+    words: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -59,32 +61,22 @@ enum ClientOutputFormat {
     Json,
 }
 
-const AFTER_HELP: &str = "\
-Commands: get <key>, put <key> <value>, del <key>, cas <key> <expected> <new>, scan [prefix] [limit],
-  txn if <conditions> then <commands>, watch [key], history [key], compact <revision>, lease ..., lock <name> -- <command>,
-  verify, prove <key>, status, members, add <id> <host:port> [learner], promote <id>, remove <id>, transfer <id>,
-  stoppable <id>, activate <version>, skip <step>, resume, snapshot, backup <file>, auth ..., user ..., role ...,
-  help, exit
-Their options, such as get <key> --at <revision> and put <key> <value> --ttl <time>: client 1 help
-Keys and values are Python literals. The shell removes one level of quotes: client 1 put \"'key'\" 5
-Exit codes: 0 success, 1 the command failed, 2 invalid usage, 3 no leader could be reached, 4 timed out with an unknown
-  outcome: the command may have been executed. lock exits with the code of its program, or with 4 if it has stopped it";
-
-/// Runs a client. Exits with the code of the first command that failed.
+/// Runs a client. Exits with the code of the first command that failed. `program` is its name in messages.
 #[must_use]
-pub fn main(args: &ClientArgs) -> ExitCode {
-    match run(args) {
+pub fn main(program: &str, args: &ClientArgs) -> ExitCode {
+    match run(program, args) {
         Ok(exit) => exit.into(),
         Err(error) => {
-            print_error(&format!("client {}: {error}", args.id));
+            print_error(&format!("{program}: {error}"));
             Exit::Usage.into()
         }
     }
 }
 
-fn run(args: &ClientArgs) -> Result<Exit, String> {
+fn run(program: &str, args: &ClientArgs) -> Result<Exit, String> {
+    let (id, words) = shell::split_id(&args.words)?;
     let options = ClientOptions { deadline: args.timeout, tls: args.tls.load()?, ..ClientOptions::default() };
-    let client = KvClient::new(args.shared.client(args.id, options)?);
+    let client = KvClient::new(args.shared.client(id, options)?);
     let mut client = if args.head.is_some() { client.verifying_head() } else { client };
     if let Some(head) = args.head.as_deref().map(load_head).transpose()?.flatten() {
         client.trust_head(head);
@@ -96,13 +88,14 @@ fn run(args: &ClientArgs) -> Result<Exit, String> {
         print_output(args, &output);
         return Ok(output.exit);
     }
-    if !args.command.is_empty() {
-        let line = args.command.join(" ");
-        let parsed = ClientCommand::parse_words(&args.command);
+    if !words.is_empty() {
+        let line = words.join(" ");
+        let parsed = shell::parse(program, words);
         let exit = run_line(args, &runtime, &mut client, CommandSource::Arguments, line.as_bytes(), parsed)?;
         return Ok(exit.unwrap_or(Exit::Ok));
     }
-    let mut input = CommandInput::open(&format!("client {}> ", args.id), command::NAMES.to_vec())?;
+    let prompt = id.map_or_else(|| "client> ".into(), |id| format!("client {id}> "));
+    let mut input = CommandInput::open(&prompt, command::NAMES.to_vec())?;
     let mut first_failure = Exit::Ok;
     while let Some(line) = input.next_line()? {
         let parsed = ClientCommand::parse_bytes(&line);

@@ -1,9 +1,8 @@
-//! Code that several programs use.
+//! Code that several subcommands use.
 
 pub mod block_text;
 pub(crate) mod http_server;
 pub mod options;
-pub mod settings;
 pub(crate) mod signals;
 pub mod system;
 pub mod terminal;

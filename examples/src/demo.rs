@@ -1,4 +1,4 @@
-//! `cluster`, the demo: starts all servers, with a prompt to use them and to make them fail.
+//! `raftkv demo`: starts all servers, with a prompt to use them and to make them fail.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -20,8 +20,9 @@ pub mod web;
 
 /// Start a cluster on this machine, with a prompt to use it and to make its servers fail.
 #[derive(Clone, Debug, clap::Parser)]
-#[command(name = "cluster", version, args_override_self = true)]
-pub struct ClusterArgs {
+#[command(name = "demo", version, args_override_self = true)]
+#[command(mut_arg("peers", |arg| arg.hide(true)), mut_arg("moved", |arg| arg.hide(true)))]
+pub struct DemoArgs {
     #[command(flatten)]
     shared: SharedArgs,
     /// Directory for the files and logs of the servers
@@ -30,11 +31,12 @@ pub struct ClusterArgs {
     /// Accept Redis clients: server N listens for them on this port plus N
     #[arg(long, value_name = "PORT")]
     resp_base_port: Option<u16>,
-    /// Accept etcd clients: server 1 listens for them on this port, and the others on the following ones. Needs a build with
-    /// --features etcd
+    /// Accept etcd clients: server 1 on this port, the others after it
+    ///
+    /// Needs a build with --features etcd
     #[arg(long, value_name = "PORT", value_parser = etcd_port)]
     etcd_port: Option<u16>,
-    /// Show the cluster in a browser, at http://127.0.0.1:PORT [default: 9000 if the input is a terminal]
+    /// Port of the live page [default: 9000 if the input is a terminal]
     #[arg(long, value_name = "PORT")]
     http: Option<u16>,
 }
@@ -59,11 +61,9 @@ const ELECTION_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Runs the demo until its input ends. A script continues after a command that fails, because it may show a failure, but the
 /// demo then ends with an error.
-pub fn run(args: &ClusterArgs) -> Result<(), String> {
+pub fn run(args: &DemoArgs) -> Result<(), String> {
     if !args.shared.peers.is_empty() {
-        return Err(
-            "this program starts all servers on this machine: use --servers and --base-port, not --peers".into()
-        );
+        return Err("the demo starts all servers on this machine: use --servers and --base-port, not --peers".into());
     }
     let mut client = KvClient::new(args.shared.client(CLIENT_MAX, ClientOptions::default())?);
     let runtime = crate::runtime()?;

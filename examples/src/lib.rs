@@ -1,7 +1,6 @@
-//! The programs `server`, `client`, `cluster` and `chain`. They parse options and commands, and connect the other
-//! crates.
+//! The program `raftkv`. It parses options and commands, and connects the other crates.
 //!
-//! Each program has a module: [`server`], [`client`], [`demo`] (the program `cluster`) and [`chain`]. They share [`common`].
+//! [`cli`] selects a subcommand. Each has a module: [`demo`], [`server`], [`client`] and [`chain`]. They share [`common`].
 //!
 //! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
 //! explains each id.
@@ -9,6 +8,7 @@
 use tokio::runtime::{Builder, Runtime};
 
 pub mod chain;
+pub mod cli;
 pub mod client;
 pub mod common;
 pub mod demo;

@@ -1,4 +1,4 @@
-//! `server <id>`: runs one server of a cluster. Commands on its standard input show its state and make it fail.
+//! `raftkv server <id>`: runs one server of a cluster. Commands on its standard input show its state and make it fail.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -39,103 +39,124 @@ use logging::LogStyle;
 /// Run one server of a cluster. It reads commands from standard input: type help.
 #[derive(Clone, Debug, clap::Parser)]
 #[command(name = "server", version, args_override_self = true)]
+#[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
+#[command(
+    after_help = "--help adds the options for security, Redis and etcd, monitoring, timing, storage and recovery."
+)]
+#[command(after_long_help = "Each option can also be set in the environment: RAFT_DATA_DIR is --data-dir.")]
 pub struct ServerArgs {
     /// Id of this server, 1 to N. A server that is added later has a higher id and needs --join
     pub(crate) id: u16,
-    /// Read options from this TOML file, for example: data-dir = "/var/lib/raft". The command line and the environment take
-    /// precedence
+    /// Read options from this TOML file
+    ///
+    /// For example: data-dir = "/var/lib/raft". The command line and the environment take precedence
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Print all options and where their values come from, and exit
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     pub(crate) print_config: bool,
+    /// Store the files in DIR/server-ID
+    #[arg(long, value_name = "DIR", default_value = "./data")]
+    pub(crate) data_dir: PathBuf,
     #[command(flatten)]
     pub(crate) shared: SharedArgs,
     /// Listen on this address, for example 0.0.0.0:8001 [default: the address of this server, which must be an IP address]
-    #[arg(long, value_name = "IP:PORT")]
+    #[arg(long, value_name = "IP:PORT", help_heading = "Cluster", hide_short_help = true)]
     pub(crate) listen: Option<SocketAddr>,
     /// The other servers and the clients reach this server at this address [default: the one in --peers]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
+    #[arg(help_heading = "Cluster", hide_short_help = true)]
     pub(crate) advertise: Option<String>,
+    /// Join an existing cluster instead of creating a new one
+    ///
+    /// The server waits until a client adds it (add ID 127.0.0.1:PORT). Needed at the first start of a new server, and of one that has
+    /// lost its files
+    #[arg(long, help_heading = "Cluster")]
+    pub(crate) join: bool,
+    /// This server takes over the leadership once it has been ready for 5 s. Use the same id on all servers [default: none]
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(help_heading = "Cluster", hide_short_help = true)]
+    pub(crate) prefer_leader: Option<u32>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
     /// Allow connections from other machines without TLS, and to the Redis and etcd ports without certificates while users are off.
     /// Everybody who reaches such a port can read and erase all data
-    #[arg(long)]
+    #[arg(long, help_heading = "Security", hide_short_help = true)]
     pub(crate) insecure: bool,
-    /// Join an existing cluster instead of creating a new one: the server waits until a client adds it (add ID
-    /// 127.0.0.1:PORT). Needed at the first start of a new server, and of one that has lost its files
-    #[arg(long)]
-    pub(crate) join: bool,
-    /// Make this server the only member, after a majority of the servers is lost for good, and exit. Writes that it has not
-    /// received are lost. The other servers can only join it with empty directories
-    #[arg(long)]
-    pub(crate) force_new_cluster: bool,
-    /// Create the files of this server from FILE, which `client backup` or `etcdctl snapshot save` has written, and exit. The server
-    /// is then the only member of a new cluster: start it again without this option, and add the others. Only for the lowest id
-    #[arg(long, value_name = "FILE")]
-    pub(crate) restore: Option<PathBuf>,
-    /// For --force-new-cluster and --restore: these servers cannot be reached, and you have made sure that they do not run
-    #[arg(long, value_name = "ID", value_delimiter = ',')]
-    pub(crate) assume_stopped: Vec<u32>,
-    /// Store the files in DIR/server-ID
-    #[arg(long, value_name = "DIR", default_value = "./data")]
-    pub(crate) data_dir: PathBuf,
-    /// The commands failLink and fixLink refer to client N by this port plus N
-    #[arg(long, value_name = "PORT", default_value_t = 7000)]
-    pub(crate) client_base_port: u16,
     /// Accept Redis clients on this port. Their keys and values are bytes: SET k v is the same as put b'k' b'v'
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(help_heading = "Redis and etcd", hide_short_help = true)]
     pub(crate) resp_port: Option<u16>,
     /// Accept etcd clients on this port, with gRPC and JSON. Their keys and values are bytes. Needs a build with --features etcd
     #[arg(long, value_name = "PORT", value_parser = etcd_port)]
+    #[arg(help_heading = "Redis and etcd", hide_short_help = true)]
     pub(crate) etcd_port: Option<u16>,
     #[command(flatten)]
     pub(crate) client_ports: client_ports::ClientPortArgs,
     /// Serve a read-only page of the cluster, /livez, /readyz, /health, /stoppable, /status and /metrics (for Prometheus) on this
     /// address, for example 127.0.0.1:9001
-    #[arg(long, value_name = "IP:PORT")]
+    #[arg(long, value_name = "IP:PORT", help_heading = "Monitoring", hide_short_help = true)]
     pub(crate) http: Option<SocketAddr>,
     /// Style of the log on standard error: only the texts, with time and level, or one JSON object per line
     #[arg(long, value_name = "STYLE", value_enum, default_value_t = LogStyle::Short)]
+    #[arg(help_heading = "Monitoring", hide_short_help = true)]
     pub(crate) log: LogStyle,
-    /// Delay every message by 0 to 500 ms, to make the protocol slow enough to watch. Use the same delay on all servers
-    #[arg(long, value_name = "MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=DELAY_MS_MAX))]
-    pub(crate) delay_ms: u64,
     /// Elect another leader if the present one has sent nothing for this time. Use the same time on all servers. If a
     /// disk is slower, the server waits longer by itself
     #[arg(long, value_name = "MS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(30..=60_000))]
+    #[arg(help_heading = "Timing", hide_short_help = true)]
     pub(crate) election_timeout_ms: u64,
     /// Answer reads without a round of messages, while no other leader can be elected. The clocks of two servers must not
     /// drift apart by more than this time within an election timeout. Use the same time on all servers; OPERATIONS.md says
     /// how to change it [default: off]
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(help_heading = "Timing", hide_short_help = true)]
     pub(crate) lease_drift_ms: Option<u32>,
-    /// This server takes over the leadership once it has been ready for 5 s. Use the same id on all servers [default: none]
-    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) prefer_leader: Option<u32>,
     /// Take a snapshot each time the log has grown by this size, or by that of the last snapshot if it is larger, and
     /// delete the log before the previous snapshot
     #[arg(long, value_name = "MIB", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(help_heading = "Storage", hide_short_help = true)]
     pub(crate) snapshot_mib: u32,
     /// Refuse writes that add data once the keys and values need this much memory. Deletes still work. The lowest quota of the
     /// running servers applies [default: 40 % of the memory of this machine or container]
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(help_heading = "Storage", hide_short_help = true)]
     pub(crate) quota_mib: Option<u32>,
     /// Keep each change in the history for this time, if it has the space. The highest value of all members applies [default: 600
     /// with --etcd-port; otherwise only the size counts]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(help_heading = "Storage", hide_short_help = true)]
     pub(crate) history_seconds: Option<u64>,
     /// Limit the history to this size, within a quarter of the quota. The highest value of all members applies [default: that quarter
     /// with --etcd-port or --history-seconds, otherwise 4]
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(help_heading = "Storage", hide_short_help = true)]
     pub(crate) history_mib: Option<u32>,
     /// Move log files to the subdirectory archive instead of deleting them
-    #[arg(long)]
+    #[arg(long, help_heading = "Storage", hide_short_help = true)]
     pub(crate) archive: bool,
     /// Check the files for damage in the background, reading this many MiB per second, and repair them. 0 disables this
-    #[arg(long, value_name = "MIB", default_value_t = 4)]
+    #[arg(long, value_name = "MIB", default_value_t = 4, help_heading = "Storage", hide_short_help = true)]
     pub(crate) scrub_mib_s: u32,
+    /// Make this server the only member, after a majority of the servers is lost for good, and exit. Writes that it has not
+    /// received are lost. The other servers can only join it with empty directories
+    #[arg(long, help_heading = "Recovery", hide_short_help = true)]
+    pub(crate) force_new_cluster: bool,
+    /// Create the files of this server from FILE, which `raftkv client backup` or `etcdctl snapshot save` has written, and exit. The server
+    /// is then the only member of a new cluster: start it again without this option, and add the others. Only for the lowest id
+    #[arg(long, value_name = "FILE", help_heading = "Recovery", hide_short_help = true)]
+    pub(crate) restore: Option<PathBuf>,
+    /// For --force-new-cluster and --restore: these servers cannot be reached, and you have made sure that they do not run
+    #[arg(long, value_name = "ID", value_delimiter = ',', help_heading = "Recovery", hide_short_help = true)]
+    pub(crate) assume_stopped: Vec<u32>,
+    /// The commands failLink and fixLink refer to client N by this port plus N
+    #[arg(long, value_name = "PORT", default_value_t = 7000, help_heading = "Experiments", hide_short_help = true)]
+    pub(crate) client_base_port: u16,
+    /// Delay each message between servers by this time, at most 500 ms, to make the protocol slow enough to watch. Messages from and to
+    /// clients are not delayed. Use the same delay on all servers
+    #[arg(long, value_name = "MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=DELAY_MS_MAX))]
+    #[arg(help_heading = "Experiments", hide_short_help = true)]
+    pub(crate) delay_ms: u64,
     /// The demo sends the commands on standard input, and reads their output.
     #[arg(skip)]
     pub(crate) is_in_demo: bool,

@@ -16,7 +16,7 @@ class Section:
     runs: int = 3
     peers: Callable = lambda options: []
     # Arguments of `cargo build`. Both packages are always selected, so that the sections share their dependencies.
-    targets: str = "--bin server --bin client --example load"
+    targets: str = "--bin raftkv --example load"
     packages: str = "-p raft-examples -p raft-benches --features raft-examples/etcd"
 
     @property

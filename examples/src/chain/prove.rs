@@ -109,7 +109,7 @@ fn statement(proof: &Proof) -> String {
 fn tree(args: &ProveArgs, inspection: &Inspection) -> Result<Tree, ChainError> {
     if !inspection.is_intact() {
         return Err(ChainError::Invalid(format!(
-            "{} is damaged (for details: chain verify). Use the directory of another server",
+            "{} is damaged (for details: raftkv chain verify). Use the directory of another server",
             args.dir.display()
         )));
     }
@@ -158,7 +158,7 @@ fn no_block(height: LogIndex, last: LogIndex) -> ChainError {
 }
 
 fn damaged(what: &str) -> ChainError {
-    ChainError::Invalid(format!("{what} is damaged. For details: chain verify"))
+    ChainError::Invalid(format!("{what} is damaged. For details: raftkv chain verify"))
 }
 
 fn not_provable(error: ProofError) -> ChainError {

@@ -13,10 +13,12 @@ use crate::client::load_generator::{HEADING, LoadError, LoadGenerator, LoadTarge
 use crate::common::options::{CLIENT_MAX, SharedArgs, TlsArgs, UserArgs};
 use crate::common::terminal::{print_error, print_line};
 
-/// Measure the throughput and latency of a running cluster. Each client sends its next request when the previous one is
-/// answered. The keys that are written are bytes that begin with b'bench-'.
+/// Measure the throughput and latency of a running cluster
+///
+/// Each client sends its next request when the previous one is answered. The keys that are written are bytes that begin with
+/// b'bench-'.
 #[derive(Clone, Debug, clap::Parser)]
-#[command(name = "client bench", version, args_override_self = true)]
+#[command(name = "bench", version, args_override_self = true)]
 pub struct BenchArgs {
     #[command(flatten)]
     shared: SharedArgs,
@@ -24,12 +26,13 @@ pub struct BenchArgs {
     tls: TlsArgs,
     #[command(flatten)]
     login: UserArgs,
-    /// Number of concurrent clients; each number is measured in a round of its own
+    /// Numbers of concurrent clients, one per round
     #[arg(long, value_name = "N,N", value_delimiter = ',', default_value = "1,16,64,256",
           value_parser = clap::value_parser!(u16).range(1..=4096))]
     clients: Vec<u16>,
     /// Number of clients per connection
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    #[arg(hide_short_help = true)]
     share: u16,
     /// Size of a value in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1 << 20))]
@@ -45,9 +48,10 @@ pub struct BenchArgs {
     seconds: u16,
     /// Time before the measurement of each round, in seconds
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(0..=3600))]
+    #[arg(hide_short_help = true)]
     warm_up: u16,
     /// Process ids of servers on this machine, to show their CPU time per request
-    #[arg(long, value_name = "PID,PID", value_delimiter = ',')]
+    #[arg(long, value_name = "PID,PID", value_delimiter = ',', hide_short_help = true)]
     pids: Vec<u32>,
     /// Print one JSON object per round
     #[arg(long)]

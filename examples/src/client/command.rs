@@ -3,7 +3,7 @@
 
 use raft_core::NodeId;
 use raft_core::machine::ApplyStep;
-use raft_kv::literal::Literal;
+use raft_kv::literal::{Literal, LiteralError};
 use raft_kv::store::{Condition, Expiry, KeyRange, Operation, RangeQuery};
 
 mod arguments;
@@ -114,8 +114,19 @@ pub enum ClientCommand {
 
 /// Why a line is invalid, and the correct usage.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct UsageError(pub String);
+pub enum UsageError {
+    /// A key or a value is not a Python literal.
+    #[error("{cause} (usage: {usage})")]
+    Literal {
+        /// The error of the parser.
+        cause: LiteralError,
+        /// The syntax of the command.
+        usage: &'static str,
+    },
+    /// Any other mistake.
+    #[error("{0}")]
+    Syntax(String),
+}
 
 /// The names of all commands, for tab completion.
 pub const NAMES: [&str; 30] = [
@@ -250,14 +261,14 @@ impl ClientCommand {
                 .ok()
                 .filter(|version| *version > 0)
                 .map(Self::Activate)
-                .ok_or_else(|| UsageError("usage: activate <version>, for example: activate 2".into())),
+                .ok_or_else(|| UsageError::Syntax("usage: activate <version>, for example: activate 2".into())),
             "skip" => ApplyStep::parse(rest)
                 .map(Self::Skip)
-                .ok_or_else(|| UsageError("usage: skip <step>, for example: skip 17.0".into())),
+                .ok_or_else(|| UsageError::Syntax("usage: skip <step>, for example: skip 17.0".into())),
             "resume" => without_arguments(rest, Self::Resume),
             "snapshot" => without_arguments(rest, Self::Snapshot),
             "backup" if rest.is_empty() => {
-                Err(UsageError("usage: backup <file>, for example: backup monday.backup".into()))
+                Err(UsageError::Syntax("usage: backup <file>, for example: backup monday.backup".into()))
             }
             "backup" => Ok(Self::Backup(rest.trim().into())),
             "auth" => all_of(rest, users::AUTH_USAGE, users::auth),
@@ -267,7 +278,7 @@ impl ClientCommand {
             "exit" | "quit" => without_arguments(rest, Self::Exit),
             _ => {
                 let word = line.split(' ').next().unwrap_or(line);
-                Err(UsageError(format!("unknown command: {word}; type help for a list of commands")))
+                Err(UsageError::Syntax(format!("unknown command: {word}; type help for a list of commands")))
             }
         };
         command.map(Some)
@@ -275,7 +286,7 @@ impl ClientCommand {
 
     /// Like [`parse`](Self::parse), for a line that may not be UTF-8.
     pub fn parse_bytes(line: &[u8]) -> Result<Option<Self>, UsageError> {
-        let not_utf8 = |_| UsageError(r"this line is not UTF-8. Write such bytes as in b'\xff'".into());
+        let not_utf8 = |_| UsageError::Syntax(r"this line is not UTF-8. Write such bytes as in b'\xff'".into());
         Self::parse(std::str::from_utf8(line).map_err(not_utf8)?)
     }
 
@@ -342,7 +353,8 @@ fn all_of(
 }
 
 fn add(text: &str) -> Result<ClientCommand, UsageError> {
-    let usage = || UsageError("usage: add <id> <host:port> [learner], for example: add 4 127.0.0.1:8004".into());
+    let usage =
+        || UsageError::Syntax("usage: add <id> <host:port> [learner], for example: add 4 127.0.0.1:8004".into());
     let words: Vec<&str> = text.split_whitespace().collect();
     let (id, address, command): (_, _, fn(_, _) -> _) = match words[..] {
         [id, address] => (id, address, ClientCommand::Add),
@@ -356,7 +368,7 @@ fn add(text: &str) -> Result<ClientCommand, UsageError> {
 }
 
 fn one_id(text: &str, name: &str) -> Result<NodeId, UsageError> {
-    server_id(text.trim()).ok_or_else(|| UsageError(format!("usage: {name} <id>, for example: {name} 4")))
+    server_id(text.trim()).ok_or_else(|| UsageError::Syntax(format!("usage: {name} <id>, for example: {name} 4")))
 }
 
 /// Ids of servers begin at 1.
@@ -365,11 +377,10 @@ fn server_id(word: &str) -> Option<NodeId> {
 }
 
 fn without_arguments(rest: &str, command: ClientCommand) -> Result<ClientCommand, UsageError> {
-    let hint = if rest.contains("--") { ". Options of the program go before the command" } else { "" };
     if rest.trim().is_empty() {
         Ok(command)
     } else {
-        Err(UsageError(format!("{} takes no arguments{hint}", command.name())))
+        Err(UsageError::Syntax(format!("{} takes no arguments", command.name())))
     }
 }
 
@@ -423,16 +434,16 @@ mod tests {
         assert_eq!(parse("members"), ClientCommand::Members);
         for arguments in ["4 a:1 voter", "", "4", "4 8004", "0 a:1", "x a:1", "4 a:", "4 a:0", "4 :1"] {
             let wrong = &format!("add {arguments}");
-            assert!(ClientCommand::parse(wrong).unwrap_err().0.starts_with("usage: add <id>"), "{wrong}");
+            assert!(ClientCommand::parse(wrong).unwrap_err().to_string().starts_with("usage: add <id>"), "{wrong}");
         }
         for wrong in ["remove", "remove 0", "remove 1 2", "remove all"] {
-            assert!(ClientCommand::parse(wrong).unwrap_err().0.starts_with("usage: remove <id>"), "{wrong}");
+            assert!(ClientCommand::parse(wrong).unwrap_err().to_string().starts_with("usage: remove <id>"), "{wrong}");
         }
     }
 
     #[test]
     fn an_invalid_line_gives_an_error_with_the_usage() {
-        let error = |line: &str| ClientCommand::parse(line).unwrap_err().0;
+        let error = |line: &str| ClientCommand::parse(line).unwrap_err().to_string();
         assert_eq!(error("put 'a'"), "usage: put <key> <value>");
         assert_eq!(error("put 1 2 3"), "usage: put <key> <value>");
         assert!(error("get abc").ends_with("(usage: get <key>)"), "{}", error("get abc"));
@@ -468,7 +479,7 @@ mod tests {
             ("lock -- -- true", "usage: lock"),
             ("lock job --ttl 1 -- true", "--ttl must be at least 2s"),
         ] {
-            let found = ClientCommand::parse(line).unwrap_err().0;
+            let found = ClientCommand::parse(line).unwrap_err().to_string();
             assert!(found.starts_with(error), "{line}: {found}");
         }
     }

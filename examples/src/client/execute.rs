@@ -213,7 +213,8 @@ impl CommandOutput {
     #[must_use]
     pub fn usage_error(line: &str, error: &UsageError) -> Self {
         let name = line.split_whitespace().next().unwrap_or_default();
-        Self { note: Some(error.0.clone()), ..Self::error(name, &error.0, Exit::Usage) }
+        let text = error.to_string();
+        Self { note: Some(text.clone()), ..Self::error(name, &text, Exit::Usage) }
     }
 
     fn ok(name: &str, text: String, fields: Json) -> Self {

@@ -13,37 +13,42 @@ use raft_net_tcp::{Client, ClientOptions, Tls, port_of};
 /// Options that servers, clients and the demo share.
 #[derive(Clone, Debug, clap::Args)]
 pub struct SharedArgs {
-    /// The initial members of a cluster on several machines: 1=db1.example:8001,2=db2.example:8001. Replaces --servers
-    /// and --base-port. A client needs only one address, and no id: that of any server, or of a load balancer
-    #[arg(long, visible_alias = "endpoints", value_name = "ID=HOST:PORT", value_delimiter = ',', value_parser = peer)]
+    /// Servers on several machines: 1=db1:8001,2=db2:8001
+    ///
+    /// Lists the initial members, and replaces --servers and --base-port. A client needs only one address, and no id: that of any
+    /// server, or of a load balancer. The option is also called --endpoints
+    #[arg(long, alias = "endpoints", value_name = "ID=HOST:PORT", value_delimiter = ',', value_parser = peer)]
+    #[arg(help_heading = "Cluster")]
     pub peers: Vec<(NodeId, String)>,
     /// Number of servers when the cluster was created
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=99))]
+    #[arg(help_heading = "Cluster")]
     pub servers: u16,
-    /// Server N listens on 127.0.0.1, on this port plus N
-    #[arg(long, value_name = "PORT", default_value_t = 8000)]
+    /// Server N listens on 127.0.0.1, port PORT + N
+    #[arg(long, value_name = "PORT", default_value_t = 8000, help_heading = "Cluster")]
     pub base_port: u16,
     /// Address of a server that has moved, instead of the one that the cluster has stored. Give it to all servers and
     /// clients, once per server that has moved
     #[arg(long, value_name = "ID=HOST:PORT", value_delimiter = ',', value_parser = address_of_server)]
+    #[arg(help_heading = "Cluster", hide_short_help = true)]
     pub moved: Vec<(NodeId, String)>,
     /// Name of the cluster. Servers refuse connections from servers and clients of another cluster
-    #[arg(long, value_name = "NAME", default_value = "example")]
+    #[arg(long, value_name = "NAME", default_value = "example", help_heading = "Cluster", hide_short_help = true)]
     pub cluster: String,
 }
 
 /// The certificate of a program.
 #[derive(Clone, Debug, clap::Args)]
 pub struct TlsArgs {
-    /// Encrypt and authenticate all connections with the certificate in FILE. `server certs DIR` creates all files. They are read
-    /// again when they change
-    #[arg(long, value_name = "FILE")]
+    /// Encrypt and authenticate all connections with the certificate in FILE. `raftkv server certs DIR` creates all files.
+    /// They are read again when they change
+    #[arg(long, value_name = "FILE", help_heading = "Security", hide_short_help = true)]
     pub tls: Option<PathBuf>,
     /// The private key of the certificate [default: the file of --tls, with the extension .key]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = "Security", hide_short_help = true)]
     pub tls_key: Option<PathBuf>,
     /// The authority, or several of them [default: ca.pem in the directory of --tls]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = "Security", hide_short_help = true)]
     pub tls_ca: Option<PathBuf>,
 }
 
@@ -52,6 +57,7 @@ pub struct TlsArgs {
 pub(crate) struct UserArgs {
     /// Log in as this user, if users are on. Prefer the environment, because other users of this machine can see arguments
     #[arg(long, value_name = "NAME:PASSWORD", value_parser = name_and_password)]
+    #[arg(help_heading = "Security", hide_short_help = true)]
     user: Option<(String, String)>,
 }
 
@@ -100,9 +106,7 @@ pub(crate) fn host_and_port(text: &str) -> Result<String, String> {
 
 pub(crate) fn etcd_port(text: &str) -> Result<u16, String> {
     if !cfg!(feature = "etcd") {
-        return Err(
-            "this program was built without the etcd port. Build it with: cargo build --release --features etcd".into(),
-        );
+        return Err("this program was built without the etcd port. Add --features etcd to the cargo command".into());
     }
     text.parse().ok().filter(|port| *port > 0).ok_or_else(|| "a port is a number from 1 to 65535".into())
 }
@@ -159,11 +163,11 @@ impl SharedArgs {
         known.ok_or_else(|| format!("no server {id}: the ids are 1 to {}", self.servers))
     }
 
-    /// A client of this cluster with this id. Fails like [`addresses`](Self::addresses).
-    pub fn client(&self, id: u16, options: ClientOptions) -> Result<Client, String> {
+    /// A client of this cluster with this id, or the [default](ClientOptions::id) one. Fails like [`addresses`](Self::addresses).
+    pub fn client(&self, id: impl Into<Option<u16>>, options: ClientOptions) -> Result<Client, String> {
         Ok(Client::new(
             self.addresses()?,
-            ClientOptions { cluster: self.cluster.clone(), id: Some(id.into()), ..options },
+            ClientOptions { cluster: self.cluster.clone(), id: id.into().map(u64::from), ..options },
         ))
     }
 }

@@ -108,10 +108,10 @@ pub fn exit_code(code: ExitCode) -> ExitCode {
     if IS_OUTPUT_INCOMPLETE.load(Ordering::Relaxed) { ExitCode::FAILURE } else { code }
 }
 
-/// Prints the error of a program, if there is one, and returns its [`exit_code`].
+/// Prints the error of a program, if there is one, and returns its exit code.
 #[must_use]
 pub fn finish(program: &str, result: Result<(), String>) -> ExitCode {
-    let Err(error) = result else { return exit_code(ExitCode::SUCCESS) };
+    let Err(error) = result else { return ExitCode::SUCCESS };
     print_error(&format!("{program}: {error}"));
     ExitCode::FAILURE
 }

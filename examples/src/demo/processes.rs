@@ -50,7 +50,7 @@ struct ChildServer {
 }
 
 /// First argument with which the demo runs itself as a server.
-pub const SERVE: &str = "serve";
+pub const SERVE: &str = "--demo-server";
 
 /// Runs this process as a server. `arguments` are those after [`SERVE`]: the process id of the parent, then those of a
 /// server.

@@ -166,7 +166,9 @@ impl WebPage {
 
     async fn execute(&self, line: &str) -> Result<Value, String> {
         let start = Instant::now();
-        let Some(command) = ClientCommand::parse(line).map_err(|error| error.0)? else { return Ok(json!({})) };
+        let Some(command) = ClientCommand::parse(line).map_err(|error| error.to_string())? else {
+            return Ok(json!({}));
+        };
         let options = ClientOptions { deadline: Duration::from_secs(10), ..ClientOptions::default() };
         let idle = lock(&self.idle_clients).pop();
         let mut client = idle.map_or_else(|| self.shared.client(CLIENT_MAX, options).map(KvClient::new), Ok)?;

@@ -14,10 +14,11 @@ use rcgen::{
 use crate::common::options::{CLIENT_MAX, SharedArgs};
 use crate::common::terminal::{print_error, print_line};
 
-/// Create an authority, and certificates for the servers, an operator and the clients. Existing files stay as they are: run this
-/// again to add servers or clients.
+/// Create an authority, and certificates for the servers, an operator and the clients
+///
+/// Existing files stay as they are: run this again to add servers or clients.
 #[derive(Clone, Debug, clap::Parser)]
-#[command(name = "server certs", version, args_override_self = true, after_help = AFTER_HELP)]
+#[command(name = "certs", version, args_override_self = true, after_help = AFTER_HELP)]
 pub struct CertsArgs {
     /// The directory for the files. It is created if it does not exist
     dir: PathBuf,
@@ -29,8 +30,8 @@ pub struct CertsArgs {
 }
 
 const AFTER_HELP: &str = "\
-Copy to each machine only ca.pem, and the certificate and key of its server. Keep ca.key secret: who has it can create more
-certificates. The certificates do not expire.";
+Copy to each machine only ca.pem, and the certificate and key of its server. Keep ca.key secret:
+it can create more certificates. The certificates do not expire.";
 
 /// Creates the files.
 pub fn run(args: &CertsArgs) -> Result<(), String> {

@@ -296,7 +296,7 @@ fn options_come_from_the_command_line_the_environment_and_a_file() {
 #[test]
 fn the_unit_for_systemd_runs_a_server_without_a_terminal() {
     let unit = include_str!("../../../docs/raft@.service");
-    let command = unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/local/bin/server ")).unwrap();
+    let command = unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/local/bin/raftkv server ")).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let settings = dir.path().join("server.toml");
     std::fs::write(&settings, format!("servers = 1\nbase-port = {}\n", free_ports(1))).unwrap();

@@ -1,4 +1,4 @@
-//! `cluster`: the demo.
+//! `raftkv demo`.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use crate::support::{Cluster, Process, program, run_program, wait_until};
 
 pub fn demo_command(cluster: &Cluster) -> Command {
-    let mut command = program("cluster");
+    let mut command = program("demo");
     command.arg("--data-dir").arg(cluster.data_dir()).arg(format!("--base-port={}", cluster.base_port));
     command
 }
@@ -81,7 +81,7 @@ fn the_demo_names_the_data_directory_if_it_has_files_of_another_cluster() {
 #[test]
 #[cfg(not(feature = "etcd"))]
 fn a_build_without_the_etcd_port_says_how_to_get_it() {
-    for command in [&mut program("cluster"), program("server").arg("1")] {
-        run_program(command.arg("--etcd-port=2379"), "").code(2).logs("cargo build --release --features etcd");
+    for command in [&mut program("demo"), program("server").arg("1")] {
+        run_program(command.arg("--etcd-port=2379"), "").code(2).logs("Add --features etcd");
     }
 }

@@ -136,10 +136,10 @@ fn a_cluster_on_three_machines_survives_partitions() {
 fn the_container_file_runs_a_server_with_a_read_only_root() {
     let file = include_str!("../../../docs/Containerfile");
     let (name, _) = file.lines().find_map(|line| line.strip_prefix("ENV ")?.split_once("=/data")).unwrap();
-    assert!(file.ends_with("ENTRYPOINT [\"/usr/local/bin/server\"]\n"));
-    let script = "mount -t tmpfs data /mnt && mount -o remount,bind,ro / && exec \"$0\" 1 --servers=1";
+    assert!(file.ends_with("ENTRYPOINT [\"/usr/local/bin/raftkv\", \"server\"]\n"));
+    let script = "mount -t tmpfs data /mnt && mount -o remount,bind,ro / && exec \"$0\" server 1 --servers=1";
     let mut command = Command::new("unshare");
-    command.args(["--mount", "sh", "-c", script, env!("CARGO_BIN_EXE_server")]);
+    command.args(["--mount", "sh", "-c", script, env!("CARGO_BIN_EXE_raftkv")]);
     command.env(name, "/mnt").env("RAFT_BASE_PORT", free_ports(1).to_string());
     let mut server = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut log = BufReader::new(server.stderr.take().unwrap()).lines().map_while(Result::ok);

@@ -13,6 +13,7 @@ mod certificates;
 mod chain;
 mod chaos;
 mod client_ports;
+mod command_line;
 mod commands;
 mod conditions;
 mod damage;

@@ -123,12 +123,12 @@ fn with_disks(mib: u32, small_mib: u32) -> Cluster {
     let programs = cluster.dir.path().to_owned();
     let data = cluster.data_dir();
     std::fs::create_dir(&data).unwrap();
-    let size = format!("$(($2 == 3 ? {small_mib} : {mib}))m");
+    let size = format!("$(($3 == 3 ? {small_mib} : {mib}))m");
     let mount = format!("mount -t tmpfs -o size={size} data {} && exec \"$@\"", data.display());
-    let script = format!("#!/bin/sh\nexec unshare -rm sh -c '{mount}' sh {} \"$@\"", env!("CARGO_BIN_EXE_server"));
-    std::fs::write(programs.join("server"), script).unwrap();
-    std::fs::set_permissions(programs.join("server"), std::fs::Permissions::from_mode(0o700)).unwrap();
-    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_client"), programs.join("client")).unwrap();
+    let run = format!("{} \"$@\"", env!("CARGO_BIN_EXE_raftkv"));
+    let script = format!("#!/bin/sh\n[ $1 = server ] || exec {run}\nexec unshare -rm sh -c '{mount}' sh {run}");
+    std::fs::write(programs.join("raftkv"), script).unwrap();
+    std::fs::set_permissions(programs.join("raftkv"), std::fs::Permissions::from_mode(0o700)).unwrap();
     cluster.programs = programs;
     cluster
 }

@@ -42,7 +42,7 @@ pub struct Cluster {
     pub peers: Vec<String>,
     /// The words of a command that runs the server with this id, for example in a namespace.
     pub server_prefix: fn(u16) -> Vec<String>,
-    /// The directory of `server` and `client`.
+    /// The directory of `raftkv`.
     pub programs: PathBuf,
 }
 
@@ -106,10 +106,10 @@ impl Cluster {
         }
     }
 
-    fn command(&self, prefix: Vec<String>, program: &str, id: u16) -> Command {
-        let mut words = prefix.into_iter().map(PathBuf::from).chain([self.programs.join(program)]);
+    fn command(&self, prefix: Vec<String>, subcommand: &str, id: u16) -> Command {
+        let mut words = prefix.into_iter().map(PathBuf::from).chain([self.programs.join("raftkv")]);
         let mut command = Command::new(words.next().unwrap());
-        command.args(words);
+        command.args(words).arg(subcommand);
         command.arg(id.to_string()).arg(format!("--servers={}", self.initial_members));
         command.arg(format!("--base-port={}", self.base_port)).args(&self.peers);
         command
@@ -396,12 +396,15 @@ impl ProgramOutput {
 
 /// The variable `PROGRAMS` names another folder, by its absolute path. A test can then use release programs without a build of its own.
 pub fn built_programs() -> PathBuf {
-    let own = || Path::new(env!("CARGO_BIN_EXE_server")).parent().unwrap().into();
+    let own = || Path::new(env!("CARGO_BIN_EXE_raftkv")).parent().unwrap().into();
     std::env::var_os("PROGRAMS").map_or_else(own, PathBuf::from)
 }
 
-pub fn program(name: &str) -> Command {
-    Command::new(built_programs().join(name))
+/// `raftkv` with a subcommand.
+pub fn program(subcommand: &str) -> Command {
+    let mut command = Command::new(built_programs().join("raftkv"));
+    command.arg(subcommand);
+    command
 }
 
 /// Runs a tool of the system, which must succeed. Spaces separate the arguments.

@@ -42,11 +42,11 @@ fn a_watch_has_no_gaps_and_no_repeats_while_servers_are_killed_and_paused() {
 #[ignore = "needs script, from util-linux"]
 fn ctrl_c_ends_a_watch_and_a_lock_but_not_the_demo_or_its_servers() {
     let cluster = Cluster::new(1);
-    let program = env!("CARGO_BIN_EXE_cluster");
+    let program = env!("CARGO_BIN_EXE_raftkv");
     let port = cluster.base_port;
     let dir = cluster.data_dir();
     let line =
-        format!("exec {program} --servers=1 --base-port={port} --http={} --data-dir={}", port + 2, dir.display());
+        format!("exec {program} demo --servers=1 --base-port={port} --http={} --data-dir={}", port + 2, dir.display());
     let mut demo = Process::start(Command::new("script").args(["-qec", &line, "/dev/null"]));
     let type_until = |input: &str, text: &str| {
         demo.send(input);

@@ -59,7 +59,8 @@ impl<'a> Arguments<'a> {
         if !self.has_argument() {
             return Err(self.error());
         }
-        let (literal, after) = Literal::parse_prefix(self.rest).map_err(|error| self.error_with(error))?;
+        let (literal, after) =
+            Literal::parse_prefix(self.rest).map_err(|cause| UsageError::Literal { cause, usage: self.usage })?;
         self.rest = after.trim_start();
         Ok(literal)
     }
@@ -102,19 +103,19 @@ impl<'a> Arguments<'a> {
     pub(super) fn end(&mut self) -> Result<(), UsageError> {
         if self.has_option() {
             let option = self.word();
-            return Err(UsageError(format!(
-                "{option} is not possible here; type help. Options of the program go before the command"
+            return Err(UsageError::Syntax(format!(
+                "{option} is not possible here; the command `help all` lists the options"
             )));
         }
         if self.rest.is_empty() { Ok(()) } else { Err(self.error()) }
     }
 
     pub(super) fn error(&self) -> UsageError {
-        UsageError(format!("usage: {}", self.usage))
+        UsageError::Syntax(format!("usage: {}", self.usage))
     }
 
     pub(super) fn error_with(&self, problem: impl std::fmt::Display) -> UsageError {
-        UsageError(format!("{problem} (usage: {})", self.usage))
+        UsageError::Syntax(format!("{problem} (usage: {})", self.usage))
     }
 }
 

@@ -46,7 +46,7 @@ pub(super) fn cas(arguments: &mut Arguments<'_>) -> Parsed {
 /// Reads `--prefix` or `--end <key>`, which extend `key` to a range.
 pub(super) fn range_from(key: &Literal, arguments: &mut Arguments<'_>) -> Result<Option<KeyRange>, UsageError> {
     if arguments.eat("--prefix") {
-        let not_text = || UsageError("a prefix must be a string or bytes, such as 'jobs/'".into());
+        let not_text = || UsageError::Syntax("a prefix must be a string or bytes, such as 'jobs/'".into());
         return prefix_range(key).map(Some).ok_or_else(not_text);
     }
     let end = arguments.option("--end", Arguments::literal)?;

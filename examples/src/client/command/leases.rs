@@ -61,7 +61,7 @@ pub(super) fn lock(mut arguments: Arguments<'_>) -> Result<LockCommand, UsageErr
     };
     let ttl = arguments.option("--ttl", Arguments::time)?.unwrap_or(LOCK_TTL_DEFAULT);
     if ttl < LOCK_TTL_MIN {
-        return Err(UsageError(format!(
+        return Err(UsageError::Syntax(format!(
             "--ttl must be at least {LOCK_TTL_MIN:?}, so that the lock survives a failover"
         )));
     }

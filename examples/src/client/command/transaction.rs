@@ -73,7 +73,7 @@ fn condition(arguments: &mut Arguments<'_>) -> Result<Condition, UsageError> {
         Some("created") => Field::CreateRevision(arguments.number()?),
         Some("modified") => Field::ModRevision(arguments.number()?),
         _ if matches!(comparison, Comparison::Less | Comparison::Greater) => {
-            return Err(UsageError("values and leases have no order: compare them with == or !=".into()));
+            return Err(UsageError::Syntax("values and leases have no order: compare them with == or !=".into()));
         }
         Some(_) => Field::Lease(arguments.lease()?),
         None => Field::Value((&arguments.literal()?).into()),

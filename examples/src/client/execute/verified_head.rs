@@ -49,7 +49,7 @@ pub(super) async fn prove(client: &mut KvClient, key: &Literal) -> CommandResult
     let text = serde_json::to_string_pretty(&proof).unwrap_or_default();
     let fields = json!({"height": height.0, "head": head.id().to_string(), "proof": proof});
     let note = format!(
-        "prove: block {height} wrote this key. To check the proof: chain check FILE --head {}. It does not prove that no \
+        "prove: block {height} wrote this key. To check the proof: raftkv chain check FILE --head {}. It does not prove that no \
          later block wrote the key",
         head.id()
     );

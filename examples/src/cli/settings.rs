@@ -8,59 +8,60 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _, Parser};
+use clap::{Arg, ArgMatches, Command, CommandFactory as _};
 use toml::{Table, Value};
 
-use crate::common::terminal::{exit_code, print_line};
+use super::innermost;
+use crate::common::terminal::print_line;
 use crate::server::ServerArgs;
 
-/// Parses the options of a server. Exits if they are invalid, or after `--help` and `--print-config`.
-#[must_use]
-pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> ServerArgs {
-    let arguments: Vec<OsString> = arguments.into_iter().collect();
-    let mut command = ServerArgs::command()
-        .mut_args(|arg| with_variable(arg).hide_env(true))
-        .after_help("Each option can also be set in the environment: RAFT_DATA_DIR is --data-dir");
-    // The first pass only finds the file.
-    let found = command.clone().ignore_errors(true).get_matches_from(&arguments);
-    let file = found.get_one::<PathBuf>("config");
-    if let Some(file) = file {
-        command = match with_file(command.clone(), file) {
-            Ok(command) => command,
-            Err(error) => command.error(ErrorKind::InvalidValue, format!("{}: {error}", file.display())).exit(),
-        };
-    }
-    let matches = command.clone().get_matches_from(arguments);
-    if matches.get_flag("print_config") {
-        print_line(&describe(&command, &matches).join("\n"));
-        std::process::exit(i32::from(exit_code(ExitCode::SUCCESS) != ExitCode::SUCCESS));
-    }
-    let mut args = ServerArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    if names_local_cluster(&matches) {
-        args.shared.peers.clear();
-    }
-    args
+/// Lets all options come from the environment.
+pub(super) fn with_server_variables(server: Command) -> Command {
+    server.mut_args(with_variable)
 }
 
-/// Parses the options of a client. Those that describe the cluster may come from the environment.
-#[must_use]
-pub fn parse_client<A: Parser>(arguments: impl IntoIterator<Item = OsString>) -> A {
-    let arguments: Vec<OsString> = arguments.into_iter().collect();
-    let command = A::command().mut_args(|arg| match arg.get_id().as_str() {
-        "peers" | "servers" | "base_port" | "moved" | "cluster" | "tls" | "tls_key" | "tls_ca" => with_variable(arg),
-        "user" => with_variable(arg).hide_env_values(true),
+/// Lets the options for the cluster and for security come from the environment.
+pub(super) fn with_client_variables(client: Command) -> Command {
+    client.mut_args(|arg| match arg.get_id().as_str() {
+        "peers" | "servers" | "base_port" | "moved" | "cluster" | "tls" | "tls_key" | "tls_ca" | "user" => {
+            with_variable(arg)
+        }
         _ => arg,
-    });
-    let mut matches = command.clone().get_matches_from(&arguments);
-    if names_local_cluster(&matches) {
-        matches = command.mut_arg("peers", |arg| arg.env(None)).get_matches_from(arguments);
+    })
+}
+
+/// Prepares the commands for these arguments: reads the file that they name, and drops the peers that they replace.
+pub(super) fn resolve(mut root: Command, arguments: &[OsString]) -> Result<Command, clap::Error> {
+    // The id of a server may still be missing, because it is in the file.
+    let Ok(found) = root.clone().ignore_errors(true).try_get_matches_from(arguments) else { return Ok(root) };
+    let (path, found) = innermost(&found);
+    if let Some(server) = root.find_subcommand_mut("server")
+        && path == "server"
+        && let Some(file) = found.get_one::<PathBuf>("config")
+    {
+        let invalid = |error| clap::Error::raw(ErrorKind::InvalidValue, format!("{}: {error}\n", file.display()));
+        *server = with_file(server.clone(), file).map_err(invalid)?;
     }
-    A::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+    if matches!(path.as_str(), "server" | "client" | "client bench")
+        && names_local_cluster(found)
+        && let Some(command) = path.split(' ').try_fold(&mut root, Command::find_subcommand_mut)
+    {
+        *command = command.clone().mut_arg("peers", |peers| peers.env(None).default_value(None));
+    }
+    Ok(root)
+}
+
+/// Prints the options of a server, for `--print-config`.
+pub(super) fn print(root: &Command, matches: &ArgMatches) -> ExitCode {
+    if let Some(server) = root.find_subcommand("server") {
+        print_line(&describe(server, matches).join("\n"));
+    }
+    ExitCode::SUCCESS
 }
 
 fn with_variable(arg: Arg) -> Arg {
     let variable = format!("RAFT_{}", arg.get_id().as_str().to_uppercase());
-    arg.env(variable)
+    arg.env(variable).hide_env(true)
 }
 
 /// `--servers` and `--base-port` on the command line replace the peers from another source.
@@ -78,7 +79,7 @@ fn with_file(mut command: Command, file: &Path) -> Result<Command, String> {
     for (name, value) in settings {
         let id = name.replace('-', "_");
         if !command.get_arguments().any(|arg| arg.get_id() == id.as_str()) {
-            return Err(format!("there is no option {name}: see server --help"));
+            return Err(format!("there is no option {name}: --help lists them"));
         }
         let values = match value {
             Value::Array(values) => values.iter().map(text).collect(),

@@ -1,0 +1,143 @@
+//! The command line of `raftkv`. The programs `server` and `client` parse the same tree of commands, from their subcommand on.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use clap::error::{ContextKind, ErrorKind};
+use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches};
+use clap_complete::Shell;
+
+use crate::chain::{self, ChainArgs};
+use crate::client::bench::{self, BenchArgs};
+use crate::client::{self, ClientArgs, command, shell, watchdog};
+use crate::common::terminal::{exit_code, finish, print_line};
+use crate::demo::{self, DemoArgs, processes};
+use crate::server::certs::{self, CertsArgs};
+use crate::server::{self, ServerArgs};
+
+mod settings;
+
+/// An executable of this crate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Program {
+    /// `raftkv`, with all subcommands.
+    Raftkv,
+    /// `server`, the same as `raftkv server`.
+    Server,
+    /// `client`, the same as `raftkv client`.
+    Client,
+}
+
+/// Print the script that completes commands and options in a shell
+#[derive(clap::Parser)]
+#[command(
+    name = "completions",
+    after_help = "For example, add this line to ~/.bashrc: source <(raftkv completions bash)"
+)]
+struct CompletionsArgs {
+    /// Your shell
+    shell: Shell,
+}
+
+impl Program {
+    /// Runs the command in the arguments of this process.
+    #[must_use]
+    pub fn run(self) -> ExitCode {
+        // These child processes are not subcommands, because the completion scripts would offer them even if they were hidden.
+        let code = match std::env::args_os().nth(1) {
+            Some(first) if first == watchdog::ARGUMENT => watchdog::main(),
+            Some(first) if first == processes::SERVE => processes::serve(std::env::args().skip(2)),
+            _ => self.run_subcommand().unwrap_or_else(|error| error.exit()),
+        };
+        exit_code(code)
+    }
+
+    fn run_subcommand(self) -> Result<ExitCode, clap::Error> {
+        let mut arguments: Vec<OsString> = vec![self.name().into()];
+        arguments.extend(std::env::args_os().skip(1));
+        let mut root = self.command();
+        shell::move_options_forward(&root, &mut arguments);
+        root = settings::resolve(root, &arguments)?;
+        let matches = root.clone().try_get_matches_from(arguments).map_err(name_missing_subcommand)?;
+        let (path, matches) = innermost(&matches);
+        let typed = self.typed(&path);
+        Ok(match path.as_str() {
+            "demo" => finish(&typed, demo::run(&parsed(matches)?)),
+            "server" if matches.get_flag("print_config") => settings::print(&root, matches),
+            "server" => server::main(&parsed(matches)?),
+            "server certs" => finish(&typed, certs::run(&parsed(matches)?)),
+            "client" => client::main(&typed, &parsed(matches)?),
+            "client bench" => bench::main(&parsed(matches)?),
+            "chain" => chain::main(&parsed(matches)?),
+            "completions" => print_completions(root, &parsed(matches)?),
+            _ => return Err(clap::Error::new(ErrorKind::MissingSubcommand)),
+        })
+    }
+
+    fn command(self) -> Command {
+        let server = settings::with_server_variables(ServerArgs::command()).subcommand(CertsArgs::command());
+        let bench = settings::with_client_variables(BenchArgs::command());
+        let client = settings::with_client_variables(ClientArgs::command()).subcommand(bench);
+        let client = shell::with_examples(client, &self.typed("client"));
+        Command::new("raftkv")
+            .about("A key-value store that Raft replicates")
+            .after_help("To begin, run: raftkv demo")
+            .version(env!("CARGO_PKG_VERSION"))
+            .subcommand_required(true)
+            .arg_required_else_help(true)
+            // The name of the program selects the subcommand, and usage lines begin with it.
+            .multicall(self != Self::Raftkv)
+            .subcommands([DemoArgs::command(), server, client, ChainArgs::command(), CompletionsArgs::command()])
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Raftkv => "raftkv",
+            Self::Server => "server",
+            Self::Client => "client",
+        }
+    }
+
+    /// The words with which a user of this program runs a subcommand.
+    fn typed(self, subcommand: &str) -> String {
+        if self == Self::Raftkv { format!("raftkv {subcommand}") } else { subcommand.into() }
+    }
+}
+
+/// The selected subcommand, such as `server certs`, and its arguments. [`ChainArgs`] includes its own subcommands.
+fn innermost(root: &ArgMatches) -> (String, &ArgMatches) {
+    let Some((name, matches)) = root.subcommand() else { return (String::new(), root) };
+    match matches.subcommand() {
+        Some((inner, matches)) if name != "chain" => (format!("{name} {inner}"), matches),
+        _ => (name.into(), matches),
+    }
+}
+
+fn parsed<A: FromArgMatches>(matches: &ArgMatches) -> Result<A, clap::Error> {
+    A::from_arg_matches(matches)
+}
+
+/// Explains `raftkv get 1` and `raftkv --servers 5`.
+fn name_missing_subcommand(error: clap::Error) -> clap::Error {
+    let context = |kind| error.get(kind).map(ToString::to_string);
+    if !context(ContextKind::Usage).is_some_and(|usage| usage.ends_with("raftkv <COMMAND>")) {
+        return error;
+    }
+    let message = match (context(ContextKind::InvalidSubcommand), context(ContextKind::InvalidArg)) {
+        (Some(name), _) if command::NAMES.contains(&name.as_str()) => {
+            format!("{name} is a command of the client: write raftkv client {name}\n")
+        }
+        (_, Some(option)) => format!("the command comes first: write demo, server, client or chain before {option}\n"),
+        _ => return error,
+    };
+    clap::Error::raw(error.kind(), message)
+}
+
+fn print_completions(root: Command, args: &CompletionsArgs) -> ExitCode {
+    let with_names = |client: Command| client.mut_arg("words", |words| words.value_parser(command::NAMES));
+    // `generate` panics if it cannot write, so it gets a buffer.
+    let mut script = Vec::new();
+    clap_complete::generate(args.shell, &mut root.mut_subcommand("client", with_names), "raftkv", &mut script);
+    print_line(String::from_utf8_lossy(&script).trim_end());
+    ExitCode::SUCCESS
+}

@@ -1,0 +1,136 @@
+//! A command of the client that is given as arguments in a shell.
+
+use std::ffi::OsString;
+
+use clap::{Arg, Command};
+use raft_kv::literal::Literal;
+
+use super::command::{ClientCommand, NAMES, UsageError};
+use crate::common::options::CLIENT_MAX;
+
+/// Adds examples and exit codes to the help. `program` is `client` or `raftkv client`.
+pub(crate) fn with_examples(client: Command, program: &str) -> Command {
+    let examples = format!(
+        "Keys and values are Python literals. Keep their quotes: {program} \"put 'key' [1, 2]\"\n\
+         `{program} help` lists the commands, such as get, put, del, scan, watch and status."
+    );
+    client.after_long_help(format!("{examples}\n\n{DETAILS}")).after_help(examples)
+}
+
+/// Moves the options of the client before its id and its command, so that `client 1 status -o json` works.
+///
+/// A command has options of its own and negative numbers, so clap collects all arguments from the first word on unparsed.
+pub(crate) fn move_options_forward(root: &Command, arguments: &mut Vec<OsString>) {
+    let mut root = root.clone().ignore_errors(true);
+    let Ok(matches) = root.try_get_matches_from_mut(&*arguments) else { return };
+    let Some(client) = root.find_subcommand("client") else { return };
+    let Some(words) = matches.subcommand_matches("client").and_then(|client| client.get_raw("words")) else { return };
+    let start = arguments.len().saturating_sub(words.len());
+    if arguments.iter().take(start).any(|argument| argument == "--") {
+        return;
+    }
+    let mut words = arguments.split_off(start).into_iter();
+    let mut kept = vec![OsString::from("--")];
+    let mut is_in_command = false;
+    while let Some(word) = words.next() {
+        let text = word.to_string_lossy().into_owned();
+        if text == "--" {
+            // In a command, it introduces the program of `lock`.
+            if is_in_command {
+                kept.push(word);
+            }
+            break;
+        } else if let Some(values) = client.get_arguments().find_map(|option| following_values(option, &text)) {
+            arguments.push(word);
+            arguments.extend(words.by_ref().take(values));
+        } else if text.starts_with('-') && !is_in_command {
+            // clap reports the unknown option, and suggests a similar one.
+            arguments.push(word);
+        } else {
+            is_in_command |= !is_id(&text);
+            kept.push(word);
+        }
+    }
+    arguments.extend(kept.into_iter().chain(words));
+}
+
+/// Separates the id of the client, if there is one, from the command.
+pub(super) fn split_id(words: &[String]) -> Result<(Option<u16>, &[String]), String> {
+    match words {
+        [first, command @ ..] if is_id(first) => match first.parse() {
+            Ok(id @ 1..=CLIENT_MAX) => Ok((Some(id), command)),
+            _ => {
+                Err(format!("{first} is not a client id: give 1 to {CLIENT_MAX}, or none. For an address, use --peers"))
+            }
+        },
+        _ => Ok((None, words)),
+    }
+}
+
+/// Parses a command. An error begins with the cause that is likely in a shell.
+pub(super) fn parse(program: &str, words: &[String]) -> Result<Option<ClientCommand>, UsageError> {
+    ClientCommand::parse_words(words).map_err(|error| explain(program, words, &error).map_or(error, UsageError::Syntax))
+}
+
+fn explain(program: &str, words: &[String], error: &UsageError) -> Option<String> {
+    const CAUSE: &str = "strings need quotes, which the shell removes";
+    let line = words.join(" ");
+    let name = line.split_whitespace().next()?;
+    let is_in_literal = matches!(error, UsageError::Literal { .. });
+    let quoted = quote_strings(words);
+    if name == "bench" {
+        Some(format!("bench comes first, without an id: write {program} bench, and then the options"))
+    } else if !is_in_literal && !NAMES.contains(&name) {
+        Some(format!("unknown command: {name}; `{program} help` lists the commands"))
+    } else if ClientCommand::parse(&quoted).is_ok() && !quoted.contains(SHELL_SYNTAX) {
+        Some(format!("{CAUSE}: write the command in double quotes, as \"{quoted}\""))
+    } else if is_in_literal && !line.contains(['\'', '"']) {
+        Some(format!(
+            "{CAUSE}: write the command in double quotes, as in \"put 'a' 1\". It arrived as: {line}\n{error}"
+        ))
+    } else {
+        None
+    }
+}
+
+/// Joins the words, with quotes around each plain text between the name of the command and its options.
+fn quote_strings(words: &[String]) -> String {
+    let mut words = words.to_vec();
+    for word in words.iter_mut().skip(1).take_while(|word| !word.starts_with("--")) {
+        let is_plain = !word.contains(['\'', '"', '[', ']', '(', ')', '{', '}']);
+        if is_plain && Literal::parse(word).is_err() {
+            *word = format!("'{word}'");
+        }
+    }
+    words.join(" ")
+}
+
+/// The number of further arguments that belong to `word`; `None` if it is not this option.
+fn following_values(option: &Arg, word: &str) -> Option<usize> {
+    let takes_value = option.get_action().takes_values();
+    let has_value = if let Some(long) = word.strip_prefix("--") {
+        let name = long.split('=').next()?;
+        if option.get_long()? != name && !option.get_all_aliases()?.contains(&name) {
+            return None;
+        }
+        long.contains('=')
+    } else {
+        !word.strip_prefix('-')?.strip_prefix(option.get_short()?)?.is_empty()
+    };
+    // A password such as -hidden is not the flag -h.
+    if has_value && !takes_value { None } else { Some(usize::from(takes_value && !has_value)) }
+}
+
+/// No command begins with a digit.
+fn is_id(word: &str) -> bool {
+    word.starts_with(|c: char| c.is_ascii_digit())
+}
+
+/// A shell interprets these even in double quotes.
+const SHELL_SYNTAX: [char; 5] = ['"', '$', '`', '\\', '!'];
+
+const DETAILS: &str = "\
+The options for the cluster and for security can also be set in the environment: RAFT_PEERS is --peers.
+
+Exit codes: 0 success, 1 the command failed, 2 invalid usage, 3 no leader could be reached, 4 timed out with an unknown
+  outcome: the command may have been executed. lock exits with the code of its program, or with 4 if it has stopped it";
