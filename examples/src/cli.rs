@@ -58,7 +58,7 @@ impl Program {
         let mut root = self.command();
         shell::move_options_forward(&root, &mut arguments);
         root = settings::resolve(root, &arguments)?;
-        let matches = root.clone().try_get_matches_from(arguments).map_err(name_missing_subcommand)?;
+        let matches = root.clone().try_get_matches_from(arguments).map_err(explain)?;
         let (path, matches) = innermost(&matches);
         let typed = self.typed(&path);
         Ok(match path.as_str() {
@@ -117,17 +117,25 @@ fn parsed<A: FromArgMatches>(matches: &ArgMatches) -> Result<A, clap::Error> {
     A::from_arg_matches(matches)
 }
 
-/// Explains `raftkv get 1` and `raftkv --servers 5`.
-fn name_missing_subcommand(error: clap::Error) -> clap::Error {
+/// Explains `raftkv get 1`, `raftkv --servers 5`, `server 1 certs` and `server 1 5`.
+fn explain(error: clap::Error) -> clap::Error {
     let context = |kind| error.get(kind).map(ToString::to_string);
-    if !context(ContextKind::Usage).is_some_and(|usage| usage.ends_with("raftkv <COMMAND>")) {
-        return error;
-    }
-    let message = match (context(ContextKind::InvalidSubcommand), context(ContextKind::InvalidArg)) {
-        (Some(name), _) if command::NAMES.contains(&name.as_str()) => {
+    let is_first_argument = context(ContextKind::Usage).is_some_and(|usage| usage.ends_with("raftkv <COMMAND>"));
+    // clap takes any word after the id of a server for a subcommand.
+    let is_surplus = error.kind() == ErrorKind::ArgumentConflict;
+    let message = match (context(ContextKind::InvalidSubcommand).as_deref(), context(ContextKind::InvalidArg)) {
+        (Some(name), _) if command::NAMES.contains(&name) && is_first_argument => {
             format!("{name} is a command of the client: write raftkv client {name}\n")
         }
-        (_, Some(option)) => format!("the command comes first: write demo, server, client or chain before {option}\n"),
+        (Some("certs"), _) if is_surplus => {
+            "certs comes first, without an id: write certs DIR, and then the options\n".into()
+        }
+        (Some(word), _) if is_surplus => {
+            format!("unexpected argument {word}: a server takes one id, and options such as --servers 5\n")
+        }
+        (_, Some(option)) if is_first_argument => {
+            format!("the command comes first: write demo, server, client or chain before {option}\n")
+        }
         _ => return error,
     };
     clap::Error::raw(error.kind(), message)

@@ -33,7 +33,7 @@ pub struct ClientArgs {
     tls: TlsArgs,
     #[command(flatten)]
     login: UserArgs,
-    /// Python literals, or JSON lines
+    /// Python literals or JSON
     #[arg(short, long, value_name = "FORMAT", value_enum, default_value_t = ClientOutputFormat::Repr)]
     output: ClientOutputFormat,
     /// Maximum time per command, such as 10s or 500ms. Without a unit: seconds. The time in which large values are

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::{Arg, Command};
-use raft_kv::literal::Literal;
+use raft_kv::literal::{Literal, LiteralErrorKind};
 
 use super::command::{ClientCommand, NAMES, UsageError};
 use crate::common::options::CLIENT_MAX;
@@ -77,17 +77,28 @@ fn explain(program: &str, words: &[String], error: &UsageError) -> Option<String
     let line = words.join(" ");
     let name = line.split_whitespace().next()?;
     let is_in_literal = matches!(error, UsageError::Literal { .. });
+    let has_bare_name =
+        matches!(error, UsageError::Literal { cause, .. } if matches!(cause.kind, LiteralErrorKind::Name { .. }));
     let quoted = quote_strings(words);
     if name == "bench" {
         Some(format!("bench comes first, without an id: write {program} bench, and then the options"))
+    } else if matches!(name, "print" | "failProcess" | "failLink" | "fixLink") {
+        Some(format!("{name} is a command of a server: type it in the terminal of a server, or in the demo"))
+    } else if words.iter().any(|word| word == "--json") {
+        Some("there is no option --json: write -o json".into())
     } else if !is_in_literal && !NAMES.contains(&name) {
         Some(format!("unknown command: {name}; `{program} help` lists the commands"))
+    } else if words.iter().any(|word| matches!(word.as_str(), "true" | "false" | "null")) {
+        // These are rarely strings, and the error already names the Python spelling.
+        None
     } else if ClientCommand::parse(&quoted).is_ok() && !quoted.contains(SHELL_SYNTAX) {
         Some(format!("{CAUSE}: write the command in double quotes, as \"{quoted}\""))
-    } else if is_in_literal && !line.contains(['\'', '"']) {
+    } else if has_bare_name && !line.contains(['\'', '"']) {
         Some(format!(
             "{CAUSE}: write the command in double quotes, as in \"put 'a' 1\". It arrived as: {line}\n{error}"
         ))
+    } else if words.iter().any(|word| word.contains(" --") || word.contains(" -o")) {
+        Some(format!("{error}. The options of `{program}` itself go outside of the quotes"))
     } else {
         None
     }

@@ -114,7 +114,7 @@ async fn changes_of_the_members_and_the_leader_have_the_errors_of_etcd() {
     };
     let url = change("/etcdserverpb.Cluster/MemberList", 0).await.unwrap().members[1].peer_urls[0].clone();
     assert_eq!(add(&url).await, "FailedPrecondition: etcdserver: Peer URLs already exists");
-    assert!(add("http://new:2380").await.contains("`client 1 add ID HOST:PORT`"));
+    assert!(add("http://new:2380").await.contains("`raftkv client add ID HOST:PORT`"));
 
     // The only voter stays the leader, however slow the machine is.
     cluster.servers.client(9, &["--timeout=60s", "add", "2", url.trim_start_matches("http://"), "learner"]).ok();

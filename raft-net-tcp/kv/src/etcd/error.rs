@@ -116,7 +116,7 @@ pub(super) fn unimplemented(what: &str) -> Status {
 /// In etcd, the cluster chooses the id of a new member. Our servers get it at their start.
 pub(super) fn needs_our_client() -> Status {
     unimplemented(
-        "this call: to add a member or change its address, run `client 1 add ID HOST:PORT`. A new server needs --join",
+        "this call: to add a member or change its address, run `raftkv client add ID HOST:PORT`. A new server needs --join",
     )
 }
 

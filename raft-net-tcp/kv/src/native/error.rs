@@ -92,7 +92,7 @@ pub enum VerifyError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the chain was rewritten: at block {} the head was {}, and server {server} has {} at block {}. Do not trust this \
-     cluster; keep your head and the servers' directories, and check each directory with chain verify",
+     cluster; keep your head and the servers' directories, and check each directory with raftkv chain verify",
     .trusted.height, .trusted.id(), .found.id(), .found.height
 )]
 pub struct RewrittenChain {

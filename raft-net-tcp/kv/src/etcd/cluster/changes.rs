@@ -64,7 +64,7 @@ impl Handler {
             return Ok(());
         }
         Err(Status::permission_denied(
-            "while users are off, only an operator may change the members: run `client 1 --tls operator.pem remove ID`, or `promote ID`",
+            "while users are off, only an operator may change the members: run `raftkv client --tls operator.pem remove ID`, or `promote ID`",
         ))
     }
 
