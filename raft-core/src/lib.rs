@@ -34,7 +34,13 @@
 //!                 events.insert(0, Event::Persisted(id)); // once it is durable
 //!             }
 //!             Action::Apply { first, last } => {
-//!                 applied.extend(node.entries(first, last)?.iter().map(|entry| entry.payload.clone()));
+//!                 let mut next = first;
+//!                 while next <= last { // one call may return only the first few entries
+//!                     for entry in node.entries(next, last)?.iter() {
+//!                         applied.push(entry.payload.clone());
+//!                         next = entry.index.next();
+//!                     }
+//!                 }
 //!                 events.push(Event::Applied(last));
 //!             }
 //!             Action::Restore(_) => unreachable!("only a follower receives a snapshot"),
@@ -49,6 +55,8 @@
 //! assert_eq!(applied.len(), 2, "the leader's no-op and the proposal");
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
+//!
+//! `examples/three_nodes.rs` continues with three nodes, ticks and lost messages.
 //!
 //! # The rules of Figure 2
 //!
