@@ -197,10 +197,10 @@ lock <name> -- <command>    wait for a lock, run a program, and release the lock
                             token in $RAFT_LOCK_TOKEN, and is stopped before the lock can be lost
   --ttl <time>              before the --: the lock of a failed client is free after this time (default: 10s)
 verify                      check that the cluster still has the chain that this client has seen
-prove <key>                 print a proof of the block (log entry) that last wrote a key; `chain check` verifies it
+prove <key>                 print a proof of the block (log entry) that last wrote a key; `raftkv chain check` verifies it
 status                      show the role, term and log of each server
 members                     list the members of the cluster
-add <id> <host:port>        add a server to the cluster; start it first with `server <id> --join`
+add <id> <host:port>        add a server to the cluster; start it first with `raftkv server <id> --join`
                             with the word learner at the end, it receives all data but does not vote
 promote <id>                make a learner a voter
 remove <id>                 remove a server from the cluster; it stops by itself
@@ -210,7 +210,7 @@ activate <version>          finish an upgrade of all servers; status shows the v
 skip <step>                 continue without a command that has panicked; status shows the step
 resume                      let timers fire again after skip has suspended them
 snapshot                    take a snapshot on every server, which shortens the logs
-backup <file>               save all data in a new file; `server <id> --restore <file>` reads it
+backup <file>               save all data in a new file; `raftkv server <id> --restore <file>` reads it
 user add <name> [password]  create a user; without a password, it needs a certificate with this name
 user password <name> <password>, user grant|revoke <name> <role>, user show|delete <name>, user list
 role add|show|delete <role>, role list
