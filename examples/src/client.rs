@@ -11,7 +11,7 @@ use tokio::runtime::Runtime;
 
 use crate::common::options::{SharedArgs, TlsArgs, UserArgs};
 use crate::common::terminal::{CommandInput, print_client_log, print_error, print_line};
-use command::{ClientCommand, UsageError, time};
+use command::{ClientCommand, HelpPage, UsageError, time};
 use execute::{CommandOutput, CommandSource, Console, Exit, execute_in};
 
 pub mod bench;
@@ -60,6 +60,13 @@ enum ClientOutputFormat {
     Repr,
     Json,
 }
+
+const FAULT_HELP: &str = "
+Type these four in the terminal of a server:
+failProcess                 kill that server
+failLink <port>             cut its link to another server: failLink 8002
+fixLink <port>              restore that link
+print blockchain            show its blocks";
 
 /// Runs a client. Exits with the code of the first command that failed. `program` is its name in messages.
 #[must_use]
@@ -124,8 +131,12 @@ fn run_line(
     let output = match parsed {
         Ok(None) => return Ok(Some(Exit::Ok)),
         Ok(Some(ClientCommand::Exit)) => return Ok(None),
-        Ok(Some(ClientCommand::Help)) if args.output == ClientOutputFormat::Repr => {
-            return Ok(print_line(command::HELP).then_some(Exit::Ok));
+        Ok(Some(ClientCommand::Help(page))) if args.output == ClientOutputFormat::Repr => {
+            let text = match page {
+                HelpPage::Short => command::short_help(FAULT_HELP),
+                HelpPage::All => format!("{}\n{FAULT_HELP}", command::HELP),
+            };
+            return Ok(print_line(&text).then_some(Exit::Ok));
         }
         Ok(Some(command)) => runtime.block_on(execute_in(console, client, &command)),
         Err(error) => CommandOutput::usage_error(&String::from_utf8_lossy(line), &error),

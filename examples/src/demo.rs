@@ -8,9 +8,10 @@ use raft_core::status::RoleName;
 use raft_net_kv::KvClient;
 use raft_net_tcp::ClientOptions;
 
-use crate::client::command::{self, ClientCommand};
+use crate::client::command::{self, ClientCommand, HelpPage};
 use crate::client::execute::{CommandOutput, Console, Exit, execute_in, status_text, unreachable};
 use crate::common::options::{CLIENT_MAX, SharedArgs, etcd_port};
+use crate::common::signals::interruptible;
 use crate::common::terminal::{CommandInput, print_error, print_line};
 use processes::ServerProcesses;
 use web::SharedProcesses;
@@ -40,6 +41,15 @@ pub struct DemoArgs {
     #[arg(long, value_name = "PORT")]
     http: Option<u16>,
 }
+
+const FAULT_HELP: &str = "\
+failProcess <id>            kill a server: failProcess 1
+failLink <id> <id>          cut the link between two servers: failLink 1 2
+fixLink <id> <id>           restore that link
+start <id>                  start a server again
+pause <id>, resume <id>     suspend a server, and let it continue
+print blockchain [id]       show the blocks of a server, by default the leader
+print kvstore [id]          show its keys and values";
 
 const HELP: &str = "
 Make servers fail, and look inside them:
@@ -124,10 +134,15 @@ async fn run_line(
             change_process(name, arguments, shared, &mut processes.lock())
         }
         [name @ ("failLink" | "cut" | "fixLink" | "restore"), ref arguments @ ..] => {
-            change_link(name, arguments, shared, &mut processes.lock())
+            let changed = interruptible(change_link(name, arguments, shared, processes)).await;
+            changed.unwrap_or_else(|| Err(format!("{name}: interrupted. The link changes once its servers respond")))
         }
-        ["print", ref arguments @ ..] => print(arguments, shared, client, processes).await,
-        ["servers"] => Ok(server_list(client, processes).await),
+        ["print", ref arguments @ ..] => {
+            let printed = interruptible(print(arguments, shared, client, processes)).await;
+            printed.unwrap_or_else(|| Err("print: interrupted".into()))
+        }
+        ["servers"] => interruptible(server_list(client, processes)).await.ok_or_else(|| "servers: interrupted".into()),
+        ["servers", ..] => Err("servers takes no arguments".into()),
         _ => return run_client_command(line, console, client).await,
     };
     match result {
@@ -156,18 +171,18 @@ fn change_process(
     Ok(format!("server {id} is {done}"))
 }
 
-fn change_link(
+async fn change_link(
     name: &str,
     arguments: &[&str],
     shared: &SharedArgs,
-    processes: &mut ServerProcesses,
+    processes: &SharedProcesses,
 ) -> Result<String, String> {
     let [a, b] = arguments else { return Err(format!("usage: {name} <id> <id>, for example: {name} 1 2")) };
     let a = server_id(a, shared)?;
     let b = server_id(b, shared)?;
     let done = match name {
-        "failLink" | "cut" => processes.cut(a, b).map(|()| "cut"),
-        _ => processes.restore(a, b).map(|()| "restored"),
+        "failLink" | "cut" => in_background(processes, move |it| it.cut(a, b)).await.map(|()| "cut"),
+        _ => in_background(processes, move |it| it.restore(a, b)).await.map(|()| "restored"),
     }?;
     Ok(format!("the link between servers {a} and {b} is {done}"))
 }
@@ -184,12 +199,23 @@ async fn print(
         [what] => {
             let statuses = client.cluster().statuses().await.into_iter().flat_map(|(_, status)| status);
             let newest = statuses.max_by_key(|status| (status.role == RoleName::Leader, status.commit_index));
-            (what, shared.server_id(newest.ok_or("no server responds")?.id)?)
+            (what, shared.server_id(newest.ok_or("no server responds. Start or resume one, for example: start 1")?.id)?)
         }
-        _ => return Err("usage: print blockchain [id]; type help for more".into()),
+        _ => return Err("usage: print blockchain [id]; type help all for more".into()),
     };
-    let output = processes.lock().console(id, &format!("print {what}"))?;
+    let command = format!("print {what}");
+    let output = in_background(processes, move |it| it.console(id, &command)).await?;
     if output.starts_with("usage: ") { Err(output) } else { Ok(format!("server {id}:\n{output}")) }
+}
+
+/// Waits for the console of a server on another thread, so that Ctrl-C can end the wait. `work` must not start a server,
+/// which would end with that thread.
+async fn in_background<T: Send + 'static>(
+    processes: &SharedProcesses,
+    work: impl FnOnce(&mut ServerProcesses) -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let processes = processes.clone();
+    tokio::task::spawn_blocking(move || work(&mut processes.lock())).await.map_err(|error| error.to_string())?
 }
 
 /// `word` is an id, or a port as in the console of a server.
@@ -203,7 +229,10 @@ async fn run_client_command(line: &str, console: Console, client: &mut KvClient)
     let output = match ClientCommand::parse(line) {
         Ok(None) => return Some(Exit::Ok),
         Ok(Some(ClientCommand::Exit)) => return None,
-        Ok(Some(ClientCommand::Help)) => {
+        Ok(Some(ClientCommand::Help(HelpPage::Short))) => {
+            return print_line(&command::short_help(FAULT_HELP)).then_some(Exit::Ok);
+        }
+        Ok(Some(ClientCommand::Help(HelpPage::All))) => {
             return print_line(&format!("{}\n{HELP}", command::HELP)).then_some(Exit::Ok);
         }
         Ok(Some(command)) => execute_in(console, client, &command).await,

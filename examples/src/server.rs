@@ -10,8 +10,8 @@ use raft_core::NodeId;
 use raft_core::config::SharedSettings;
 use raft_core::error::{Mismatch, StartError};
 use raft_kv::KvMachine;
-use raft_kv::log::OpenError;
 use raft_kv::log::inspect::Inspection;
+use raft_kv::log::{Genesis, OpenError};
 use raft_net_kv::FrontEnds;
 use raft_net_tcp::{
     ClientOptions, Options, PortSecurity, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, TcpOptions, Tls, port_of,
@@ -315,14 +315,31 @@ fn explain(args: &ServerArgs, error: &ServerError) -> String {
         ServerError::Storage(cause) if matches!(cause.downcast_ref(), Some(StartError::NoMember { .. })) => {
             no_member(args)
         }
-        ServerError::Storage(cause) if matches!(cause.downcast_ref(), Some(OpenError::OtherGenesis { .. })) => {
-            format!(
-                "{error} (give --servers, --peers and --cluster as at the first start; another --data-dir begins an empty cluster)"
-            )
+        ServerError::Storage(cause)
+            if let Some(OpenError::OtherGenesis { found, expected, .. }) = cause.downcast_ref() =>
+        {
+            other_cluster(args, found, expected)
         }
         ServerError::ZeroId if args.shared.peers.is_empty() => no_member(args),
         _ => error.to_string(),
     }
+}
+
+/// Names the option that differs from the first start.
+fn other_cluster(args: &ServerArgs, found: &Genesis, expected: &Genesis) -> String {
+    let members = found.configuration.members();
+    let count = members.len();
+    let is_numbered = args.shared.peers.is_empty() && members.iter().zip(1..).all(|(id, number)| id.0 == number);
+    let advice = if found.cluster != expected.cluster {
+        "a cluster with another name: use the --cluster of its first start".into()
+    } else if is_numbered {
+        format!("a cluster of {count}: use --servers {count}")
+    } else {
+        format!("a cluster that began with servers {}: list only these in --peers", found.configuration)
+    };
+    let has_more_members = expected.configuration.members().len() > count;
+    let growth = if has_more_members && !args.is_in_demo { ". To add a member, start it with --join" } else { "" };
+    format!("{} has the files of {advice}, or another --data-dir for an empty cluster{growth}", args.data_dir.display())
 }
 
 fn explain_tcp(error: &TcpError) -> String {

@@ -7,6 +7,7 @@ use raft_kv::literal::{Literal, LiteralError};
 use raft_kv::store::{Condition, Expiry, KeyRange, Operation, RangeQuery};
 
 mod arguments;
+mod help;
 mod keys;
 mod leases;
 mod transaction;
@@ -14,6 +15,8 @@ mod users;
 
 use arguments::Arguments;
 pub(crate) use arguments::time;
+pub use help::HelpPage;
+pub(crate) use help::{short_help, unknown_command};
 pub use leases::{LeaseCommand, LockCommand};
 pub use users::UserCommand;
 
@@ -106,8 +109,8 @@ pub enum ClientCommand {
     Backup(String),
     /// `auth ...`, `user ...` or `role ...`, with that name
     Users(&'static str, UserCommand),
-    /// `help`
-    Help,
+    /// `help [all]`
+    Help(HelpPage),
     /// `exit`
     Exit,
 }
@@ -162,7 +165,7 @@ pub const NAMES: [&str; 30] = [
     "exit",
 ];
 
-/// Output of `help`.
+/// Output of `help all`.
 pub const HELP: &str = "\
 get <key>                   print the value of a key
   --at <revision>           as it was at this revision; each change of the store has the next revision
@@ -220,7 +223,7 @@ role grant <role> read|write|readwrite <keys>, role revoke <role> <keys>
 auth enable|disable|status  check the permissions of all requests; this needs a user root with the role root
 auth login <name> <password>
                             send the next commands as this user, like the option --user
-help                        show this help
+help [all]                  show the first commands to learn, or all
 exit                        leave this prompt
 Keys and values are Python literals: 1  'text'  [1, (2, 3), None]  {'a': 1.5}";
 
@@ -274,11 +277,11 @@ impl ClientCommand {
             "auth" => all_of(rest, users::AUTH_USAGE, users::auth),
             "user" => all_of(rest, users::USER_USAGE, users::user),
             "role" => all_of(rest, users::ROLE_USAGE, users::role),
-            "help" => without_arguments(rest, Self::Help),
+            "help" => help::help(rest),
             "exit" | "quit" => without_arguments(rest, Self::Exit),
             _ => {
                 let word = line.split(' ').next().unwrap_or(line);
-                Err(UsageError::Syntax(format!("unknown command: {word}; type help for a list of commands")))
+                Err(unknown_command(word))
             }
         };
         command.map(Some)
@@ -333,7 +336,7 @@ impl ClientCommand {
             Self::Snapshot => "snapshot",
             Self::Backup(_) => "backup",
             Self::Users(name, _) => name,
-            Self::Help => "help",
+            Self::Help(_) => "help",
             Self::Exit => "exit",
         }
     }

@@ -11,7 +11,9 @@ use raft_net_tcp::{BackupError, ClientError, ClientResponse, HandshakeRefusal, S
 use serde_json::{Value as Json, json};
 
 use crate::client::command::{ClientCommand, UsageError};
+use crate::common::signals::interruptible;
 
+mod failure;
 mod keys;
 mod leases;
 mod lock;
@@ -118,24 +120,27 @@ impl From<&KvError> for Exit {
 pub const MISSING: &str = "KEY_DOES_NOT_EXIST";
 
 /// Executes `command`. The caller handles `Help` and `Exit`.
+///
+/// At a prompt, Ctrl-C abandons the command. The client remains usable: it skips late responses by their numbers, and
+/// its next write has a higher number in the session, after which the servers no longer apply the abandoned one.
 pub async fn execute_in(console: Console, client: &mut KvClient, command: &ClientCommand) -> CommandOutput {
-    let result = match command {
-        ClientCommand::Watch { key, keys, from, limit } => {
-            revisions::watch(client, (key.as_ref(), keys), *from, *limit, console).await
-        }
-        ClientCommand::Lock(command) => lock::run(client, command, console.source).await,
-        _ => try_execute(client, command).await,
-    };
-    result.unwrap_or_else(|error| failure(command, &error))
+    let running = Box::pin(async {
+        let result = match command {
+            ClientCommand::Watch { key, keys, from, limit } => {
+                revisions::watch(client, (key.as_ref(), keys), *from, *limit, console).await
+            }
+            ClientCommand::Lock(command) => lock::run(client, command, console.source).await,
+            _ => try_execute(client, command).await,
+        };
+        failure::explained(client, command, result).await
+    });
+    interruptible(running).await.unwrap_or_else(|| failure::interrupted(command))
 }
 
 /// The same without `Watch` and `Lock`, which need a console.
 pub(crate) async fn execute(client: &mut KvClient, command: &ClientCommand) -> CommandOutput {
-    try_execute(client, command).await.unwrap_or_else(|error| failure(command, &error))
-}
-
-fn failure(command: &ClientCommand, error: &KvError) -> CommandOutput {
-    CommandOutput::error(command.name(), &error.to_string(), error.into())
+    let result = try_execute(client, command).await;
+    failure::explained(client, command, result).await
 }
 
 async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandResult {
@@ -202,7 +207,7 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandR
         }
         ClientCommand::Snapshot => snapshot(client).await?,
         ClientCommand::Backup(path) => backup(client, path).await?,
-        ClientCommand::Watch { .. } | ClientCommand::Lock(_) | ClientCommand::Help | ClientCommand::Exit => {
+        ClientCommand::Watch { .. } | ClientCommand::Lock(_) | ClientCommand::Help(_) | ClientCommand::Exit => {
             CommandOutput::ok(name, String::new(), json!({}))
         }
     })

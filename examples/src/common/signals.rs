@@ -1,29 +1,23 @@
 //! Catches SIGINT and SIGTERM while one command runs.
 //!
-//! Tokio never removes a signal handler. So a thread receives these signals from the first use on, and ends the process if no command
-//! catches them.
+//! Tokio never removes a signal handler. So a thread receives these signals from the first use on, and passes each to the
+//! newest [`Signals`]. If there is none, the signal ends the process, except for Ctrl-C in a program with a prompt.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// Receives the signals until it is dropped.
+/// Receives the signals until it is dropped, except while a newer one exists.
 pub(crate) struct Signals(UnboundedReceiver<Signal>);
-
-/// `None` until the thread runs.
-static SENDER: Mutex<Option<UnboundedSender<Signal>>> = Mutex::new(None);
 
 impl Signals {
     pub(crate) fn catch() -> Self {
         let (sender, receiver) = unbounded_channel();
-        if SENDER.lock().unwrap_or_else(PoisonError::into_inner).replace(sender).is_none() {
-            let (started, start) = std::sync::mpsc::channel::<()>();
-            // If the thread fails, the signals end the process, as they do by default.
-            std::thread::spawn(|| crate::runtime().map(|runtime| runtime.block_on(forward(|| drop(started)))));
-            let _ = start.recv();
-        }
+        senders().push(sender);
+        start_thread();
         Self(receiver)
     }
 
@@ -35,6 +29,37 @@ impl Signals {
     }
 }
 
+/// From now on, Ctrl-C ends only an [`interruptible`] command, and never the process.
+pub(crate) fn enter_prompt() {
+    HAS_PROMPT.store(true, Ordering::Relaxed);
+    start_thread();
+}
+
+/// Runs a command. At a prompt, Ctrl-C drops it, and the result is `None`. If calls are nested, only the innermost ends.
+pub(crate) async fn interruptible<T>(command: impl Future<Output = T>) -> Option<T> {
+    if !HAS_PROMPT.load(Ordering::Relaxed) {
+        return Some(command.await);
+    }
+    let mut signals = Signals::catch();
+    let (output, signal) = tokio::select! {
+        biased;
+        output = command => (Some(output), signals.0.try_recv().ok()),
+        signal = signals.next() => (None, Some(signal)),
+    };
+    match signal {
+        // Ends the line on which the terminal has printed ^C.
+        Some(Signal::INT) => super::terminal::print_error(""),
+        Some(signal) => exit(signal),
+        None => {}
+    }
+    output
+}
+
+/// Whether a signal has arrived since the last call.
+pub(crate) fn take_interruption() -> bool {
+    WAS_INTERRUPTED.swap(false, Ordering::Relaxed)
+}
+
 /// The exit code that a shell reports for a process which this signal has ended.
 pub(crate) fn exit_code(signal: i32) -> u8 {
     u8::try_from(signal.saturating_add(128)).unwrap_or(u8::MAX)
@@ -42,6 +67,24 @@ pub(crate) fn exit_code(signal: i32) -> u8 {
 
 pub(crate) fn exit(signal: Signal) -> ! {
     std::process::exit(exit_code(signal.as_raw()).into())
+}
+
+/// The senders of all existing [`Signals`], oldest first.
+fn senders() -> MutexGuard<'static, Vec<UnboundedSender<Signal>>> {
+    static SENDERS: Mutex<Vec<UnboundedSender<Signal>>> = Mutex::new(Vec::new());
+    let mut senders = SENDERS.lock().unwrap_or_else(PoisonError::into_inner);
+    senders.retain(|sender| !sender.is_closed());
+    senders
+}
+
+fn start_thread() {
+    static START: Once = Once::new();
+    START.call_once(|| {
+        let (started, start) = std::sync::mpsc::channel::<()>();
+        // If the thread fails, the signals end the process, as they do by default.
+        std::thread::spawn(|| crate::runtime().map(|runtime| runtime.block_on(forward(|| drop(started)))));
+        let _ = start.recv();
+    });
 }
 
 async fn forward(on_start: impl FnOnce()) -> std::io::Result<()> {
@@ -53,9 +96,15 @@ async fn forward(on_start: impl FnOnce()) -> std::io::Result<()> {
             _ = interrupt.recv() => Signal::INT,
             _ = terminate.recv() => Signal::TERM,
         };
-        let sender = SENDER.lock().unwrap_or_else(PoisonError::into_inner);
-        if sender.as_ref().is_none_or(|sender| sender.send(signal).is_err()) {
+        WAS_INTERRUPTED.store(true, Ordering::Relaxed);
+        let is_caught = senders().last().is_some_and(|sender| sender.send(signal).is_ok());
+        let is_ignored = signal == Signal::INT && HAS_PROMPT.load(Ordering::Relaxed);
+        if !is_caught && !is_ignored {
             exit(signal);
         }
     }
 }
+
+static HAS_PROMPT: AtomicBool = AtomicBool::new(false);
+
+static WAS_INTERRUPTED: AtomicBool = AtomicBool::new(false);

@@ -14,6 +14,7 @@ use rustyline::history::DefaultHistory;
 use rustyline::validate::Validator;
 use rustyline::{Context, Editor, Helper};
 
+use super::signals;
 use crate::client::execute::CommandSource;
 
 /// Standard input as a source of commands.
@@ -41,6 +42,7 @@ impl CommandInput {
         if !stdin.is_terminal() {
             return Ok(Self::Script(stdin.lock().split(b'\n')));
         }
+        signals::enter_prompt();
         let mut editor = Editor::new().map_err(|error| format!("cannot use the terminal: {error}"))?;
         editor.set_helper(Some(CommandCompleter(commands)));
         Ok(Self::Terminal { editor: Box::new(editor), prompt: prompt.into(), pasted: VecDeque::new() })
@@ -65,12 +67,19 @@ impl CommandInput {
                 lines.next().transpose().map_err(|error| format!("cannot read standard input: {error}"))
             }
             Self::Terminal { editor, prompt, pasted } => loop {
+                // Ctrl-C during a command also discards the commands that were pasted with it.
+                let was_interrupted = signals::take_interruption();
+                if was_interrupted {
+                    pasted.clear();
+                }
                 if let Some(line) = pasted.pop_front() {
                     return Ok(Some(line.into_bytes()));
                 }
                 match editor.readline(prompt) {
                     // A terminal with bracketed paste passes several lines at once.
                     Ok(text) => {
+                        // An earlier Ctrl-C does not concern this text.
+                        signals::take_interruption();
                         pasted.extend(text.lines().map(String::from));
                         for line in &*pasted {
                             // The command is still executed if the history cannot be extended.

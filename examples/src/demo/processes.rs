@@ -248,7 +248,7 @@ impl ServerProcesses {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(log)
-            // Ctrl-C ends a watch at the prompt, and must not stop the servers.
+            // Ctrl-C ends a command at the prompt, and must not stop the servers.
             .process_group(0)
             .spawn()
     }

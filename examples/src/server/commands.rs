@@ -9,6 +9,7 @@ use raft_net_tcp::{Link, ServerView, port_of};
 use rustix::process::{Signal, getpid, kill_process};
 
 use super::{Server, ServerArgs};
+use crate::client::command::unknown_command;
 use crate::client::execute::{member_address, status_text};
 use crate::common::block_text::{self, request};
 use crate::common::options::CLIENT_MAX;
@@ -20,6 +21,8 @@ mod blockchain;
 type Output = Result<String, Box<dyn Error>>;
 
 const HELP: &str = "\
+get <key>                type this in a client: print the value of a key
+put <key> <value>        type this in a client: set the value of a key
 failProcess              kill this server (SIGKILL)
 failLink <port>          cut the link to the server or client with this port
 fixLink <port>           restore a link that was cut
@@ -70,7 +73,9 @@ async fn run_line(args: &ServerArgs, server: &Server, line: &str) -> Output {
             let port = port.parse().map_err(|_| format!("{port} is not a port"))?;
             change_link(args, server, port, command == "failLink").await?
         }
-        [command @ ("failLink" | "fixLink"), ..] => format!("usage: {command} <port>"),
+        [command @ ("failLink" | "fixLink"), ..] => {
+            format!("usage: {command} <port>; print serverList shows the ports")
+        }
         ["print", "blockchain" | "bc"] => blockchain::print(server, args.is_in_demo).await?,
         ["print", "kvstore" | "kv"] => {
             let pairs: Vec<_> = server.raft.read_local(|store| store.machine().pairs().collect()).await?;
@@ -83,8 +88,11 @@ async fn run_line(args: &ServerArgs, server: &Server, line: &str) -> Output {
         ["print", ..] => PRINT_USAGE.into(),
         ["status"] => status_text(&server.status().await?),
         ["exit" | "quit"] => server.raft.shutdown().await.map(|()| String::new())?,
-        ["help"] => HELP.into(),
-        [other, ..] => format!("unknown command: {other}; type help for a list of commands"),
+        ["help", ..] => HELP.into(),
+        [command @ ("failProcess" | "status" | "exit" | "quit"), ..] => {
+            format!("{command} takes no arguments here: it concerns this server")
+        }
+        [other, ..] => unknown_command(other).to_string(),
     })
 }
 

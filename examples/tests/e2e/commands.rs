@@ -173,7 +173,9 @@ fn a_server_prints_its_chain_its_store_and_its_links() {
     for command in ["print serverList", "print sl"] {
         assert_eq!(cluster.server(leader).console(command, |line| line.starts_with("server 3")).len(), 3);
     }
-    assert_eq!(run("failLink"), "usage: failLink <port>");
+    assert_eq!(run("failLink"), "usage: failLink <port>; print serverList shows the ports");
+    assert_eq!(run("get 'a'"), "get is a client's command: type it in the terminal of a client");
+    assert_eq!(run("faillink 1"), "unknown command: faillink; did you mean failLink?");
     assert_eq!(["failLink here", "fixLink 70000"].map(run), ["here is not a port", "70000 is not a port"]);
     assert!(run("print everything").starts_with("usage: print blockchain|bc"));
     assert_eq!(run("frobnicate"), "unknown command: frobnicate; type help for a list of commands");

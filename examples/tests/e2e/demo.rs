@@ -75,7 +75,7 @@ fn each_command_of_the_demo_prints_what_it_did() {
 fn the_demo_names_the_data_directory_if_it_has_files_of_another_cluster() {
     let cluster = Cluster::new(5);
     run_program(&mut demo_command(&cluster), "").code(0);
-    run_program(demo_command(&cluster).arg("--servers=5"), "").code(1).logs("another --data-dir");
+    run_program(demo_command(&cluster).arg("--servers=5"), "").code(1).logs("use --servers 3, or another --data-dir");
 }
 
 #[test]

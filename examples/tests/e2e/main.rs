@@ -28,6 +28,7 @@ mod lineages;
 mod locks;
 mod members;
 mod narrow_links;
+mod prompt;
 mod readme;
 mod redis_clients;
 mod redis_differential;

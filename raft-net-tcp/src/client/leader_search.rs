@@ -293,8 +293,10 @@ impl LeaderSearch {
         }
         match &self.last_error {
             ClientError::NoLeader => info!("waiting for a leader: a majority of the servers must run and be connected"),
-            ClientError::Unreachable { reason } => info!("waiting for a connection to a server: {reason}"),
-            ClientError::Timeout { .. } => info!("waiting for a response"),
+            ClientError::Unreachable { reason } if self.has_failed_to_connect => {
+                info!("waiting for a connection to a server: {reason}")
+            }
+            ClientError::Unreachable { .. } | ClientError::Timeout { .. } => info!("waiting for a response"),
             error => info!("waiting: {error}"),
         }
     }

@@ -15,10 +15,11 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use raft_net_kv::{KvClient, KvError, Lock};
+use raft_net_tcp::ClientError;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::json;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{sleep, timeout, timeout_at};
 
 use super::{CommandOutput, CommandResult, CommandSource, Exit};
 use crate::client::command::LockCommand;
@@ -50,7 +51,7 @@ pub(super) async fn run(client: &mut KvClient, command: &LockCommand, source: Co
         Err(signal) => {
             drop(signals);
             // Otherwise later contenders wait until the lease expires.
-            drop(client.revoke_lease(id).await);
+            drop(release(client.revoke_lease(id), source == CommandSource::Prompt).await);
             let exit = Exit::Program(signals::exit_code(signal.as_raw()));
             (CommandOutput::error("lock", "interrupted: the command was not started", exit), Some(signal))
         }
@@ -83,10 +84,17 @@ async fn run_locked(
             (CommandOutput::error("lock", &message, Exit::Program(NOT_STARTED)), None)
         }
     };
-    if let Err(error) = client.unlock(lock).await {
+    if let Err(error) = release(client.unlock(lock), signal.is_some() && source == CommandSource::Prompt).await {
         output.note.get_or_insert(format!("lock: it could not be released, and ends with its lease: {error}"));
     }
     (output, signal)
+}
+
+/// Waits for the request that revokes the lease. After Ctrl-C, the prompt must also return if there is no majority.
+async fn release<T>(request: impl Future<Output = Result<T, KvError>>, is_urgent: bool) -> Result<T, KvError> {
+    const URGENT_WAIT: Duration = Duration::from_secs(1);
+    let limit = if is_urgent { URGENT_WAIT } else { Duration::MAX };
+    timeout(limit, request).await.map_err(|_| ClientError::Timeout { unknown: true })?
 }
 
 impl Program {

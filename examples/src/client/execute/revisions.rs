@@ -3,13 +3,12 @@
 use raft_kv::literal::Literal;
 use raft_kv::store::{EventDetail, KeyEvent, KeyRange, StoreError, StoreStatus};
 use raft_net_kv::{KeyHistory, KeyWatch, KvClient, KvError};
-use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 
 use super::keys::{acknowledged, hint, meta_json, with_hint};
-use super::{CommandOutput, CommandResult, CommandSource, Console, merged};
+use super::{CommandOutput, CommandResult, Console, merged};
 use crate::common::block_text::{key_text, literal};
-use crate::common::signals::{self, Signals};
+use crate::common::signals::interruptible;
 use crate::common::terminal::{print_error, print_line};
 
 /// Prints each change at once. Ctrl-C ends only this command at a prompt, and otherwise the program.
@@ -26,16 +25,11 @@ pub(super) async fn watch(
     {
         print_error(&format!("watch: {hint}"));
     }
-    let signals = (console.source == CommandSource::Prompt).then(Signals::catch);
-    print_error(&format!("watch: from revision {}; Ctrl-C ends it", watch.next_revision()));
-    let printing = print_events(&mut watch, limit, console.is_json);
-    let next = match signals {
-        None => Some(printing.await?),
-        Some(mut signals) => tokio::select! {
-            next = printing => Some(next?),
-            signal = signals.next() => if signal == Signal::INT { None } else { signals::exit(signal) },
-        },
+    let printing = async {
+        print_error(&format!("watch: from revision {}; Ctrl-C ends it", watch.next_revision()));
+        print_events(&mut watch, limit, console.is_json).await
     };
+    let next = interruptible(printing).await.transpose()?;
     let next = next.unwrap_or(watch.next_revision());
     let note = Some(format!("watch: to continue without a gap, use --from {next}"));
     Ok(CommandOutput { note, ..CommandOutput::ok("watch", String::new(), json!({"next": next})) })

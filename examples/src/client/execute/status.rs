@@ -9,6 +9,7 @@ use raft_net_kv::KvClient;
 use raft_net_tcp::{ClientError, ServerStatus};
 use serde_json::{Value as Json, json};
 
+use super::failure::unavailability;
 use super::{CommandOutput, Exit, hash, unreachable};
 
 pub(super) async fn status(client: &mut KvClient) -> CommandOutput {
@@ -20,7 +21,7 @@ pub(super) async fn status(client: &mut KvClient) -> CommandOutput {
     if let Some((_, Err(error))) = servers.first()
         && servers.iter().all(|(_, status)| status.is_err())
     {
-        let message = format!("no server responds: {}", unreachable(error));
+        let message = unavailability(&servers).unwrap_or_else(|| format!("no server responds: {}", unreachable(error)));
         return CommandOutput::error("status", &message, Exit::Unreachable);
     }
     let describe =
@@ -38,11 +39,8 @@ pub(super) async fn status(client: &mut KvClient) -> CommandOutput {
     let fields = json!({"result": result, "ok": has_leader && !is_split && !has_refusal});
     let mut output = CommandOutput::ok("status", text.join("\n"), fields);
     if !has_leader {
-        let leader = servers.iter().flat_map(|(_, status)| status).find_map(|status| status.leader);
-        output.note = Some(match leader {
-            Some(leader) => format!("status: the leader, server {leader}, does not respond to this client"),
-            None => "status: there is no leader. An election needs a majority of the servers, and the first one with --peers needs all".into(),
-        });
+        let cause = unavailability(&servers).unwrap_or_else(|| "no leader responds to this client".into());
+        output.note = Some(format!("status: {cause}"));
         output.exit = Exit::Unreachable;
     } else if is_split {
         output.note = Some(

@@ -1,0 +1,127 @@
+//! The message of a command that did not finish: the likely cause, the next step, and whether it may take effect.
+
+use std::time::Duration;
+
+use raft_core::NodeId;
+use raft_core::status::{MemberRole, RoleName};
+use raft_net_kv::{KvClient, KvError};
+use raft_net_tcp::{ClientError, Link, ServerStatus};
+use tracing::instrument::WithSubscriber as _;
+use tracing::subscriber::NoSubscriber;
+
+use super::{CommandOutput, CommandResult, Exit, unreachable};
+use crate::client::command::{ClientCommand, LeaseCommand, UserCommand};
+
+/// The output of a command. If the cluster was unavailable, this asks the servers for their status to find the cause.
+pub(super) async fn explained(client: &mut KvClient, command: &ClientCommand, result: CommandResult) -> CommandOutput {
+    let error = match result {
+        Ok(output) => return output,
+        Err(error) => error,
+    };
+    let mut message = error.to_string();
+    if let KvError::Client(ClientError::NoLeader | ClientError::Timeout { .. } | ClientError::Unreachable { .. }) =
+        error
+    {
+        let mut probe = client.cluster().clone();
+        probe.set_timeouts(PROBE_TIME, PROBE_TIME / 2);
+        // The command has already logged that it waits.
+        let statuses = probe.statuses().with_subscriber(NoSubscriber::new()).await;
+        if let Some(cause) = unavailability(&statuses) {
+            let outcome = if error.is_unknown() { MAY_HAPPEN } else { "Nothing was done" };
+            message = format!("{cause}. {outcome}");
+        }
+    }
+    CommandOutput::error(command.name(), &message, (&error).into())
+}
+
+/// The output after Ctrl-C.
+pub(super) fn interrupted(command: &ClientCommand) -> CommandOutput {
+    let (outcome, exit) = match command {
+        ClientCommand::Get { .. }
+        | ClientCommand::Scan { .. }
+        | ClientCommand::Watch { .. }
+        | ClientCommand::History(_)
+        | ClientCommand::Lease(LeaseCommand::Show(_) | LeaseCommand::List)
+        | ClientCommand::Users(_, UserCommand::Query(_) | UserCommand::LogIn(..))
+        | ClientCommand::Verify
+        | ClientCommand::Prove(_)
+        | ClientCommand::Status
+        | ClientCommand::Members
+        | ClientCommand::Stoppable(_) => ("Nothing was changed", Exit::Failed),
+        ClientCommand::Backup(_) => ("The file appears only if the backup was complete", Exit::Unknown),
+        ClientCommand::Lock(_) => ("The program is not running. The lock, if held, ends with its lease", Exit::Unknown),
+        ClientCommand::Add(..)
+        | ClientCommand::AddLearner(..)
+        | ClientCommand::Promote(_)
+        | ClientCommand::Remove(_)
+        | ClientCommand::Transfer(_)
+        | ClientCommand::Snapshot => ("The change may still happen: check with members and status", Exit::Unknown),
+        _ => (MAY_HAPPEN, Exit::Unknown),
+    };
+    CommandOutput::error(command.name(), &format!("interrupted. {outcome}"), exit)
+}
+
+/// Why these servers cannot execute requests, and the next step. Returns `None` if their statuses show no cause.
+pub(super) fn unavailability(servers: &[(NodeId, Result<ServerStatus, ClientError>)]) -> Option<String> {
+    let errors: Vec<&ClientError> = servers.iter().filter_map(|(_, status)| status.as_ref().err()).collect();
+    // A server that rejects this client does run, so a count would mislead.
+    if !errors.iter().all(|error| matches!(error, ClientError::Unreachable { .. } | ClientError::Timeout { .. })) {
+        return None;
+    }
+    let statuses: Vec<&ServerStatus> = servers.iter().flat_map(|(_, status)| status).collect();
+    // The list of this client may be wrong or outdated, so the members come from a server.
+    let Some(newest) = statuses.iter().max_by_key(|status| (status.configuration_index, status.members.len())) else {
+        let reason = unreachable(errors.first()?);
+        return Some(format!("no server responds ({reason}). Start or resume the servers, or check their addresses"));
+    };
+    missing_majority(newest, &statuses).or_else(|| missing_leader(&statuses))
+}
+
+fn missing_majority(newest: &ServerStatus, statuses: &[&ServerStatus]) -> Option<String> {
+    // A joint configuration needs two majorities (§6), and a status does not list their voters.
+    if newest.members.is_empty() || newest.members.iter().any(|member| member.role == MemberRole::Leaving) {
+        return None;
+    }
+    let voters = newest.members.iter().filter(|it| matches!(it.role, MemberRole::Voter | MemberRole::Replaced));
+    let (responding, missing): (Vec<NodeId>, Vec<NodeId>) =
+        voters.map(|member| member.id).partition(|id| statuses.iter().any(|status| status.id == *id));
+    let count = responding.len();
+    let total = count + missing.len();
+    let needed = total / 2 + 1;
+    if count >= needed {
+        return None;
+    }
+    let noun = if total == newest.members.len() { "servers" } else { "voters" };
+    let respond = if count == 1 { "responds" } else { "respond" };
+    let are = if needed == 1 { "is" } else { "are" };
+    let servers = if missing.len() == 1 { "server" } else { "servers" };
+    let ids = missing.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    Some(format!("{count} of {total} {noun} {respond}; {needed} {are} needed. Start or resume {servers} {ids}"))
+}
+
+fn missing_leader(statuses: &[&ServerStatus]) -> Option<String> {
+    if statuses.iter().any(|status| status.role == RoleName::Leader) {
+        return None;
+    }
+    let is_missing = |id: &NodeId| statuses.iter().all(|status| status.id != *id);
+    if let Some(leader) = statuses.iter().filter_map(|status| status.leader).find(is_missing) {
+        return Some(format!("the leader, server {leader}, does not respond to this client. Check it, and try again"));
+    }
+    let cause = if statuses.iter().flat_map(|status| &status.cut).any(|link| matches!(link, Link::Server(_))) {
+        "links between the servers are cut. Restore them with fixLink"
+    } else if statuses.iter().any(|status| status.member_role(status.id) == Some(MemberRole::Replaced)) {
+        "servers have lost their disks. The command members lists them"
+    } else if statuses.iter().any(|status| !status.refused.is_empty() || status.fault.is_some()) {
+        "a server has halted or refuses another one. The command status gives the reason"
+    } else if statuses.iter().all(|status| status.last_index.0 == 0) {
+        "a new cluster may wait for all its members. Start them"
+    } else {
+        "no election has succeeded yet. Try again, then check the logs of the members and their network"
+    };
+    Some(format!("there is no leader: {cause}"))
+}
+
+const MAY_HAPPEN: &str = "The write may have happened, or may still: check before you repeat it";
+
+/// Enough for a handshake and a request between continents. Only a server that hangs delays the error this long.
+const PROBE_TIME: Duration = Duration::from_secs(2);
