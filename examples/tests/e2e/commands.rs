@@ -319,3 +319,11 @@ fn a_client_takes_the_peers_from_the_environment_unless_its_options_name_others(
     run_program(command.args(["1", "put", "1", "4711"]), "");
     run_program(cluster.client_command(1).env("RAFT_PEERS", "1=127.0.0.1:1").args(["get", "1"]), "").prints("4711");
 }
+
+#[test]
+fn a_server_logs_its_votes() {
+    let cluster = Cluster::start(2);
+    let leader = cluster.leader();
+    cluster.server(leader).wait_for_log("voting for itself in term ");
+    cluster.server(3 - leader).wait_for_log(&format!("voting for server {leader} in term "));
+}

@@ -113,6 +113,13 @@ impl SharedTransport {
     }
 }
 
+impl Outbox {
+    /// The messages that wait to be sent.
+    pub(crate) fn messages(&self) -> impl Iterator<Item = &Message> {
+        self.0.iter().filter_map(|call| if let Call::Send(message) = call { Some(message) } else { None })
+    }
+}
+
 impl Transport for Outbox {
     fn send(&mut self, message: Message) {
         self.0.push(Call::Send(message));

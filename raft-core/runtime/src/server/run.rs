@@ -36,6 +36,7 @@ mod commit_timer;
 mod notice_log;
 mod outputs;
 mod shutdown;
+mod vote_log;
 mod writes;
 
 use activity::Activity;
@@ -43,6 +44,7 @@ use callers::{Caller, Callers};
 use clock::LeaseClock;
 use commit_timer::CommitTimer;
 use notice_log::NoticeLog;
+use vote_log::VoteLog;
 
 pub(crate) struct Run<A: Replicated, S> {
     shared: Arc<Shared>,
@@ -84,6 +86,7 @@ pub(crate) struct Run<A: Replicated, S> {
     /// The last term in which this server has had a leader.
     led_term: Term,
     notices: NoticeLog,
+    votes: VoteLog,
     activity: Activity,
 }
 
@@ -137,6 +140,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
             commit_timer: CommitTimer::default(),
             led_term: Term(0),
             notices: NoticeLog::default(),
+            votes: VoteLog::default(),
             activity: Activity::default(),
         })
     }
@@ -279,6 +283,10 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         }
         self.commit_timer.update(self.replica.node());
         self.handle_notices();
+        let vote = self.replica.node().voted_for().map(|candidate| (self.replica.node().current_term(), candidate));
+        for message in self.replica.transport_mut().messages() {
+            self.votes.push(message, vote, self.shared.host.kind);
+        }
         // In this order, the other threads and servers work while this one sends.
         self.start_tasks(now);
         context.send(self.shared.options.group, self.replica.transport_mut());
