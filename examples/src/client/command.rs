@@ -119,7 +119,7 @@ pub enum ClientCommand {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UsageError {
     /// A key or a value is not a Python literal.
-    #[error("{cause} (usage: {usage})")]
+    #[error("{} (usage: {usage})", .cause.kind)]
     Literal {
         /// The error of the parser.
         cause: LiteralError,
