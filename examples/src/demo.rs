@@ -67,6 +67,9 @@ A server can also be named by its port.";
 const COMMANDS: [&str; 11] =
     ["failProcess", "kill", "start", "pause", "resume", "failLink", "cut", "fixLink", "restore", "print", "servers"];
 
+/// A commit takes two message delays. A client that retried sooner would put each write into two blocks.
+const ATTEMPT_MAX: Duration = Duration::from_millis(3 * crate::server::DELAY_MS_MAX);
+
 const ELECTION_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Runs the demo until its input ends. A script continues after a command that fails, because it may show a failure, but the
@@ -75,7 +78,9 @@ pub fn run(args: &DemoArgs) -> Result<(), String> {
     if !args.shared.peers.is_empty() {
         return Err("the demo starts all servers on this machine: use --servers and --base-port, not --peers".into());
     }
-    let mut client = KvClient::new(args.shared.client(CLIENT_MAX, ClientOptions::default())?);
+    let mut client = KvClient::new(
+        args.shared.client(CLIENT_MAX, ClientOptions { attempt_max: ATTEMPT_MAX, ..ClientOptions::default() })?,
+    );
     let runtime = crate::runtime()?;
     let mut processes = ServerProcesses::start(&args.shared, &args.data_dir, args.resp_base_port, args.etcd_port)?;
     let SharedArgs { servers, base_port, .. } = args.shared;

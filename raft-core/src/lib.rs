@@ -6,7 +6,7 @@
 //!
 //! This crate does no I/O and has no clock, no threads and no random source. It works without the standard library.
 //!
-//! **New to Raft?** Read the lesson in [`paper`] (`node/paper.rs`). If you know the paper, go to [the function for each
+//! **New to Raft?** Read the introduction in [`paper`] (`node/paper.rs`). If you know the paper, go to [the function for each
 //! rule](#the-rules-of-figure-2).
 //!
 //! # Two ways to use it
@@ -214,8 +214,8 @@ pub mod message {
     pub use crate::types::message::cluster_request::ClusterMessage;
     pub use crate::types::message::{
         AppendEntries, AppendEntriesResponse, Body, Forward, ForwardResponse, Greeting, Heartbeat, HeartbeatResponse,
-        InstallSnapshotResponse, PreVote, PreVoteResponse, ReadIndex, ReadIndexResponse, ReadToken, RequestVote,
-        RequestVoteResponse, StateDigest, StateReport, StateSource,
+        InstallSnapshotResponse, MessageKind, PreVote, PreVoteResponse, ReadIndex, ReadIndexResponse, ReadToken,
+        RequestVote, RequestVoteResponse, StateDigest, StateReport, StateSource,
     };
     pub use crate::types::{Entries, ReadId};
 }

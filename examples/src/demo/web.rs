@@ -1,4 +1,4 @@
-//! The live page of the demo (`web/page.html`). It shows the servers, and its buttons make them fail.
+//! The live page of the demo (`web/live.html`), and the lesson. The page shows the servers, and its buttons make them fail.
 //!
 //! ```text
 //!   servers ── status, blocks ──> Observer ── a JSON message every 100 ms ──> each browser (GET /state)
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
-use axum::response::{Html, IntoResponse, Response};
+use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use raft_net_kv::KvClient;
@@ -48,8 +48,6 @@ struct WebPage {
     state: watch::Receiver<String>,
     /// Reused, because each new client writes a block to open its session.
     idle_clients: Arc<Mutex<Vec<KvClient>>>,
-    /// Latencies of recent writes from the page, in milliseconds.
-    latencies: Arc<Mutex<Vec<f64>>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -57,6 +55,7 @@ struct WebPage {
 enum PageAction {
     Stop { server: u16 },
     Start { server: u16 },
+    Resume { server: u16 },
     Cut { links: Vec<(u16, u16)> },
     Restore { links: Vec<(u16, u16)> },
     Delay { ms: u16 },
@@ -83,24 +82,17 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Serves the page on this port, from a thread of its own.
 pub fn start(port: u16, shared: &SharedArgs, processes: &SharedProcesses) -> Result<(), String> {
-    let latencies = Arc::default();
-    // A paused server must not appear to run for long.
     let cluster = shared.cluster.clone();
-    let deadline = Duration::from_millis(300);
-    let options = ClientOptions { cluster, id: Some(CLIENT_MAX.into()), deadline, ..ClientOptions::default() };
+    let options =
+        ClientOptions { cluster, id: Some(CLIENT_MAX.into()), deadline: POLL_DEADLINE, ..ClientOptions::default() };
     let operator = shared.client(CLIENT_MAX, options.clone())?.operator();
-    let demo = Demo {
-        addresses: shared.addresses()?.into_iter().collect(),
-        processes: processes.clone(),
-        operator,
-        latencies: Arc::clone(&latencies),
-    };
+    let demo = Demo { addresses: shared.addresses()?.into_iter().collect(), processes: processes.clone(), operator };
     let mut observer = Observer::new(Source::Demo(demo.into()), options);
     let (sender, state) = watch::channel(String::new());
     let hosts = ["127.0.0.1", "localhost"].map(|host| format!("{host}:{port}"));
     let shared = shared.clone();
     let processes = processes.clone();
-    let page = WebPage { hosts, shared, processes, state, idle_clients: Arc::default(), latencies };
+    let page = WebPage { hosts, shared, processes, state, idle_clients: Arc::default() };
     let observe = async move || loop {
         sender.send_replace(observer.observe().await.to_string());
     };
@@ -109,11 +101,21 @@ pub fn start(port: u16, shared: &SharedArgs, processes: &SharedProcesses) -> Res
 }
 
 fn router(page: WebPage) -> Router {
-    Router::new().route("/", get(show_page)).route("/state", get(state)).route("/actions", post(act)).with_state(page)
+    files().route("/state", get(state)).route("/actions", post(act)).with_state(page)
 }
 
-async fn show_page() -> Html<&'static str> {
-    Html(include_str!("web/page.html"))
+/// The routes of the static files.
+fn files<S: Clone + Send + Sync + 'static>() -> Router<S> {
+    let file = |kind, text: &'static str| {
+        let content_type = format!("text/{kind}; charset=utf-8");
+        get(([(header::CONTENT_TYPE, content_type)], text))
+    };
+    Router::new()
+        .route("/", file("html", include_str!("web/live.html")))
+        .route("/live.js", file("javascript", include_str!("web/live.js")))
+        .route("/draw.js", file("javascript", include_str!("web/draw.js")))
+        .route("/draw.css", file("css", include_str!("web/draw.css")))
+        .route("/lesson.html", file("html", include_str!("../../../docs/lesson.html")))
 }
 
 async fn state(State(page): State<WebPage>, headers: HeaderMap) -> Response {
@@ -149,11 +151,12 @@ impl WebPage {
         match action {
             PageAction::Stop { server } => self.processes.lock().kill(self.shared.server_id(server)?)?,
             PageAction::Start { server } => self.processes.lock().start_one(self.shared.server_id(server)?)?,
+            PageAction::Resume { server } => self.processes.lock().set_paused(self.shared.server_id(server)?, false)?,
             PageAction::Cut { ref links } | PageAction::Restore { ref links } => {
                 links.iter().flat_map(|(a, b)| [a, b]).try_for_each(|id| self.shared.server_id(id).map(drop))?;
                 let cuts = matches!(action, PageAction::Cut { .. });
                 let change = if cuts { ServerProcesses::cut } else { ServerProcesses::restore };
-                // The page names each direction of a link, but a server always cuts both. The second change therefore fails.
+                // Some of the links may already be in that state, which is no error here.
                 links.iter().for_each(|(a, b)| drop(change(&mut self.processes.lock(), *a, *b)));
             }
             PageAction::Delay { ms } if u64::from(ms) <= DELAY_MS_MAX => self.processes.lock().set_delay(ms)?,
@@ -169,7 +172,11 @@ impl WebPage {
         let Some(command) = ClientCommand::parse(line).map_err(|error| error.to_string())? else {
             return Ok(json!({}));
         };
-        let options = ClientOptions { deadline: Duration::from_secs(10), ..ClientOptions::default() };
+        let options = ClientOptions {
+            deadline: Duration::from_secs(10),
+            attempt_max: super::ATTEMPT_MAX,
+            ..ClientOptions::default()
+        };
         let idle = lock(&self.idle_clients).pop();
         let mut client = idle.map_or_else(|| self.shared.client(CLIENT_MAX, options).map(KvClient::new), Ok)?;
         let output = execute(&mut client, &command).await;
@@ -179,10 +186,10 @@ impl WebPage {
         }
         let ms = start.elapsed().as_secs_f64() * 1000.0;
         let is_put = line.starts_with("put");
-        if is_put {
-            lock(&self.latencies).push(ms);
-        }
         let value = Some(output.text).filter(|text| !is_put && text != MISSING);
         Ok(json!({ "block": output.origin.map(|(_, block)| block), "ms": ms, "value": value }))
     }
 }
+
+/// A server that hangs is shown in its last state for this time. On one machine, a running server responds much sooner.
+const POLL_DEADLINE: Duration = Duration::from_millis(500);

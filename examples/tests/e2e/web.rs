@@ -8,20 +8,20 @@ use serde_json::{Value, json};
 use crate::demo::demo_command;
 use crate::support::{Cluster, Process, free_ports, http, run_program, wait_for, wait_until};
 
-/// The demo with three servers.
 struct Demo {
-    _process: Process,
+    process: Process,
     _cluster: Cluster,
     port: u16,
 }
 
 impl Demo {
-    fn start() -> Self {
-        let cluster = Cluster::new(3);
+    fn start(servers: u16) -> Self {
+        let cluster = Cluster::new(servers);
         let port = free_ports(1) + 1;
-        let process = Process::start(demo_command(&cluster).arg(format!("--http={port}")));
+        let process =
+            Process::start(demo_command(&cluster).args([format!("--servers={servers}"), format!("--http={port}")]));
         wait_until("the page", || process.output().contains(&format!("watch it at http://127.0.0.1:{port}")));
-        Self { _process: process, _cluster: cluster, port }
+        Self { process, _cluster: cluster, port }
     }
 
     /// Returns the status line, and the body if it is JSON.
@@ -31,9 +31,18 @@ impl Demo {
         (head.lines().next().unwrap().into(), serde_json::from_str(body).unwrap_or_default())
     }
 
+    /// Sends an action as the page does, and returns the answer.
+    fn click(&self, action: Value) -> Value {
+        self.act(&url(self.port), &action).1
+    }
+
     fn wait_for(&self, what: &str, condition: impl Fn(&Value) -> bool) {
         wait_until(what, || state(self.port).is_some_and(|state| condition(&state)));
     }
+}
+
+fn url(port: u16) -> String {
+    format!("http://127.0.0.1:{port}")
 }
 
 fn state(port: u16) -> Option<Value> {
@@ -52,30 +61,17 @@ fn cluster_with_page() -> (Cluster, u16) {
     (cluster, port)
 }
 
-/// The page after its scripts have run for a while.
-fn page_in_browser(port: u16) -> String {
-    let mut command = Command::new("timeout");
-    let profile = tempfile::tempdir().unwrap();
-    command.args([
-        "30",
-        "chromium",
-        "--headless",
-        "--disable-gpu",
-        "--no-first-run",
-        "--disable-background-networking",
-    ]);
-    command.args(["--disable-component-update", "--virtual-time-budget=100", "--dump-dom"]);
-    command.args(rustix::process::geteuid().is_root().then_some("--no-sandbox"));
-    command.arg(format!("--user-data-dir={}", profile.path().display())).arg(format!("http://127.0.0.1:{port}"));
-    let page = run_program(&mut command, "").stdout;
-    page.split("<script>").next().unwrap().into()
+/// Runs a test of `web/browser.js` with the page at this address.
+fn in_browser(test: &str, url: &str) {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/web/browser.js");
+    let output = run_program(Command::new("node").args([script, test, url]), "");
+    assert!(output.status.success(), "{}{}", output.stdout, output.stderr);
 }
 
 #[test]
 fn the_page_shows_the_cluster_and_makes_servers_fail() {
-    let demo = Demo::start();
-    let own = format!("http://127.0.0.1:{}", demo.port);
-    let act = |action: Value| demo.act(&own, &action).1;
+    let demo = Demo::start(3);
+    let act = |action| demo.click(action);
     assert_eq!(act(json!({"do": "put", "key": "'a'", "value": "[1]"}))["error"], Value::Null);
     assert_eq!(act(json!({"do": "get", "key": "'a'"}))["value"], "[1]");
     assert!(act(json!({"do": "put", "key": "a", "value": "1"}))["error"].as_str().unwrap().contains("quotes"));
@@ -86,13 +82,46 @@ fn the_page_shows_the_cluster_and_makes_servers_fail() {
     demo.wait_for("server 1 to stop", |state| is_up(state, false));
     assert_eq!(act(json!({"do": "start", "server": 1})), json!({}));
     demo.wait_for("server 1 to start", |state| is_up(state, true));
-    assert_eq!(act(json!({"do": "cut", "links": [[1, 2], [2, 1]]})), json!({}));
-    demo.wait_for("the link to be cut", |state| state["cut"] == json!([[1, 2], [2, 1]]));
+    assert_eq!(act(json!({"do": "cut", "links": [[2, 1]]})), json!({}));
+    demo.wait_for("the link to be cut", |state| state["cut"] == json!([[1, 2]]));
+}
+
+#[test]
+fn the_page_shows_the_servers_and_their_logs_at_the_longest_delay() {
+    let demo = Demo::start(3);
+    assert_eq!(demo.click(json!({"do": "delay", "ms": 500})), json!({}));
+    let block = wait_for("a write", || demo.click(json!({"do": "put", "key": "'a'", "value": "1"}))["block"].as_u64());
+    let has_block = |server: &Value| {
+        let last_term = server["terms"].as_array().and_then(|terms| terms.last());
+        server["up"] == true && server["commit"].as_u64() >= Some(block) && last_term == Some(&server["term"])
+    };
+    demo.wait_for("the block in each log", |state| (0..3).all(|at| has_block(&state["servers"][at])));
+}
+
+#[test]
+fn the_page_shows_refused_pre_votes_and_paused_servers_as_such() {
+    let demo = Demo::start(3);
+    wait_until("a refused pre-vote", || {
+        let Some(state) = state(demo.port) else { return false };
+        // Cuts one link of the present leader, also if another server has been elected meanwhile.
+        if let Some(leader) = (1..=3).find(|id| state["servers"][id - 1]["role"] == "leader") {
+            let link = if leader == 3 { json!([[2, 3]]) } else { json!([[1, 2]]) };
+            if state["cut"] != link {
+                demo.click(json!({"do": "restore", "links": state["cut"]}));
+                demo.click(json!({"do": "cut", "links": link}));
+            }
+        }
+        state["messages"].as_array().unwrap().iter().any(|message| message["kind"] == "pre_vote_refusal")
+    });
+    demo.process.send("pause 1");
+    demo.wait_for("the pause", |state| state["servers"][0]["trouble"] == "paused");
+    assert_eq!(demo.click(json!({"do": "resume", "server": 1})), json!({}));
+    demo.wait_for("server 1 to respond", |state| state["servers"][0]["up"] == true);
 }
 
 #[test]
 fn other_web_sites_cannot_use_the_page() {
-    let demo = Demo::start();
+    let demo = Demo::start(3);
     let (status, _) = demo.act("http://example.com", &json!({"do": "stop", "server": 1}));
     assert_eq!(status, "HTTP/1.1 403 Forbidden");
 }
@@ -147,17 +176,21 @@ fn the_page_of_a_server_shows_all_servers_but_no_data_and_changes_nothing() {
 }
 
 #[test]
-#[ignore = "needs chromium"]
-fn a_browser_shows_the_page_of_the_demo_and_of_a_server() {
-    let wait_for_page = |port, text: &str| {
-        wait_until(&format!("the page to show: {text}"), || {
-            let page = page_in_browser(port);
-            // One line is in the legend, and one in the timeline.
-            page.contains("leads in term") && page.matches("\"lane leader\"").count() >= 2 && page.contains(text)
-        });
-    };
-    let demo = Demo::start();
-    wait_for_page(demo.port, "first block of a new leader");
+#[ignore = "needs Chromium and Playwright: .ci/full browser"]
+fn a_browser_uses_each_control_of_the_live_page_at_each_delay() {
+    let demo = Demo::start(5);
+    in_browser("controls", &url(demo.port));
+}
+
+#[test]
+#[ignore = "needs Chromium and Playwright: .ci/full browser"]
+fn a_browser_shows_the_page_of_a_server() {
     let (_cluster, port) = cluster_with_page();
-    wait_for_page(port, "read-only view from server 1");
+    in_browser("readOnly", &url(port));
+}
+
+#[test]
+#[ignore = "needs Chromium and Playwright: .ci/full browser"]
+fn a_browser_steps_through_each_scene_of_the_lesson() {
+    in_browser("lesson", concat!("file://", env!("CARGO_MANIFEST_DIR"), "/../docs/lesson.html"));
 }

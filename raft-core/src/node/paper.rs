@@ -1,4 +1,4 @@
-//! A lesson: how Raft works, and which function implements each of its rules.
+//! An introduction: how Raft works, and which function implements each of its rules.
 //!
 //! Each rule is followed by its name in Figure 2 of the paper, and by its function. The functions are private methods
 //! of [`Node`](crate::Node). The [first page](crate#the-rules-of-figure-2) lists their files; most are in

@@ -75,7 +75,8 @@ impl<S: Storage> Node<S> {
         self.role = Role::Candidate { votes: Votes::default(), own_vote, disks: BTreeMap::new() };
     }
 
-    /// Leaders 1 (Figure 2): appends a no-op, which is then sent to each follower. Entries of earlier terms commit together with it (§5.4.2), and reads wait for it (§8).
+    /// Leaders 1 (Figure 2): appends a no-op, which is then sent to each follower. Entries of earlier terms commit
+    /// together with it (§5.4.2), and reads wait for it (§8).
     pub(super) fn become_leader(&mut self) -> Result<(), Fault> {
         let id = self.config.id;
         let last = self.log.last().index;

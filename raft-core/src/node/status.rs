@@ -203,8 +203,8 @@ impl<S: Storage> Node<S> {
     /// Ticks since this server last received a message from a leader, granted a vote or asked for votes; and the number at
     /// which it asks for votes again.
     #[must_use]
-    pub const fn election_timer(&self) -> (u32, u32) {
-        (self.election_elapsed, self.randomized_election_timeout)
+    pub fn election_timer(&self) -> (u32, u32) {
+        (self.election_elapsed, self.randomized_election_timeout.saturating_add(self.extra_silence_ticks()))
     }
 
     /// The number of votes that a candidate has, including its own; or of pre-votes.

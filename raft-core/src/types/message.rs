@@ -19,9 +19,11 @@ use cluster_request::{ClusterMessage, Content};
 
 pub(crate) mod cluster_request;
 mod display;
+mod kind;
 pub(crate) mod recovery;
 mod state_digest;
 
+pub use kind::MessageKind;
 pub use state_digest::{StateDigest, StateReport, StateSource};
 
 /// A message from one server to another.

@@ -70,7 +70,7 @@ impl GroupEndpoint {
             let (input, output) = split(socket);
             let options = &endpoint.tcp.options;
             let queue =
-                SendQueue::new(options.delay, CLIENT_FRAME_BYTES_MAX, options.connections.client_queue_bytes_max);
+                SendQueue::new(Duration::ZERO, CLIENT_FRAME_BYTES_MAX, options.connections.client_queue_bytes_max);
             let task = ClientTask {
                 buffers: endpoint.tcp.buffers.share(),
                 requester: endpoint.requester(client),
@@ -249,7 +249,7 @@ impl ClientTask {
         let due = match self.output.flush(context, now) {
             AfterFlush::Done if self.has_slow_request => now + PROGRESS_INTERVAL,
             AfterFlush::Done => now + limits.client_idle_max.min(IDLE_CHECK_INTERVAL),
-            AfterFlush::Continue(due) => due.unwrap_or(now + STALL_CHECK_INTERVAL),
+            AfterFlush::Continue(_) => now + STALL_CHECK_INTERVAL,
             AfterFlush::Remove(_) => return Err(None),
         };
         let bytes = self.frames.unread_bytes().saturating_add(self.output.queued_bytes());

@@ -31,7 +31,7 @@ pub struct TcpOptions {
     /// With [`tls`](Self::tls), decides whether a client may submit a command, and may add the fingerprint of its certificate to it. The
     /// default is [`claim_session`]: replace it if the state machine has no sessions.
     pub claim_command: fn(command: &mut [u8], client: u64, fingerprint: u32) -> bool,
-    /// Artificial latency of every message and response.
+    /// Artificial latency of each message to another server. Responses to clients have none.
     pub delay: Duration,
     /// Budgets and deadlines of connections.
     pub connections: ConnectionLimits,

@@ -18,6 +18,7 @@ use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
 use metrics::{Counter, counter, histogram};
+use raft_core::message::MessageKind;
 use raft_core::{GroupId, Message, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::task::AbortHandle;
@@ -30,7 +31,6 @@ use super::options::ConnectionLimits;
 use crate::wire::frame::FrameKind;
 use crate::wire::handshake::Lane;
 use crate::wire::protocol::CloseReason;
-use crate::wire::status::{SentMessages, count_sent};
 
 #[derive(Debug)]
 pub(super) struct Peers {
@@ -62,7 +62,7 @@ struct Peer {
     /// system and in the network, where it cannot be seen.
     busy_checks: u8,
     lost: BTreeSet<Loss>,
-    sent: SentMessages,
+    sent: BTreeMap<MessageKind, u64>,
 }
 
 /// The groups whose messages to a server were lost.
@@ -99,7 +99,8 @@ impl Peers {
     pub(super) fn send(&mut self, group: GroupId, message: Message) {
         let to = message.to;
         let Some(peer) = self.peers.get_mut(&to) else { return };
-        count_sent(&mut peer.sent, &message.body);
+        let sent = peer.sent.entry(message.body.kind()).or_default();
+        *sent = sent.saturating_add(1);
         if !self.cut_links.contains(&Link::Server(to)) && !peer.send(group, message) {
             peer.lost.insert(Loss::Group(group));
             sent_failures(to).increment(1);
@@ -133,8 +134,8 @@ impl Peers {
         }
     }
 
-    pub(super) fn sent(&self) -> impl Iterator<Item = (NodeId, SentMessages)> {
-        self.peers.iter().map(|(id, peer)| (*id, peer.sent))
+    pub(super) fn sent(&self) -> impl Iterator<Item = ((NodeId, MessageKind), u64)> {
+        self.peers.iter().flat_map(|(id, peer)| peer.sent.iter().map(|(kind, count)| ((*id, *kind), *count)))
     }
 
     pub(super) fn connect(&mut self, id: NodeId, lane: Lane, connection: PeerConnection) {

@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use raft_core::error::{Refusal, StorageError};
 use raft_core::replica::ClusterRequest;
-use raft_core::{LogIndex, NodeId};
+use raft_core::{LogIndex, NodeId, Term};
 use raft_runtime::{Error, Inbox, Rejection, ServerView};
 
 use super::service::{ClientService, PlainService, ServiceError};
@@ -192,8 +192,12 @@ impl GroupEndpoint {
 impl TcpState {
     pub(super) async fn status(&self, inbox: &Inbox) -> Result<ServerStatus, Error> {
         let timeout = inbox.options().election_timeout;
-        let (status, (silence, election_timeout, votes), applied_commands) =
-            inbox.inspect(move |server| (server.status(), server.election(timeout), server.applied_commands())).await?;
+        let look = move |server: &mut dyn ServerView| {
+            let status = server.status();
+            let last_terms = last_terms(server, status.first_index, status.last_index);
+            (status, last_terms, server.election(timeout), server.applied_commands())
+        };
+        let (status, last_terms, (silence, election_timeout, votes), applied_commands) = inbox.inspect(look).await?;
         let skipped = (!status.skipped.steps.is_empty()).then(|| status.skipped.to_string());
         let peers = lock(&self.peers);
         Ok(ServerStatus {
@@ -204,7 +208,9 @@ impl TcpState {
             members: status.members,
             is_changing: status.is_changing,
             configuration_index: status.configuration_index,
+            first_index: status.first_index,
             last_index: status.last_index,
+            last_terms,
             persisted_index: status.persisted_index,
             commit_index: status.commit_index,
             last_applied: status.last_applied,
@@ -229,6 +235,14 @@ impl TcpState {
             sent: peers.sent().collect(),
         })
     }
+}
+
+/// Returns the terms at the end of the log, oldest first, as far back as the storage can provide them.
+fn last_terms(server: &dyn ServerView, first: LogIndex, last: LogIndex) -> Vec<Term> {
+    let newest_first = (first.0..=last.0).rev().take(LAST_TERMS_MAX).map(LogIndex);
+    let mut terms: Vec<Term> = newest_first.map_while(|index| server.storage().term(index).ok()).collect();
+    terms.reverse();
+    terms
 }
 
 fn pending(number: u64, result: impl Future<Output = Result<ResponseBody, Error>> + 'static) -> PendingResponse {
@@ -271,6 +285,9 @@ fn read_snapshot(server: &mut dyn ServerView, offset: u64) -> ResponseBody {
         .snapshot_chunk(offset)
         .map_or(ResponseBody::Unreadable, |chunk| ResponseBody::SnapshotChunk(chunk.map(Box::new)))
 }
+
+/// Enough to show where the logs of two servers differ, in one row of a page.
+const LAST_TERMS_MAX: usize = 16;
 
 /// The last block may exceed this size, but the response still fits into a frame.
 const RESPONSE_BYTES: usize = 512 << 10;

@@ -1,9 +1,10 @@
 //! The status that a server reports to clients.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft_core::error::{Fault, Mismatch, Refusal};
-use raft_core::message::Body;
+use raft_core::message::MessageKind;
 use raft_core::status::{MemberRole, MemberStatus, PendingUpgrade, Readiness, RoleName, SnapshotProgress};
 use raft_core::storage::LineageId;
 use raft_core::{Digest, LogIndex, NodeId, Term};
@@ -29,8 +30,12 @@ pub struct ServerStatus {
     pub is_changing: bool,
     /// The entry that contains these members.
     pub configuration_index: LogIndex,
+    /// The first entry in the log. A snapshot has replaced the earlier ones.
+    pub first_index: LogIndex,
     /// The last entry in the log, durable or not.
     pub last_index: LogIndex,
+    /// The terms of the entries up to `last_index`, oldest first. There are at most 16.
+    pub last_terms: Vec<Term>,
     /// The last durable entry.
     pub persisted_index: LogIndex,
     /// The last entry known to be committed.
@@ -73,33 +78,14 @@ pub struct ServerStatus {
     pub votes: usize,
     /// The number of commands applied since the start.
     pub applied_commands: u64,
-    /// The number of messages sent to each server since the start, for each of the [kinds](Self::MESSAGE_KINDS).
-    pub sent: Vec<(NodeId, SentMessages)>,
+    /// The number of messages sent since the start, by receiver and kind. It includes those that were lost.
+    pub sent: BTreeMap<(NodeId, MessageKind), u64>,
 }
 
-pub(crate) type SentMessages = [u64; 5];
-
 impl ServerStatus {
-    /// The kinds of messages in [`sent`](Self::sent). Snapshots count as entries, and pre-votes as votes.
-    pub const MESSAGE_KINDS: [&str; 5] = ["heartbeat", "entries", "vote_request", "vote", "response"];
-
     /// Returns `None` if the server is not a member.
     #[must_use]
     pub fn member_role(&self, id: NodeId) -> Option<MemberRole> {
         self.members.iter().find(|member| member.id == id).map(|member| member.role)
     }
-}
-
-pub(crate) const fn count_sent(
-    [heartbeats, entries, vote_requests, votes, responses]: &mut SentMessages,
-    message: &Body,
-) {
-    let counter = match message {
-        Body::Heartbeat(_) => heartbeats,
-        Body::AppendEntries(_) | Body::InstallSnapshot(_) => entries,
-        Body::PreVote(_) | Body::RequestVote(_) => vote_requests,
-        Body::PreVoteResponse(..) | Body::RequestVoteResponse(..) => votes,
-        _ => responses,
-    };
-    *counter = counter.saturating_add(1);
 }

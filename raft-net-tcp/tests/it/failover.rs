@@ -214,15 +214,15 @@ async fn without_a_majority_a_write_fails_and_the_client_reports_that_nothing_wa
 }
 
 #[tokio::test]
-async fn a_delay_applies_to_every_message_and_keeps_their_order() {
+async fn a_delay_applies_to_messages_between_servers_and_keeps_their_order() {
     const DELAY: Duration = Duration::from_millis(20);
     let cluster = Cluster::tuned(3, |options| options.tcp.delay = DELAY);
     let mut client = cluster.client(7001);
     client.put(key("k"), value("0")).await.unwrap();
     let start = Instant::now();
     client.put(key("k"), value("1")).await.unwrap();
-    // One delay each for the message to a follower, its response, and the response to the client.
-    assert!(start.elapsed() >= 3 * DELAY, "{:?}", start.elapsed());
+    // One delay each for the message to a follower and for its response.
+    assert!(start.elapsed() >= 2 * DELAY, "{:?}", start.elapsed());
     for number in 2..10 {
         client.put(key("k"), value(&number.to_string())).await.unwrap();
     }

@@ -12,7 +12,7 @@ use raft_net_tcp::ClientOptions;
 use tokio::sync::{Notify, watch};
 
 use super::observer::{Observer, Source};
-use super::{next_state, show_page};
+use super::{files, next_state};
 use crate::server::Server;
 
 /// Returns the routes, and a task that provides their data. It polls the other servers only while a browser shows the page, and
@@ -26,8 +26,7 @@ pub(crate) fn page(server: Server, options: ClientOptions) -> (Router, impl Futu
         next_state(state).await
     };
     let refuse = async || (StatusCode::FORBIDDEN, "this page is read-only: use a client\n");
-    let router =
-        Router::new().route("/", get(show_page)).route("/state", get(get_state)).route("/actions", any(refuse));
+    let router = files().route("/state", get(get_state)).route("/actions", any(refuse));
     let observe = async move {
         loop {
             requested.notified().await;

@@ -40,7 +40,8 @@ impl<S: Storage> Node<S> {
             return false;
         }
         self.election_elapsed = self.election_elapsed.saturating_add(1);
-        self.election_elapsed >= self.randomized_election_timeout.saturating_add(self.extra_silence_ticks())
+        let (elapsed, timeout) = self.election_timer();
+        elapsed >= timeout
     }
 
     /// A server that may not campaign still forgets a leader that no longer sends, so that it refers no client to it.

@@ -128,6 +128,8 @@ impl<S: Storage> Node<S> {
             || leader.recognized(id).is_some_and(|progress| progress.has_responded_within(timeout, self.now))
     }
 
+    /// Returns the next step of a membership change, once the current configuration and an entry of this leader are
+    /// committed.
     pub(in crate::node) fn next_membership_step(&mut self) -> Option<MembershipStep> {
         let commit_index = self.log.commit_index();
         let Role::Leader(leader) = &mut self.role else { return None };
@@ -150,7 +152,7 @@ impl<S: Storage> Node<S> {
         None
     }
 
-    /// Returns `None` if the new voters must still catch up.
+    /// Returns the configuration that gives the new voters their votes, or `None` if they must still catch up.
     fn promote(&mut self, mut promotion: Promotion) -> Option<Configuration> {
         let commit_index = self.log.commit_index();
         let current = self.configurations.current();

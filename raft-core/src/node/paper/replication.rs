@@ -134,6 +134,7 @@ impl<S: Storage> Node<S> {
         Ok(if has_more { AppendOutcome::MoreEntries } else { AppendOutcome::Done })
     }
 
+    /// Records how much of the log a follower has, or retries from an earlier entry.
     pub(in crate::node) fn on_append_entries_response(
         &mut self,
         from: NodeId,

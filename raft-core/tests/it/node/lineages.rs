@@ -87,7 +87,7 @@ fn m12_a_wiped_majority_that_reaches_the_data_creates_no_cluster() {
     wipe(&mut cluster, 2, 20);
     wipe(&mut cluster, 3, 30);
     cluster.run(3 * DISCOVERY_TICKS);
-    assert_eq!(cluster.leaders(), []);
+    assert!(cluster.leaders().is_empty());
     assert!(cluster.notices.contains(&(2, Action::Notice(Notice::ClusterFound { peer: NodeId(1), is_member: true }))));
     assert!(cluster.node(2).status().is_replaced);
 
@@ -95,7 +95,7 @@ fn m12_a_wiped_majority_that_reaches_the_data_creates_no_cluster() {
     cluster.isolate(1);
     (2..=3).for_each(|id| cluster.crash(id, 0));
     cluster.run(3 * DISCOVERY_TICKS);
-    assert_eq!(cluster.leaders(), []);
+    assert!(cluster.leaders().is_empty());
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn m12_an_empty_server_does_not_vote_before_it_has_tried_to_reach_the_others() {
     cluster.step(2, Event::Campaign);
     cluster.settle();
     cluster.run(2 * DISCOVERY_TICKS);
-    assert_eq!(cluster.leaders(), []);
+    assert!(cluster.leaders().is_empty());
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn m12_an_empty_candidate_gives_up_when_it_reaches_a_member_that_may_have_data()
     cluster.step(1, Event::Campaign);
     cluster.step(1, Event::PeerCannotGreet);
     cluster.settle();
-    assert_eq!(cluster.leaders(), []);
+    assert!(cluster.leaders().is_empty());
 
     // The member stays silent, so the wait ends.
     cluster.run(2 * DISCOVERY_TICKS);
@@ -151,7 +151,7 @@ fn m12_a_halted_server_still_shows_that_it_has_data() {
     wipe(&mut cluster, 2, 20);
     wipe(&mut cluster, 3, 30);
     cluster.run(3 * DISCOVERY_TICKS);
-    assert_eq!(cluster.leaders(), []);
+    assert!(cluster.leaders().is_empty());
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn m12_a_majority_of_new_servers_starts_without_the_others_after_a_while() {
     let mut cluster = new_cluster(|_| ());
     cluster.isolate(3);
     cluster.run(DISCOVERY_TICKS - 1);
-    assert_eq!(cluster.leaders(), []);
+    assert!(cluster.leaders().is_empty());
     cluster.run(60);
     let [leader] = cluster.leaders()[..] else { panic!("no leader") };
     cluster.propose(leader, "x");

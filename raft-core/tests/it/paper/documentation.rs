@@ -1,11 +1,11 @@
-//! The first page of the crate and the lesson lead to code that exists.
+//! The first page of the crate and the introduction lead to code that exists.
 
 use std::path::Path;
 
 #[test]
-fn the_first_page_and_the_lesson_name_the_function_of_each_rule_of_figure_2() {
+fn the_first_page_and_the_introduction_name_the_function_of_each_rule_of_figure_2() {
     let page = documentation("lib.rs");
-    let lesson = documentation("node/paper.rs");
+    let introduction = documentation("node/paper.rs");
     let headings = [
         ("AppendEntries", 5),
         ("RequestVote", 2),
@@ -17,7 +17,7 @@ fn the_first_page_and_the_lesson_name_the_function_of_each_rule_of_figure_2() {
     for (heading, rules) in headings {
         for rule in (1..=rules).map(|number| format!("| {heading} {number} |")) {
             let function = quoted(page.split_once(&rule).expect(&rule).1).next().unwrap();
-            assert!(quoted(&lesson).any(|name| name == function), "the lesson lacks {function}");
+            assert!(quoted(&introduction).any(|name| name == function), "the introduction lacks {function}");
         }
     }
 }

@@ -7,7 +7,7 @@ use super::{folder, run};
 
 macro_rules! scripts {
     ($($name:ident)*) => {
-        const LISTED: &[&str] = &[$(stringify!($name)),*];
+        pub const LISTED: &[&str] = &[$(stringify!($name)),*];
 
         $(
             #[test]
@@ -62,6 +62,14 @@ scripts! {
     l6_a_late_rejection_does_not_reset_the_progress
     l7_a_follower_that_needs_compacted_entries_receives_a_snapshot
     l8_an_append_from_before_the_snapshot_adds_only_new_entries
+    lesson_1_election
+    lesson_2_split_vote
+    lesson_3_write
+    lesson_4_cut_off_leader
+    lesson_5_figure_7
+    lesson_6_figure_8_replaced
+    lesson_7_figure_8_committed
+    lesson_8_members
     m10_a_node_with_a_new_disk_does_not_count_as_a_voter
     m1_a_new_leader_commits_an_entry_before_it_changes_members
     m2_a_configuration_is_active_while_its_entry_is_in_the_log

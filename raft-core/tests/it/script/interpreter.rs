@@ -69,7 +69,7 @@ impl Interpreter {
 
     /// Parses the id of an existing node.
     pub fn node(&self, word: &str) -> Result<u32, String> {
-        let node = number(word)?;
+        let node: u32 = number(word)?;
         self.cluster.ids().find(|id| *id == node).ok_or_else(|| format!("there is no node {node}"))
     }
 
@@ -81,6 +81,10 @@ impl Interpreter {
                     self.cluster.run(1);
                     self.record(Some(&format!("tick {tick}")), Detail::Changes);
                 }
+            }
+            ["timeout", nodes @ ..] if !nodes.is_empty() => {
+                let nodes: Vec<u32> = nodes.iter().map(|node| self.node(node)).collect::<Result<_, _>>()?;
+                self.expire_timers(&nodes);
             }
             ["forge", message @ ..] => {
                 let message = parse_message(&message.join(" "))?;
@@ -162,6 +166,21 @@ impl Interpreter {
             _ => step(&mut self.cluster, node, parse_event(name, arguments)?),
         }
         Ok(())
+    }
+
+    /// Lets time pass until the election timers of these nodes have expired. The clocks of the others stop just before their own
+    /// timers would expire, and those of leaders do not advance.
+    fn expire_timers(&mut self, nodes: &[u32]) {
+        let ticks_left = |cluster: &Cluster, id| {
+            let (elapsed, timeout) = cluster.node(id).election_timer();
+            timeout.saturating_sub(elapsed)
+        };
+        let duration = nodes.iter().map(|id| ticks_left(&self.cluster, *id)).max().unwrap_or(0);
+        let leaders = self.cluster.leaders();
+        for id in self.cluster.ids().filter(|id| !leaders.contains(id)) {
+            let left = ticks_left(&self.cluster, id);
+            self.cluster.tick(id, if nodes.contains(&id) { left } else { duration.min(left.saturating_sub(1)) });
+        }
     }
 
     /// Adds the steps since the last call to the trace, below `header`.

@@ -7,6 +7,7 @@
 mod cases;
 mod expect;
 pub mod interpreter;
+mod lesson;
 mod notation;
 mod setup;
 mod trace;
@@ -50,7 +51,7 @@ fn execute(name: &str, script: &str) -> Result<String, String> {
         }
         text += line;
         text.push('\n');
-        if line.is_empty() || line.starts_with('#') {
+        if !is_command(line) {
             continue;
         }
         // If a safety property breaks, the output of the test ends with the command that caused it.
@@ -62,6 +63,11 @@ fn execute(name: &str, script: &str) -> Result<String, String> {
         }
     }
     Ok(text)
+}
+
+/// The other lines are the trace, comments, and the sentences and links of the lesson.
+fn is_command(line: &str) -> bool {
+    !line.is_empty() && !line.starts_with([' ', '#', '>', '@'])
 }
 
 #[test]

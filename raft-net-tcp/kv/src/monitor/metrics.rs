@@ -69,9 +69,8 @@ pub(super) fn of_status(
     let peers = status.members.iter().filter(|member| member.id != status.id);
     let active = peers.map(|member| (label(&member.id), status.connected.contains(&member.id).into()));
     add("raft_network_active_peers", "gauge", "1 if the member is connected.", active.collect());
-    let sent = status.sent.iter().flat_map(|(id, sent)| {
-        ServerStatus::MESSAGE_KINDS.map(|kind| format!("{{peer=\"{id}\",kind=\"{kind}\"}}")).into_iter().zip(*sent)
-    });
+    let sent =
+        status.sent.iter().map(|((id, kind), count)| (format!("{{peer=\"{id}\",kind=\"{}\"}}", kind.name()), *count));
     add("raft_network_peer_sent_messages_total", "counter", "Messages sent to a server.", sent.collect());
     text
 }
