@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::server::TcpError;
+use crate::error::TcpError;
 
 mod lookup;
 mod race;

@@ -22,7 +22,9 @@ use raft_core::{Digest, Entry, LogIndex, NodeId};
 use raft_kv::log::ClusterId;
 use raft_typed::session::{AppliedWrite, SessionWriter};
 
-use crate::tls::{CertificateOwner, Tls};
+use crate::identity::CertificateOwner;
+use crate::time::deadline_after;
+use crate::tls::Tls;
 use crate::wire::handshake::Role;
 use crate::wire::protocol::{RequestBody, ResponseBody};
 use crate::wire::status::ServerStatus;
@@ -395,10 +397,4 @@ impl Debug for Token {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Token")
     }
-}
-
-/// At most 30 years from now, because an `Instant` cannot represent every time.
-pub(crate) fn deadline_after(duration: Duration) -> Instant {
-    let now = Instant::now();
-    now.checked_add(duration.min(Duration::from_hours(30 * 365 * 24))).unwrap_or(now)
 }

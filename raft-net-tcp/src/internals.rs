@@ -5,10 +5,10 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use raft_core::{Message, NodeId};
+use raft_typed::codec;
 use tokio::io::{join, sink};
 
 pub use crate::client::connection::{ClientConnection, ConnectionError, Identity};
-use crate::codec;
 use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX, WireFrame};
 use crate::wire::handshake::{HandshakeError, HandshakePolicy, HandshakeRefusal, Hello};
 use crate::wire::message;

@@ -29,21 +29,28 @@
 #![cfg_attr(not(feature = "internals"), allow(unreachable_pub, reason = "that feature exports the wire formats"))]
 
 mod address;
-mod backoff;
 mod buffer_budget;
 mod client;
+mod error;
 mod files;
+mod identity;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod internals;
+mod link;
 mod options;
 mod server;
+mod sync;
+mod time;
 mod tls;
 mod wire;
 
 pub use address::port_of;
 pub use client::{Client, ClientError, ClientOptions, ClientResponse, RaftClient, ServerCheck};
+pub use error::TcpError;
 pub use files::BlockFiles;
+pub use identity::CertificateOwner;
+pub use link::Link;
 pub use options::{Options, host, start};
 pub use raft_core;
 pub use raft_core::machine::ApplyStep;
@@ -51,9 +58,8 @@ pub use raft_core::status::{Readiness, Status};
 pub use raft_runtime::*;
 pub use raft_typed::codec;
 pub use server::{
-    AcceptedSocket, AnonymousConnections, ClientService, ConnectionLimits, Link, ServiceError, ServiceFuture, Tcp,
-    TcpError, TcpOptions,
+    AcceptedSocket, AnonymousConnections, ClientService, ConnectionLimits, ServiceError, ServiceFuture, Tcp, TcpOptions,
 };
-pub use tls::{CertificateOwner, PortSecurity, PortTls, Tls};
+pub use tls::{PortSecurity, PortTls, Tls};
 pub use wire::handshake::HandshakeRefusal;
 pub use wire::status::ServerStatus;

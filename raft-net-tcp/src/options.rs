@@ -14,8 +14,9 @@ use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use crate::address::connect_to_first;
+use crate::error::TcpError;
 use crate::files::BlockFiles;
-use crate::server::{Tcp, TcpError, TcpOptions};
+use crate::server::{Tcp, TcpOptions};
 
 /// Options of a server with the block log and TCP.
 #[derive(Clone, Debug)]

@@ -18,7 +18,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -31,7 +31,11 @@ use tokio::time::sleep;
 use tracing::info;
 
 use crate::buffer_budget::BufferBudget;
-use crate::tls::{self, CertificateOwner, PeerCertificate};
+use crate::error::TcpError;
+use crate::identity::CertificateOwner;
+use crate::link::Link;
+use crate::sync::lock;
+use crate::tls::{self, PeerCertificate};
 use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 use crate::wire::handshake::{
     self, ClientIdentity, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, Lane, PeerIdentity, Role,
@@ -46,8 +50,6 @@ mod backlog;
 mod clients;
 mod connection;
 mod dialing;
-mod error;
-mod links;
 mod listener;
 mod log_limit;
 mod open_clients;
@@ -60,8 +62,6 @@ mod tunnel;
 
 pub use accepted_socket::AcceptedSocket;
 pub use anonymous::AnonymousConnections;
-pub use error::TcpError;
-pub use links::Link;
 use listener::{Listener, discard};
 use open_clients::OpenClients;
 pub use options::{ConnectionLimits, TcpOptions};
@@ -217,7 +217,9 @@ impl Tcp {
                 let authenticate = authenticate.clone();
                 async move {
                     let host = anonymous::host(socket.peer_addr()?.ip());
-                    let (socket, name) = tls::accept_on_port(&tcp.options, socket, protocols).await?;
+                    let (socket, name) =
+                        tls::accept_on_port(&tcp.options.port_security, tcp.options.tls.as_ref(), socket, protocols)
+                            .await?;
                     authenticate(AcceptedSocket { socket, host, name, needs_password, buffers: tcp.buffers.share() })
                         .await;
                     Ok(())
@@ -408,11 +410,6 @@ async fn log_address(address: SocketAddr, groups: Vec<Inbox>) {
         }
     }
     info!("listens on {address}");
-}
-
-/// No code panics while it holds one of these locks.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn malformed(error: impl std::fmt::Display) -> CloseReason {

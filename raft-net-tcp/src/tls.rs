@@ -26,8 +26,7 @@ use raft_core::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use crate::server::TcpOptions;
-use crate::wire::handshake::{Hello, Role};
+use crate::identity::CertificateOwner;
 
 #[cfg(feature = "tls")]
 mod certificate;
@@ -77,17 +76,6 @@ pub(crate) trait Stream: Any + AsyncRead + AsyncWrite + fmt::Debug + Send + Sync
 
 impl<T: Any + AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin> Stream for T {}
 
-/// The owner of a certificate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CertificateOwner {
-    /// A server of the cluster.
-    Server(NodeId),
-    /// Somebody who may do everything that clients can do, and may change the members.
-    Operator,
-    /// The client with this id.
-    Client(u64),
-}
-
 /// The verified certificate of the other side.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PeerCertificate {
@@ -105,11 +93,12 @@ pub(crate) async fn accept(tls: Option<&Tls>, socket: TcpStream) -> io::Result<(
 }
 
 pub(crate) async fn accept_on_port(
-    options: &TcpOptions,
+    security: &PortSecurity,
+    inherited: Option<&Tls>,
     socket: TcpStream,
     protocols: &[&str],
 ) -> io::Result<NamedSocket> {
-    match (&options.port_security, &options.tls) {
+    match (security, inherited) {
         (PortSecurity::Separate(tls), _) => tls.accept(socket, protocols).await,
         (PortSecurity::Inherited, Some(tls)) => tls.accept_on_port(socket, protocols).await,
         (PortSecurity::Inherited, None) | (PortSecurity::Plain, _) => Ok((Box::new(socket), None)),
@@ -142,38 +131,6 @@ pub(crate) async fn connect(
     match tls {
         None => Ok(Box::new(socket)),
         Some(tls) => tls.connect(socket, address, server).await,
-    }
-}
-
-impl CertificateOwner {
-    /// Parses a DNS name such as `server-3`.
-    #[must_use]
-    pub fn parse(name: &str) -> Option<Self> {
-        match name.split_once('-') {
-            None if name == "operator" => Some(Self::Operator),
-            Some(("server", id)) => id.parse().ok().map(NodeId).map(Self::Server),
-            Some(("client", id)) => id.parse().ok().map(Self::Client),
-            _ => None,
-        }
-    }
-
-    pub(crate) fn permits(self, hello: &Hello) -> bool {
-        match (self, hello.role) {
-            (Self::Server(id), Role::Server | Role::Control) => hello.sender == u64::from(id.0),
-            (Self::Client(id), Role::Client | Role::Tunnel(_)) => hello.sender == id,
-            (Self::Server(_) | Self::Operator, Role::Client | Role::Admin | Role::Tunnel(_)) => true,
-            (Self::Operator | Self::Client(_), _) => false,
-        }
-    }
-}
-
-impl fmt::Display for CertificateOwner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Server(id) => write!(f, "server {id}"),
-            Self::Operator => f.write_str("an operator"),
-            Self::Client(id) => write!(f, "client {id}"),
-        }
     }
 }
 

@@ -12,7 +12,7 @@ use std::{io, thread};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::server::lock;
+use crate::sync::lock;
 
 #[derive(Debug, Default)]
 struct Lookup {

@@ -10,7 +10,7 @@ use tokio::time::{Sleep, sleep};
 
 use crate::client::connection::{ClientConnection, ConnectionError, ConnectionInfo, too_large_response};
 use crate::client::pool::SharedConnection;
-use crate::server::lock;
+use crate::sync::lock;
 use crate::wire::protocol::{RequestBody, ResponseBody};
 
 #[derive(Debug)]

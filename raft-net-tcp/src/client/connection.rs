@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use raft_core::error::Refusal;
 use raft_core::{GroupId, NodeId};
+use raft_typed::codec::{self, CodecError};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
-use crate::codec::{self, CodecError};
-use crate::server::lock;
+use crate::sync::lock;
 use crate::tls::{Socket, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader};
 use crate::wire::handshake::{self, HandshakeError, Hello, PROTOCOL_VERSION, Role, ServerConnection};

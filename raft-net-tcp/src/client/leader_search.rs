@@ -17,7 +17,7 @@ use super::attempt::AttemptError;
 use super::error::about;
 use super::routes::{Need, PendingConnections};
 use super::{Client, ClientError, Delivery};
-use crate::backoff::Backoff;
+use crate::time::Backoff;
 use crate::wire::handshake::{HandshakeError, HandshakeRefusal};
 use crate::wire::protocol::{RequestBody, ResponseBody};
 

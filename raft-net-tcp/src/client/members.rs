@@ -13,9 +13,10 @@ use raft_core::replica::ClusterRequest;
 use raft_core::status::{MemberRole, MemberStatus, RoleName};
 
 use super::leader_search::LeaderSearch;
-use super::{Client, ClientError, Delivery, deadline_after};
+use super::{Client, ClientError, Delivery};
 use crate::address::{ATTEMPT_DELAY, first_success, port_of};
 use crate::client::connection::ClientConnection;
+use crate::time::deadline_after;
 use crate::wire::protocol::{RequestBody, ResponseBody};
 use crate::wire::status::ServerStatus;
 

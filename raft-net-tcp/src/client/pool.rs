@@ -14,7 +14,7 @@ use tokio::task::{AbortHandle, yield_now};
 
 use crate::client::connection::{ClientConnection, ConnectionError, ConnectionInfo, RequestBuffer, too_large_response};
 use crate::client::routes::Route;
-use crate::server::lock;
+use crate::sync::lock;
 use crate::wire::handshake::HandshakeError;
 use crate::wire::protocol::{RequestBody, Response, ResponseBody};
 

@@ -25,7 +25,7 @@ use super::connection::{ClientConnection, Identity};
 use super::leader_search::LeaderSearch;
 use super::pool::ConnectionPool;
 use crate::address::{ATTEMPT_DELAY, first_success};
-use crate::server::lock;
+use crate::sync::lock;
 use crate::wire::handshake::{HandshakeError, HandshakeRefusal};
 
 /// The connections that one request is opening.

@@ -13,7 +13,7 @@ use raft_kv::BlockLog;
 use raft_kv::log::{DiskError, FileDisk, ScrubOutcome, scrub};
 use tracing::{error, warn};
 
-use crate::server::lock;
+use crate::sync::lock;
 
 /// Its thread runs while any group is open.
 #[derive(Debug, Default)]

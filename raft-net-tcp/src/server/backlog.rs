@@ -6,8 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use raft_core::{GroupId, Message};
-
-use crate::codec;
+use raft_typed::codec;
 
 #[derive(Debug)]
 pub(super) struct Backlog {

@@ -15,7 +15,8 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::log_limit::LogLimit;
-use super::{AnonymousConnections, ConnectionLimits, TcpError};
+use super::{AnonymousConnections, ConnectionLimits};
+use crate::error::TcpError;
 use crate::wire::handshake::HandshakeError;
 
 #[derive(Debug)]

@@ -11,7 +11,8 @@ use tracing::info;
 
 use super::log_limit::LogLimit;
 use super::options::ConnectionLimits;
-use super::{GroupEndpoint, TcpState, lock};
+use super::{GroupEndpoint, TcpState};
+use crate::sync::lock;
 use crate::wire::handshake::{ClientIdentity, HandshakeRefusal};
 use crate::wire::protocol::CloseReason;
 

@@ -7,9 +7,10 @@ use raft_runtime::RaftOptions;
 use raft_typed::session::claim_session;
 use rustix::process::{Resource, getrlimit};
 
-use super::TcpError;
 use crate::address::port_of;
-use crate::tls::{CertificateOwner, PortSecurity, Tls};
+use crate::error::TcpError;
+use crate::identity::CertificateOwner;
+use crate::tls::{PortSecurity, Tls};
 use crate::wire::frame::PEER_FRAME_BYTES_MAX;
 
 /// Options of [`Tcp`](crate::Tcp).

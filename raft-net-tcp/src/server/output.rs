@@ -14,7 +14,7 @@ use raft_core::{GroupId, Message};
 use serde::Serialize;
 
 use crate::buffer_budget::IDLE_CAPACITY_MAX;
-use crate::client::deadline_after;
+use crate::time::deadline_after;
 use crate::wire::frame::{self, FrameKind};
 
 #[derive(Debug)]

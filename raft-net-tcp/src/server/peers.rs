@@ -26,8 +26,8 @@ use tracing::info;
 
 use super::backlog::{Backlog, TURN_BYTES};
 use super::connection::{AfterFlush, OpenConnection};
-use super::links::Link;
 use super::options::ConnectionLimits;
+use crate::link::Link;
 use crate::wire::frame::FrameKind;
 use crate::wire::handshake::Lane;
 use crate::wire::protocol::CloseReason;

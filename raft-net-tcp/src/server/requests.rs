@@ -11,8 +11,9 @@ use raft_core::{LogIndex, NodeId, Term};
 use raft_runtime::{Error, Inbox, Rejection, ServerView};
 
 use super::service::{ClientService, PlainService, ServiceError};
-use super::{GroupEndpoint, TcpState, lock};
+use super::{GroupEndpoint, TcpState};
 use crate::client::connection::{ClientConnection, Identity};
+use crate::sync::lock;
 use crate::wire::handshake::{ClientIdentity, Role};
 use crate::wire::protocol::{RequestBody, Response, ResponseBody};
 use crate::wire::status::ServerStatus;

@@ -5,7 +5,7 @@ use std::pin::Pin;
 
 use raft_runtime::Error;
 
-use crate::tls::CertificateOwner;
+use crate::identity::CertificateOwner;
 
 /// Serves one connection of a client, on the [client thread](crate::Inbox::spawn). See [`Tcp::extend`](crate::Tcp::extend).
 pub trait ClientService {

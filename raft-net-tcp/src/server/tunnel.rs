@@ -15,10 +15,12 @@ use raft_core::NodeId;
 use tokio::io::{copy, split};
 use tokio::time::sleep;
 
+use super::GroupEndpoint;
 use super::open_clients::Usage;
-use super::{GroupEndpoint, Link, lock};
 use crate::address::connect_tcp;
-use crate::client::deadline_after;
+use crate::link::Link;
+use crate::sync::lock;
+use crate::time::deadline_after;
 use crate::tls::{Socket, move_to_this_thread};
 use crate::wire::frame::FrameKind;
 use crate::wire::handshake::{self, ClientIdentity, HandshakeError, HandshakeRefusal, Hello};

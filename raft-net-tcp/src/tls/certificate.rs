@@ -20,8 +20,9 @@ use super::files::{Credentials, WatchedFiles};
 use super::pem::{BUFFER_BYTES_MAX, KeyMaterial, provider};
 use super::port::PortCredentials;
 use super::verifier::AnyServerVerifier;
-use super::{CertificateOwner, NamedSocket, PeerCertificate, Socket, Stream};
-use crate::server::TcpError;
+use super::{NamedSocket, PeerCertificate, Socket, Stream};
+use crate::error::TcpError;
+use crate::identity::CertificateOwner;
 
 /// The certificate of a server or client, and the authorities that it accepts.
 ///

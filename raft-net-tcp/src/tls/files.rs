@@ -14,7 +14,8 @@ use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, dispatcher, info, warn};
 
 use super::pem::{KeyMaterial, PemFiles, invalid};
-use crate::server::{TcpError, lock};
+use crate::error::TcpError;
+use crate::sync::lock;
 
 pub(super) struct WatchedFiles<C> {
     /// The contents from which `credentials` were made. Locked during a reload, which must not block connections.

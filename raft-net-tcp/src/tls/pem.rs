@@ -14,7 +14,7 @@ use rustls::{RootCertStore, ServerConfig, SupportedProtocolVersion};
 use webpki::{EndEntityCert, KeyUsage};
 
 use super::version_one::VersionOneVerifier;
-use crate::server::TcpError;
+use crate::error::TcpError;
 
 #[derive(PartialEq, Eq)]
 pub(super) struct PemFiles {

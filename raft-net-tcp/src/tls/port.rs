@@ -17,7 +17,7 @@ use yasna::tags::TAG_SEQUENCE;
 use super::files::{Credentials, WatchedFiles};
 use super::pem::{BUFFER_BYTES_MAX, KeyMaterial, validity_error};
 use super::{NamedSocket, Tls};
-use crate::server::TcpError;
+use crate::error::TcpError;
 
 /// A separate certificate for [further ports](crate::Tcp::listen), and the authorities of their clients. The files have the
 /// formats of [`Tls`](crate::Tls), and are renewed in the same way. The certificates may have any names.

@@ -7,8 +7,8 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 
-use super::CertificateOwner;
 use super::certificate::owner;
+use crate::identity::CertificateOwner;
 
 /// Accepts every server that the authority has certified. The dialer then compares its id, if it expects one.
 #[derive(Debug)]

@@ -14,9 +14,9 @@
 //! This file has the format. `frame/reader.rs` has the buffers of a receiver.
 
 use raft_core::{GroupId, Message};
+use raft_typed::codec;
 use serde::Serialize;
 
-use crate::codec;
 use crate::wire::message;
 
 mod reader;

@@ -13,13 +13,14 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use raft_core::{GroupId, NodeId};
+use raft_typed::codec;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use crate::address::connect_tcp;
-use crate::codec;
-use crate::tls::{self, CertificateOwner, PeerCertificate, Socket, Stream, Tls};
+use crate::identity::CertificateOwner;
+use crate::tls::{self, PeerCertificate, Socket, Stream, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
@@ -223,6 +224,18 @@ impl HandshakePolicy {
                     PeerIdentity::Server(id, if hello.role == Role::Control { Lane::Control } else { Lane::Main })
                 })
                 .ok_or(HandshakeRefusal::UnknownServer { id: hello.sender }),
+        }
+    }
+}
+
+impl CertificateOwner {
+    /// Whether this owner may open a connection with the id and the role in `hello`.
+    pub(crate) fn permits(self, hello: &Hello) -> bool {
+        match (self, hello.role) {
+            (Self::Server(id), Role::Server | Role::Control) => hello.sender == u64::from(id.0),
+            (Self::Client(id), Role::Client | Role::Tunnel(_)) => hello.sender == id,
+            (Self::Server(_) | Self::Operator, Role::Client | Role::Admin | Role::Tunnel(_)) => true,
+            (Self::Operator | Self::Client(_), _) => false,
         }
     }
 }

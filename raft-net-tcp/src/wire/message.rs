@@ -31,8 +31,8 @@ use bytes::{Buf, Bytes};
 use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, Entries};
 use raft_core::storage::{Incarnation, LineageId};
 use raft_core::{Digest, Entry, LogIndex, Message, NodeId, Payload, Term};
+use raft_typed::codec::{self, CodecError};
 
-use crate::codec::{self, CodecError};
 use crate::wire::frame::{BufferUse, WireFrame};
 
 /// Returns `false` if the message has no encoding.

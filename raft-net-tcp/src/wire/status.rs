@@ -10,7 +10,7 @@ use raft_core::storage::LineageId;
 use raft_core::{Digest, LogIndex, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
-use crate::server::Link;
+use crate::link::Link;
 
 /// The status of a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -189,8 +189,8 @@ mod tests {
     use raft_core::{LogIndex, Message, NodeId, Term};
 
     use super::*;
-    use crate::codec;
     use crate::wire::frame::{checksum, encode_into, encode_message_into};
+    use raft_typed::codec;
 
     const LENGTH_MAX: usize = 1 << 20;
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use raft_core::{GroupId, NodeId};
 use raft_runtime::Cause;
 
-use crate::tls::CertificateOwner;
+use crate::identity::CertificateOwner;
 
 /// Why a port cannot be opened, or a cluster must not be replaced.
 #[derive(Debug, thiserror::Error)]

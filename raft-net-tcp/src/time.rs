@@ -1,6 +1,6 @@
-//! Pauses between attempts.
+//! Deadlines, and pauses between attempts.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Exponential backoff. Each pause is shortened by a random amount of up to half, so that servers do not retry at the
 /// same time.
@@ -25,6 +25,12 @@ impl Backoff {
         self.next = self.next.saturating_mul(2).min(self.max);
         pause
     }
+}
+
+/// The time after this duration. It is at most 30 years from now, because an `Instant` cannot represent every time.
+pub(crate) fn deadline_after(duration: Duration) -> Instant {
+    let now = Instant::now();
+    now.checked_add(duration.min(Duration::from_hours(30 * 365 * 24))).unwrap_or(now)
 }
 
 #[cfg(test)]

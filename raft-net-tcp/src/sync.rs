@@ -1,0 +1,8 @@
+//! Locking without a panic.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Takes a lock. No code panics while it holds one of these locks.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
