@@ -1,7 +1,7 @@
 //! Backups of a running cluster: the newest snapshot of one server, and its entries after that.
 //!
 //! A backup is verified after it is written, and again before a restore opens the storage (fault D16). `backup/file.rs` has
-//! the format and the checks, and `backup/restore.rs` the way back.
+//! the format and the checks, and `handle/restore.rs` the way back.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Seek as _};
@@ -10,19 +10,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft_core::error::{RestoreError, UnreadableEntry};
-use raft_core::storage::{SnapshotChunk, SnapshotMeta};
-use raft_core::{Digest, Entry, LogIndex, NodeId};
+use raft_core::storage::{HardState, SnapshotChunk, SnapshotMeta};
+use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
 use tokio::sync::oneshot;
 
 use crate::error::{Cause, ServerError};
 
-mod file;
-mod local;
-mod restore;
+pub(crate) mod file;
 
 use file::{BackupRecord, BackupWriter};
-pub(crate) use restore::check_not_restoring;
-pub use restore::configuration_in_backup;
 
 /// A server whose snapshot and log can be copied. [`Raft::backup`](crate::Raft::backup) reads its own server. Implement this
 /// trait only for a remote client.
@@ -111,6 +107,39 @@ pub enum BackupError {
 /// A backup under a temporary name. Dropping this deletes the file, unless it has been renamed.
 struct IncompleteFile(PathBuf);
 
+/// Verifies a backup, and returns the newest configuration in it. Before a restore, a transport can check with it that the old
+/// servers have stopped. This function blocks.
+///
+/// # Errors
+/// The file cannot be read, or is not a complete backup.
+pub fn configuration_in_backup(path: &Path) -> Result<Option<Configuration>, BackupError> {
+    let configuration = |entry: &Entry| match &entry.payload {
+        Payload::Configuration(bytes) => Configuration::from_bytes(bytes),
+        _ => None,
+    };
+    let mut newest = None;
+    file::read(File::open(path)?, |record| {
+        match record {
+            BackupRecord::Snapshot(chunk) => newest = Some(chunk.meta.configuration),
+            BackupRecord::Entries { entries, .. } => {
+                newest = entries.iter().rev().find_map(configuration).or(newest.take());
+            }
+            BackupRecord::Begin { .. } | BackupRecord::End(_) => {}
+        }
+        Ok(())
+    })?;
+    Ok(newest)
+}
+
+/// Refuses a storage whose restore was interrupted. A restore marks it with a vote in term 0, which no server casts.
+pub(crate) fn check_not_restoring(storage: &impl Storage) -> Result<(), ServerError> {
+    match storage.hard_state() {
+        Ok(HardState { current_term: Term(0), voted_for: Some(_), .. }) => Err(ServerError::RestoreInterrupted),
+        // The caller reads the hard state again, and handles an error.
+        _ => Ok(()),
+    }
+}
+
 async fn save(mut source: impl BackupSource, path: PathBuf) -> Result<LogIndex, BackupError> {
     if path.try_exists()? {
         return Err(BackupError::Exists);
@@ -151,7 +180,7 @@ async fn copy_with_retries(source: &mut impl BackupSource, mut file: &File) -> R
 }
 
 /// Copies at least up to the entry at `index`, which has this `hash`. Returns the last entry, and its hash.
-async fn copy_state(
+pub(crate) async fn copy_state(
     source: &mut impl BackupSource,
     index: LogIndex,
     hash: Option<Digest>,
@@ -194,7 +223,7 @@ async fn copy_snapshot(
 }
 
 /// Runs a task that blocks. If the caller gives up, the task ends at its next `await`.
-async fn on_thread<T: Send + 'static, E: From<io::Error> + From<ServerError> + Send + 'static, F>(
+pub(crate) async fn on_thread<T: Send + 'static, E: From<io::Error> + From<ServerError> + Send + 'static, F>(
     task: impl FnOnce() -> F + Send + 'static,
 ) -> Result<T, E>
 where
@@ -233,4 +262,4 @@ const ATTEMPTS_MAX: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// The time between two requests while the server writes a snapshot.
-const SNAPSHOT_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const SNAPSHOT_PAUSE: Duration = Duration::from_millis(50);

@@ -5,36 +5,36 @@
 //! ```
 //!
 //! One such round is a *pass*. At a tick, all groups have work, so their heartbeats share one write per peer. Only an idle group
-//! [rests](Scheduler::allows_rest): it gets its ticks with its next visit, because most of its cost is to load its memory into the cache.
+//! [rests](raft_core::host::Scheduler::allows_rest): it gets its ticks with its next visit, because most of its cost is to load its memory into the cache.
 //!
-//! A group is a future (`server/supervisor.rs`), and a *visit* polls it once. It handles the inputs that wait at that moment, which its
+//! A group is a future (`group/supervisor.rs`), and a *visit* polls it once. It handles the inputs that wait at that moment, which its
 //! shares of the budgets limit. It hands all work that may block to a pool.
 
-use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::mem::{replace, swap};
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use raft_core::GroupId;
-use raft_core::host::Scheduler;
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::{Span, info_span, warn};
 
-use super::inbox::{HostKind, HostShared, Work};
-use super::status::HostStatus;
-use super::transport::{HostTransport, Outbox, SharedTransport};
 use crate::error::ServerError;
-use crate::server::inbox::{Shared, lock};
-use crate::server::run::clock::BusyWarning;
+use crate::inbox::Shared;
+use crate::inbox::host::{HostKind, HostShared, Work};
+use crate::inbox::host_status::HostStatus;
+use crate::inbox::loop_context::{GroupFuture, LoopContext};
+use crate::threads::lock;
+use crate::transport::HostTransport;
 
-pub(super) struct EventLoop {
+pub(crate) mod thread;
+
+struct EventLoop {
     host: Arc<HostShared>,
     groups: BTreeMap<GroupId, OpenGroup>,
     context: Rc<LoopContext>,
@@ -52,45 +52,15 @@ struct OpenGroup {
     end_of_rest: Option<u64>,
 }
 
-/// The parts of the event loop that a group uses during a visit.
-pub(crate) struct LoopContext {
-    transport: RefCell<SharedTransport>,
-    pub(crate) scheduler: RefCell<Scheduler>,
-    /// The number of ticks since the start.
-    pub(crate) ticks: Cell<u64>,
-    /// The ticks that were missed just before the last one.
-    pub(crate) skipped_ticks: Cell<u32>,
-    /// A group sets this if it expects more writes for its batch (`open_batch.rs`).
-    pub(crate) pause: Cell<Option<Duration>>,
-    /// A group sets this if it needs no visit before that tick, unless it is woken.
-    pub(crate) end_of_rest: Cell<Option<u64>>,
-    is_last_visit: Cell<bool>,
-    busy: RefCell<BusyWarning>,
-}
-
-pub(crate) type StartGroup = Box<dyn FnOnce(Rc<LoopContext>) -> GroupFuture + Send>;
-
-/// Returns the reason for which the group has stopped.
-type GroupFuture = Pin<Box<dyn Future<Output = ServerError>>>;
-
 impl EventLoop {
-    pub(super) fn new(host: Arc<HostShared>, transport: Box<dyn HostTransport>) -> Self {
-        let context = Rc::new(LoopContext {
-            transport: SharedTransport::new(transport).into(),
-            scheduler: RefCell::default(),
-            ticks: 0.into(),
-            skipped_ticks: 0.into(),
-            pause: None.into(),
-            end_of_rest: None.into(),
-            is_last_visit: false.into(),
-            busy: BusyWarning::new().into(),
-        });
+    fn new(host: Arc<HostShared>, transport: Box<dyn HostTransport>) -> Self {
+        let context = Rc::new(LoopContext::new(transport));
         let reported = HostStatus::default();
         Self { host, groups: BTreeMap::new(), context, work: Work::default(), reported, last_tick: Instant::now() }
     }
 
     /// Ticks that are missed while the process is stopped are skipped (fault P1).
-    pub(super) async fn run(mut self) -> ServerError {
+    async fn run(mut self) -> ServerError {
         let mut ticks = interval(self.host.options.tick());
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         ticks.reset();
@@ -196,38 +166,6 @@ impl OpenGroup {
     }
 }
 
-impl LoopContext {
-    /// Ends this visit, and waits for the next one. Returns the number of ticks between them.
-    pub(crate) async fn next_visit(&self) -> u64 {
-        let ticks = self.ticks.get();
-        let mut has_waited = false;
-        poll_fn(|_| if replace(&mut has_waited, true) { Poll::Ready(()) } else { Poll::Pending }).await;
-        self.ticks.get() - ticks
-    }
-
-    pub(crate) async fn wait_ticks(&self, count: u32) {
-        for _ in 0..count {
-            while self.next_visit().await == 0 {}
-        }
-    }
-
-    /// Blocks the event loop while it has no heartbeats to send.
-    pub(crate) fn block<R>(&self, work: impl FnOnce() -> R) -> R {
-        let result = work();
-        self.busy.replace(BusyWarning::new());
-        result
-    }
-
-    /// The last group of a pass flushes at once, so that the other servers work while it replies to its callers.
-    pub(crate) fn send(&self, group: GroupId, outbox: &mut Outbox) {
-        let mut transport = self.transport.borrow_mut();
-        transport.send(group, outbox);
-        if self.is_last_visit.get() {
-            transport.flush();
-        }
-    }
-}
-
 /// Lets the other tasks read their sockets even if `event` is ready, so that their requests share one disk write.
 async fn yield_until<R>(event: impl Future<Output = R>) -> R {
     let mut event = pin!(event);
@@ -236,15 +174,6 @@ async fn yield_until<R>(event: impl Future<Output = R>) -> R {
     };
     yield_now().await;
     result
-}
-
-/// Turns a panic into the reason for which a group stops.
-pub(crate) async fn catch_panic(future: impl Future<Output = ServerError>) -> ServerError {
-    let mut future = pin!(future);
-    poll_fn(|context| {
-        catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context))).unwrap_or(Poll::Ready(ServerError::Panicked))
-    })
-    .await
 }
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);

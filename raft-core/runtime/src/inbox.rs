@@ -9,8 +9,8 @@
 use std::any::Any;
 use std::fmt;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -22,15 +22,27 @@ use raft_core::{Bytes, Digest, LogIndex, Message, NodeId, Term};
 use tokio::sync::oneshot;
 
 use crate::error::{Error, Rejection, ServerError};
-use crate::handle::status::StatusWatch;
-use crate::host::inbox::HostInbox;
+use crate::inbox::client_thread::ClientThread;
+use crate::inbox::host::HostInbox;
+use crate::inbox::machine::MachineLock;
+use crate::inbox::server_view::ServerView;
+use crate::inbox::status::StatusWatch;
 use crate::options::RaftOptions;
-use crate::server::client_thread::ClientThread;
-use crate::server::fair_queue::Lane;
-use crate::server::machine::MachineLock;
-use crate::server::server_view::ServerView;
+use crate::policy::fair_queue::Lane;
+use crate::threads::lock;
 
+mod availability;
+pub(crate) mod client_thread;
+pub(crate) mod host;
+pub(crate) mod host_status;
+pub(crate) mod loop_context;
+pub(crate) mod machine;
+pub(crate) mod server_view;
 mod shared;
+mod starving_readers;
+pub(crate) mod status;
+pub(crate) mod stop_guard;
+mod unread_reply;
 
 pub(crate) use shared::{Queues, ServerState, Shared};
 
@@ -371,11 +383,6 @@ impl Drop for WriteFuture {
 /// The cluster has not applied a write in time, or its caller has given up.
 fn count_failed_write() {
     counter!("raft_server_proposals_failed_total").increment(1);
-}
-
-/// Only a storage or a state machine can panic under one of these locks, and that stops its group.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Far more than correct servers send before they wait for a response.

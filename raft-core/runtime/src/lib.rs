@@ -46,10 +46,10 @@
 //!   callers read ──> state machine <── its pool ── frozen state ──> the pool for snapshots
 //! ```
 //!
-//! To follow a write, read `raft.rs`, `server/inbox.rs` and `run.rs`. `supervisor.rs` begins a new run after a repair. The callers for
-//! remote clients share another thread (`client_thread.rs`).
+//! To follow a write, read `handle/raft.rs`, `inbox.rs` and `group/run.rs`. `group/supervisor.rs` begins a new run after a repair.
+//! The callers for remote clients share another thread (`inbox/client_thread.rs`).
 //!
-//! A [`Host`] runs many groups on the same threads (`event_loop.rs`, `pool.rs`). [`Raft::builder`] starts a host with one group.
+//! A [`Host`] runs many groups on the same threads (`event_loop.rs`, `threads/pool.rs`). [`Raft::builder`] starts a host with one group.
 //!
 //! The server logs with `tracing`. With `metrics`, it records the histogram `raft_server_commit_duration_seconds`, and the counters
 //! `raft_server_leader_changes_seen_total` and `raft_server_proposals_failed_total`. They are sums over all groups. A [`Host`] adds the gauges
@@ -58,34 +58,37 @@
 
 mod backup;
 mod error;
+mod event_loop;
+mod group;
 mod handle;
-mod host;
+mod inbox;
 mod options;
-mod server;
+mod policy;
 mod storage;
-mod system;
 mod test_cluster;
+mod threads;
+mod transport;
 
 pub use backup::{BackupError, BackupSource, configuration_in_backup};
 pub use error::{Error, Rejection, ServerError};
 pub use handle::builder::Builder;
+pub use handle::host::Host;
+pub use handle::host::group::Group;
 pub use handle::leadership::Leadership;
 pub use handle::raft::Raft;
-pub use handle::status::{StatusRef, StatusWatch};
 pub use handle::watch::Watch;
-pub use host::Host;
-pub use host::group::Group;
-pub use host::inbox::HostInbox;
-pub use host::status::HostStatus;
-pub use host::transport::{HostTransport, OneGroup};
+pub use inbox::Inbox;
+pub use inbox::host::HostInbox;
+pub use inbox::host_status::HostStatus;
+pub use inbox::server_view::ServerView;
+pub use inbox::status::{StatusRef, StatusWatch};
+pub use inbox::stop_guard::StopGuard;
 pub use options::RaftOptions;
 pub use raft_core::GroupId;
 pub use raft_core::host::GroupError;
 pub use raft_core::machine::LogTime;
 pub use raft_typed::{Application, Cause, Database, OnDisk, Queries, Query, Raw, Record, Replicated};
-pub use server::inbox::Inbox;
-pub use server::server_view::ServerView;
-pub use server::stop_guard::StopGuard;
 pub use storage::blocking::{BackendChange, BlockingBackend, BlockingStorage};
 pub use storage::{HostStorage, OpenStorage, StorageContext, StoredGroups};
 pub use test_cluster::TestCluster;
+pub use transport::{HostTransport, OneGroup};

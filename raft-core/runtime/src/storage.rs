@@ -11,8 +11,8 @@ use raft_core::storage::Incarnation;
 use raft_core::{Configuration, GroupId, NodeId, Storage};
 
 use crate::error::Cause;
-use crate::host::pool::Pool;
 use crate::options::RaftOptions;
+use crate::threads::pool::Pool;
 
 pub(crate) mod blocking;
 

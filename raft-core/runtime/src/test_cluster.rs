@@ -8,16 +8,17 @@ use std::time::{Duration, Instant};
 
 use raft_core::status::RoleName;
 use raft_core::{Bytes, Message, NodeId, Transport};
+use raft_typed::Replicated;
 use raft_typed::codec;
 use raft_typed::session::SessionCommand;
 use tokio::task::{JoinSet, spawn_blocking};
 
-use crate::Replicated;
 use crate::handle::raft::Raft;
+use crate::inbox::Inbox;
 use crate::options::RaftOptions;
-use crate::server::inbox::{Inbox, lock};
 use crate::storage::StorageContext;
 use crate::storage::blocking::{BackendChange, BlockingBackend, BlockingStorage};
+use crate::threads::lock;
 
 /// Servers with the ids 1, 2, 3, … that need no ports and no files. They run in real time, with the code of real servers.
 ///

@@ -51,7 +51,7 @@ enum Call {
 }
 
 /// The transport of a host, with the peers of its groups.
-pub(super) struct SharedTransport {
+pub(crate) struct SharedTransport {
     transport: Box<dyn HostTransport>,
     /// The groups that use each address. No set is empty.
     users: BTreeMap<(NodeId, String), BTreeSet<GroupId>>,
@@ -59,11 +59,11 @@ pub(super) struct SharedTransport {
 }
 
 impl SharedTransport {
-    pub(super) fn new(transport: Box<dyn HostTransport>) -> Self {
+    pub(crate) fn new(transport: Box<dyn HostTransport>) -> Self {
         Self { transport, users: BTreeMap::new(), needs_flush: false }
     }
 
-    pub(super) fn send(&mut self, group: GroupId, outbox: &mut Outbox) {
+    pub(crate) fn send(&mut self, group: GroupId, outbox: &mut Outbox) {
         self.needs_flush |= !outbox.0.is_empty();
         for call in outbox.0.drain(..) {
             match call {
@@ -75,7 +75,7 @@ impl SharedTransport {
     }
 
     /// Responds for a group without a replica. Some transports need the `address` of the receiver for that.
-    pub(super) fn respond(&mut self, group: GroupId, response: Message, address: Option<&str>) {
+    pub(crate) fn respond(&mut self, group: GroupId, response: Message, address: Option<&str>) {
         if let Some(address) = address.filter(|_| self.users.keys().all(|(peer, _)| *peer != response.to)) {
             self.users.insert((response.to, address.into()), [group].into());
             self.report_peers();
@@ -84,13 +84,13 @@ impl SharedTransport {
         self.needs_flush = true;
     }
 
-    pub(super) fn flush(&mut self) {
+    pub(crate) fn flush(&mut self) {
         if take(&mut self.needs_flush) {
             self.transport.flush();
         }
     }
 
-    pub(super) fn set_peers(&mut self, group: GroupId, peers: BTreeMap<NodeId, String>) {
+    pub(crate) fn set_peers(&mut self, group: GroupId, peers: BTreeMap<NodeId, String>) {
         let known = self.users.len();
         for groups in self.users.values_mut() {
             groups.remove(&group);

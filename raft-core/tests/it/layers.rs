@@ -1,25 +1,63 @@
-//! No folder of the crate uses a higher one.
+//! No folder of the core, the runtime or the network crate uses a higher one.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// From the lowest to the highest.
-const LAYERS: [&str; 6] = ["types", "traits", "node", "replica", "recovery", "host"];
-
-/// A path through the crate's root or a public module would hide the layer, so it fails too.
 #[test]
-fn each_folder_uses_only_itself_and_lower_ones() {
-    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    for (level, layer) in LAYERS.iter().enumerate() {
+fn the_core_has_layers() {
+    check("src", &["marks", "mark", "types", "traits", "node", "replica", "recovery", "host"]);
+}
+
+#[test]
+fn the_runtime_has_layers() {
+    let lower = ["error", "options", "policy", "threads", "storage", "transport", "backup"];
+    let higher = ["inbox", "group", "event_loop", "handle", "test_cluster"];
+    check("runtime/src", &[&lower[..], &higher].concat());
+}
+
+#[test]
+fn the_network_crate_has_layers() {
+    let lower = ["identity", "link", "error", "sync", "time", "buffer_budget", "address", "tls", "wire"];
+    let higher = ["client", "server", "files", "options", "internals"];
+    check("../raft-net-tcp/src", &[&lower[..], &higher].concat());
+}
+
+#[test]
+fn the_policies_of_the_runtime_use_no_thread_lock_or_clock() {
+    for file in module_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("runtime/src/policy.rs")) {
+        let code = code(&file);
+        let without_tests = code.split("#[cfg(test)]").next().unwrap();
+        for word in ["thread", "sync::", "tokio", "::now(", ".elapsed("] {
+            assert!(!without_tests.contains(word), "{} uses {word}", file.display());
+        }
+    }
+}
+
+/// Checks that `layers` names each module in this folder, from the lowest to the highest. A path through the crate's root or a
+/// public module would hide the layer, so it fails too.
+fn check(folder: &str, layers: &[&str]) {
+    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
+    for entry in fs::read_dir(&sources).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        assert!(name == "lib.rs" || layers.contains(&name.trim_end_matches(".rs")), "{name} is in no layer");
+    }
+    for (level, layer) in layers.iter().enumerate() {
         for file in module_files(&sources.join(layer).with_extension("rs")) {
-            let text = fs::read_to_string(&file).unwrap();
-            let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-            for path in code.flat_map(|line| line.split("crate::").skip(1)) {
-                let is_allowed = LAYERS[..=level].iter().any(|lower| path.starts_with(lower));
+            for path in code(&file).lines().flat_map(|line| line.split("crate::").skip(1)) {
+                let is_allowed = layers[..=level].iter().any(|lower| path.starts_with(lower));
                 assert!(is_allowed, "{} uses crate::{path}", file.display());
             }
         }
     }
+}
+
+/// The text of a file without its comments.
+fn code(file: &Path) -> String {
+    fs::read_to_string(file)
+        .unwrap()
+        .split_inclusive('\n')
+        .filter(|line| !line.trim_start().starts_with("//"))
+        .collect()
 }
 
 /// The file of a module, and those of all its submodules.

@@ -29,7 +29,7 @@ use sha2::{Digest as _, Sha256};
 use super::BackupError;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum BackupRecord {
+pub(crate) enum BackupRecord {
     Begin {
         format: u32,
     },
@@ -43,21 +43,21 @@ pub(super) enum BackupRecord {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct EndMark {
-    pub(super) last: LogIndex,
+pub(crate) struct EndMark {
+    pub(crate) last: LogIndex,
     /// Hash of the last block, if the blocks form a chain by [`link`].
-    pub(super) hash: Option<Digest>,
+    pub(crate) hash: Option<Digest>,
     /// SHA-256 of all earlier frames.
     checksum: Digest,
 }
 
-pub(super) struct BackupWriter<W> {
+pub(crate) struct BackupWriter<W> {
     out: W,
     checksum: Checksum,
 }
 
 /// Encodes a backup with a trailer. A stream cannot be read back, so this checks each record.
-pub(super) struct StreamEncoder {
+pub(crate) struct StreamEncoder {
     writer: BackupWriter<Vec<u8>>,
     position: ReadPosition,
 }
@@ -79,13 +79,13 @@ enum ReadPosition {
 }
 
 impl<W: Write> BackupWriter<W> {
-    pub(super) fn begin(out: W) -> Result<Self, BackupError> {
+    pub(crate) fn begin(out: W) -> Result<Self, BackupError> {
         let mut writer = Self { out, checksum: Checksum::default() };
         writer.write(&BackupRecord::Begin { format: FORMAT })?;
         Ok(writer)
     }
 
-    pub(super) fn write(&mut self, record: &BackupRecord) -> Result<(), BackupError> {
+    pub(crate) fn write(&mut self, record: &BackupRecord) -> Result<(), BackupError> {
         let body = codec::encode(record);
         let length = u32::try_from(body.len()).map_err(|_| damaged("a block is too large for a frame"))?;
         let header = [length, crc_fast::crc32_iscsi(&body)].map(u32::to_le_bytes);
@@ -94,7 +94,7 @@ impl<W: Write> BackupWriter<W> {
         Ok(self.out.write_all(&body)?)
     }
 
-    pub(super) fn finish(mut self, last: LogIndex, hash: Option<Digest>) -> Result<(), BackupError> {
+    pub(crate) fn finish(mut self, last: LogIndex, hash: Option<Digest>) -> Result<(), BackupError> {
         let checksum = self.checksum.digest();
         self.write(&BackupRecord::End(EndMark { last, hash, checksum }))?;
         Ok(self.out.flush()?)
@@ -102,19 +102,19 @@ impl<W: Write> BackupWriter<W> {
 }
 
 impl StreamEncoder {
-    pub(super) fn new() -> Result<Self, BackupError> {
+    pub(crate) fn new() -> Result<Self, BackupError> {
         Ok(Self { writer: BackupWriter::begin(Vec::new())?, position: ReadPosition::AfterBegin })
     }
 
     /// Returns the next bytes of the file.
-    pub(super) fn encode(&mut self, record: &BackupRecord) -> Result<Vec<u8>, BackupError> {
+    pub(crate) fn encode(&mut self, record: &BackupRecord) -> Result<Vec<u8>, BackupError> {
         self.position = self.position.after(record)?;
         self.writer.write(record)?;
         Ok(std::mem::take(&mut self.writer.out))
     }
 
     /// Returns the end mark with the zeros of the trailer, and the checksum that follows them.
-    pub(super) fn finish(mut self, last: LogIndex, hash: Option<Digest>) -> Result<(Vec<u8>, Digest), BackupError> {
+    pub(crate) fn finish(mut self, last: LogIndex, hash: Option<Digest>) -> Result<(Vec<u8>, Digest), BackupError> {
         let end = self.encode(&BackupRecord::End(EndMark { last, hash, checksum: self.writer.checksum.digest() }))?;
         let (zeros, checksum) = self.writer.checksum.trailer();
         Ok(([end, zeros].concat(), checksum))
@@ -140,7 +140,7 @@ impl Checksum {
 }
 
 /// Passes the records before the end mark to `handle`. They are verified only when this returns successfully.
-pub(super) fn read(
+pub(crate) fn read(
     file: impl Read,
     mut handle: impl FnMut(BackupRecord) -> Result<(), BackupError>,
 ) -> Result<EndMark, BackupError> {
@@ -169,7 +169,7 @@ pub(super) fn read(
 }
 
 /// The snapshot in a file that [`read`] has verified.
-pub(super) fn read_snapshot<'a>(file: impl Read + 'a) -> SnapshotReader<'a> {
+pub(crate) fn read_snapshot<'a>(file: impl Read + 'a) -> SnapshotReader<'a> {
     let mut file = BufReader::new(file);
     let mut is_done = false;
     SnapshotReader::new(move || {
@@ -257,7 +257,7 @@ fn chain(mut height: LogIndex, mut hash: Option<Digest>, entries: &[Entry]) -> R
 }
 
 /// Whether this file format can verify the hash chain of `storage`. Any other chain is treated like none.
-pub(super) fn has_known_chain(storage: &dyn Storage) -> bool {
+pub(crate) fn has_known_chain(storage: &dyn Storage) -> bool {
     let previous = Digest([0; 32]);
     let entry = Entry { index: LogIndex(1), term: Term(1), payload: Payload::Noop };
     storage.link(&previous, &entry) == Some(link(&previous, &entry))
@@ -267,7 +267,7 @@ fn link(previous: &Digest, entry: &Entry) -> Digest {
     previous.link(entry.index, entry.term, entry.payload.kind(), entry.payload.bytes())
 }
 
-pub(super) fn damaged(what: impl Into<String>) -> BackupError {
+pub(crate) fn damaged(what: impl Into<String>) -> BackupError {
     BackupError::Damaged { what: what.into() }
 }
 

@@ -4,23 +4,19 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
-use std::thread::{self, JoinHandle};
-use std::time::Duration;
 
 use raft_core::NodeId;
-use tokio::runtime::Runtime;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
-use tracing::subscriber::NoSubscriber;
-use tracing::{Dispatch, dispatcher, info_span};
 
-use super::event_loop::EventLoop;
-use super::inbox::{HostInbox, HostShared};
-use super::transport::HostTransport;
 use crate::error::{Cause, ServerError};
-use crate::server::client_thread::ClientThread;
-use crate::server::inbox::{StartTask, lock};
+use crate::event_loop::EventLoop;
+use crate::inbox::StartTask;
+use crate::inbox::client_thread::ClientThread;
+use crate::inbox::host::{HostInbox, HostShared};
+use crate::threads::{LINGER, lock, new_runtime, spawn_thread};
+use crate::transport::HostTransport;
 
 /// Shared by all handles of a host and of its groups. Dropping it stops the host.
 pub(crate) struct RunningHost(Arc<HostShared>);
@@ -43,23 +39,6 @@ pub(crate) fn spawn<T: HostTransport + 'static, S: 'static>(
     });
     spawned.map_err(ServerError::from).inspect_err(|error| running.0.close(error.clone()))?;
     Ok(Arc::new(running))
-}
-
-/// The thread logs to the subscriber of the caller.
-pub(crate) fn spawn_thread(
-    id: NodeId,
-    suffix: &str,
-    run: impl FnOnce() + Send + 'static,
-) -> io::Result<JoinHandle<()>> {
-    let subscriber = dispatcher::get_default(Dispatch::clone);
-    thread::Builder::new().name(format!("raft-{id}{suffix}")).spawn(move || {
-        let _subscriber = (!subscriber.is::<NoSubscriber>()).then(|| dispatcher::set_default(&subscriber));
-        info_span!("server", message = %id).in_scope(run);
-    })
-}
-
-pub(crate) fn new_runtime() -> io::Result<Runtime> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
 /// Runs the host and its transport on this thread, and the tasks of clients on another one.
@@ -123,5 +102,3 @@ impl Drop for RunningHost {
         dropped.push(Arc::downgrade(&self.0));
     }
 }
-
-pub(crate) const LINGER: Duration = Duration::from_millis(5);

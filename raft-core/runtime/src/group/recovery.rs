@@ -11,15 +11,16 @@ use raft_core::error::{Fault, MachinePanic, StorageError};
 use raft_core::recovery::{DamagedStorage, FormerMembership, Recovery, RecoveryOutcome, RecoveryPolicy, RecoveryStep};
 use raft_core::status::Status;
 use raft_core::{Config, NodeId, Replica, StateMachine, Transport as _};
+use raft_typed::Replicated;
 use tracing::{info, warn};
 
-use crate::Replicated;
 use crate::error::ServerError;
-use crate::host::event_loop::LoopContext;
-use crate::host::transport::Outbox;
-use crate::server::inbox::{Shared, lock};
-use crate::server::run::Run;
+use crate::group::run::Run;
+use crate::inbox::Shared;
+use crate::inbox::loop_context::LoopContext;
 use crate::storage::OpenStorage;
+use crate::threads::lock;
+use crate::transport::Outbox;
 
 /// Outlasts the runs of a server.
 pub(crate) struct RecoveryDriver<S> {

@@ -14,35 +14,34 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant, SystemTime};
 
+use metrics::histogram;
 use raft_core::error::Fault;
 use raft_core::recovery::{FormerMembership, RecoveryPolicy};
 use raft_core::replica::{DecodeTask, MachineTask, SnapshotTask};
 use raft_core::{Config, LogIndex, Message, NodeId, Replica, Storage, Term};
+use raft_typed::Replicated;
 
-use crate::Replicated;
 use crate::backup::check_not_restoring;
 use crate::error::ServerError;
-use crate::host::event_loop::LoopContext;
-use crate::host::transport::Outbox;
-use crate::server::inbox::{Job, Shared, Write};
-use crate::server::machine::{MachineLock, SharedMachine};
-use crate::server::open_batch::OpenBatch;
-use crate::server::workers::Worker;
+use crate::group::workers::Worker;
+use crate::inbox::loop_context::LoopContext;
+use crate::inbox::machine::{MachineLock, SharedMachine};
+use crate::inbox::{Job, Shared, Write};
+use crate::policy::activity::Activity;
+use crate::policy::commit_timer::CommitTimer;
+use crate::policy::open_batch::OpenBatch;
+use crate::transport::Outbox;
 
-mod activity;
 mod callers;
-pub(crate) mod clock;
-mod commit_timer;
+mod lease_clock;
 mod notice_log;
 mod outputs;
 mod shutdown;
 mod vote_log;
 mod writes;
 
-use activity::Activity;
 use callers::{Caller, Callers};
-use clock::LeaseClock;
-use commit_timer::CommitTimer;
+use lease_clock::LeaseClock;
 use notice_log::NoticeLog;
 use vote_log::VoteLog;
 
@@ -281,7 +280,9 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         } else {
             self.replica.poll();
         }
-        self.commit_timer.update(self.replica.node());
+        if let Some(duration) = self.commit_timer.update(self.replica.node(), now) {
+            histogram!("raft_server_commit_duration_seconds").record(duration);
+        }
         self.handle_notices();
         let vote = self.replica.node().voted_for().map(|candidate| (self.replica.node().current_term(), candidate));
         for message in self.replica.transport_mut().messages() {

@@ -11,24 +11,29 @@
 //! Each cycle is a *run*. The inbox outlasts the runs. Opening, repairing and closing may block, so they run on a pool.
 
 use std::convert::{Infallible, identity};
+use std::future::poll_fn;
 use std::mem::take;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
+use std::task::Poll;
 
 use raft_core::host::cannot_greet;
 use raft_core::{Config, LogIndex, StateMachine};
+use raft_typed::Replicated;
 
-use crate::Replicated;
 use crate::error::ServerError;
-use crate::host::event_loop::{LoopContext, catch_panic};
-use crate::host::inbox::{HostKind, HostShared};
+use crate::group::recovery::RecoveryDriver;
+use crate::group::run::Run;
+use crate::inbox::client_thread::collect_requests;
+use crate::inbox::host::{HostKind, HostShared};
+use crate::inbox::loop_context::LoopContext;
+use crate::inbox::{Inbox, ServerState, Shared};
 use crate::options::{ELECTION_TICKS, RaftOptions};
-use crate::server::client_thread::collect_requests;
-use crate::server::inbox::{Inbox, ServerState, Shared, lock};
-use crate::server::recovery::RecoveryDriver;
-use crate::server::run::Run;
 use crate::storage::OpenStorage;
+use crate::threads::lock;
 
 /// The locks pass these parts to the threads of a pool.
 pub(crate) struct Parts<A, S> {
@@ -160,4 +165,13 @@ async fn report_busy_database(shared: &Shared, context: &LoopContext) -> Infalli
             shared.state.send_replace(ServerState::Halted(ServerError::DatabaseBusy));
         }
     }
+}
+
+/// Turns a panic into the reason for which a group stops.
+async fn catch_panic(future: impl Future<Output = ServerError>) -> ServerError {
+    let mut future = pin!(future);
+    poll_fn(|context| {
+        catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context))).unwrap_or(Poll::Ready(ServerError::Panicked))
+    })
+    .await
 }

@@ -16,8 +16,10 @@ use raft_core::{Bytes, Replica, StateMachine, Storage, Transport};
 use tokio::sync::watch;
 
 use crate::error::ServerError;
-use crate::host::pool::Pool;
-use crate::server::inbox::{Shared, lock};
+use crate::inbox::Shared;
+use crate::inbox::machine::Serve;
+use crate::threads::lock;
+use crate::threads::pool::Pool;
 
 /// Runs tasks one at a time, in their order. Dropping it cancels those that have not begun.
 pub(crate) struct Worker<T> {
@@ -56,8 +58,6 @@ enum Output<T> {
 type Request = (SnapshotRequest, SyncSender<Result<Bytes, StorageError>>);
 
 type RunTask<T> = dyn Fn(T, Serve<'_>) -> T + Send + Sync;
-
-pub(crate) type Serve<'a> = &'a mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>;
 
 impl<T: Send + 'static> Worker<T> {
     /// Wakes the group after each request and each task, also if it panics.

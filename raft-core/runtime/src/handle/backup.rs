@@ -9,12 +9,12 @@ use raft_core::{Digest, Entry, LogIndex};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::file::{StreamEncoder, has_known_chain};
-use super::{BackupError, BackupSource, SNAPSHOT_PAUSE, copy_state, on_thread};
+use crate::backup::file::{StreamEncoder, has_known_chain};
+use crate::backup::{BackupError, BackupSource, SNAPSHOT_PAUSE, copy_state, on_thread};
 use crate::error::Error;
 use crate::handle::raft::Raft;
-use crate::server::inbox::Inbox;
-use crate::server::server_view::ServerView;
+use crate::inbox::Inbox;
+use crate::inbox::server_view::ServerView;
 
 struct LocalSource(Inbox);
 

@@ -3,17 +3,17 @@
 use std::marker::PhantomData;
 
 use raft_core::Transport;
+use raft_typed::Replicated;
 
-use crate::Replicated;
 use crate::error::{Cause, ServerError};
+use crate::event_loop::thread;
+use crate::group::supervisor::{self, Parts};
 use crate::handle::raft::Raft;
-use crate::host::inbox::{HostKind, HostShared};
-use crate::host::thread;
-use crate::host::transport::WithoutGroup;
+use crate::inbox::Inbox;
+use crate::inbox::host::{HostKind, HostShared};
 use crate::options::RaftOptions;
-use crate::server::inbox::Inbox;
-use crate::server::supervisor::{self, Parts};
 use crate::storage::OpenStorage;
+use crate::transport::WithoutGroup;
 
 /// A server that does not run yet, from [`Raft::builder`]. It needs a [`storage`](Self::storage) and a
 /// [`transport`](Self::transport).

@@ -1,4 +1,4 @@
-//! Many groups in one process. `thread.rs` starts a host, and `event_loop.rs` runs its groups.
+//! Many groups in one process. `event_loop/thread.rs` starts a host, and `event_loop.rs` runs its groups.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,33 +7,28 @@ use std::sync::{Arc, Mutex, Weak};
 use raft_core::GroupId;
 use raft_core::error::Fault;
 use raft_core::host::Groups;
+use raft_typed::Replicated;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::Replicated;
 use crate::error::{Cause, ServerError};
+use crate::event_loop::thread::{self, RunningHost};
+use crate::group::supervisor::{self, Parts};
 use crate::handle::raft::Raft;
+use crate::inbox::ServerState;
+use crate::inbox::host::{HostInbox, HostKind, HostShared};
+use crate::inbox::host_status::HostStatus;
 use crate::options::RaftOptions;
-use crate::server::inbox::{ServerState, lock};
-use crate::server::supervisor::{self, Parts};
 use crate::storage::{HostStorage, StoredGroups};
+use crate::threads::lock;
+use crate::transport::HostTransport;
 
 mod delete;
-pub(crate) mod event_loop;
 pub(crate) mod group;
 mod group_type;
-pub(crate) mod inbox;
-pub(crate) mod pool;
-pub(crate) mod status;
-pub(crate) mod thread;
-pub(crate) mod transport;
 
 use delete::{Deletion, LastOpen};
 use group::Group;
-use inbox::{HostInbox, HostKind, HostShared};
-use status::HostStatus;
-use thread::RunningHost;
-use transport::HostTransport;
 
 /// Runs the groups of one server. They share its threads, its transport, and the [budgets](RaftOptions::limits).
 ///

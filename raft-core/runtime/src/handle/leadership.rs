@@ -4,10 +4,11 @@ use std::fmt;
 
 use raft_core::Term;
 use raft_core::status::{RoleName, Status};
+use raft_typed::Replicated;
 
 use crate::error::{Error, Rejection};
-use crate::server::inbox::ServerState;
-use crate::{Raft, Replicated};
+use crate::handle::raft::Raft;
+use crate::inbox::ServerState;
 
 /// One term in which a server leads. From [`Raft::leadership`]; it keeps the server running.
 ///

@@ -10,15 +10,15 @@ use raft_core::replica::ClusterRequest;
 #[cfg(doc)]
 use raft_core::status::Status;
 use raft_core::{GroupId, NodeId, Term};
+use raft_typed::Replicated;
 
-use crate::Replicated;
 use crate::error::{Error, Rejection, ServerError};
+use crate::event_loop::thread::RunningHost;
 use crate::handle::builder::Builder;
-use crate::handle::status::StatusWatch;
-use crate::host::thread::RunningHost;
+use crate::inbox::machine::MachineLock;
+use crate::inbox::status::StatusWatch;
+use crate::inbox::{Inbox, Job, ServerState, Shared};
 use crate::options::RaftOptions;
-use crate::server::inbox::{Inbox, Job, ServerState, Shared};
-use crate::server::machine::MachineLock;
 
 /// A server in this process that replicates an [`Application`](crate::Application) or a [`Database`](crate::Database).
 ///

@@ -15,13 +15,13 @@ use raft_core::recovery::force_new_cluster;
 use raft_core::replica::{ApplyState, check_entry};
 use raft_core::storage::{HardState, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Bytes, Configuration, Entry, LogIndex, Payload, StateMachine, Storage, Term};
+use raft_typed::Replicated;
 
-use super::file::{BackupRecord, EndMark, damaged, has_known_chain, read, read_snapshot};
-use super::{BackupError, on_thread};
-use crate::Replicated;
+use crate::backup::file::{BackupRecord, EndMark, damaged, has_known_chain, read, read_snapshot};
+use crate::backup::{BackupError, check_not_restoring, on_thread};
 use crate::error::{Cause, ServerError};
+use crate::event_loop::thread::wait_for_dropped;
 use crate::handle::builder::Builder;
-use crate::host::thread::wait_for_dropped;
 use crate::options::RaftOptions;
 use crate::storage::{OpenStorage, StorageContext};
 
@@ -92,38 +92,6 @@ impl<A, S: OpenStorage, T> Builder<A, S, T> {
             Ok(last)
         })
         .await
-    }
-}
-
-/// Verifies a backup, and returns the newest configuration in it. Before a restore, a transport can check with it that the old
-/// servers have stopped. This function blocks.
-///
-/// # Errors
-/// The file cannot be read, or is not a complete backup.
-pub fn configuration_in_backup(path: &Path) -> Result<Option<Configuration>, BackupError> {
-    let configuration = |entry: &Entry| match &entry.payload {
-        Payload::Configuration(bytes) => Configuration::from_bytes(bytes),
-        _ => None,
-    };
-    let mut newest = None;
-    read(File::open(path)?, |record| {
-        match record {
-            BackupRecord::Snapshot(chunk) => newest = Some(chunk.meta.configuration),
-            BackupRecord::Entries { entries, .. } => {
-                newest = entries.iter().rev().find_map(configuration).or(newest.take());
-            }
-            BackupRecord::Begin { .. } | BackupRecord::End(_) => {}
-        }
-        Ok(())
-    })?;
-    Ok(newest)
-}
-
-pub(crate) fn check_not_restoring(storage: &impl Storage) -> Result<(), ServerError> {
-    match storage.hard_state() {
-        Ok(HardState { current_term: Term(0), voted_for: Some(_), .. }) => Err(ServerError::RestoreInterrupted),
-        // The caller reads the hard state again, and handles an error.
-        _ => Ok(()),
     }
 }
 

@@ -4,11 +4,12 @@
 
 use std::fmt;
 
+use raft_typed::Replicated;
 use tokio::sync::watch::Receiver;
 
 use crate::error::{Error, Rejection};
-use crate::server::inbox::ServerState;
-use crate::{Raft, Replicated};
+use crate::handle::raft::Raft;
+use crate::inbox::ServerState;
 
 /// A value that is derived from the state of a server. From [`Raft::watch`]; it keeps the server running.
 ///

@@ -22,10 +22,10 @@ use tokio::sync::oneshot;
 use tokio::task::{LocalSet, spawn_local, yield_now};
 use tokio::time::sleep;
 
-use crate::host::inbox::HostShared;
-use crate::host::thread::{LINGER, new_runtime, spawn_thread};
-use crate::server::availability::check_periodically;
-use crate::server::inbox::{ConfirmedState, Shared, StartTask, Waiting};
+use crate::inbox::availability::check_periodically;
+use crate::inbox::host::HostShared;
+use crate::inbox::{ConfirmedState, Shared, StartTask, Waiting};
+use crate::threads::{LINGER, new_runtime, spawn_thread};
 
 /// Dropping it ends the tasks, and waits until their sockets are closed.
 pub(crate) struct ClientThread(Option<(oneshot::Sender<()>, JoinHandle<()>)>);

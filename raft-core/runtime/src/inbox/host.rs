@@ -10,11 +10,12 @@ use raft_core::{GroupId, Message, NodeId};
 use tokio::sync::{Notify, SetOnce, mpsc, watch};
 use tokio::task::spawn_local;
 
-use super::event_loop::StartGroup;
-use super::pool::Pools;
 use crate::error::ServerError;
+use crate::inbox::loop_context::StartGroup;
+use crate::inbox::{Inbox, MESSAGES_MAX, ServerState, Shared, StartTask};
 use crate::options::RaftOptions;
-use crate::server::inbox::{Inbox, MESSAGES_MAX, ServerState, Shared, StartTask, lock};
+use crate::threads::lock;
+use crate::threads::pool::Pools;
 
 /// The inputs of a [`Host`](crate::Host), for its transport. Clones refer to the same host, and do not keep it running.
 #[derive(Clone)]
@@ -25,14 +26,14 @@ pub(crate) struct HostShared {
     pub(crate) options: RaftOptions,
     pub(crate) kind: HostKind,
     /// The address of this server, once its transport has started.
-    pub(super) address: OnceLock<String>,
+    pub(crate) address: OnceLock<String>,
     /// Take this lock before that of a group, and before `work`.
     groups: Mutex<Groups<Arc<Shared>>>,
     /// These two change only under the lock of `groups`.
     open_groups: AtomicUsize,
     is_stopping: AtomicBool,
-    pub(super) work: Mutex<Work>,
-    pub(super) woken: Notify,
+    pub(crate) work: Mutex<Work>,
+    pub(crate) woken: Notify,
     pub(crate) pools: Pools,
     /// Whether the clients are asked to leave. Each receiver is a [`StopGuard`](crate::StopGuard).
     pub(crate) draining: watch::Sender<bool>,
@@ -50,12 +51,12 @@ pub(crate) enum HostKind {
 
 /// For the next pass of the event loop.
 #[derive(Default)]
-pub(super) struct Work {
-    pub(super) opened: Vec<(Arc<Shared>, StartGroup)>,
+pub(crate) struct Work {
+    pub(crate) opened: Vec<(Arc<Shared>, StartGroup)>,
     /// In the order in which they were woken.
-    pub(super) ready: Vec<GroupId>,
+    pub(crate) ready: Vec<GroupId>,
     /// Of groups without a replica.
-    pub(super) responses: Vec<(GroupId, Message)>,
+    pub(crate) responses: Vec<(GroupId, Message)>,
 }
 
 impl HostInbox {
@@ -158,7 +159,7 @@ impl HostShared {
     }
 
     /// Call this after the group has closed its storage.
-    pub(super) fn close_group(&self, group: GroupId, reason: ServerError) {
+    pub(crate) fn close_group(&self, group: GroupId, reason: ServerError) {
         let mut groups = self.groups();
         let is_stored = groups.get(group).is_some_and(|shared| shared.has_storage.load(Relaxed));
         let closed = if is_stored { groups.close(group) } else { groups.cancel_open(group) };
@@ -193,7 +194,7 @@ impl HostShared {
         self.is_stopping.load(Relaxed)
     }
 
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         let mut groups = self.groups();
         self.is_stopping.store(true, Relaxed);
         groups.iter_mut().for_each(|(_, shared)| shared.stop());
@@ -201,7 +202,7 @@ impl HostShared {
     }
 
     /// Call this after the event loop has ended, and the transport is closed.
-    pub(super) fn close(&self, reason: ServerError) {
+    pub(crate) fn close(&self, reason: ServerError) {
         self.stop();
         let unstarted = std::mem::take(&mut lock(&self.work).opened);
         drop(unstarted);
@@ -211,7 +212,7 @@ impl HostShared {
         drop(self.end.set(reason));
     }
 
-    pub(super) async fn stopped(&self) -> ServerError {
+    pub(crate) async fn stopped(&self) -> ServerError {
         self.end.wait().await.clone()
     }
 

@@ -7,7 +7,7 @@ use raft_core::GroupId;
 use raft_core::status::{Readiness, RoleName};
 use tracing::info;
 
-use super::inbox::HostShared;
+use crate::inbox::host::HostShared;
 
 /// A summary of the open groups of a [`Host`](crate::Host).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct HostStatus {
 }
 
 impl HostShared {
-    pub(super) fn status(&self) -> HostStatus {
+    pub(crate) fn status(&self) -> HostStatus {
         let mut sum = HostStatus::default();
         for (group, shared) in self.groups().iter_mut() {
             let published = shared.status.borrow();
@@ -38,7 +38,7 @@ impl HostShared {
 }
 
 impl HostStatus {
-    pub(super) fn report(&self) {
+    pub(crate) fn report(&self) {
         info!("{self}");
         gauge!("raft_host_open_groups").set(self.open as f64);
         gauge!("raft_host_led_groups").set(self.leading as f64);

@@ -15,23 +15,25 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 use std::time::{Duration, Instant};
 
-use raft_core::error::{DatabaseError, DecodeError, RestoreError, StartError};
+use raft_core::error::{DatabaseError, DecodeError, RestoreError, StartError, StorageError};
 use raft_core::machine::{CommandNeeds, DurableState, FrozenState, LogTime, Position, SnapshotReader, Versions};
-use raft_core::replica::MachineTask;
+use raft_core::replica::{MachineTask, SnapshotRequest};
 use raft_core::{Bytes, Digest, LogIndex, StateMachine};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, MutexGuard, Notify, Semaphore};
 use tokio::task::{spawn_blocking, yield_now};
 
 use crate::error::{Error, Rejection, ServerError};
-use crate::server::client_thread::ClientThread;
-use crate::server::inbox::{Inbox, STALL_MAX};
-use crate::server::starving_readers::StarvingReaders;
-use crate::server::workers::Serve;
+use crate::inbox::client_thread::ClientThread;
+use crate::inbox::starving_readers::StarvingReaders;
+use crate::inbox::{Inbox, STALL_MAX};
 
 pub(crate) trait AnyMachine: StateMachine + Any + Send + Sync {}
 
 impl<M: StateMachine + Any + Send + Sync> AnyMachine for M {}
+
+/// Passes the request of a task to the event loop, and waits for the response.
+pub(crate) type Serve<'a> = &'a mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>;
 
 /// Each run of a server has a new one. A reader therefore never sees a state that is being rebuilt.
 pub(crate) struct MachineLock<M: ?Sized = dyn AnyMachine> {

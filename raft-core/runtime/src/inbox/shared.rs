@@ -12,15 +12,16 @@ use raft_core::status::Status;
 use raft_core::{Message, NodeId};
 use tokio::sync::{Notify, watch};
 
-use super::{CheckCommand, ConfirmedState, Inspection, Job, MESSAGES_MAX, Waiting, Write, lock};
+use super::{CheckCommand, ConfirmedState, Inspection, Job, MESSAGES_MAX, Waiting, Write};
 use crate::error::{Error, Rejection, ServerError};
-use crate::host::inbox::HostShared;
+use crate::inbox::host::HostShared;
+use crate::inbox::machine::MachineLock;
 use crate::options::RaftOptions;
-use crate::server::availability::Availability;
-use crate::server::fair_queue::FairQueue;
-use crate::server::machine::MachineLock;
-use crate::server::open_batch::OpenBatch;
+use crate::policy::availability::Availability;
+use crate::policy::fair_queue::FairQueue;
+use crate::policy::open_batch::OpenBatch;
 use crate::storage::StorageContext;
+use crate::threads::lock;
 
 pub(crate) struct Shared {
     pub(crate) options: RaftOptions,

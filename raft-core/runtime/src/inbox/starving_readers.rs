@@ -7,7 +7,7 @@ use std::mem::take;
 use std::sync::{Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::server::inbox::lock;
+use crate::threads::lock;
 
 #[derive(Default)]
 pub(crate) struct StarvingReaders {

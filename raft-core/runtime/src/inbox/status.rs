@@ -11,7 +11,7 @@ use raft_core::status::Status;
 use tokio::sync::watch::Receiver;
 
 use crate::error::ServerError;
-use crate::server::inbox::ServerState;
+use crate::inbox::ServerState;
 
 /// The latest status of a server. From [`Raft::status`](crate::Raft::status); it does not keep the server running.
 #[derive(Clone)]

@@ -2,8 +2,8 @@
 
 use tokio::sync::watch;
 
-use crate::host::inbox::HostInbox;
-use crate::server::inbox::Inbox;
+use crate::inbox::Inbox;
+use crate::inbox::host::HostInbox;
 
 /// Delays a [shutdown](crate::Raft::shutdown) until it is dropped, for at most 5 s. The server serves requests meanwhile, so a connection
 /// can complete those that it has accepted.

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use raft_core::Bytes;
 use raft_core::machine::CommandNeeds;
 
-use crate::server::inbox::Shared;
+use crate::inbox::Shared;
 
 struct UnreadReply {
     reply: Bytes,

@@ -11,7 +11,7 @@ use crate::options::{ELECTION_TICKS, HEARTBEAT_TICKS};
 /// A group is *idle* once it has been ready for two election timeouts, in which it has only exchanged heartbeats, and always with the same
 /// peers. Only the timers in its status change then.
 #[derive(Default)]
-pub(super) struct Activity {
+pub(crate) struct Activity {
     /// The last entry in the log and the last applied one, at the last tick.
     indexes: (LogIndex, LogIndex),
     quiet_ticks: u64,
@@ -20,12 +20,12 @@ pub(super) struct Activity {
 }
 
 impl Activity {
-    pub(super) const fn record(&mut self) {
+    pub(crate) const fn record(&mut self) {
         self.quiet_ticks = 0;
     }
 
     /// A follower regularly asks for a read index, to measure its lag.
-    pub(super) fn receive(&mut self, message: &Message) {
+    pub(crate) fn receive(&mut self, message: &Message) {
         match message.body {
             Body::Heartbeat(_) | Body::HeartbeatResponse(..) => {
                 if self.silences.insert(message.from, 0).is_none() {
@@ -37,7 +37,7 @@ impl Activity {
         }
     }
 
-    pub(super) fn tick(&mut self, readiness: Readiness, indexes: (LogIndex, LogIndex)) {
+    pub(crate) fn tick(&mut self, readiness: Readiness, indexes: (LogIndex, LogIndex)) {
         self.quiet_ticks += 1;
         self.silences.values_mut().for_each(|ticks| *ticks += 1);
         let has_lost_peer = self.silences.extract_if(.., |_, ticks| *ticks > ELECTION_TICKS).count() > 0;
@@ -47,7 +47,7 @@ impl Activity {
     }
 
     /// An idle group whose status `was_read` before renews it once per election timeout.
-    pub(super) fn is_status_due(&self, was_read: bool) -> bool {
+    pub(crate) fn is_status_due(&self, was_read: bool) -> bool {
         !self.is_idle() || (was_read && self.quiet_ticks.is_multiple_of(ELECTION_TICKS.into()))
     }
 
@@ -55,7 +55,7 @@ impl Activity {
     ///
     /// All leaders choose the same tick, so that their heartbeats share a write. A follower expects a heartbeat before its tick. If none
     /// arrives, it stops resting well before its election timeout.
-    pub(super) fn end_of_rest(&self, now: u64, is_leader: bool) -> Option<u64> {
+    pub(crate) fn end_of_rest(&self, now: u64, is_leader: bool) -> Option<u64> {
         let interval = u64::from(HEARTBEAT_TICKS);
         let end = if is_leader { (now + 1).next_multiple_of(interval) } else { now + 2 * interval };
         (self.is_idle() && self.silences.values().all(|ticks| *ticks <= HEARTBEAT_TICKS)).then_some(end)

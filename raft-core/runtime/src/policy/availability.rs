@@ -4,16 +4,8 @@
 //! an election nor a backlog under load counts. The event loop reports at each tick, but the client thread counts the time. A server
 //! whose event loop hangs therefore becomes unavailable too, and one whose whole process was paused does not.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use raft_core::error::Refusal;
 use raft_core::status::Readiness;
-use tokio::time::sleep;
-
-use crate::error::Error;
-use crate::host::inbox::HostShared;
-use crate::server::inbox::Inbox;
 
 #[derive(Debug)]
 pub(crate) struct Availability {
@@ -21,35 +13,6 @@ pub(crate) struct Availability {
     readiness: Readiness,
     /// The checks since the server was last ready, made progress, or changed its readiness.
     failed_checks: u32,
-}
-
-impl Inbox {
-    /// Checks that this server can serve remote clients. Otherwise the writes and linearizable reads of [their tasks](Self::spawn) fail
-    /// at once.
-    ///
-    /// # Errors
-    /// The server has halted, is being repaired or has a dispute. Or it has not been [ready](Readiness) and has applied nothing for 3 s,
-    /// or for 10 s if it has no leader. An election timeout above 500 ms extends both times.
-    pub fn check_available(&self) -> Result<(), Error> {
-        self.shared.state.borrow().machine().transpose()?;
-        self.shared.queues().availability.refusal().map_or(Ok(()), |refusal| Err(refusal.into()))
-    }
-
-    /// Waits until [`check_available`](Self::check_available) fails. End the streams of remote clients with this error.
-    pub async fn unavailable(&self) -> Error {
-        let mut state = self.shared.state.subscribe();
-        loop {
-            let refusing = self.shared.refusing.notified();
-            if let Err(error) = self.check_available() {
-                return error;
-            }
-            // `self` keeps the sender alive, so `changed` does not fail.
-            tokio::select! {
-                () = refusing => {}
-                _ = state.changed() => {}
-            }
-        }
-    }
 }
 
 impl Availability {
@@ -72,7 +35,8 @@ impl Availability {
         (self.failed_checks > checks_max).then_some(Refusal::Unavailable(reason))
     }
 
-    fn check(&mut self) -> Option<Refusal> {
+    /// Counts one interval, and returns the [refusal](Self::refusal).
+    pub(crate) fn check(&mut self) -> Option<Refusal> {
         self.failed_checks = self.failed_checks.saturating_add(1);
         self.refusal()
     }
@@ -83,19 +47,6 @@ impl Default for Availability {
         Self { readiness: Readiness::NoLeader, failed_checks: 0 }
     }
 }
-
-pub(crate) async fn check_periodically(host: Arc<HostShared>) {
-    loop {
-        sleep(host.options.election_timeout.max(CHECK_INTERVAL_MIN)).await;
-        for (_, shared) in host.groups().iter_mut() {
-            if shared.queues().availability.check().is_some() {
-                shared.refusing.notify_waiters();
-            }
-        }
-    }
-}
-
-const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);
 
 const CHECKS_MAX: u32 = 6;
 

@@ -15,7 +15,7 @@ use raft_core::storage::{HardState, Incarnation, SnapshotMeta, Write, WriteId};
 use raft_core::{Bytes, Digest, Entry, LogIndex, Storage, Term};
 use raft_typed::codec;
 
-use crate::StorageContext;
+use crate::storage::StorageContext;
 
 mod layout;
 #[cfg(test)]

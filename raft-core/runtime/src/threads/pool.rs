@@ -16,9 +16,8 @@ use slab::Slab;
 use tokio::sync::oneshot;
 use tracing::{Span, warn};
 
-use super::thread::spawn_thread;
 use crate::error::ServerError;
-use crate::server::inbox::lock;
+use crate::threads::{lock, spawn_thread};
 
 /// One pool per kind of work, so that long tasks do not delay short ones.
 pub(crate) struct Pools {
@@ -65,7 +64,7 @@ struct Running {
 type Task = Box<dyn FnOnce() + Send>;
 
 impl Pools {
-    pub(super) fn new(server: NodeId) -> Self {
+    pub(crate) fn new(server: NodeId) -> Self {
         let cores = thread::available_parallelism().map_or(1, usize::from).max(COMPUTING_THREADS_MIN);
         Self {
             machine: Pool::new(server, "machine", cores),
@@ -76,12 +75,12 @@ impl Pools {
         }
     }
 
-    pub(super) fn tick(&self, now: Instant, groups: usize) {
+    pub(crate) fn tick(&self, now: Instant, groups: usize) {
         self.all().into_iter().for_each(|pool| pool.tick(now, groups));
     }
 
     /// The threads end after their remaining tasks.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.all().into_iter().for_each(|pool| pool.close());
     }
 
@@ -130,7 +129,7 @@ impl Pool {
         lock(&self.state).queue.iter().position(|(owner, _)| *owner == group).map(|position| position as u64)
     }
 
-    pub(super) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         let state = lock(&self.state);
         state.queue.is_empty() && state.running.is_empty()
     }

@@ -11,7 +11,7 @@ use raft_core::{Bytes, LogIndex};
 use slab::Slab;
 
 use crate::error::{Error, Rejection};
-use crate::server::inbox::{ConfirmedState, Queues, STALL_MAX, Waiting};
+use crate::inbox::{ConfirmedState, Queues, STALL_MAX, Waiting};
 
 pub(super) struct Callers {
     /// By [`RequestId`]. An id can be reused, because the replica replies exactly once.

@@ -1,16 +1,14 @@
-//! Ticks for servers with leases ([`raft_core::config::LeaderLease`]), and a warning about late ticks.
+//! Ticks for servers with leases ([`raft_core::config::LeaderLease`]).
 //!
 //! Without leases, a server skips the ticks that it has missed while its process was stopped, so that it reads the waiting
 //! messages before it starts an election (fault P1). With leases, the pause must count, or a lease would be used after its end
 //! (fault R4). The ticks then follow a clock that also runs while the machine is suspended, and missed ticks come before
 //! every other event.
 
-use std::time::{Duration, Instant};
-
-use tracing::warn;
+use std::time::Duration;
 
 use crate::options::{ELECTION_TICKS, RaftOptions};
-use crate::system::{thread_time, uptime};
+use crate::threads::clocks::uptime;
 
 #[derive(Debug)]
 pub(crate) struct LeaseClock {
@@ -19,13 +17,6 @@ pub(crate) struct LeaseClock {
     ticks_max: u64,
     start: Duration,
     ticks: u64,
-}
-
-/// Reports a thread that computes for so long that heartbeats are late (fault P4).
-#[derive(Debug)]
-pub(crate) struct BusyWarning {
-    thread_time: Duration,
-    reported: Option<Instant>,
 }
 
 impl LeaseClock {
@@ -48,24 +39,6 @@ impl LeaseClock {
         missed.min(self.ticks_max)
     }
 }
-
-impl BusyWarning {
-    pub(crate) fn new() -> Self {
-        Self { thread_time: thread_time(), reported: None }
-    }
-
-    pub(crate) fn tick(&mut self, options: &RaftOptions) {
-        let before = std::mem::replace(&mut self.thread_time, thread_time());
-        let excess = self.thread_time.saturating_sub(before).saturating_sub(options.tick());
-        if excess > options.election_timeout / 10 && self.reported.is_none_or(|at| at.elapsed() > REPORT_INTERVAL) {
-            self.reported = Some(Instant::now());
-            let advice = "If this repeats, send smaller requests";
-            warn!("the event loop was busy for {} ms, so heartbeats were late. {advice}", excess.as_millis());
-        }
-    }
-}
-
-const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {

@@ -6,7 +6,7 @@ use raft_core::NodeId;
 use raft_core::status::{Notice, Severity};
 use tracing::{debug, error, info, warn};
 
-use crate::host::inbox::HostKind;
+use crate::inbox::host::HostKind;
 
 /// Suppresses a repeated notice about a server until the members or the leader change.
 #[derive(Debug, Default)]

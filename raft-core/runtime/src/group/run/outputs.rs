@@ -9,15 +9,15 @@ use raft_core::error::{Fault, MachinePanic, Refusal};
 use raft_core::replica::{ClusterRequest, Outcome, Reply};
 use raft_core::status::{Notice, SnapshotProgress};
 use raft_core::{Storage, Transport as _};
+use raft_typed::Replicated;
 use tracing::info;
 
 use super::Run;
 use super::callers::Caller;
-use crate::Replicated;
 use crate::error::{Error, Rejection, ServerError};
-use crate::host::inbox::HostKind;
-use crate::server::client_thread::ReplyBatch;
-use crate::server::inbox::{ConfirmedState, ServerState};
+use crate::inbox::client_thread::ReplyBatch;
+use crate::inbox::host::HostKind;
+use crate::inbox::{ConfirmedState, ServerState};
 
 impl<A: Replicated, S: Storage + 'static> Run<A, S> {
     pub(super) fn handle_notices(&mut self) {

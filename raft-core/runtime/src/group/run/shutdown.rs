@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use raft_core::Storage;
+use raft_typed::Replicated;
 
 use super::Run;
-use crate::Replicated;
 use crate::error::ServerError;
-use crate::host::event_loop::LoopContext;
-use crate::host::inbox::HostKind;
-use crate::server::inbox::STALL_MAX;
+use crate::inbox::STALL_MAX;
+use crate::inbox::host::HostKind;
+use crate::inbox::loop_context::LoopContext;
 
 impl<A: Replicated, S: Storage + 'static> Run<A, S> {
     /// Completes the accepted requests, and waits until the log has a digest of their result (fault A1).

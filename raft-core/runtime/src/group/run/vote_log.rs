@@ -5,7 +5,7 @@ use raft_core::message::Body;
 use raft_core::{Message, NodeId, Term};
 use tracing::{debug, info};
 
-use crate::host::inbox::HostKind;
+use crate::inbox::host::HostKind;
 
 #[derive(Debug, Default)]
 pub(super) struct VoteLog {

@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 
 use raft_core::Storage;
+use raft_typed::Replicated;
 
 use super::Run;
 use super::callers::Caller;
-use crate::Replicated;
-use crate::server::inbox::Write;
+use crate::inbox::Write;
 
 impl<A: Replicated, S: Storage + 'static> Run<A, S> {
     /// Takes all `arrived` writes.

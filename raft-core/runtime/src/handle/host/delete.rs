@@ -5,15 +5,17 @@ use std::sync::{Arc, Mutex};
 
 use raft_core::error::{DatabaseError, StartError};
 use raft_core::{GroupId, StateMachine as _};
+use raft_typed::Replicated;
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 use tracing::info;
 
 use super::Host;
 use crate::error::ServerError;
-use crate::server::inbox::{Shared, lock};
+use crate::handle::raft::Raft;
+use crate::inbox::Shared;
 use crate::storage::HostStorage;
-use crate::{Raft, Replicated};
+use crate::threads::lock;
 
 /// Outlasts the closing of a group, because only [`Host::open`] has the type of its state.
 #[derive(Clone)]

@@ -2,8 +2,8 @@
 
 use raft_core::{GroupId, NodeId};
 
-use super::inbox::HostShared;
 use crate::error::ServerError;
+use crate::inbox::host::HostShared;
 use crate::options::RaftOptions;
 
 /// A group for [`Host::open`](crate::Host::open). Its other options are those of the host.

@@ -5,13 +5,14 @@
 use std::sync::{Arc, Mutex};
 
 use raft_core::{GroupId, StateMachine as _};
+use raft_typed::Replicated;
 use tracing::warn;
 
 use super::Host;
-use crate::Replicated;
 use crate::error::ServerError;
-use crate::server::inbox::{Shared, lock};
+use crate::inbox::Shared;
 use crate::storage::HostStorage;
+use crate::threads::lock;
 
 impl<S: HostStorage> Host<S> {
     pub(super) fn check_type(&self, group: GroupId, name: &str) -> Result<(), ServerError> {

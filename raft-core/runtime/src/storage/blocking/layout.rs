@@ -11,7 +11,7 @@ use raft_typed::codec;
 use serde::{Deserialize, Serialize};
 
 use super::BackendChange;
-use crate::StorageContext;
+use crate::storage::StorageContext;
 
 /// Everything except the entries and the bytes of snapshots. Each commit stores it.
 #[derive(Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use raft_core::{Configuration, NodeId, Payload};
 use raft_suite::StorageHarness;
 
 use super::*;
-use crate::RaftOptions;
+use crate::options::RaftOptions;
 
 /// A database whose commits wait for a permit.
 #[derive(Clone, Default)]

@@ -13,8 +13,8 @@ use raft_core::storage::WriteId;
 
 use super::layout::Key;
 use super::{BackendChange, BlockingBackend};
-use crate::StorageContext;
-use crate::server::inbox::lock;
+use crate::storage::StorageContext;
+use crate::threads::lock;
 
 pub(super) struct Writer<B> {
     backend: Arc<B>,

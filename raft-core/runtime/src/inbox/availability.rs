@@ -1,0 +1,53 @@
+//! Lets remote clients go when their server is unavailable. `policy/availability.rs` has the rule.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::error::Error;
+use crate::inbox::Inbox;
+use crate::inbox::host::HostShared;
+
+impl Inbox {
+    /// Checks that this server can serve remote clients. Otherwise the writes and linearizable reads of [their tasks](Self::spawn) fail
+    /// at once.
+    ///
+    /// # Errors
+    /// The server has halted, is being repaired or has a dispute. Or it has not been [ready](Readiness) and has applied nothing for 3 s,
+    /// or for 10 s if it has no leader. An election timeout above 500 ms extends both times.
+    pub fn check_available(&self) -> Result<(), Error> {
+        self.shared.state.borrow().machine().transpose()?;
+        self.shared.queues().availability.refusal().map_or(Ok(()), |refusal| Err(refusal.into()))
+    }
+
+    /// Waits until [`check_available`](Self::check_available) fails. End the streams of remote clients with this error.
+    pub async fn unavailable(&self) -> Error {
+        let mut state = self.shared.state.subscribe();
+        loop {
+            let refusing = self.shared.refusing.notified();
+            if let Err(error) = self.check_available() {
+                return error;
+            }
+            // `self` keeps the sender alive, so `changed` does not fail.
+            tokio::select! {
+                () = refusing => {}
+                _ = state.changed() => {}
+            }
+        }
+    }
+}
+
+/// Counts the time for the rule, on the client thread.
+pub(crate) async fn check_periodically(host: Arc<HostShared>) {
+    loop {
+        sleep(host.options.election_timeout.max(CHECK_INTERVAL_MIN)).await;
+        for (_, shared) in host.groups().iter_mut() {
+            if shared.queues().availability.check().is_some() {
+                shared.refusing.notify_waiters();
+            }
+        }
+    }
+}
+
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);

@@ -1,0 +1,41 @@
+//! Threads, locks and the clocks of the system.
+
+use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use raft_core::NodeId;
+use tokio::runtime::Runtime;
+use tracing::subscriber::NoSubscriber;
+use tracing::{Dispatch, dispatcher, info_span};
+
+pub(crate) mod busy_warning;
+pub(crate) mod clocks;
+pub(crate) mod pool;
+
+/// Starts a thread of a server, which logs to the subscriber of the caller.
+pub(crate) fn spawn_thread(
+    id: NodeId,
+    suffix: &str,
+    run: impl FnOnce() + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
+    let subscriber = dispatcher::get_default(Dispatch::clone);
+    thread::Builder::new().name(format!("raft-{id}{suffix}")).spawn(move || {
+        let _subscriber = (!subscriber.is::<NoSubscriber>()).then(|| dispatcher::set_default(&subscriber));
+        info_span!("server", message = %id).in_scope(run);
+    })
+}
+
+pub(crate) fn new_runtime() -> io::Result<Runtime> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()
+}
+
+/// Takes a lock, even a poisoned one. Only a storage or a state machine can panic under one of these locks,
+/// and that stops its group.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A thread that ends gives its tasks this time to send their last responses.
+pub(crate) const LINGER: Duration = Duration::from_millis(5);
