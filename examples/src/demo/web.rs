@@ -17,11 +17,14 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use raft_kv::literal::Literal;
 use raft_net_kv::KvClient;
 use raft_net_tcp::ClientOptions;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::watch;
+use tracing::instrument::WithSubscriber as _;
+use tracing::subscriber::NoSubscriber;
 
 use crate::client::command::ClientCommand;
 use crate::client::execute::{Exit, MISSING, execute};
@@ -149,11 +152,11 @@ impl WebPage {
 
     async fn run(&self, action: PageAction) -> Result<Value, String> {
         match action {
-            PageAction::Stop { server } => self.processes.lock().kill(self.shared.server_id(server)?)?,
-            PageAction::Start { server } => self.processes.lock().start_one(self.shared.server_id(server)?)?,
-            PageAction::Resume { server } => self.processes.lock().set_paused(self.shared.server_id(server)?, false)?,
+            PageAction::Stop { server } => self.processes.lock().kill(self.own_server(server)?)?,
+            PageAction::Start { server } => self.processes.lock().start_one(self.own_server(server)?)?,
+            PageAction::Resume { server } => self.processes.lock().set_paused(self.own_server(server)?, false)?,
             PageAction::Cut { ref links } | PageAction::Restore { ref links } => {
-                links.iter().flat_map(|(a, b)| [a, b]).try_for_each(|id| self.shared.server_id(id).map(drop))?;
+                links.iter().flat_map(|(a, b)| [a, b]).try_for_each(|id| self.own_server(*id).map(drop))?;
                 let cuts = matches!(action, PageAction::Cut { .. });
                 let change = if cuts { ServerProcesses::cut } else { ServerProcesses::restore };
                 // Some of the links may already be in that state, which is no error here.
@@ -161,10 +164,18 @@ impl WebPage {
             }
             PageAction::Delay { ms } if u64::from(ms) <= DELAY_MS_MAX => self.processes.lock().set_delay(ms)?,
             PageAction::Delay { .. } => return Err(format!("the delay can be at most {DELAY_MS_MAX} ms")),
-            PageAction::Put { key, value } => return self.execute(&format!("put {key} {value}")).await,
-            PageAction::Get { key } => return self.execute(&format!("get {key}")).await,
+            PageAction::Put { key, value } => {
+                return self.execute(&format!("put {} {}", literal("key", &key)?, literal("value", &value)?)).await;
+            }
+            PageAction::Get { key } => return self.execute(&format!("get {}", literal("key", &key)?)).await,
         }
         Ok(json!({}))
+    }
+
+    /// Checks that the demo controls this server. The page also shows members that were started by hand.
+    fn own_server(&self, id: u16) -> Result<u16, String> {
+        let advice = "type failProcess, failLink or fixLink in its terminal";
+        self.shared.server_id(id).map_err(|_| format!("the demo has not started server {id}: {advice}"))
     }
 
     async fn execute(&self, line: &str) -> Result<Value, String> {
@@ -179,7 +190,8 @@ impl WebPage {
         };
         let idle = lock(&self.idle_clients).pop();
         let mut client = idle.map_or_else(|| self.shared.client(CLIENT_MAX, options).map(KvClient::new), Ok)?;
-        let output = execute(&mut client, &command).await;
+        // Its lines about the wait would appear at the prompt.
+        let output = execute(&mut client, &command).with_subscriber(NoSubscriber::new()).await;
         lock(&self.idle_clients).push(client);
         if let Some(error) = output.note.filter(|_| output.exit != Exit::Ok) {
             return Err(error);
@@ -189,6 +201,11 @@ impl WebPage {
         let value = Some(output.text).filter(|text| !is_put && text != MISSING);
         Ok(json!({ "block": output.origin.map(|(_, block)| block), "ms": ms, "value": value }))
     }
+}
+
+/// Checks that a field of the form has exactly one literal.
+fn literal<'a>(field: &str, text: &'a str) -> Result<&'a str, String> {
+    Literal::parse(text).map(|_| text).map_err(|error| format!("the {field} is not a Python literal: {}", error.kind))
 }
 
 /// A server that hangs is shown in its last state for this time. On one machine, a running server responds much sooner.

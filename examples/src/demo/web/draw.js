@@ -45,7 +45,7 @@ const look = server => server.trouble ? 'trouble' : server.role;
 function roleName(server) {
   if (server.trouble) return server.trouble;
   if (server.role !== 'follower' || server.voter) return server.role;
-  return server.member ? 'learner' : 'no member';
+  return server.member ? 'learner' : 'not a member';
 }
 
 function voteText(server) {
@@ -99,7 +99,7 @@ class ClusterMap {
     const start = this.point(from, to, 0, 9);
     const end = this.point(from, to, share, 9);
     const degrees = Math.atan2(end.y - start.y, end.x - start.x) * 180 / Math.PI;
-    add(element, 'path', { d: `M${messageKinds[kind].sign ? 11 : 6} -3l4 3l-4 3`, fill: 'none', transform: `rotate(${degrees})` });
+    add(element, 'path', { d: `M${messageKinds[kind].sign ? 11 : 9} -3l4 3l-4 3`, fill: 'none', transform: `rotate(${degrees})` });
     const frames = [reducedMotion.matches ? end : start, end].map(({ x, y }) => ({ transform: `translate(${x}px, ${y}px)` }));
     return { element, animation: element.animate(frames, { duration: ms, fill: 'forwards' }) };
   }

@@ -6,6 +6,7 @@
 //    "read_only": false, "via": null,    true and its id, if a server shows the page: no actions, no keys, no values
 //    "delay_ms": 200,                    of each message between servers; null if unknown
 //    "servers": [...],                   as in `draw.js`, with "up" (it has no trouble) and "leader" (the server that it follows)
+//    "members": [1, 2, 3, 4],            the voters and the learners; null if unknown
 //    "voters": [1, 2, 3],                null if unknown, or if a majority of one list is not the whole rule
 //    "cut": [[1, 2]],
 //    "messages": [...],                  sent since the last state, at most one per kind and direction
@@ -27,6 +28,8 @@ let map = null;
 
 const list = ids => ids.length < 2 ? ids.join() : `${ids.slice(0, -1).join(', ')} and ${ids.at(-1)}`;
 const idsOf = servers => servers.map(server => server.id);
+const shortened = text => text.length > 300 ? `${text.slice(0, 300)}…` : text;
+const isRemoved = server => state.members !== null && !state.members.includes(server.id);
 const duration = ms => ms < 1000 ? `${Math.ceil(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
 
 /** For each part of the page, the data that it shows. */
@@ -67,7 +70,7 @@ function situation() {
   if (up.length === 0) return ['No server responds.', 'The logs are shown as they were last seen.'];
   const [leader, oldLeader] = up.filter(server => server.role === 'leader');
   if (oldLeader) {
-    return [`${serverText(leader)} Server ${oldLeader.id} still acts as the leader of term ${oldLeader.term}.`,
+    return [`${serverText(leader)} Server ${oldLeader.id} last reported that it leads in term ${oldLeader.term}.`,
       'A majority has moved on to a later term, so the old leader cannot commit a new block.'];
   }
   return leader ? withLeader(leader, up) : withoutLeader(up);
@@ -86,7 +89,8 @@ function lacksMajority({ id }) {
 function withoutLeader(up) {
   const upVoters = up.filter(server => state.voters?.includes(server.id));
   if (state.voters && upVoters.length < quorum()) {
-    return [`${upVoters.length} of ${state.voters.length} voters ${upVoters.length === 1 ? 'responds' : 'respond'}; ${quorum()} are needed.`,
+    return [`${upVoters.length} of ${count(state.voters.length, 'voter')} ${upVoters.length === 1 ? 'responds' : 'respond'}; `
+      + `${quorum()} ${quorum() === 1 ? 'is' : 'are'} needed.`,
       'An election and a commit each need a majority of all voters, including those that have failed.'];
   }
   if (state.servers.every(lacksMajority)) {
@@ -100,7 +104,7 @@ function withoutLeader(up) {
   const preCandidates = up.filter(server => server.role === 'pre-candidate');
   if (preCandidates.length > 0) {
     return [`${subject(preCandidates, 'asks', 'ask')} for pre-votes.`,
-      `A server begins a new term only if ${majority()} would vote for it. This pre-vote is an addition to the paper.`];
+      `After a timeout, a server becomes a candidate only if ${majority()} would vote for it. This pre-vote is from Ongaro's dissertation (§9.6).`];
   }
   return ['No server that responds is a leader.', 'When the election timer of a voter expires, it asks the others whether they would vote for it.'];
 }
@@ -113,16 +117,19 @@ function withLeader(leader, up) {
   if (up[0].term > leader.term) {
     return [`${leads} Server ${up[0].id} is already in term ${up[0].term}.`, 'A leader steps down when it receives a response with a higher term.'];
   }
-  const commitRule = `The leader commits a block of its own term once ${majority()} ${state.voters && quorum() > 1 ? 'have' : 'has'} stored it. `
+  const commitRule = `The leader commits a block of its own term once ${majority()} ${state.voters && quorum() > 1 ? 'have' : 'has'} confirmed it on disk. `
     + 'Blocks of earlier terms are committed only together with such a block.';
-  const cutOff = up.filter(server => server !== leader && isCut(state.cut, leader.id, server.id));
-  if (cutOff.length > 0) {
-    return [`${leads} ${subject(cutOff, 'is', 'are')} cut off from it.`,
-      'A voter without heartbeats asks for pre-votes. The others refuse them as long as they receive heartbeats.'];
+  const preVoteRule = 'A voter without heartbeats asks for pre-votes. Its requests are lost on cut links, and refused by servers that still receive heartbeats.';
+  const removed = state.servers.filter(isRemoved);
+  const members = state.servers.filter(server => !isRemoved(server));
+  const cutOff = members.filter(server => server.up && server !== leader && isCut(state.cut, leader.id, server.id));
+  const sentences = [leads];
+  if (cutOff.length > 0) sentences.push(`${subject(cutOff, 'is', 'are')} cut off from it.`);
+  for (const trouble of new Set(members.map(server => server.trouble).filter(Boolean))) {
+    sentences.push(troubleText(members.filter(server => server.trouble === trouble)));
   }
-  const troubles = [...new Set(state.servers.map(server => server.trouble))].filter(Boolean);
-  const others = troubles.map(trouble => troubleText(state.servers.filter(server => server.trouble === trouble)));
-  return [[leads, ...others].join(' '), commitRule];
+  if (removed.length > 0) sentences.push(`${subject(removed, 'is not a member', 'are not members')}.`);
+  return [sentences.join(' '), cutOff.length > 0 ? preVoteRule : commitRule];
 }
 
 // ==== Servers and links =====================================================================================================
@@ -130,6 +137,7 @@ function withLeader(leader, up) {
 /** The action that brings a server back, by its trouble. */
 const remedies = { 'not running': 'start', paused: 'resume' };
 
+const needsRepair = server => remedies[server.trouble] && !isRemoved(server);
 const areCut = links => links.every(link => isCut(state.cut, ...link));
 const toggleLinks = links => act({ do: areCut(links) ? 'restore' : 'cut', links });
 
@@ -202,14 +210,12 @@ function drawLinks() {
 // ==== Blocks ================================================================================================================
 
 function drawBlocks() {
-  const CHARACTERS_MAX = 300;
   write($('chain-title'), state.blocks ? `The newest blocks of server ${state.blocks_of}` : 'The blocks are unknown');
   $('blocks').replaceChildren();
   for (const { height, term, previous, hash, commands, note = '' } of state.blocks ?? []) {
     const content = commands?.join('\n') ?? note;
-    const shortened = content.length > CHARACTERS_MAX ? `${content.slice(0, CHARACTERS_MAX)}…` : content;
     const row = add($('blocks'), 'tr', { class: commands ? 'requests' : '' });
-    for (const text of [height, term, previous, hash, shortened]) add(row, 'td', {}, text);
+    for (const text of [height, term, previous, hash, shortened(content)]) add(row, 'td', {}, text);
   }
 }
 
@@ -280,7 +286,7 @@ function show(next) {
   if (!state) return;
   document.body.classList.toggle('read-only', state.read_only);
   write($('where'), `Cluster ${state.cluster}${state.read_only ? ` · read-only view from server ${state.via}` : ''}`);
-  $('repair').disabled = state.cut.length === 0 && !state.servers.some(server => remedies[server.trouble]);
+  $('repair').disabled = state.cut.length === 0 && !state.servers.some(needsRepair);
   onChange('delay', state.delay_ms, () => { $('delay').value = state.delay_ms; });
   onChange('map', [idsOf(state.servers), state.read_only], buildMap);
   onChange('links', idsOf(state.servers), buildLinks);
@@ -303,7 +309,8 @@ async function poll() {
 
 function send(action) {
   const request = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify(action) };
-  return fetch('actions', request).then(response => response.json()).catch(() => ({ error: 'The demo did not answer, so the outcome is unknown.' }));
+  const read = response => response.ok ? response.json() : { error: `The demo has refused the request: ${response.statusText}. Nothing was done.` };
+  return fetch('actions', request).then(read).catch(() => ({ error: 'The demo did not answer, so the outcome is unknown.' }));
 }
 
 /** Sends an action whose success shows in the state. */
@@ -325,7 +332,7 @@ async function putOrGet(event) {
   // A late answer would be mistaken for that of the newer request.
   if (request !== lastRequest) return;
   const result = isPut ? `Committed in block ${answer.block} after ${duration(answer.ms)}.` : answer.value ?? 'There is no such key.';
-  write($('answer'), answer.error ?? result);
+  write($('answer'), shortened(answer.error ?? result));
 }
 
 for (const [kind, { name }] of Object.entries(messageKinds)) {
@@ -342,6 +349,6 @@ $('client').onsubmit = putOrGet;
 $('delay').onchange = () => act({ do: 'delay', ms: Number($('delay').value) });
 $('repair').onclick = () => {
   act({ do: 'restore', links: state.cut });
-  for (const server of state.servers) if (remedies[server.trouble]) toggleServer(server.id);
+  for (const server of state.servers.filter(needsRepair)) toggleServer(server.id);
 };
 poll();

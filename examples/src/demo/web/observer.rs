@@ -87,6 +87,7 @@ impl Observer {
             "read_only": via.is_some(),
             "delay_ms": delay_ms,
             "servers": self.servers.iter().map(|(id, server)| server.describe(*id)).collect::<Value>(),
+            "members": self.reference().map(|status| status.members.iter().map(|it| it.id.0).collect::<Value>()),
             "voters": self.reference().and_then(voters),
             "cut": self.cut_links(),
             "blocks": blocks,

@@ -148,7 +148,7 @@ async function lesson() {
     [() => page.selectOption('#scene', { index: 5 }), 1],
     [() => click('Next'), 2],
     [() => page.keyboard.press('ArrowLeft'), 1],
-    [() => page.keyboard.press('Space'), 2],
+    [() => page.keyboard.press('p'), 2],
     [() => page.clock.fastForward(60_000), 3],
     [() => click('Pause'), 3],
     [() => page.clock.fastForward(60_000), 3],
