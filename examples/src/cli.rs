@@ -124,6 +124,9 @@ fn explain(error: clap::Error) -> clap::Error {
     // clap takes any word after the id of a server for a subcommand.
     let is_surplus = error.kind() == ErrorKind::ArgumentConflict;
     let message = match (context(ContextKind::InvalidSubcommand).as_deref(), context(ContextKind::InvalidArg)) {
+        (Some(name @ ("verify" | "show" | "export")), _) if is_first_argument => {
+            format!("{name} is a command for the files of a server: write raftkv chain {name}\n")
+        }
         (Some(name), _) if command::NAMES.contains(&name) && is_first_argument => {
             format!("{name} is a command of the client: write raftkv client {name}\n")
         }

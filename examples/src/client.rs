@@ -91,7 +91,7 @@ fn run(program: &str, args: &ClientArgs) -> Result<Exit, String> {
     let runtime = crate::runtime()?;
     print_client_log();
     if let Err(error) = runtime.block_on(args.login.log_in(&mut client)) {
-        let output = CommandOutput::error("login", &error.to_string(), (&error).into());
+        let output = runtime.block_on(execute::failed(&mut client, "login", error));
         print_output(args, &output);
         return Ok(output.exit);
     }

@@ -83,6 +83,7 @@ pub fn run(args: &DemoArgs) -> Result<(), String> {
     );
     let runtime = crate::runtime()?;
     let mut processes = ServerProcesses::start(&args.shared, &args.data_dir, args.resp_base_port, args.etcd_port)?;
+    let leader = runtime.block_on(wait_for_leader(&mut client, &mut processes))?;
     let SharedArgs { servers, base_port, .. } = args.shared;
     let [first, last] = [1, servers].map(|id| base_port.saturating_add(id));
     print_line(&format!("{servers} servers on ports {first} to {last}, files in {}", args.data_dir.display()));
@@ -93,7 +94,7 @@ pub fn run(args: &DemoArgs) -> Result<(), String> {
     if let Some(first) = args.etcd_port {
         print_line(&format!("etcd clients on ports {first} to {}", first.saturating_add(servers - 1)));
     }
-    print_line(&runtime.block_on(wait_for_leader(&mut client, &mut processes))?);
+    print_line(&leader);
     let processes = SharedProcesses::new(processes);
     let commands = command::NAMES.into_iter().chain(COMMANDS).collect();
     let mut input = CommandInput::open("cluster> ", commands)?;

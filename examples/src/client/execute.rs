@@ -22,6 +22,7 @@ mod status;
 mod users;
 mod verified_head;
 
+pub(crate) use failure::failed;
 pub(crate) use status::status_json;
 pub use status::status_text;
 

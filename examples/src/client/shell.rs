@@ -29,6 +29,11 @@ pub(crate) fn move_options_forward(root: &Command, arguments: &mut Vec<OsString>
     if arguments.iter().take(start).any(|argument| argument == "--") {
         return;
     }
+    // Without its `--`, a `lock` is invalid. The option in `lock a ls -h` must not turn that into a successful call of the help.
+    let mut command = arguments.iter().skip(start).skip_while(|word| is_id(&word.to_string_lossy()));
+    if command.next().is_some_and(|name| name == "lock") && command.all(|word| word != "--") {
+        return;
+    }
     let mut words = arguments.split_off(start).into_iter();
     let mut kept = vec![OsString::from("--")];
     let mut is_in_command = false;
@@ -69,11 +74,28 @@ pub(super) fn split_id(words: &[String]) -> Result<(Option<u16>, &[String]), Str
 
 /// Parses a command. An error begins with the cause that is likely in a shell.
 pub(super) fn parse(program: &str, words: &[String]) -> Result<Option<ClientCommand>, UsageError> {
+    check_boundaries(words).map_err(|problem| UsageError::Syntax(problem.into()))?;
     ClientCommand::parse_words(words).map_err(|error| explain(program, words, &error).map_or(error, UsageError::Syntax))
 }
 
+/// Refuses an argument that would vanish, or silently become two, when the words are joined into one line.
+fn check_boundaries(words: &[String]) -> Result<(), &'static str> {
+    let [name, arguments @ ..] = words else { return Ok(()) };
+    let takes_plain_texts = matches!(name.as_str(), "user" | "auth");
+    // The arguments of the program of `lock` are not joined.
+    for argument in arguments.iter().take_while(|argument| *argument != "--") {
+        if argument.trim().is_empty() {
+            return Err("an argument is empty: check your variables. The empty string is \"''\"");
+        }
+        if takes_plain_texts && argument.contains(char::is_whitespace) && Literal::parse(argument).is_err() {
+            return Err("a name or a password with a space needs quotes that the shell keeps, as in \"'two words'\"");
+        }
+    }
+    Ok(())
+}
+
 fn explain(program: &str, words: &[String], error: &UsageError) -> Option<String> {
-    const CAUSE: &str = "strings need quotes, which the shell removes";
+    const CAUSE: &str = "strings ('a') and bytes (b'a') need quotes, which the shell removes";
     let line = words.join(" ");
     let name = line.split_whitespace().next()?;
     let is_in_literal = matches!(error, UsageError::Literal { .. });
@@ -92,11 +114,13 @@ fn explain(program: &str, words: &[String], error: &UsageError) -> Option<String
         // These are rarely strings, and the error already names the Python spelling.
         None
     } else if ClientCommand::parse(&quoted).is_ok() && !quoted.contains(SHELL_SYNTAX) {
-        Some(format!("{CAUSE}: write the command in double quotes, as \"{quoted}\""))
+        Some(format!("{CAUSE}: write the command in double quotes. With strings, as \"{quoted}\""))
     } else if has_bare_name && !line.contains(['\'', '"']) {
         Some(format!(
             "{CAUSE}: write the command in double quotes, as in \"put 'a' 1\". It arrived as: {line}\n{error}"
         ))
+    } else if words.iter().any(|word| word.starts_with("--") && word != "--") {
+        Some(format!("{error}. `{program} --help` lists the options of the program"))
     } else if words.iter().any(|word| word.contains(" --") || word.contains(" -o")) {
         Some(format!("{error}. The options of `{program}` itself go outside of the quotes"))
     } else {

@@ -36,7 +36,7 @@ impl Content {
             2 => Configuration::from_bytes(payload).map(|members| {
                 // The leader records the disk of each member that responds, so several blocks may list the same members.
                 let disks = members.members().into_iter().filter(|id| members.incarnation(*id).is_known()).count();
-                format!("members {members}; known disks: {disks}")
+                format!("members {members} (disk ids of {disks})")
             }),
             3 => StateDigest::from_bytes(payload).map(|digest| {
                 let what = if digest.is_dispute() { "the states differ" } else { "digest of the state" };

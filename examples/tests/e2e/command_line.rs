@@ -51,6 +51,10 @@ fn a_mistake_names_its_likely_cause() {
     let cluster = Cluster::new(1);
     for (line, cause) in [
         ("client put {'a': 1} 2", "the shell removes"),
+        ("client put '1 2' ''", "an argument is empty"),
+        ("client user add 'ann lee'", "with a space needs quotes"),
+        ("client lock a ls -h", "usage: lock"),
+        ("raftkv show data", "write raftkv chain show"),
         ("client put 1", "usage: put <key> <value>"),
         ("client 1 --server 5 get 1", "a similar argument exists: '--servers'"),
         ("client status -o", "a value is required"),

@@ -12,12 +12,16 @@ use tracing::subscriber::NoSubscriber;
 use super::{CommandOutput, CommandResult, Exit, unreachable};
 use crate::client::command::{ClientCommand, LeaseCommand, UserCommand};
 
-/// The output of a command. If the cluster was unavailable, this asks the servers for their status to find the cause.
+/// The output of a command, with the cause of its error.
 pub(super) async fn explained(client: &mut KvClient, command: &ClientCommand, result: CommandResult) -> CommandOutput {
-    let error = match result {
-        Ok(output) => return output,
-        Err(error) => error,
-    };
+    match result {
+        Ok(output) => output,
+        Err(error) => failed(client, command.name(), error).await,
+    }
+}
+
+/// The output for an error. If the cluster was unavailable, this asks the servers for their status to find the cause.
+pub(crate) async fn failed(client: &mut KvClient, name: &str, error: KvError) -> CommandOutput {
     let mut message = error.to_string();
     if let KvError::Client(ClientError::NoLeader | ClientError::Timeout { .. } | ClientError::Unreachable { .. }) =
         error
@@ -31,7 +35,7 @@ pub(super) async fn explained(client: &mut KvClient, command: &ClientCommand, re
             message = format!("{cause}. {outcome}");
         }
     }
-    CommandOutput::error(command.name(), &message, (&error).into())
+    CommandOutput::error(name, &message, (&error).into())
 }
 
 /// The output after Ctrl-C.
@@ -72,7 +76,7 @@ pub(super) fn unavailability(servers: &[(NodeId, Result<ServerStatus, ClientErro
     // The list of this client may be wrong or outdated, so the members come from a server.
     let Some(newest) = statuses.iter().max_by_key(|status| (status.configuration_index, status.members.len())) else {
         let reason = unreachable(errors.first()?);
-        return Some(format!("no server responds ({reason}). Start or resume the servers, or check their addresses"));
+        return Some(format!("no server responds ({reason}). Start or resume the servers, or check --peers and --tls"));
     };
     missing_majority(newest, &statuses).or_else(|| missing_leader(&statuses))
 }

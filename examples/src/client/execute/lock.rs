@@ -145,7 +145,12 @@ impl Program {
                     break KvError::LeaseLost(lock.lease().id());
                 }
                 signal = signals.next() => {
-                    self.signal(signal);
+                    // The program may ignore Ctrl-C, and the user must still get the prompt back.
+                    let is_repeated = signal == Signal::INT && self.forwarded == Some(signal);
+                    if signal == Signal::INT && !is_repeated {
+                        print_error("lock: the program is interrupted; if it continues, another Ctrl-C kills it");
+                    }
+                    self.signal(if is_repeated { Signal::KILL } else { signal });
                     self.forwarded = Some(signal);
                 }
                 () = sleep(CHECK_INTERVAL) => {}
