@@ -1,4 +1,4 @@
-//! `raftkv chain`: verifies, prints and proves the block chain in the directory of a stopped server.
+//! `raftkv chain`: verifies and prints the block chain in the directory of a stopped server.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use raft_core::replica::{ApplyState, SkipDecision};
 use raft_core::storage::SnapshotMeta;
-use raft_core::{Entry, LogIndex, Payload, StateMachine as _};
+use raft_core::{Digest, Entry, LogIndex, Payload, StateMachine as _};
 use raft_kv::KvMachine;
 use raft_kv::log::inspect::{FoundBlock, Inspection};
 use raft_typed::session::Sessions;
@@ -16,15 +16,16 @@ use serde_json::json;
 use crate::client::execute::merged;
 use crate::common::block_text;
 use crate::common::terminal::{check_output, print_error, progress_bar};
+use noted_block::NotedBlock;
 
-mod prove;
+mod noted_block;
 mod text;
 mod verify;
 
 /// Inspect the block chain in the directory of a stopped server, such as data/server-1
 ///
-/// Nothing there is changed. Exit codes: 0 success, 1 damage or an invalid proof was found, 2 invalid usage or a file that cannot
-/// be read
+/// Nothing there is changed. Exit codes: 0 success, 1 damage was found or the noted block is not in the chain, 2 invalid usage or
+/// a file that cannot be read
 #[derive(Clone, Debug, clap::Parser)]
 #[command(name = "chain", version)]
 pub struct ChainArgs {
@@ -38,6 +39,12 @@ enum ChainCommand {
     Verify {
         /// Directory of a stopped server, or a copy of it
         dir: PathBuf,
+        /// Detect a rewritten chain: the height of a block that you have noted earlier
+        #[arg(long, requires = "hash")]
+        height: Option<u64>,
+        /// All 64 digits of that block's hash, from `raftkv client -o json put` or `raftkv chain show`
+        #[arg(long, requires = "height", value_parser = noted_block::parse_hash)]
+        hash: Option<Digest>,
         /// Print text, or JSON lines: one per finding, then the result
         #[arg(short, long, value_name = "FORMAT", default_value = "text")]
         output: ChainOutputFormat,
@@ -52,12 +59,6 @@ enum ChainCommand {
         #[arg(short, long, value_name = "FORMAT", default_value = "text")]
         output: ChainOutputFormat,
     },
-    /// Prove that a block is in the chain, or that the chain continues an older one
-    ///
-    /// This needs every block from 0: use a server that was always started with --archive, or that has taken no snapshot yet
-    Prove(prove::ProveArgs),
-    /// Check a proof, without the chain
-    Check(prove::CheckArgs),
     /// Print one line of JSON per block
     ///
     /// It has height, term, kind, hash, prev_hash, the transactions or other content, and committed, which is false if the cluster may
@@ -89,9 +90,9 @@ enum ChainOutputFormat {
 
 #[derive(Debug)]
 enum ChainError {
-    /// Damage, a missing block, or an invalid proof: exit code 1.
+    /// Damage, a missing block, or a rewritten chain: exit code 1.
     Invalid(String),
-    /// A file cannot be read or written, or an argument is wrong: exit code 2.
+    /// A file cannot be read: exit code 2.
     Unusable(String),
     /// Standard output accepts nothing more. This has been reported, unless it was closed.
     OutputEnded,
@@ -101,11 +102,12 @@ enum ChainError {
 #[must_use]
 pub fn main(args: &ChainArgs) -> ExitCode {
     let result = match &args.command {
-        ChainCommand::Verify { dir, output } => verify::run(dir, *output),
+        ChainCommand::Verify { dir, height, hash, output } => {
+            let noted = height.zip(*hash).map(|(height, hash)| NotedBlock { height: LogIndex(height), hash });
+            verify::run(dir, noted, *output)
+        }
         ChainCommand::Show { dir, range, output } => show(dir, *range, *output),
         ChainCommand::Export { dir, range } => show(dir, *range, ChainOutputFormat::Json),
-        ChainCommand::Prove(args) => prove::prove(args),
-        ChainCommand::Check(args) => prove::check(args),
     };
     let (message, code) = match result {
         Ok(()) | Err(ChainError::OutputEnded) => return ExitCode::SUCCESS,
@@ -255,7 +257,7 @@ const SKIPPED: &str = "skipped: these requests are a copy, or their server had a
 
 #[cfg(test)]
 mod tests {
-    use raft_core::{Configuration, Digest, Term};
+    use raft_core::{Configuration, Term};
 
     use super::*;
 

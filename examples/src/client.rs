@@ -1,10 +1,8 @@
 //! `raftkv client`: runs one command, a script from a pipe, or a prompt.
 
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use raft_kv::proof::ChainHead;
 use raft_net_kv::KvClient;
 use raft_net_tcp::ClientOptions;
 use tokio::runtime::Runtime;
@@ -40,10 +38,6 @@ pub struct ClientArgs {
     /// transferred does not count
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time, hide_short_help = true)]
     timeout: Duration,
-    /// Detect a rewritten chain: store the newest verified head of the block chain in FILE, and check with each
-    /// connection that the server's chain continues from there. The servers must still have every block
-    #[arg(long, value_name = "FILE", hide_short_help = true)]
-    head: Option<PathBuf>,
     /// Continue a script after a command that fails
     #[arg(long, hide_short_help = true)]
     keep_going: bool,
@@ -83,11 +77,7 @@ pub fn main(program: &str, args: &ClientArgs) -> ExitCode {
 fn run(program: &str, args: &ClientArgs) -> Result<Exit, String> {
     let (id, words) = shell::split_id(&args.words)?;
     let options = ClientOptions { deadline: args.timeout, tls: args.tls.load()?, ..ClientOptions::default() };
-    let client = KvClient::new(args.shared.client(id, options)?);
-    let mut client = if args.head.is_some() { client.verifying_head() } else { client };
-    if let Some(head) = args.head.as_deref().map(load_head).transpose()?.flatten() {
-        client.trust_head(head);
-    }
+    let mut client = KvClient::new(args.shared.client(id, options)?);
     let runtime = crate::runtime()?;
     print_client_log();
     if let Err(error) = runtime.block_on(args.login.log_in(&mut client)) {
@@ -98,7 +88,7 @@ fn run(program: &str, args: &ClientArgs) -> Result<Exit, String> {
     if !words.is_empty() {
         let line = words.join(" ");
         let parsed = shell::parse(program, words);
-        let exit = run_line(args, &runtime, &mut client, CommandSource::Arguments, line.as_bytes(), parsed)?;
+        let exit = run_line(args, &runtime, &mut client, CommandSource::Arguments, line.as_bytes(), parsed);
         return Ok(exit.unwrap_or(Exit::Ok));
     }
     let prompt = id.map_or_else(|| "client> ".into(), |id| format!("client {id}> "));
@@ -106,7 +96,7 @@ fn run(program: &str, args: &ClientArgs) -> Result<Exit, String> {
     let mut first_failure = Exit::Ok;
     while let Some(line) = input.next_line()? {
         let parsed = ClientCommand::parse_bytes(&line);
-        let Some(exit) = run_line(args, &runtime, &mut client, input.source(), &line, parsed)? else { break };
+        let Some(exit) = run_line(args, &runtime, &mut client, input.source(), &line, parsed) else { break };
         if exit != Exit::Ok && !input.is_terminal() {
             first_failure = if first_failure == Exit::Ok { exit } else { first_failure };
             if !args.keep_going {
@@ -125,27 +115,23 @@ fn run_line(
     source: CommandSource,
     line: &[u8],
     parsed: Result<Option<ClientCommand>, UsageError>,
-) -> Result<Option<Exit>, String> {
-    let old_head = client.trusted_head();
+) -> Option<Exit> {
     let console = Console { source, is_json: args.output == ClientOutputFormat::Json };
     let output = match parsed {
-        Ok(None) => return Ok(Some(Exit::Ok)),
-        Ok(Some(ClientCommand::Exit)) => return Ok(None),
+        Ok(None) => return Some(Exit::Ok),
+        Ok(Some(ClientCommand::Exit)) => return None,
         Ok(Some(ClientCommand::Help(page))) if args.output == ClientOutputFormat::Repr => {
             let text = match page {
                 HelpPage::Short => command::short_help(FAULT_HELP),
                 HelpPage::All => format!("{}\n{FAULT_HELP}", command::HELP),
             };
-            return Ok(print_line(&text).then_some(Exit::Ok));
+            return print_line(&text).then_some(Exit::Ok);
         }
         Ok(Some(command)) => runtime.block_on(execute_in(console, client, &command)),
         Err(error) => CommandOutput::usage_error(&String::from_utf8_lossy(line), &error),
     };
     let is_printed = print_output(args, &output);
-    if let (Some(path), Some(head)) = (&args.head, client.trusted_head().filter(|head| old_head != Some(*head))) {
-        store_head(path, &head)?;
-    }
-    Ok(is_printed.then_some(output.exit))
+    is_printed.then_some(output.exit)
 }
 
 /// Returns whether standard output is still open.
@@ -157,22 +143,4 @@ fn print_output(args: &ClientArgs, output: &CommandOutput) -> bool {
         ClientOutputFormat::Json => print_line(&output.json.to_string()),
         ClientOutputFormat::Repr => output.text.is_empty() || print_line(&output.text),
     }
-}
-
-fn load_head(path: &Path) -> Result<Option<ChainHead>, String> {
-    let failed = |error: &dyn std::fmt::Display| format!("--head {}: {error}", path.display());
-    match std::fs::read(path) {
-        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| failed(&error)),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(failed(&error)),
-    }
-}
-
-/// Replaces the file atomically.
-fn store_head(path: &Path, head: &ChainHead) -> Result<(), String> {
-    let failed = |error: &dyn std::fmt::Display| format!("--head {}: {error}", path.display());
-    let json = serde_json::to_string_pretty(head).map_err(|error| failed(&error))?;
-    let new = path.with_added_extension("new");
-    let written = std::fs::write(&new, format!("{json}\n")).and_then(|()| std::fs::rename(&new, path));
-    written.map_err(|error| failed(&error))
 }

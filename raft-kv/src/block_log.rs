@@ -59,7 +59,6 @@ use raft_core::{Configuration, Digest, Entry, LogIndex, Storage, Term};
 use crate::block::{Block, Genesis, link};
 use crate::disk::{Disk, DiskError, FileDisk, FileOperation};
 
-mod archive;
 mod block_reader;
 mod contents;
 mod error;
@@ -81,7 +80,6 @@ mod write;
 pub use error::OpenError;
 pub use scrub::{ScrubOutcome, scrub};
 
-use archive::ArchiveIndex;
 use block_reader::BlockReader;
 use contents::Contents;
 use frame::{BlockHeader, SEGMENT_HEADER_LEN};
@@ -121,7 +119,6 @@ pub struct BlockLog<D> {
     incarnation: Incarnation,
     contents: Contents,
     segments: Segments,
-    archive: ArchiveIndex,
     /// The blocks that were not durable at the last [`refresh`](Self::refresh).
     unsynced: VecDeque<Unsynced>,
     pending_writes: VecDeque<PendingWrite>,
@@ -238,7 +235,6 @@ impl<D: Disk> BlockLog<D> {
             sealed,
             removed_tail_bytes: 0,
             segments,
-            archive: ArchiveIndex::default(),
             unsynced: VecDeque::new(),
             pending_writes: VecDeque::new(),
             pending_reclaims: VecDeque::new(),

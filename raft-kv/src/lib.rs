@@ -7,7 +7,6 @@
 //! * [`users`] has the users of the store, and their permissions.
 //! * [`watch`] finds the watches that a change of the store concerns.
 //! * [`literal`] implements Python literals, the usual form of keys and values.
-//! * [`proof`] shows that a block is in the chain, and that a chain extends an older one.
 //!
 //! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
 //! explains each id.
@@ -27,7 +26,6 @@ mod disk;
 pub mod literal;
 #[cfg(feature = "kv")]
 mod machine;
-pub mod proof;
 mod system;
 #[cfg(feature = "kv")]
 pub mod users;

@@ -1,8 +1,5 @@
 //! The replicated state machine: a key-value store (`store.rs`).
 //!
-//! With each value, the store records the height of the block that wrote it, so that a client can ask for a proof of
-//! this block (`proof.rs`).
-//!
 //! | file | contents |
 //! |---|---|
 //! | `store.rs` | the changes of single keys, revisions, commit and rollback |

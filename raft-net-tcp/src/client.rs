@@ -62,7 +62,6 @@ pub struct Client {
     connect_time: ConnectTime,
     connections: BTreeMap<NodeId, CachedConnection>,
     pool: Option<ConnectionPool>,
-    check: Option<Arc<dyn ServerCheck>>,
     token: Option<Token>,
     /// The server for the next request.
     target: Option<NodeId>,
@@ -80,21 +79,6 @@ pub struct ClientResponse<T = Bytes> {
     pub hash: Option<Digest>,
     /// The reply.
     pub value: T,
-}
-
-/// Examines a server on each new connection, before the client sends a request to it.
-pub trait ServerCheck: Debug + Send + Sync {
-    /// A request for the server's [extension](crate::Tcp::extend).
-    fn request(&self) -> Vec<u8>;
-
-    /// Examines the response.
-    ///
-    /// # Errors
-    /// The reason why the client must not use this server.
-    fn check(&self, server: NodeId, response: &[u8]) -> Result<(), String>;
-
-    /// Whether the last failure ends the request. Otherwise the client tries the next server.
-    fn is_final(&self) -> bool;
 }
 
 /// A secret, which `Debug` does not show.
@@ -133,7 +117,6 @@ impl Client {
             connect_time: ConnectTime::default(),
             connections: BTreeMap::new(),
             pool: None,
-            check: None,
             token: None,
             target: None,
             session: SessionWriter::new(client, rand::random()),
@@ -146,12 +129,6 @@ impl Client {
     pub fn share(&mut self) -> Self {
         self.pool.get_or_insert_default();
         self.clone()
-    }
-
-    /// Returns another client that uses only servers which pass `check`.
-    #[must_use]
-    pub fn with_check(&self, check: Arc<dyn ServerCheck>) -> Self {
-        Self { check: Some(check), ..self.clone() }
     }
 
     /// Returns another client, with its own connections. It identifies its user to the [extension](crate::Tcp::extend) of each server.
@@ -169,14 +146,12 @@ impl Client {
     fn unconnected(&self) -> Self {
         let options = ClientOptions { id: Some(self.identity.client), ..self.options.clone() };
         let identity = self.identity.clone();
-        let check = self.check.clone();
         let addresses_without_id = self.addresses_without_id.clone();
         let connect_time = self.connect_time.clone();
         Self {
             identity,
             addresses_without_id,
             connect_time,
-            check,
             token: self.token.clone(),
             servers: self.servers.clone(),
             target: self.target,

@@ -46,7 +46,7 @@ mod tls;
 mod wire;
 
 pub use address::port_of;
-pub use client::{Client, ClientError, ClientOptions, ClientResponse, RaftClient, ServerCheck};
+pub use client::{Client, ClientError, ClientOptions, ClientResponse, RaftClient};
 pub use error::TcpError;
 pub use files::BlockFiles;
 pub use identity::CertificateOwner;

@@ -1,4 +1,4 @@
-//! `chain verify`: reports all damage in a directory.
+//! `chain verify`: reports all damage in a directory, and compares its chain with a noted block.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -7,17 +7,25 @@ use raft_core::LogIndex;
 use raft_kv::log::inspect::{Counts, Finding, FindingSeverity, Inspection};
 use serde_json::json;
 
-use super::{ChainError, ChainOutputFormat, inspect};
+use super::{ChainError, ChainOutputFormat, NotedBlock, inspect};
 use crate::common::terminal::print_line;
 
-pub(super) fn run(dir: &Path, output: ChainOutputFormat) -> Result<(), ChainError> {
+/// The first and the last block that the noted hash shows to be unchanged; `None` if no hash was compared.
+type Comparison = Result<Option<(LogIndex, LogIndex)>, String>;
+
+pub(super) fn run(dir: &Path, noted: Option<NotedBlock>, output: ChainOutputFormat) -> Result<(), ChainError> {
     let inspection = inspect(dir)?;
+    let comparison = match noted {
+        Some(noted) if inspection.is_intact() => noted.check(&inspection).map(|first| Some((first, noted.height))),
+        _ => Ok(None),
+    };
     let text = match output {
-        ChainOutputFormat::Text => text(dir, &inspection),
-        ChainOutputFormat::Json => json(&inspection),
+        ChainOutputFormat::Text => text(dir, &inspection, &comparison),
+        ChainOutputFormat::Json => json(&inspection, &comparison),
     };
     // The exit code must report damage also if nobody reads the output (fault C7).
     print_line(&text);
+    comparison.map_err(ChainError::Invalid)?;
     if inspection.is_intact() {
         return Ok(());
     }
@@ -25,14 +33,19 @@ pub(super) fn run(dir: &Path, output: ChainOutputFormat) -> Result<(), ChainErro
     Err(ChainError::Invalid(format!("{} is damaged in {count} place{}", dir.display(), plural(count as u64))))
 }
 
-fn text(dir: &Path, inspection: &Inspection) -> String {
+fn text(dir: &Path, inspection: &Inspection, comparison: &Comparison) -> String {
     let genesis = inspection.genesis().map_or_else(|| "the genesis block is unreadable".into(), ToString::to_string);
     let mut lines = vec![format!("{}: {genesis}", dir.display()), contents(inspection)];
     lines.extend(inspection.findings().iter().map(Finding::to_string));
     let advice: BTreeSet<&str> = inspection.findings().iter().filter_map(Finding::advice).collect();
     lines.extend(advice.into_iter().map(|advice| format!("what to do: {advice}")));
-    if inspection.is_intact() {
+    if inspection.is_intact() && comparison.is_ok() {
         lines.push("no damage: all checksums, hashes and checkpoints are correct".into());
+    }
+    if let Ok(Some((first, last))) = comparison {
+        lines.push(format!(
+            "not rewritten: blocks {first} to {last} match the noted hash, and the chain continues them"
+        ));
     }
     lines.join("\n")
 }
@@ -52,7 +65,7 @@ fn contents(inspection: &Inspection) -> String {
     )
 }
 
-fn json(inspection: &Inspection) -> String {
+fn json(inspection: &Inspection, comparison: &Comparison) -> String {
     let object = |finding: &Finding| {
         json!({
             "severity": finding.severity.to_string(), "file": finding.file, "byte": finding.byte,
@@ -61,9 +74,11 @@ fn json(inspection: &Inspection) -> String {
     };
     let Counts { segments, archived, snapshots, bytes } = inspection.counts();
     let ranges: Vec<[u64; 2]> = inspection.ranges().map(|(first, last)| [first.0, last.0]).collect();
+    let is_sound = inspection.is_intact() && comparison.is_ok();
+    let unchanged = if let Ok(Some((first, last))) = comparison { Some([first.0, last.0]) } else { None };
     let result = json!({
-        "sound": inspection.is_intact(), "blocks": ranges, "segments": segments, "archived": archived,
-        "snapshots": snapshots, "bytes": bytes,
+        "sound": is_sound, "blocks": ranges, "segments": segments, "archived": archived,
+        "snapshots": snapshots, "bytes": bytes, "unchanged": unchanged,
         "snapshot": inspection.snapshot().map(|meta| meta.last_included_index.0),
     });
     let lines = inspection.findings().iter().map(object).chain([result]);

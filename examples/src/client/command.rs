@@ -77,10 +77,6 @@ pub enum ClientCommand {
     Lease(LeaseCommand),
     /// `lock <name> -- <command>`
     Lock(LockCommand),
-    /// `verify`
-    Verify,
-    /// `prove <key>`
-    Prove(Literal),
     /// `status`
     Status,
     /// `members`
@@ -132,7 +128,7 @@ pub enum UsageError {
 }
 
 /// The names of all commands, for tab completion.
-pub const NAMES: [&str; 30] = [
+pub const NAMES: [&str; 28] = [
     "get",
     "put",
     "del",
@@ -144,8 +140,6 @@ pub const NAMES: [&str; 30] = [
     "compact",
     "lease",
     "lock",
-    "verify",
-    "prove",
     "status",
     "members",
     "add",
@@ -199,8 +193,6 @@ lease renew|revoke|show <id>, lease list
 lock <name> -- <command>    wait for a lock, run a program, and release the lock. The program finds a fencing
                             token in $RAFT_LOCK_TOKEN, and is stopped before the lock can be lost
   --ttl <time>              before the --: the lock of a failed client is free after this time (default: 10s)
-verify                      check that the cluster still has the chain that this client has seen
-prove <key>                 print a proof of the block (log entry) that last wrote a key; `raftkv chain check` verifies it
 status                      show the role, term and log of each server
 members                     list the members of the cluster
 add <id> <host:port>        add a server to the cluster; start it first with `raftkv server <id> --join`
@@ -249,8 +241,6 @@ impl ClientCommand {
             "compact" => all_of(rest, "compact <revision>", |it| it.positive().map(Self::Compact)),
             "lease" => all_of(rest, leases::LEASE_USAGE, leases::lease),
             "lock" => leases::lock(Arguments::new(rest, leases::LOCK_USAGE)).map(Self::Lock),
-            "verify" => without_arguments(rest, Self::Verify),
-            "prove" => all_of(rest, "prove <key>", |it| it.literal().map(Self::Prove)),
             "status" => without_arguments(rest, Self::Status),
             "members" => without_arguments(rest, Self::Members),
             "add" => add(rest),
@@ -321,8 +311,6 @@ impl ClientCommand {
             Self::Compact(_) => "compact",
             Self::Lease(_) => "lease",
             Self::Lock(_) => "lock",
-            Self::Verify => "verify",
-            Self::Prove(_) => "prove",
             Self::Status => "status",
             Self::Members => "members",
             Self::Add(..) | Self::AddLearner(..) => "add",
@@ -408,7 +396,6 @@ mod tests {
             parse("get \"a string\""),
             ClientCommand::Get { key: literal("'a string'"), at: None, details: false }
         );
-        assert_eq!(parse("prove (1, 2)"), ClientCommand::Prove(literal("(1, 2)")));
         assert_eq!(parse("cas 'a' 1 2"), ClientCommand::Cas(literal("'a'"), literal("1"), literal("2")));
     }
 
@@ -452,9 +439,7 @@ mod tests {
         assert!(error("get abc").ends_with("(usage: get <key>)"), "{}", error("get abc"));
         assert_eq!(error("frobnicate 1"), "unknown command: frobnicate; type help for a list of commands");
         assert_eq!(error("status now"), "status takes no arguments");
-        assert_eq!(error("verify 'a'"), "verify takes no arguments");
         assert_eq!(error("activate 0"), "usage: activate <version>, for example: activate 2");
-        assert_eq!(error("prove"), "usage: prove <key>");
     }
 
     #[test]

@@ -20,7 +20,6 @@ mod lock;
 mod revisions;
 mod status;
 mod users;
-mod verified_head;
 
 pub(crate) use failure::failed;
 pub(crate) use status::status_json;
@@ -104,7 +103,6 @@ impl From<&KvError> for Exit {
                 | ClientError::ChangeInterrupted
                 | ClientError::NotTakenOver { .. }
                 | ClientError::WrongAddress { .. }
-                | ClientError::CheckFailed { .. }
                 | ClientError::Malformed { .. }
                 | ClientError::Rejected {
                     refusal: HandshakeRefusal::NotCertified | HandshakeRefusal::WrongVersion { .. },
@@ -167,8 +165,6 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandR
         ClientCommand::Compact(revision) => revisions::compact(client, *revision).await?,
         ClientCommand::Lease(command) => leases::lease(client, *command).await?,
         ClientCommand::Users(_, command) => users::run(client, name, command).await?,
-        ClientCommand::Verify => verified_head::verify(client).await?,
-        ClientCommand::Prove(key) => verified_head::prove(client, key).await?,
         ClientCommand::Status => status::status(client).await,
         ClientCommand::Members => members(client.cluster().members().await?),
         ClientCommand::Add(id, address) => {

@@ -6,12 +6,17 @@ use raft_core::storage::{Incarnation, SnapshotChunk, SnapshotMeta, Write, WriteI
 use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage as _, Term};
 use raft_kv::BlockLog;
 use raft_kv::log::{ClusterId, FileDisk, Genesis, LogOptions};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::support::{Cluster, ProgramOutput, program, run_program, wait_until};
 
 fn chain(words: &[&str]) -> ProgramOutput {
     run_program(program("chain").args(words), "")
+}
+
+fn verify_noted(dir: &Path, block: &Value, output: &str) -> ProgramOutput {
+    let height = block["height"].to_string();
+    chain(&["verify", text(dir), "--height", &height, "--hash", block["hash"].as_str().unwrap(), "-o", output])
 }
 
 fn text(path: &Path) -> &str {
@@ -116,7 +121,7 @@ fn the_chain_of_a_killed_server_is_verified_shown_and_exported() {
 }
 
 #[test]
-fn c9_a_block_that_may_be_replaced_is_marked_and_not_proved() {
+fn c9_a_block_that_may_be_replaced_is_marked() {
     for (received, committed, first_marked) in [(None, 33, 34), (None, 0, 31), (Some(50), 50, 1), (Some(38), 38, 1)] {
         let dir = log_with(true, received, committed);
         let dir = text(dir.path());
@@ -125,7 +130,6 @@ fn c9_a_block_that_may_be_replaced_is_marked_and_not_proved() {
             assert_eq!(block["committed"], block["height"].as_u64().unwrap() < first_marked, "{received:?}: {block}");
         }
         chain(&["show", dir, "--from=35", "--to=35"]).prints("not known to be committed");
-        chain(&["prove", dir, "35"]).code(1).logs("not known to be committed");
     }
 }
 
@@ -150,7 +154,6 @@ fn a_flipped_byte_is_reported_with_file_and_offset() {
     assert_eq!(lines.last().unwrap()["sound"], false);
     let export = chain(&["export", text(dir.path())]);
     assert!(export.status.code() == Some(1) && export.stdout.lines().count() > 35, "the intact blocks are exported");
-    chain(&["prove", text(dir.path()), "1"]).code(1).logs("chain verify");
 }
 
 #[test]
@@ -184,49 +187,46 @@ fn an_export_contains_the_snapshot_in_place_of_deleted_blocks() {
 }
 
 #[test]
-fn a_proof_is_checked_without_the_chain_and_a_modified_one_is_refused() {
-    let dir = log_directory(true);
-    let old = dir.path().join("old.json");
-    let new = dir.path().join("new.json");
-    let since = dir.path().join("since.json");
-    let ran = chain(&["prove", text(dir.path()), "7", "--at", "20", "--out", text(&old)]);
-    ran.code(0).logs("block 7 is in the chain up to block 20");
-    let ran = chain(&["prove", text(dir.path()), "33"]);
-    std::fs::write(&new, &ran.stdout).unwrap();
-    let ran = chain(&["prove", text(dir.path()), "--since", text(&old), "--out", text(&since)]);
-    ran.code(0).logs("continues the chain");
-    chain(&["check", text(&old)]).code(0).logs("the one that you trust");
-    let proof: Value = serde_json::from_slice(&std::fs::read(&old).unwrap()).unwrap();
-    let id = proof["head"]["id"].as_str().unwrap();
-    for head in [id, text(&old)] {
-        for proof in [&old, &since] {
-            let ran = chain(&["check", text(proof), "--head", head]);
-            assert!(ran.status.success() && ran.stderr.is_empty(), "{}", ran.stderr);
-        }
-    }
-    let ran = chain(&["check", text(&new), "--head", text(&since)]).code(0);
-    assert!(ran.stdout.starts_with("block 33 is in the chain up to block 40"), "{}", ran.stdout);
-    chain(&["check", text(&new), "--head", id]).code(1).logs(id);
-    let digit = |text: &str| if text.starts_with('0') { "1" } else { "0" }.to_owned() + &text[1..];
-    for path in ["/head/height", "/head/root", "/block/payload", "/block/term", "/block/hash", "/path/2"] {
-        let mut changed = proof.clone();
-        let field = changed.pointer_mut(path).unwrap();
-        *field = field.as_str().map_or(6.into(), |text| digit(text).into());
-        std::fs::write(&new, changed.to_string()).unwrap();
-        let ran = chain(&["check", text(&new), "--head", id]);
-        assert_eq!((ran.status.code(), ran.stdout.as_str()), (Some(1), ""), "{path}");
+fn a_noted_block_exposes_a_chain_that_was_replaced_by_a_valid_one() {
+    let mut cluster = Cluster::start(1);
+    let put = cluster.client(1, &["put", "'account'", "1"]).ok();
+    let dir = cluster.server_dir(1);
+    cluster.kill(1);
+    verify_noted(&dir, &put, "text").code(0).prints(&format!("not rewritten: blocks 0 to {}", put["height"]));
+
+    cluster.delete_files(1);
+    cluster.start_all();
+    cluster.script(2, &[], &"put 'account' 1000000\n".repeat(10)).code(0);
+    cluster.kill(1);
+    chain(&["verify", text(&dir)]).code(0);
+    let ran = verify_noted(&dir, &put, "json").code(1).logs("the chain was rewritten");
+    assert_eq!(ran.lines().last().unwrap()["sound"], false);
+}
+
+#[test]
+fn a_noted_block_needs_all_later_blocks_but_no_earlier_one() {
+    let whole = log_directory(true);
+    let blocks = chain(&["export", text(whole.path())]).lines();
+    let ran = verify_noted(whole.path(), &blocks[2], "json").code(0);
+    assert_eq!(ran.lines().last().unwrap()["unchanged"], json!([0, 2]));
+    let beyond = json!({"height": 41, "hash": blocks[40]["hash"]});
+    verify_noted(whole.path(), &beyond, "text").code(1).logs("the last block is 40");
+
+    let compacted = log_directory(false);
+    verify_noted(compacted.path(), &blocks[35], "text").code(0);
+    verify_noted(compacted.path(), &blocks[2], "text").code(1).logs("--archive");
+
+    std::fs::remove_file(segment(&whole.path().join("archive"), 1)).unwrap();
+    for dir in [whole, log_with(true, Some(50), 50), log_with(true, Some(38), 38)] {
+        verify_noted(dir.path(), &blocks[2], "text").code(1).logs("has a gap");
     }
 }
 
 #[test]
 fn errors_say_what_to_do() {
-    let dir = log_directory(false);
-    chain(&["prove", text(dir.path()), "35"]).code(1).logs("a proof needs every block from 0").logs("--archive");
-    let dir = log_directory(true);
-    chain(&["prove", text(dir.path()), "41"]).code(1).logs("the last block is 40");
+    chain(&["verify", "dir", "--height=1"]).code(2).logs("--hash");
+    chain(&["verify", "dir", "--height=1", "--hash=58de4303"]).code(2).logs("64 hexadecimal digits");
     chain(&["verify", "/nowhere"]).code(2).logs("/nowhere: No such file");
-    chain(&["prove", text(dir.path())]).code(2).logs("HEIGHT");
-    chain(&["check", "/nowhere"]).code(2).logs("cannot read /nowhere");
     chain(&["verify"]).code(2).logs("<DIR>");
     let empty = tempfile::tempdir().unwrap();
     chain(&["verify", text(empty.path())]).code(2);

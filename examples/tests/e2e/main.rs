@@ -46,7 +46,6 @@ mod tls;
 mod transcripts;
 mod upgrade;
 mod users;
-mod verified_head;
 mod watches;
 mod web;
 mod wide_area;

@@ -45,7 +45,6 @@ fn users_survive_a_restart_and_an_operator_replaces_a_forgotten_password() {
     let client = |words: &[&str]| cluster.client(1, &[&[certificate.as_str()], words].concat());
     assert_eq!(client(&["get", "b'jobs/1'"]).ok()["result"], "1");
     assert_eq!(client(&["role", "show", "jobs"]).ok()["result"][0], "readwrite b'jobs/' --prefix");
-    client(&["prove", "b'jobs/1'"]).code(1).prints("permission denied");
     client(&["--user=root:new", "scan"]).code(1).prints("password is wrong");
     cluster.client(1, &[&cluster.tls_option("operator"), "user", "password", "root", "new"]).ok();
     client(&["--user=root:new", "scan"]).ok();

@@ -199,12 +199,6 @@ impl Inspection {
         height == LogIndex(0) || self.map.committed().any(|heights| heights.contains(&height))
     }
 
-    /// The last block that [is committed](Self::is_committed).
-    #[must_use]
-    pub fn last_committed(&self) -> LogIndex {
-        self.map.committed().last().map_or(LogIndex(0), |heights| *heights.end())
-    }
-
     /// Returns the block at this height if it was found.
     ///
     /// # Errors

@@ -10,7 +10,6 @@ use super::frame::{BLOCK_HEADER_LEN, BlockRef, FRAME_HEADER_LEN, INCARNATION_AT}
 use super::*;
 use crate::block::ClusterId;
 use crate::disk::MemDisk;
-use crate::proof::ChainSource;
 
 mod bit_flips;
 mod crash_images;
@@ -543,4 +542,15 @@ proptest! {
             prop_assert!(recorded.states.iter().any(|(_, model)| *model == found));
         }
     }
+}
+
+/// Writes the files of a log to a real directory, which an inspection needs.
+fn copy_with_archive(log: &Log) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir(dir.path().join(segments::ARCHIVE)).unwrap();
+    let archived = (1..log.segments.last().number).map(segments::archived_name).filter(|name| log.disk().holds(name));
+    for name in archived.chain(log.disk().files()) {
+        std::fs::write(dir.path().join(&name), log.disk().bytes(&name)).unwrap();
+    }
+    dir
 }

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-pub use crate::native::proofs::{ProofRequest, ProofResponse};
 use crate::resp::parser::{RespParser, copy_words};
 
 #[cfg(feature = "etcd")]

@@ -2,8 +2,8 @@
 //! so they also show how to add a client or a protocol to a server.
 //!
 //! * [`spawn`] starts a server with all of them.
-//! * [`KvClient`] reads, writes and [watches](KeyWatch) keys, holds [locks](Lock), and verifies the chain of the cluster.
-//! * [`serve_watches_and_proofs`] lets a server answer these watches and verifications.
+//! * [`KvClient`] reads, writes and [watches](KeyWatch) keys, and holds [locks](Lock).
+//! * [`serve_logins_and_watches`] lets a server answer the logins and watches of that client.
 //! * [`Monitor`] answers health probes, and requests for the metrics.
 //! * `serve_redis` (feature `redis`) opens a port for Redis clients. It records the gauge `raft_network_redis_connections` with `metrics`.
 //! * [`FrontEnds::etcd_port`] (feature `etcd`) is a port for etcd clients. Its gauge is `raft_network_etcd_connections`.
@@ -26,9 +26,9 @@ mod resp;
 mod server;
 
 pub use monitor::{Monitor, MonitorResponse, RecordedMetrics};
-pub use native::client::{KeptLease, KeyHistory, KeyWatch, KvClient, Lock, TransactionOutcome, VerifiedHead};
-pub use native::error::{KvError, RewrittenChain, VerifyError};
-pub use native::extension::serve_watches_and_proofs;
+pub use native::client::{KeptLease, KeyHistory, KeyWatch, KvClient, Lock, TransactionOutcome};
+pub use native::error::KvError;
+pub use native::extension::serve_logins_and_watches;
 #[cfg(feature = "redis")]
 pub use resp::serve_redis;
 pub use server::{FrontEnds, spawn};

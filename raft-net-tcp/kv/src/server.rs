@@ -41,7 +41,7 @@ pub struct FrontEnds {
     pub recorded_metrics: Option<RecordedMetrics>,
 }
 
-/// Starts a server with the block log that [serves watches and proofs](crate::serve_watches_and_proofs), and returns at once, as
+/// Starts a server with the block log that [serves logins and watches](crate::serve_logins_and_watches), and returns at once, as
 /// [`Builder::spawn`](raft_net_tcp::Builder::spawn) does.
 #[allow(clippy::type_complexity, reason = "an alias would hide the state machine from the reader")]
 pub fn spawn(

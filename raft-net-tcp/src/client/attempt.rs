@@ -12,7 +12,6 @@ use crate::wire::protocol::{RequestBody, ResponseBody};
 
 pub(super) enum AttemptError {
     NotSent(HandshakeError),
-    CheckFailed(String),
     NoResponse,
 }
 
@@ -72,9 +71,9 @@ impl Client {
         mut deadline: Instant,
     ) -> Result<(), AttemptError> {
         let mut connection = self.open(server, need, search, deadline).await.map_err(AttemptError::NotSent)?;
-        let timeout = search.check_timeout;
+        let timeout = search.setup_timeout;
         let mut no_response = || {
-            search.check_timeout = timeout.saturating_mul(2);
+            search.setup_timeout = timeout.saturating_mul(2);
             AttemptError::NotSent(HandshakeError::Deadline)
         };
         if let Some(Token(token)) = &self.token {
@@ -86,13 +85,6 @@ impl Client {
             if let ResponseBody::Status(status) = response.ok_or_else(&mut no_response)? {
                 self.discover_servers(&status.members);
             }
-        }
-        if let Some(check) = &self.check {
-            let request = check.request();
-            let response =
-                connection.request(RequestBody::Extension(&request), Instant::now(), timeout, &mut deadline).await;
-            let Some(ResponseBody::Extension(response)) = response else { return Err(no_response()) };
-            check.check(connection.info.server, &response).map_err(AttemptError::CheckFailed)?;
         }
         self.connections.insert(server, connection);
         Ok(())
@@ -110,7 +102,6 @@ impl AttemptError {
                 | HandshakeError::Refusing(refusal @ HandshakeRefusal::WrongVersion { .. }),
             ) => ClientError::Rejected { server, refusal },
             Self::NotSent(error) => ClientError::Unreachable { reason: error.to_string() },
-            Self::CheckFailed(reason) => ClientError::CheckFailed { reason },
             Self::NoResponse => ClientError::Timeout { unknown: false },
         }
     }

@@ -86,12 +86,6 @@ pub enum ClientError {
         /// Its reason.
         refusal: HandshakeRefusal,
     },
-    /// The server has not passed the [check](crate::ServerCheck).
-    #[error("{reason}")]
-    CheckFailed {
-        /// The result of the check.
-        reason: String,
-    },
     /// A snapshot has replaced the requested entries.
     #[error("the server has compacted its log, which now begins with entry {first}")]
     Compacted {

@@ -28,8 +28,8 @@ pub(super) struct LeaderSearch {
     pub(super) last_error: ClientError,
     /// Doubles after each attempt without a response, because all servers may just be slow.
     pub(super) attempt_timeout: Duration,
-    /// The same for the requests with which a new connection is checked.
-    pub(super) check_timeout: Duration,
+    /// The same for the requests that set up a new connection.
+    pub(super) setup_timeout: Duration,
     last_in_order: Option<NodeId>,
     followed_hints: BTreeSet<NodeId>,
     failed: BTreeSet<NodeId>,
@@ -97,12 +97,6 @@ impl Client {
                 Err(AttemptError::NotSent(error)) => {
                     search.on_not_sent(server, &error)?;
                     self.check_group_exists(server, &error, search)?;
-                }
-                Err(AttemptError::CheckFailed(reason)) => {
-                    search.last_error = ClientError::CheckFailed { reason };
-                    if !search.outcome_unknown && self.check.as_ref().is_some_and(|check| check.is_final()) {
-                        return Err(search.final_error());
-                    }
                 }
             }
             self.turn_from(server, search);
@@ -214,7 +208,7 @@ impl LeaderSearch {
             outcome_unknown: false,
             last_error: ClientError::Unreachable { reason: "no server is known, or the time is too short".into() },
             attempt_timeout,
-            check_timeout: attempt_timeout / 2,
+            setup_timeout: attempt_timeout / 2,
             last_in_order: None,
             followed_hints: BTreeSet::new(),
             failed: BTreeSet::new(),

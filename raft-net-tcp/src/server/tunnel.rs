@@ -3,7 +3,7 @@
 //! This server only copies bytes. The client runs TLS and the handshake with the member inside the tunnel, so the member
 //! checks its rights as usual.
 //!
-//! Forwarding each request would not do: statuses, snapshots, backups and proofs concern one particular server.
+//! Forwarding each request would not do: statuses, snapshots and backups concern one particular server.
 
 use std::future::{Future as _, poll_fn};
 use std::pin::pin;

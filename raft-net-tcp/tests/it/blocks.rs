@@ -1,9 +1,32 @@
-//! An operator reads the blocks of a server.
+//! The blocks of a server, as clients and operators see them.
 
 use raft_core::LogIndex;
+use raft_kv::log::LogOptions;
 use raft_net_tcp::ClientError;
 
 use crate::cluster::{Cluster, key, value, wait_for};
+
+#[tokio::test]
+async fn acknowledged_writes_survive_a_restart_of_all_servers() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::with_files(dir.path(), LogOptions::default(), |_| {});
+    let mut client = cluster.client(7001);
+    let put = client.put(key("k"), value("v")).await.unwrap();
+    assert!(put.hash.is_some());
+
+    cluster.restart_all(|| {});
+    let got = client.get("k".into()).await.unwrap();
+    assert_eq!(got.value, Some(value("v")));
+    assert!(got.index.0 > put.index.0 && got.hash.is_some());
+    assert_eq!(client.last_write("k".into()).await.unwrap().value, Some(put.index));
+    assert_eq!(client.last_write("none".into()).await.unwrap().value, None);
+    for id in cluster.ids() {
+        let hash = cluster.with(id, move |server| server.digest(put.index)).await;
+        assert_eq!(hash, put.hash, "the hash in the reply to the client");
+    }
+    // The session is part of the log, so the client can continue it.
+    client.put(key("k"), value("w")).await.unwrap();
+}
 
 #[tokio::test]
 async fn a_server_provides_uncommitted_blocks_and_reports_compacted_ones() {

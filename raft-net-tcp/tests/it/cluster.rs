@@ -14,7 +14,7 @@ use raft_core::{GroupId, NodeId};
 use raft_kv::KvMachine;
 use raft_kv::log::{ClusterId, LogOptions};
 use raft_kv::store::{Key, Value};
-use raft_net_kv::{KvClient, serve_watches_and_proofs};
+use raft_net_kv::{KvClient, serve_logins_and_watches};
 use raft_net_tcp::internals::handshake::{HandshakeError, Role};
 use raft_net_tcp::internals::protocol::RequestBody;
 use raft_net_tcp::internals::{ClientConnection, Identity};
@@ -65,7 +65,7 @@ impl Cluster {
         Self::of(ids, create)
     }
 
-    /// Three servers that serve watches and proofs, each with a block log in a subdirectory.
+    /// Three servers that serve logins and watches, each with a block log in a subdirectory.
     pub(crate) fn with_files(dir: &Path, log_options: LogOptions, tune: fn(&mut Options)) -> Self {
         let dir = dir.to_owned();
         let create: CreateServer = Box::new(move |mut options, log| {
@@ -73,7 +73,7 @@ impl Cluster {
             options.files.dir = dir.join(options.raft.id.to_string());
             options.files.log = log_options;
             let running = Running::start(options.clone(), options.files, log);
-            serve_watches_and_proofs(&running.tcp, running.raft.inbox());
+            serve_logins_and_watches(&running.tcp, running.raft.inbox());
             running
         });
         Self::of(1..=3, create)

@@ -22,4 +22,3 @@ mod safe_defaults;
 mod transport;
 mod unreadable;
 mod users;
-mod verified_head;

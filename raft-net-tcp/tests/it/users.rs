@@ -7,7 +7,6 @@ use raft_core::{LogIndex, NodeId};
 use raft_kv::log::LogOptions;
 use raft_kv::store::{EventDetail, KeyRange, KvCommand, KvQuery, Operation};
 use raft_kv::users::{Access, Caller, PasswordHash, Permission, ROOT, UserChange, UserError};
-use raft_net_kv::internals::ProofRequest;
 use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::codec;
 use raft_net_tcp::internals::Identity;
@@ -45,9 +44,12 @@ async fn enable_users(root: &mut KvClient) {
 
 fn has_secret(response: &ResponseBody) -> bool {
     let bytes = codec::encode(response);
-    let has = |text: &[u8]| bytes.windows(text.len()).any(|part| part == text);
-    // A proof has its block in hexadecimal.
-    has(b"secret") || has(b"736563726574")
+    bytes.windows(b"secret".len()).any(|part| part == b"secret")
+}
+
+/// Asks for the whole history of all keys.
+fn poll_request() -> Vec<u8> {
+    codec::encode(&(*b"poll", KeyRange::ALL, EventDetail::Values, 1_u64, 0_u32, false))
 }
 
 fn failure(error: UserError) -> Option<KvError> {
@@ -60,7 +62,6 @@ async fn no_request_of_a_stranger_or_of_another_user_reads_or_changes_a_key() {
     let (cluster, mut root) = start(&dir).await;
     let token = cluster.client(2).log_in("ada", b"ada").await.unwrap();
     let height = root.last_write("k".into()).await.unwrap().value.unwrap();
-    root.prove_block(height).await.unwrap();
     cluster.wait_until_equal().await;
 
     let get = KvQuery::Get { key: "k".into() };
@@ -68,8 +69,7 @@ async fn no_request_of_a_stranger_or_of_another_user_reads_or_changes_a_key() {
         KvCommand::Direct { operation: vec![Operation::read(get.clone()), Operation::Delete { key: key("k") }].into() };
     let commands = [take.encode(), Caller::Operator.stamp_command(take.encode())];
     let queries = [get.encode(), Caller::Operator.stamp_query(&get.encode())];
-    let proofs = [ProofRequest::Head { since: Some(height) }, ProofRequest::Block { height, head: height }]
-        .map(|it| codec::encode(&it));
+    let poll = poll_request();
     let of_operators = [
         RequestBody::Blocks { first: LogIndex(1), last: height },
         RequestBody::SnapshotChunk { offset: 0 },
@@ -81,8 +81,7 @@ async fn no_request_of_a_stranger_or_of_another_user_reads_or_changes_a_key() {
     let mut requests = of_operators.to_vec();
     requests.extend(commands.iter().flat_map(|it| [RequestBody::Submit(it), RequestBody::Forward(it)]));
     requests.extend(queries.iter().map(|it| RequestBody::Query(it)));
-    requests.extend(proofs.iter().map(|it| RequestBody::Extension(it)));
-    requests.extend([RequestBody::Status, RequestBody::Token(b"wrong")]);
+    requests.extend([RequestBody::Extension(&poll), RequestBody::Status, RequestBody::Token(b"wrong")]);
     let kinds: BTreeSet<u8> = requests.iter().map(|it| codec::encode(it)[0]).collect();
     let next_kind = codec::decode::<RequestBody<'_>>(&[u8::try_from(kinds.len()).unwrap(), 0, 0, 0]).unwrap_err();
     assert!(next_kind.to_string().contains("variant"), "a kind of request is missing in this test");
@@ -113,20 +112,14 @@ async fn a_server_that_has_missed_the_users_does_not_serve_strangers_before_it_c
     cluster.wait_until_equal().await;
     cluster.stop(NodeId(1));
     enable_users(&mut root).await;
-    let height = root.last_write("k".into()).await.unwrap().value.unwrap();
     cluster.ids().into_iter().for_each(|id| cluster.stop(id));
     cluster.restart(NodeId(1));
 
-    let poll = codec::encode(&(*b"poll", KeyRange::ALL, EventDetail::Values, 1_u64, 0_u32, false));
-    let proof = codec::encode(&ProofRequest::Block { height, head: height });
     let mut stranger = cluster.connect(NodeId(1), 2).await;
-    let numbers = send(&mut stranger, &[RequestBody::Extension(&poll), RequestBody::Extension(&proof)]).await;
+    send(&mut stranger, &[RequestBody::Extension(&poll_request())]).await;
     cluster.restart(NodeId(2));
-    let mut leaks = Vec::new();
-    for _ in numbers {
-        leaks.extend(Some(stranger.receive().await.unwrap().body).filter(has_secret));
-    }
-    assert_eq!(leaks, []);
+    let response = stranger.receive().await.unwrap().body;
+    assert!(!has_secret(&response), "{response:?}");
 }
 
 #[tokio::test]

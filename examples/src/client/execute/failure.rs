@@ -47,8 +47,6 @@ pub(super) fn interrupted(command: &ClientCommand) -> CommandOutput {
         | ClientCommand::History(_)
         | ClientCommand::Lease(LeaseCommand::Show(_) | LeaseCommand::List)
         | ClientCommand::Users(_, UserCommand::Query(_) | UserCommand::LogIn(..))
-        | ClientCommand::Verify
-        | ClientCommand::Prove(_)
         | ClientCommand::Status
         | ClientCommand::Members
         | ClientCommand::Stoppable(_) => ("Nothing was changed", Exit::Failed),

@@ -15,7 +15,7 @@ use crate::block_log::frame::{
 use crate::block_log::segments::segment_name;
 use crate::disk::Disk;
 
-pub(crate) const BUFFER_LEN: usize = 1 << 18;
+const BUFFER_LEN: usize = 1 << 18;
 
 static ZEROS: [u8; BUFFER_LEN] = [0; BUFFER_LEN];
 
@@ -47,10 +47,7 @@ struct Search {
 
 impl<'a, D: Disk> SegmentReader<'a, D> {
     pub(crate) fn open(disk: &'a D, number: u64) -> Result<Self, StorageError> {
-        Self::open_file(disk, segment_name(number))
-    }
-
-    pub(crate) fn open_file(disk: &'a D, file: String) -> Result<Self, StorageError> {
+        let file = segment_name(number);
         let len = disk.len(&file)?;
         Ok(Self { disk, file, len, buffer_offset: 0, buffer: Vec::new() })
     }

@@ -129,48 +129,11 @@ fn segments_move_to_the_archive_unchanged() {
     assert!(!names(&log).contains(&String::from(FIRST)));
     assert_eq!(log.disk().bytes(&format!("archive/{FIRST}")), bytes);
     assert_eq!(read(&reopen(&log, options)), read(&log));
-    let without = LogOptions { archive: false, ..options };
-    for (mut log, is_kept) in [(reopen(&log, options), true), (reopen(&log, without), false), (log, true)] {
-        let first = log.first_index();
-        assert!(first > LogIndex(20) && ChainSource::block(&log, LogIndex(1)).is_err());
-        while log.continue_search() {}
-        for block in &blocks {
-            let found = ChainSource::block(&log, block.height);
-            let expected = if is_kept || block.height >= first || block.height == LogIndex(0) {
-                Ok(block.clone())
-            } else {
-                Err(StorageError::Compacted { index: block.height, first })
-            };
-            assert_eq!(found, expected);
-        }
-    }
-}
-
-#[test]
-fn an_incomplete_or_damaged_archive_returns_errors() {
-    let options = LogOptions { archive: true, ..SHORT };
-    let mut log = create(options);
-    append(&mut log, 30);
-    apply(&mut log, &SNAPSHOT);
-    delete_unneeded(&mut log);
-    log.disk_mut().sync();
-    let mut contents = log.disk().contents();
-    let archived: Vec<String> = (1..segments(&log)[0]).map(super::super::segments::archived_name).collect();
-    assert!(archived.len() > 10);
-    contents.extend(archived.iter().map(|name| (name.clone(), log.disk().bytes(name).to_vec())));
-    for name in archived {
-        let mut without = contents.clone();
-        let mut changed = contents.clone();
-        without.remove(&name);
-        changed.get_mut(&name).unwrap()[100] ^= 1;
-        for (contents, is_gone) in [(without, true), (changed, false)] {
-            let disk = MemDisk::from_files(contents);
-            let mut log = open(disk, options).unwrap();
-            while log.continue_search() {}
-            let found = ChainSource::block(&log, LogIndex(1));
-            assert_eq!(matches!(found, Err(StorageError::Compacted { .. })), is_gone, "{name}: {found:?}");
-            assert!(found.is_err(), "{name}");
-        }
+    assert!(log.first_index() > LogIndex(20));
+    let dir = copy_with_archive(&log);
+    let found = inspect::Inspection::of(dir.path(), |_, _| ()).unwrap();
+    for block in blocks {
+        assert_eq!(found.block(block.height), Ok(Some(block.into())));
     }
 }
 

@@ -50,7 +50,6 @@ fn run_operations(steps: Vec<Step>, options: LogOptions) -> Result<(), TestCaseE
             }
             Step::Poll => {
                 log.persisted().unwrap();
-                log.continue_search();
             }
             Step::Crash(share, mask) => {
                 let reported = log.persisted().unwrap().0 as usize;
@@ -87,25 +86,21 @@ fn run_operations(steps: Vec<Step>, options: LogOptions) -> Result<(), TestCaseE
         }
     }
     sync(&mut log);
-    check_archive(&mut log, &decided)
+    check_archive(&log, &decided)
 }
 
 /// The archive has all blocks that snapshots covered, except those that this server never received.
-fn check_archive(log: &mut Log, decided: &BTreeMap<LogIndex, Digest>) -> Result<(), TestCaseError> {
-    while log.continue_search() {}
+fn check_archive(log: &Log, decided: &BTreeMap<LogIndex, Digest>) -> Result<(), TestCaseError> {
+    let dir = copy_with_archive(log);
+    let found = inspect::Inspection::of(dir.path(), |_, _| ())?;
     let first = log.first_index();
     let mut is_whole = true;
     for height in (1..first.0).map(LogIndex) {
-        match log.hash(height) {
-            Ok(hash) => {
-                prop_assert!(decided.get(&height).is_none_or(|decided| *decided == hash), "block {height}");
-                if height < first.prev() {
-                    let block = ChainSource::block(log, height).unwrap();
-                    prop_assert!(block.is_intact() && block.hash == hash && block.height == height);
-                }
-            }
-            Err(StorageError::Compacted { .. }) => is_whole = false,
-            Err(other) => prop_assert!(false, "{other}"),
+        if let Some(block) = found.block(height)? {
+            prop_assert!(decided.get(&height).is_none_or(|decided| *decided == block.hash), "block {height}");
+            prop_assert!(block.whole().unwrap().is_intact());
+        } else {
+            is_whole = false;
         }
     }
     let came = (1..first.0).all(|height| decided.contains_key(&LogIndex(height)));

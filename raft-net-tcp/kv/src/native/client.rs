@@ -1,8 +1,7 @@
 //! Client of the key-value machine.
 
 use bytes::Bytes;
-use raft_core::{LogIndex, NodeId};
-use raft_kv::proof::{BlockProof, ChainHead, ProofError};
+use raft_core::LogIndex;
 use raft_kv::store::{
     Expiry, Key, KeyRange, KvQuery, Operation, OperationOutcome, Operations, Outcomes, QueryReply, RangePage,
     RangeQuery, StoreStatus, Value,
@@ -10,9 +9,7 @@ use raft_kv::store::{
 use raft_net_tcp::{Client, ClientError, ClientResponse};
 use raft_typed::codec;
 
-use crate::native::error::{KvError, VerifyError};
-use crate::native::proofs::{ProofRequest, ProofResponse};
-use crate::native::verified_head::{HeadVerifier, missing_proof};
+use crate::native::error::KvError;
 
 mod conditional;
 mod lease;
@@ -50,32 +47,13 @@ pub use watch::{KeyHistory, KeyWatch};
 #[derive(Clone, Debug)]
 pub struct KvClient {
     client: Client,
-    verifier: HeadVerifier,
-}
-
-/// A head that continues the trusted one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct VerifiedHead {
-    /// The server that proved it.
-    pub server: NodeId,
-    /// The new trusted head.
-    pub head: ChainHead,
-    /// The previous trusted head, if any.
-    pub since: Option<ChainHead>,
 }
 
 impl KvClient {
     /// Sends its requests through `client`.
     #[must_use]
     pub fn new(client: Client) -> Self {
-        Self { client, verifier: HeadVerifier::default() }
-    }
-
-    /// Uses only servers which prove on each new connection that their chain continues the
-    /// [trusted head](Self::trusted_head). They must keep every block.
-    #[must_use]
-    pub fn verifying_head(self) -> Self {
-        Self { client: self.client.with_check(self.verifier.check(self.client.servers(), None)), ..self }
+        Self { client }
     }
 
     /// The underlying client, for the status and the members.
@@ -125,8 +103,7 @@ impl KvClient {
     /// # Errors
     /// As for [`write`](Self::write).
     pub async fn write_all(&mut self, operations: Operations) -> Result<ClientResponse<Outcomes>, KvError> {
-        let response = self.client.write(&codec::encode(&operations)).await;
-        let ClientResponse { server, index, hash, value } = response.map_err(|error| self.verifier.explain(error))?;
+        let ClientResponse { server, index, hash, value } = self.client.write(&codec::encode(&operations)).await?;
         let value: Outcomes = codec::decode(&value).map_err(|_| ClientError::UnexpectedReply)?;
         match value.last() {
             Some(OperationOutcome::Malformed { what }) => Err(ClientError::Malformed { what: what.to_string() }.into()),
@@ -171,45 +148,6 @@ impl KvClient {
         self.query(&KvQuery::Written { key: canonical }, found).await
     }
 
-    /// The newest verified head of the chain. Store it apart from the servers, and pass it to the next client.
-    #[must_use]
-    pub fn trusted_head(&self) -> Option<ChainHead> {
-        self.verifier.lock().trusted_head
-    }
-
-    /// Sets the trusted head.
-    pub fn trust_head(&mut self, head: ChainHead) {
-        self.verifier.lock().trusted_head = Some(head);
-    }
-
-    /// Verifies the cluster's chain, and updates the trusted head.
-    pub async fn verify(&mut self) -> Result<VerifiedHead, KvError> {
-        let since = self.trusted_head();
-        let floor = self.query(&KvQuery::Status, Some).await?.index;
-        // A new client responds only after a server has passed the check.
-        let mut checking = self.client.with_check(self.verifier.check(self.client.servers(), Some(floor)));
-        let server =
-            checking.query(&KvQuery::Status.encode()).await.map_err(|error| self.verifier.explain(error))?.server;
-        Ok(VerifiedHead { server, head: self.trusted_head().ok_or(ClientError::UnexpectedReply)?, since })
-    }
-
-    /// Returns a verified proof that the chain contains the block at this height. While users are on, this needs the role root.
-    pub async fn prove_block(&mut self, height: LogIndex) -> Result<BlockProof, KvError> {
-        let VerifiedHead { server, head, .. } = self.verify().await?;
-        let request = codec::encode(&ProofRequest::Block { height, head: head.height });
-        let response = self.client.ask(server, &request).await.map_err(|error| self.verifier.explain(error))?;
-        let proof = match ProofResponse::decode(&response) {
-            ProofResponse::Block(proof) => *proof,
-            other => return Err(missing_proof(server, other).into()),
-        };
-        let error = match proof.verify_for(&head.id()) {
-            Ok(()) if proof.block.height == height => return Ok(proof),
-            Ok(()) => ProofError::NotInChain { height, head: head.height },
-            Err(error) => error,
-        };
-        Err(VerifyError::InvalidProof { server, error }.into())
-    }
-
     /// Writes an operation whose outcome is a revision.
     async fn apply(&mut self, operation: Operation) -> Result<ClientResponse<u64>, KvError> {
         let found = |outcome| if let OperationOutcome::Applied { revision } = outcome { Some(revision) } else { None };
@@ -222,7 +160,7 @@ impl KvClient {
         query: &KvQuery,
         found: impl FnOnce(QueryReply) -> Option<T>,
     ) -> Result<ClientResponse<T>, KvError> {
-        let response = self.client.query(&query.encode()).await.map_err(|error| self.verifier.explain(error))?;
+        let response = self.client.query(&query.encode()).await?;
         match QueryReply::decode(&response.value) {
             Ok(QueryReply::Malformed { what }) => Err(ClientError::Malformed { what: what.into_owned() }.into()),
             Ok(QueryReply::Failed(error)) => Err(error.into()),

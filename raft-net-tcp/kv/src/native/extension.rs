@@ -12,26 +12,21 @@ use raft_typed::codec;
 use tokio::time::timeout;
 
 use crate::local::{Consistency, LocalError, LocalStore};
-use crate::native::long_poll::{LongPolls, catch_up};
-use crate::native::proofs::{ProofRequest, ProofResponse, Proofs};
+use crate::native::long_poll::LongPolls;
 
 #[derive(Clone)]
 struct StoreService {
     store: LocalStore,
     polls: LongPolls,
-    proofs: Proofs,
     etcd_urls: Arc<str>,
 }
 
 /// A token.
 pub(crate) type LoginResponse = Result<String, StoreError>;
 
-/// Lets the server with this inbox serve the logins and the watches of a [`KvClient`](crate::KvClient), and prove its chain. Call it in
+/// Lets the server with this inbox serve the logins and the watches of a [`KvClient`](crate::KvClient). Call it in
 /// [`Builder::transport`](raft_net_tcp::Builder::transport): until then, a client can claim to be any [user](raft_kv::users).
-///
-/// For proofs, its storage must be [`BlockFiles`](raft_net_tcp::BlockFiles), and must have every block since the first: log compaction
-/// must keep them in the archive.
-pub fn serve_watches_and_proofs(tcp: &Tcp, inbox: &Inbox) {
+pub fn serve_logins_and_watches(tcp: &Tcp, inbox: &Inbox) {
     extend(tcp, &LocalStore::new(inbox.clone()), &[]);
 }
 
@@ -39,7 +34,6 @@ pub(crate) fn extend(tcp: &Tcp, store: &LocalStore, etcd_urls: &[String]) {
     let service = StoreService {
         store: store.clone(),
         polls: LongPolls::new(),
-        proofs: Proofs::start(&store.inbox),
         etcd_urls: format!("{ETCD_URLS}{}", etcd_urls.join(" ")).into(),
     };
     tcp.extend(move |certificate, token| {
@@ -62,7 +56,7 @@ impl ClientService for StoreService {
         } else if request == ETCD_URLS.as_bytes() {
             Box::pin(ready(Ok(self.etcd_urls.as_bytes().into())))
         } else {
-            Box::pin(self.clone().prove(codec::decode(request).ok()))
+            Box::pin(ready(Ok(Vec::new())))
         }
     }
 
@@ -77,22 +71,6 @@ impl ClientService for StoreService {
     fn admit_operator(&self, reads_data: bool) -> ServiceFuture<()> {
         let store = self.store.clone();
         Box::pin(async move { Ok(require_root(&store, reads_data).await?) })
-    }
-}
-
-impl StoreService {
-    async fn prove(self, request: Option<ProofRequest>) -> Result<Vec<u8>, ServiceError> {
-        let response = self.proofs.respond(request).await?;
-        match response {
-            // A block also contains the commands of other users. The state that is checked now includes the block.
-            ProofResponse::Block(_) => {
-                catch_up(&self.store).await?;
-                require_root(&self.store, true).await?;
-            }
-            // The response has only hashes and heights, so it needs no quorum.
-            ProofResponse::Head(..) | ProofResponse::NoProof(_) => {}
-        }
-        Ok(codec::encode(&response))
     }
 }
 

@@ -82,7 +82,7 @@ async fn poll(store: &LocalStore, request: PollRequest) -> Result<EventPage, Loc
 }
 
 /// A new or restarted server passes through old states, whose users must not decide who may read.
-pub(super) async fn catch_up(store: &LocalStore) -> Result<(), Error> {
+async fn catch_up(store: &LocalStore) -> Result<(), Error> {
     if is_ready(store) { Ok(()) } else { Box::pin(store.read(Consistency::Linearizable, |_| ())).await }
 }
 
@@ -100,7 +100,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     codec::decode(bytes.strip_prefix(TAG)?).ok()
 }
 
-/// Begins each request and response. No message about proofs begins with it.
+/// Begins each request and response.
 const TAG: &[u8] = b"poll";
 
 /// After this time without events, the server responds anyway. So the client notices a server that hangs.

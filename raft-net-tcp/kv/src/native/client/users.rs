@@ -24,7 +24,7 @@ impl KvClient {
             let server = self.users(UserQuery::Status).await?.server;
             match self.client.ask(server, &request).await {
                 Err(_) if retries > 0 => retries -= 1,
-                response => break response.map_err(|error| self.verifier.explain(error))?,
+                response => break response?,
             }
         };
         let token = codec::decode::<LoginResponse>(&response).map_err(|_| ClientError::UnexpectedReply)??;

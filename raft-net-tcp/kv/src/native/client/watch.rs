@@ -141,12 +141,12 @@ impl KeyWatch {
             };
             let error = match client.client.ask(*server, &request).await {
                 Ok(response) => return Ok(decode(&response).ok_or(ClientError::UnexpectedReply)?),
-                Err(error) => client.verifier.explain(error),
+                Err(error) => error,
             };
             self.source = None;
             failures += 1;
             if failures == FAILURES_MAX {
-                return Err(error);
+                return Err(error.into());
             }
             sleep(RETRY_PAUSE * failures).await;
         }
