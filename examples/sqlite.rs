@@ -12,15 +12,93 @@
 use std::fs::{self, File};
 use std::io::{self, Read, Seek as _, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicBool, atomic::Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use axum::{Json, Router, extract::Path as UrlPath, extract::State, http::StatusCode, routing};
+use axum::extract::{Path as UrlPath, State};
+use axum::http::StatusCode;
+use axum::{Json, Router, routing};
 use raft_net_tcp::{Cause, Database, Error, OnDisk, Options, Raft, Record};
-use rusqlite::{Connection, ErrorCode, OpenFlags, functions::FunctionFlags, types::Value as Sql};
-use rusqlite::{backup::Backup, backup::StepResult, hooks::AuthAction, hooks::AuthContext, hooks::Authorization};
+use rusqlite::backup::{Backup, StepResult};
+use rusqlite::functions::FunctionFlags;
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+use rusqlite::types::{Value as Sql, ValueRef};
+use rusqlite::{Connection, ErrorCode, OpenFlags, Row};
 use serde_json::{Value, json};
+use tokio::net::TcpListener;
 use tokio::task::block_in_place;
+use twox_hash::XxHash3_128;
 
+#[tokio::main]
+async fn main() -> Result<(), Cause> {
+    tracing_subscriber::fmt().with_writer(io::stderr).init();
+    let id: u32 = std::env::args().nth(1).ok_or("which server? 1, 2 or 3, or 4 to join")?.parse()?;
+    let dir = format!("data/sqlite-{id}");
+    let mut options = Options::new(id, [1, 2, 3].map(|id| (id, address(id))), format!("{dir}/log"));
+    if let Ok(bytes) = std::env::var("COMPACT_EVERY_BYTES") {
+        options.raft.limits.snapshot_every_bytes = Some(bytes.parse()?);
+    }
+    let options = if id > 3 { options.join(address(id)) } else { options };
+    let raft = raft_net_tcp::start(options, OnDisk::new(move || Sqlite::open(dir.as_ref()))).await?;
+
+    let routes = Router::new()
+        .route("/execute", routing::post(execute))
+        .route("/query", routing::post(query))
+        .route("/members/{id}", routing::put(add_member))
+        .with_state(raft);
+    let listener = TcpListener::bind(format!("127.0.0.1:751{id}")).await?;
+    Ok(axum::serve(listener, routes).await?)
+}
+
+/// Runs a statement on all servers.
+async fn execute(raft: Server, Json(statement): Json<Statement>) -> Result<Json<Rows>, HttpError> {
+    let reply = raft.write(statement).await.map_err(failure)?;
+    reply.map(Json).map_err(bad_request)
+}
+
+/// Runs a query on this server. It sees all statements that any server has acknowledged.
+async fn query(raft: Server, Json(statement): Json<Statement>) -> Result<Json<Rows>, HttpError> {
+    let read = |sqlite: &Sqlite| block_in_place(|| run(&lock(&sqlite.reader), &statement));
+    let result = raft.read(read).await.map_err(failure)?;
+    let reply = result.map_err(bad_request)?;
+    reply.map(Json).map_err(bad_request)
+}
+
+async fn add_member(raft: Server, UrlPath(id): UrlPath<u32>) -> Result<(), HttpError> {
+    raft.add_member(id, &address(id)).await.map_err(failure)
+}
+
+/// The address at which the other servers reach a server.
+fn address(id: u32) -> String {
+    format!("127.0.0.1:750{id}")
+}
+
+fn bad_request(error: impl ToString) -> HttpError {
+    (StatusCode::BAD_REQUEST, error.to_string())
+}
+
+/// Maps an error of the cluster to a status. After 503 the statement had no effect. After 504 it may have had one.
+fn failure(error: Error) -> HttpError {
+    let status = match error {
+        Error::OutcomeUnknown | Error::ReplyLost => StatusCode::GATEWAY_TIMEOUT,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    (status, error.to_string())
+}
+
+type Rows = Vec<Vec<Value>>;
+type Server = State<Raft<OnDisk<Sqlite>>>;
+type HttpError = (StatusCode, String);
+
+/// The body of a request, and the command in the log.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Statement {
+    sql: String,
+    #[serde(default)]
+    params: Vec<Value>,
+}
+
+/// The database of one server.
 struct Sqlite {
     /// Queries have their own connection, so they never see a part of a transaction.
     reader: Mutex<Connection>,
@@ -32,13 +110,6 @@ struct Sqlite {
     dir: PathBuf,
 }
 
-#[derive(serde::Serialize, serde::Deserialize)]
-struct Statement {
-    sql: String,
-    #[serde(default)]
-    params: Vec<Value>,
-}
-
 impl Sqlite {
     fn open(dir: &Path) -> Result<Self, Cause> {
         fs::create_dir_all(dir)?;
@@ -46,6 +117,7 @@ impl Sqlite {
         // A commit does not wait for the disk: the log has the statements until `flush`.
         writer.execute_batch("PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL; PRAGMA fullfsync=ON")?;
         writer.execute_batch(&format!("PRAGMA journal_size_limit=64000000; {CREATE_RECORDS}"))?;
+
         // The authorizer does not see the functions in a DEFAULT clause, so they are replaced.
         for name in NONDETERMINISTIC.split_whitespace() {
             let refuse = move || rusqlite::Error::UserFunctionError(format!("{name} is not deterministic").into());
@@ -53,7 +125,12 @@ impl Sqlite {
         }
         let has_last_rowid = Arc::new(AtomicBool::new(false));
         let flag = has_last_rowid.clone();
-        writer.update_hook(Some(move |_, _: &str, _: &str, rowid| _ = flag.fetch_or(rowid == i64::MAX, Relaxed)))?;
+        writer.update_hook(Some(move |_, _: &str, _: &str, rowid| {
+            if rowid == i64::MAX {
+                flag.store(true, Ordering::Relaxed);
+            }
+        }))?;
+
         let mut reader = open_reader(dir)?;
         reader.authorizer(Some(authorize))?;
         let file = File::open(dir.join("data.db"))?.into();
@@ -80,12 +157,16 @@ impl Database for Sqlite {
         if let Some(word) = words.find(|word| KEYWORDS.iter().any(|keyword| keyword.eq_ignore_ascii_case(word))) {
             return Ok(Err(format!("{word} is not supported: if it is text, pass it as a parameter")));
         }
+
+        // A statement that fails must not undo the others of its batch.
         let mut writer = lock(&self.writer);
         writer.execute_batch("SAVEPOINT command")?;
         writer.authorizer(Some(authorize))?;
         let reply = run(&writer, &statement)?;
         writer.authorizer(None::<fn(AuthContext<'_>) -> Authorization>)?;
-        let reply = if self.has_last_rowid.swap(false, Relaxed) { Err("the rowid is too high".into()) } else { reply };
+
+        let has_last_rowid = self.has_last_rowid.swap(false, Ordering::Relaxed);
+        let reply = if has_last_rowid { Err("the rowid is too high".into()) } else { reply };
         writer.execute_batch(if reply.is_ok() { "RELEASE command" } else { "ROLLBACK TO command; RELEASE command" })?;
         Ok(reply)
     }
@@ -94,14 +175,16 @@ impl Database for Sqlite {
         commit_with(&lock(&self.writer), records)
     }
 
-    /// A checkpoint would skip the sync while a snapshot blocks it. SQLite syncs the main file before it reuses the WAL.
+    /// Syncs the WAL. A checkpoint would skip the sync while a snapshot blocks it.
+    /// SQLite syncs the main file before it reuses the WAL.
     fn flush(&mut self) -> Result<(), Cause> {
         Ok(File::open(self.dir.join("data.db-wal"))?.sync_all()?)
     }
 
     /// After a complete checkpoint, the main file has all data. A read transaction then keeps later changes in the WAL.
     fn snapshot(&self) -> Result<impl FnOnce(&mut dyn Write) -> Result<(), Cause> + Send + 'static, Cause> {
-        if lock(&self.writer).query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))? {
+        let is_blocked: bool = lock(&self.writer).query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))?;
+        if is_blocked {
             return Err("a query blocks the checkpoint".into());
         }
         let frozen = open_reader(&self.dir)?;
@@ -132,8 +215,15 @@ impl Database for Sqlite {
         self.restore(&mut io::empty(), std::iter::empty())
     }
 
+    /// Hashes the schema and the rows, because the files of equal databases differ.
     fn checksum(&self) -> Result<u64, Cause> {
-        Ok(sqlite_checksum::of_database(&lock(&self.writer))?)
+        let writer = lock(&self.writer);
+        let mut checksum = hash_rows(&writer, "SELECT name, sql FROM sqlite_schema")?;
+        let mut tables = writer.prepare(QUOTED_TABLES)?;
+        for table in tables.query_map([], |row| row.get::<_, String>(0))? {
+            checksum = checksum.wrapping_add(hash_table(&writer, &table?)?);
+        }
+        Ok(checksum)
     }
 
     /// With a WAL, a long query delays no statement.
@@ -142,53 +232,124 @@ impl Database for Sqlite {
     }
 }
 
-/// The inner error is the same on every server. The outer one, such as a full disk, is not.
-fn run(connection: &Connection, Statement { sql, params }: &Statement) -> rusqlite::Result<Result<Rows, String>> {
-    use ErrorCode::{AuthorizationForStatementDenied as Denied, ConstraintViolation, TooBig, TypeMismatch, Unknown};
-    let params = rusqlite::params_from_iter(params.iter().map(|param| match param {
+/// Runs a statement. The inner error is the same on every server. The outer one, such as a full disk, is not.
+fn run(connection: &Connection, statement: &Statement) -> rusqlite::Result<Result<Rows, String>> {
+    match collect_rows(connection, statement) {
+        Ok(rows) => Ok(Ok(rows)),
+        Err(error) if is_deterministic(&error) => Ok(Err(error.to_string())),
+        Err(error) => Err(error),
+    }
+}
+
+fn collect_rows(connection: &Connection, Statement { sql, params }: &Statement) -> rusqlite::Result<Rows> {
+    let mut prepared = connection.prepare(sql)?;
+    let columns = prepared.column_count();
+    let params = rusqlite::params_from_iter(params.iter().map(to_sql));
+    let cells = |row: &Row<'_>| (0..columns).map(|column| row.get(column).map(to_json)).collect();
+    prepared.query_map(params, cells)?.collect()
+}
+
+fn is_deterministic(error: &rusqlite::Error) -> bool {
+    // An error without a code is about the request, such as a wrong number of parameters.
+    let Some(code) = error.sqlite_error_code() else { return true };
+    matches!(
+        code,
+        ErrorCode::Unknown
+            | ErrorCode::AuthorizationForStatementDenied
+            | ErrorCode::ConstraintViolation
+            | ErrorCode::TooBig
+            | ErrorCode::TypeMismatch
+    )
+}
+
+fn to_sql(param: &Value) -> Sql {
+    match param {
         Value::Null => Sql::Null,
         Value::Bool(flag) => Sql::from(*flag),
         Value::Number(number) => number.as_i64().map_or(number.as_f64().into(), Sql::Integer),
         other => Sql::Text(other.as_str().map_or_else(|| other.to_string(), String::from)),
-    }));
-    let to_json = |cell| match cell {
+    }
+}
+
+fn to_json(cell: Sql) -> Value {
+    match cell {
         Sql::Null => Value::Null,
         Sql::Integer(integer) => json!(integer),
         Sql::Real(real) => json!(real),
         Sql::Text(text) => json!(text),
         Sql::Blob(bytes) => json!(bytes),
-    };
-    let rows = connection.prepare(sql).and_then(|mut statement| {
-        let columns = statement.column_count();
-        statement.query_map(params, |row| (0..columns).map(|column| row.get(column).map(to_json)).collect())?.collect()
-    });
-    match rows.as_ref().err().and_then(rusqlite::Error::sqlite_error_code) {
-        None | Some(Unknown | Denied | ConstraintViolation | TooBig | TypeMismatch) => {
-            Ok(rows.map_err(|error| error.to_string()))
-        }
-        Some(_) => rows.map(Ok),
     }
 }
 
 /// Refuses transactions, PRAGMA, ATTACH, temporary and virtual tables, recursion, and data that differs between servers.
 fn authorize(context: AuthContext<'_>) -> Authorization {
-    use AuthAction as A;
     let table = match context.action {
-        A::Read { table_name: "sqlite_master", column_name: "rootpage" } => return Authorization::Ignore,
-        A::Insert { .. } if context.database_name == Some("temp") => return Authorization::Deny,
-        A::Read { table_name, .. } | A::Insert { table_name } | A::Update { table_name, .. } => table_name,
-        A::Delete { table_name } | A::DropTable { table_name } | A::AlterTable { table_name, .. } => table_name,
-        A::CreateIndex { table_name, .. } | A::CreateTrigger { table_name, .. } => table_name,
-        A::Select | A::Function { .. } | A::CreateTable { .. } | A::CreateView { .. } | A::Reindex { .. } => "",
-        A::DropIndex { .. } | A::DropTrigger { .. } | A::DropView { .. } => "",
+        // Page numbers differ between servers, so they read as NULL.
+        AuthAction::Read { table_name: "sqlite_master", column_name: "rootpage" } => return Authorization::Ignore,
+        AuthAction::Insert { .. } if context.database_name == Some("temp") => return Authorization::Deny,
+        AuthAction::Read { table_name, .. }
+        | AuthAction::Insert { table_name }
+        | AuthAction::Update { table_name, .. }
+        | AuthAction::Delete { table_name }
+        | AuthAction::DropTable { table_name }
+        | AuthAction::AlterTable { table_name, .. }
+        | AuthAction::CreateIndex { table_name, .. }
+        | AuthAction::CreateTrigger { table_name, .. } => table_name,
+        AuthAction::Select
+        | AuthAction::Function { .. }
+        | AuthAction::CreateTable { .. }
+        | AuthAction::CreateView { .. }
+        | AuthAction::Reindex { .. }
+        | AuthAction::DropIndex { .. }
+        | AuthAction::DropTrigger { .. }
+        | AuthAction::DropView { .. } => return Authorization::Allow,
         _ => return Authorization::Deny,
     };
     let is_private = table.eq_ignore_ascii_case("raft_records") || table.eq_ignore_ascii_case("dbstat");
     if is_private { Authorization::Deny } else { Authorization::Allow }
 }
 
-fn commit_with(connection: &Connection, mut records: impl Iterator<Item = Record>) -> Result<(), Cause> {
-    records.try_for_each(|record| connection.execute("REPLACE INTO raft_records VALUES (?, ?)", record).map(drop))?;
+/// Hashes the rows of a table. It may have no rowid, or a generated column that cannot be computed.
+/// These errors are the same on every server.
+fn hash_table(connection: &Connection, table: &str) -> rusqlite::Result<u64> {
+    for columns in ["rowid, *", "*"] {
+        match hash_rows(connection, &format!("SELECT {columns} FROM {table}")) {
+            Err(error) if matches!(error.sqlite_error_code(), None | Some(ErrorCode::Unknown | ErrorCode::TooBig)) => {}
+            result => return result,
+        }
+    }
+    Ok(0)
+}
+
+/// Adds up the hashes of the rows that a query returns. A sum does not depend on the order of the rows.
+fn hash_rows(connection: &Connection, sql: &str) -> rusqlite::Result<u64> {
+    let mut statement = connection.prepare(sql)?;
+    let columns = statement.column_count();
+    let seed = hash(0, sql.as_bytes());
+    let hash_row =
+        |row: &Row<'_>| (0..columns).try_fold(seed, |seed, column| Ok(hash_cell(seed, row.get_ref(column)?)));
+    statement.query_map([], hash_row)?.try_fold(0_u64, |sum, row| Ok(sum.wrapping_add(row?)))
+}
+
+fn hash_cell(seed: u64, cell: ValueRef<'_>) -> u64 {
+    match cell {
+        ValueRef::Null => hash(seed, b"null"),
+        ValueRef::Integer(integer) => hash(hash(seed, b"integer"), &integer.to_le_bytes()),
+        ValueRef::Real(real) => hash(hash(seed, b"real"), &real.to_le_bytes()),
+        ValueRef::Text(text) => hash(hash(seed, b"text"), text),
+        ValueRef::Blob(bytes) => hash(hash(seed, b"blob"), bytes),
+    }
+}
+
+fn hash(seed: u64, bytes: &[u8]) -> u64 {
+    XxHash3_128::oneshot_with_seed(seed, bytes) as u64
+}
+
+/// Stores the records of the library in the open transaction, and commits it.
+fn commit_with(connection: &Connection, records: impl Iterator<Item = Record>) -> Result<(), Cause> {
+    for record in records {
+        connection.execute("REPLACE INTO raft_records VALUES (?, ?)", record)?;
+    }
     Ok(connection.execute_batch("COMMIT")?)
 }
 
@@ -201,50 +362,18 @@ fn lock(connection: &Mutex<Connection>) -> MutexGuard<'_, Connection> {
 }
 
 const CREATE_RECORDS: &str = "CREATE TABLE IF NOT EXISTS raft_records (key INTEGER PRIMARY KEY, value BLOB)";
-/// The first three can fail the transaction of the whole batch. EXPLAIN returns page numbers.
+
+/// Words that no statement may contain. The first three can fail the transaction of the whole batch. EXPLAIN returns page numbers.
 const KEYWORDS: [&str; 4] = ["ROLLBACK", "DEFERRED", "AUTOINCREMENT", "EXPLAIN"];
+
+/// Functions whose results may differ between servers.
 const NONDETERMINISTIC: &str = "random randomblob changes total_changes last_insert_rowid current_date current_time
     current_timestamp date time datetime julianday unixepoch strftime timediff sqlite_version sqlite_source_id
     sqlite_compileoption_get sqlite_compileoption_used fts5_source_id fts3_tokenizer";
 
-type Rows = Vec<Vec<Value>>;
-type Server = State<Raft<OnDisk<Sqlite>>>;
-type HttpError = (StatusCode, String);
+const QUOTED_TABLES: &str =
+    r#"SELECT format('"%w"', name) FROM sqlite_schema WHERE type = 'table' AND name != 'raft_records'"#;
 
-#[tokio::main]
-async fn main() -> Result<(), Cause> {
-    tracing_subscriber::fmt().with_writer(io::stderr).init();
-    let id: u32 = std::env::args().nth(1).ok_or("which server? 1, 2 or 3, or 4 to join")?.parse()?;
-    let address = |id| format!("127.0.0.1:750{id}");
-    let dir = format!("data/sqlite-{id}");
-    let mut options = Options::new(id, [1, 2, 3].map(|id| (id, address(id))), format!("{dir}/log"));
-    if let Ok(bytes) = std::env::var("COMPACT_EVERY_BYTES") {
-        options.raft.limits.snapshot_every_bytes = Some(bytes.parse()?);
-    }
-    let options = if id > 3 { options.join(address(id)) } else { options };
-    let raft = raft_net_tcp::start(options, OnDisk::new(move || Sqlite::open(dir.as_ref()))).await?;
-    let add = async move |raft: Server, UrlPath(id)| raft.add_member(id, &address(id)).await.map_err(failure);
-    let routes = Router::new().route("/execute", routing::post(execute)).route("/query", routing::post(query));
-    let routes = routes.route("/members/{id}", routing::put(add)).with_state(raft);
-    Ok(axum::serve(tokio::net::TcpListener::bind(format!("127.0.0.1:751{id}")).await?, routes).await?)
-}
-
-async fn execute(raft: Server, Json(statement): Json<Statement>) -> Result<Json<Rows>, HttpError> {
-    raft.write(statement).await.map_err(failure)?.map(Json).map_err(|error| (StatusCode::BAD_REQUEST, error))
-}
-
-async fn query(raft: Server, Json(statement): Json<Statement>) -> Result<Json<Rows>, HttpError> {
-    let rows = raft.read(|sqlite| block_in_place(|| run(&lock(&sqlite.reader), &statement))).await.map_err(failure)?;
-    rows.unwrap_or_else(|error| Err(error.to_string())).map(Json).map_err(|error| (StatusCode::BAD_REQUEST, error))
-}
-
-/// After 503 the statement had no effect. After 504 it may have had one.
-fn failure(error: Error) -> HttpError {
-    let is_unknown = matches!(error, Error::OutcomeUnknown | Error::ReplyLost);
-    (if is_unknown { StatusCode::GATEWAY_TIMEOUT } else { StatusCode::SERVICE_UNAVAILABLE }, error.to_string())
-}
-
-mod sqlite_checksum;
 #[cfg(test)]
 #[path = "tests/applications/sqlite.rs"]
 mod tests;

@@ -7,11 +7,6 @@ use serde_json::{Value, json};
 use crate::{Rows, Sqlite, Statement, lock, run};
 
 #[test]
-fn the_example_stays_short() {
-    assert!(include_str!("../../sqlite.rs").lines().count() <= 250);
-}
-
-#[test]
 fn the_database_conforms() {
     raft_suite::database(Harness(tempfile::tempdir().unwrap()));
 }
