@@ -90,22 +90,11 @@ impl NodeGroup {
     }
 
     /// Runs until every node has applied all entries.
-    pub fn drain(&mut self) {
+    fn drain(&mut self) {
         for _ in 0..20 {
             self.round();
             self.step(0, Event::Tick);
         }
-    }
-
-    /// Commits `entries` entries of `bytes` bytes on all nodes, in batches.
-    pub fn commit(&mut self, entries: usize, batch: usize, bytes: usize) {
-        let before = self.applied;
-        for _ in 0..entries / batch {
-            self.propose(batch, bytes);
-            self.round();
-        }
-        self.drain();
-        assert_eq!(self.applied - before, (entries / batch * batch * self.nodes.len()) as u64);
     }
 
     /// The `AppendEntries` message with which the leader sends such a batch to a follower.
@@ -146,7 +135,11 @@ mod tests {
     fn a_group_of_any_size_commits() {
         for nodes in [1, 3, 4, 7] {
             let mut group = NodeGroup::new(nodes);
-            group.commit(128, 64, 16);
+            for _ in 0..2 {
+                group.propose(64, 16);
+                group.round();
+            }
+            group.drain();
             assert_eq!(group.applied, 129 * u64::from(nodes));
         }
     }

@@ -31,8 +31,7 @@ pub fn get(key: &Key) -> Vec<u8> {
 }
 
 /// The position of the first command of a block.
-#[must_use]
-pub const fn position(index: u64) -> Position {
+const fn position(index: u64) -> Position {
     Position { index: LogIndex(index), term: Term(1), number: 0, digest: None }
 }
 
@@ -50,9 +49,9 @@ pub struct BenchMachine {
     /// The state machine.
     pub machine: Sessions<KvMachine>,
     /// The session.
-    pub session: u64,
+    session: u64,
     /// Number of writes in that session.
-    pub writes: u64,
+    writes: u64,
 }
 
 impl BenchMachine {
