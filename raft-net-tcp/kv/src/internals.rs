@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+pub use crate::native::request::{PollRequest, StoreRequest};
 use crate::resp::parser::{RespParser, copy_words};
 
 #[cfg(feature = "etcd")]

@@ -4,3 +4,4 @@ pub(crate) mod client;
 pub(crate) mod error;
 pub(crate) mod extension;
 pub(crate) mod long_poll;
+pub(crate) mod request;

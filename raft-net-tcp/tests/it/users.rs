@@ -7,6 +7,7 @@ use raft_core::{LogIndex, NodeId};
 use raft_kv::log::LogOptions;
 use raft_kv::store::{EventDetail, KeyRange, KvCommand, KvQuery, Operation};
 use raft_kv::users::{Access, Caller, PasswordHash, Permission, ROOT, UserChange, UserError};
+use raft_net_kv::internals::{PollRequest, StoreRequest};
 use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::codec;
 use raft_net_tcp::internals::Identity;
@@ -49,7 +50,8 @@ fn has_secret(response: &ResponseBody) -> bool {
 
 /// Asks for the whole history of all keys.
 fn poll_request() -> Vec<u8> {
-    codec::encode(&(*b"poll", KeyRange::ALL, EventDetail::Values, 1_u64, 0_u32, false))
+    let poll = PollRequest { keys: KeyRange::ALL, detail: EventDetail::Values, from: 1, skip: 0, waits: false };
+    codec::encode(&StoreRequest::Poll(poll))
 }
 
 fn failure(error: UserError) -> Option<KvError> {

@@ -9,6 +9,7 @@ use raft_core::NodeId;
 use raft_core::error::Refusal;
 use raft_core::status::{MemberRole, MemberStatus, Readiness};
 use raft_net_tcp::{Client, ClientOptions, Error, Inbox, Rejection, StatusWatch};
+use raft_typed::codec;
 use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
@@ -19,7 +20,7 @@ use super::messages::{Member, MemberListResponse, ResponseHeader, StatusResponse
 use super::{Handler, error};
 use crate::local::{Consistency, LocalError};
 use crate::monitor::Alarm;
-use crate::native::extension::ETCD_URLS;
+use crate::native::request::StoreRequest;
 
 mod changes;
 
@@ -141,9 +142,8 @@ impl ClusterView {
 
     async fn ask_for_urls(&self, member: &MemberStatus) -> Option<(NodeId, Vec<String>)> {
         let mut client = Client::new([(member.id, member.address.as_ref()?)], self.peers.clone());
-        let response = client.ask(member.id, ETCD_URLS.as_bytes()).await.ok()?;
-        let urls = str::from_utf8(&response).ok()?.strip_prefix(ETCD_URLS)?;
-        Some((member.id, urls.split_whitespace().map(String::from).collect()))
+        let response = client.ask(member.id, &codec::encode(&StoreRequest::EtcdUrls)).await.ok()?;
+        Some((member.id, codec::decode(&response).ok()?))
     }
 }
 

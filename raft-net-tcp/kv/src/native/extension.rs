@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_kv::KvMachine;
-use raft_kv::store::StoreError;
 use raft_kv::users::{Caller, Right};
 use raft_net_tcp::{CertificateOwner, ClientService, Inbox, ServiceError, ServiceFuture, Tcp};
 use raft_typed::codec;
@@ -13,16 +12,14 @@ use tokio::time::timeout;
 
 use crate::local::{Consistency, LocalError, LocalStore};
 use crate::native::long_poll::LongPolls;
+use crate::native::request::{LoginResponse, StoreRequest};
 
 #[derive(Clone)]
 struct StoreService {
     store: LocalStore,
     polls: LongPolls,
-    etcd_urls: Arc<str>,
+    etcd_urls: Arc<[String]>,
 }
-
-/// A token.
-pub(crate) type LoginResponse = Result<String, StoreError>;
 
 /// Lets the server with this inbox serve the logins and the watches of a [`KvClient`](crate::KvClient). Call it in
 /// [`Builder::transport`](raft_net_tcp::Builder::transport): until then, a client can claim to be any [user](raft_kv::users).
@@ -31,11 +28,7 @@ pub fn serve_logins_and_watches(tcp: &Tcp, inbox: &Inbox) {
 }
 
 pub(crate) fn extend(tcp: &Tcp, store: &LocalStore, etcd_urls: &[String]) {
-    let service = StoreService {
-        store: store.clone(),
-        polls: LongPolls::new(),
-        etcd_urls: format!("{ETCD_URLS}{}", etcd_urls.join(" ")).into(),
-    };
+    let service = StoreService { store: store.clone(), polls: LongPolls::new(), etcd_urls: etcd_urls.into() };
     tcp.extend(move |certificate, token| {
         let caller = match (token, certificate) {
             (Some(token), _) => Caller::from_token(token),
@@ -49,14 +42,18 @@ pub(crate) fn extend(tcp: &Tcp, store: &LocalStore, etcd_urls: &[String]) {
 
 impl ClientService for StoreService {
     fn respond(&self, request: &[u8]) -> ServiceFuture<Vec<u8>> {
-        if let Some(poll) = self.polls.respond(&self.store, request) {
-            Box::pin(async { Ok(poll.await?) })
-        } else if let Some(Ok((name, password))) = request.strip_prefix(LOGIN).map(codec::decode) {
-            Box::pin(log_in(self.store.clone(), name, password))
-        } else if request == ETCD_URLS.as_bytes() {
-            Box::pin(ready(Ok(self.etcd_urls.as_bytes().into())))
-        } else {
-            Box::pin(ready(Ok(Vec::new())))
+        match codec::decode(request) {
+            Ok(StoreRequest::Poll(poll)) => {
+                let response = self.polls.respond(&self.store, poll, request.len());
+                Box::pin(async { Ok(response.await?) })
+            }
+            Ok(StoreRequest::LogIn { name, password }) => Box::pin(log_in(self.store.clone(), name, password)),
+            Ok(StoreRequest::EtcdUrls) => Box::pin(ready(Ok(codec::encode(&self.etcd_urls)))),
+            Err(error) => {
+                let reason =
+                    format!("the store cannot decode this request ({error}): use a client of the server's release");
+                Box::pin(ready(Err(ServiceError::Denied(reason))))
+            }
         }
     }
 
@@ -115,9 +112,3 @@ async fn require_root(store: &LocalStore, reads_data: bool) -> Result<(), LocalE
 
 /// Below the time after which a client turns to another server.
 const USERS_WAIT: Duration = Duration::from_millis(800);
-
-/// Begins a login. The encoded name and password follow.
-pub(crate) const LOGIN: &[u8] = b"login";
-
-/// Another server sends this to learn the URLs for etcd clients. The response repeats it, followed by the URLs with spaces between them.
-pub(crate) const ETCD_URLS: &str = "etcd urls ";

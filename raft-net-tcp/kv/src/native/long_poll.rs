@@ -7,29 +7,15 @@ use std::time::Duration;
 
 use raft_core::error::Refusal;
 use raft_core::status::Readiness;
-use raft_kv::store::{EventDetail, EventPage, KeyRange, StoreError};
+use raft_kv::store::EventPage;
 use raft_kv::watch::{EventFilter, EventPosition};
 use raft_net_tcp::{Error, Rejection};
 use raft_typed::codec;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::local::{Consistency, LocalError, LocalStore};
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct PollRequest {
-    pub(crate) keys: KeyRange,
-    pub(crate) detail: EventDetail,
-    pub(crate) from: u64,
-    /// The number of events of the revision `from` that the client has already.
-    pub(crate) skip: u32,
-    /// Whether the server waits for events, up to [`POLL_WAIT`].
-    pub(crate) waits: bool,
-}
-
-pub(crate) type PollResponse = Result<EventPage, StoreError>;
+use crate::native::request::{PollRequest, PollResponse};
 
 #[derive(Clone)]
 pub(crate) struct LongPolls {
@@ -42,25 +28,25 @@ impl LongPolls {
         Self { memory: Arc::new(Semaphore::new(PENDING_BYTES_MAX)) }
     }
 
-    /// Returns `None` if `request` is no [`PollRequest`].
+    /// Returns the encoded [`PollResponse`].
     pub(crate) fn respond(
         &self,
         store: &LocalStore,
-        request: &[u8],
-    ) -> Option<impl Future<Output = Result<Vec<u8>, Error>> + use<>> {
-        let bytes = u32::try_from(request.len().saturating_add(PENDING_OVERHEAD_BYTES)).unwrap_or(u32::MAX);
-        let request = decode(request)?;
+        request: PollRequest,
+        request_bytes: usize,
+    ) -> impl Future<Output = Result<Vec<u8>, Error>> + use<> {
+        let bytes = u32::try_from(request_bytes.saturating_add(PENDING_OVERHEAD_BYTES)).unwrap_or(u32::MAX);
         let store = store.clone();
         let permit = self.memory.clone().try_acquire_many_owned(bytes);
-        Some(async move {
+        async move {
             let _permit = permit.map_err(|_| Rejection::Refused(Refusal::Overloaded))?;
             let response: PollResponse = match poll(&store, request).await {
                 Ok(page) => Ok(page),
                 Err(LocalError::Store(error)) => Err(error),
                 Err(LocalError::Server(error)) => return Err(error),
             };
-            Ok(encode(&response))
-        })
+            Ok(codec::encode(&response))
+        }
     }
 }
 
@@ -89,19 +75,6 @@ async fn catch_up(store: &LocalStore) -> Result<(), Error> {
 fn is_ready(store: &LocalStore) -> bool {
     store.inbox.status().borrow().as_ref().is_some_and(|status| status.readiness == Readiness::Ready)
 }
-
-pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
-    let mut bytes = TAG.to_vec();
-    codec::encode_into(message, &mut bytes);
-    bytes
-}
-
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    codec::decode(bytes.strip_prefix(TAG)?).ok()
-}
-
-/// Begins each request and response.
-const TAG: &[u8] = b"poll";
 
 /// After this time without events, the server responds anyway. So the client notices a server that hangs.
 pub(crate) const POLL_WAIT: Duration = Duration::from_secs(2);

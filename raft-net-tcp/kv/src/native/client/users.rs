@@ -7,7 +7,7 @@ use raft_typed::codec;
 
 use super::KvClient;
 use crate::native::error::KvError;
-use crate::native::extension::{LOGIN, LoginResponse};
+use crate::native::request::{LoginResponse, StoreRequest};
 
 impl KvClient {
     /// Sends all later requests as this user, also those of later clones. Returns the [token](raft_net_tcp::Client::with_token), which
@@ -17,7 +17,7 @@ impl KvClient {
     /// Among others, [`WrongPassword`](raft_kv::users::UserError::WrongPassword), and
     /// [`NotEnabled`](raft_kv::users::UserError::NotEnabled) while users are off.
     pub async fn log_in(&mut self, name: &str, password: &[u8]) -> Result<String, KvError> {
-        let request = [LOGIN, &codec::encode(&(name, password))].concat();
+        let request = codec::encode(&StoreRequest::LogIn { name: name.into(), password: password.into() });
         let mut retries = self.client.servers().count().max(1);
         let response = loop {
             // Only a server that is in contact with the leader answers a query.

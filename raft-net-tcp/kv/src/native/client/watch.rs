@@ -5,11 +5,13 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_kv::store::{EventDetail, KeyEvent, KeyRange, KeyRecord, RangeQuery, StoreError};
 use raft_net_tcp::{ClientError, ClientResponse};
+use raft_typed::codec;
 use tokio::time::sleep;
 
 use super::KvClient;
 use crate::native::error::KvError;
-use crate::native::long_poll::{POLL_WAIT, PollRequest, PollResponse, decode, encode};
+use crate::native::long_poll::POLL_WAIT;
+use crate::native::request::{PollRequest, PollResponse, StoreRequest};
 
 /// The changes of a range of keys: in order, without gaps and without repeats, also if servers fail.
 ///
@@ -128,7 +130,7 @@ impl KeyWatch {
     }
 
     async fn ask(&mut self) -> Result<PollResponse, KvError> {
-        let request = encode(&self.request);
+        let request = codec::encode(&StoreRequest::Poll(self.request.clone()));
         let mut failures = 0_u32;
         loop {
             let Some(Source { server, client }) = &mut self.source else {
@@ -140,7 +142,7 @@ impl KeyWatch {
                 continue;
             };
             let error = match client.client.ask(*server, &request).await {
-                Ok(response) => return Ok(decode(&response).ok_or(ClientError::UnexpectedReply)?),
+                Ok(response) => return Ok(codec::decode(&response).map_err(|_| ClientError::UnexpectedReply)?),
                 Err(error) => error,
             };
             self.source = None;

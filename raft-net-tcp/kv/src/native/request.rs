@@ -1,0 +1,40 @@
+//! The requests that the store adds to our protocol.
+
+use raft_kv::store::{EventDetail, EventPage, KeyRange, StoreError};
+use serde::{Deserialize, Serialize};
+
+/// A request to one particular server, which does not pass through the log. It has no `Debug`, which would show a password.
+#[derive(Serialize, Deserialize)]
+pub enum StoreRequest {
+    /// Asks for the next events of a watch. The response is a `PollResponse`.
+    Poll(PollRequest),
+    /// Asks for a token. The response is a `LoginResponse`.
+    LogIn {
+        /// The user.
+        name: String,
+        /// The password, as the user has typed it.
+        password: Vec<u8>,
+    },
+    /// Another server asks for the URLs at which this one serves etcd clients. The response is a list of strings.
+    EtcdUrls,
+}
+
+/// A watch, and its position in the history.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PollRequest {
+    /// The watched keys.
+    pub keys: KeyRange,
+    /// The content of each event.
+    pub detail: EventDetail,
+    /// The first revision.
+    pub from: u64,
+    /// The number of events of the revision `from` that the client has already.
+    pub skip: u32,
+    /// Whether the server waits for events, up to `POLL_WAIT`.
+    pub waits: bool,
+}
+
+pub(crate) type PollResponse = Result<EventPage, StoreError>;
+
+/// A token.
+pub(crate) type LoginResponse = Result<String, StoreError>;
