@@ -25,13 +25,16 @@ class Store(Servers):
         status = self.call(id, "maintenance/status")
         return status.get("leader") == status["header"]["member_id"]
 
-    def load(self, kind, **options):
-        """Runs benches/load."""
+    def pids(self):
+        return ",".join(str(process.pid) for process in self.running.values())
+
+    def load(self, kind, wrapper=(), **options):
+        """Runs benches/load, as the last arguments of the command `wrapper`."""
         options["leader"] = options.get("leader") or self.port(self.leader())
         options["ports"] = ",".join(str(self.port(id)) for id in self.running)
-        options["pids"] = ",".join(str(process.pid) for process in self.running.values())
+        options["pids"] = self.pids()
         arguments = [f"--{name.replace('_', '-')}={value}" for name, value in options.items()]
-        return json.loads(run(find_program(self.system.options.programs, "load"), kind, *arguments))
+        return json.loads(run(*wrapper, find_program(self.system.options.programs, "load"), kind, *arguments))
 
     def fill(self, keys, value_bytes, clients, batch=1):
         self.data = {"keys": keys, "value_bytes": value_bytes}

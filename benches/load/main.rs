@@ -41,6 +41,9 @@ struct LoadArgs {
     /// Measured time, after a warm-up
     #[arg(long, default_value_t = 1.0)]
     seconds: f64,
+    /// Time before the measurement
+    #[arg(long, default_value_t = 0.3)]
+    warm_up_seconds: f64,
     /// Log in as this user, whose password is its name
     #[arg(long)]
     user: Option<String>,
@@ -89,7 +92,7 @@ async fn requests(args: &LoadArgs, read_ratio: f64) -> Result<Value> {
         value_bytes: args.value_bytes,
         keys: args.keys,
         read_ratio,
-        warm_up: WARM_UP,
+        warm_up: Duration::from_secs_f64(args.warm_up_seconds),
         measured: Duration::from_secs_f64(args.seconds),
         pids: args.pids.clone(),
     };
@@ -113,5 +116,3 @@ async fn clients(args: &LoadArgs) -> Result<Vec<Client>> {
 
 /// With this number, the benchmark of etcd itself reaches its best throughput.
 const CLIENTS_PER_CONNECTION: usize = 64;
-
-const WARM_UP: Duration = Duration::from_millis(300);

@@ -12,8 +12,8 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::LoadArgs;
 use crate::client::Client;
-use crate::{LoadArgs, WARM_UP};
 
 pub(crate) async fn measure(args: &LoadArgs) -> Result<Value> {
     let keys = args.keys as usize;
@@ -32,7 +32,7 @@ pub(crate) async fn measure(args: &LoadArgs) -> Result<Value> {
     let mut writer = Client::connect(args.leader, None).await?;
     let value = vec![b'x'; args.value_bytes];
     let mut delays = Vec::new();
-    let start = Instant::now() + WARM_UP;
+    let start = Instant::now() + Duration::from_secs_f64(args.warm_up_seconds);
     for watcher in (0..).take_while(|_| start.elapsed().as_secs_f64() < args.seconds) {
         let sent = Instant::now();
         writer.put(key(watcher).as_bytes(), &value).await?;

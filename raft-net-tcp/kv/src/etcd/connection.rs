@@ -138,6 +138,11 @@ impl Connection {
         self.socket.borrow().host()
     }
 
+    /// Whether the connection has no call and no unsent response.
+    pub(super) fn is_idle(&self) -> bool {
+        self.reserved_bytes.get() == 0
+    }
+
     pub(super) fn is_stranger(&self) -> bool {
         self.usage.stranger_since.get().is_some()
     }

@@ -4,7 +4,7 @@
 
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::task::Context;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -23,8 +23,10 @@ use super::call_options::CallOptions;
 use super::connection::{Connection, HEAD_BYTES_MAX, Payload, Reservation, SharedSocket};
 use super::error;
 
+mod buffered_socket;
 mod source;
 
+use buffered_socket::BufferedSocket;
 use source::Source;
 
 pub(super) struct GrpcInput {
@@ -42,9 +44,10 @@ pub(super) struct GrpcOutput {
     stream: Option<SendStream<Payload>>,
 }
 
-type Calls = h2::server::Connection<SharedSocket, Payload>;
+type Calls = h2::server::Connection<BufferedSocket, Payload>;
 
 pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket, stop: &mut StopGuard) {
+    let socket = BufferedSocket::new(socket, connection.reservation());
     let handshake = Builder::new()
         .max_concurrent_streams(CALLS_MAX)
         // The input per turn limits both. A client may cancel all its calls, or renew all its leases, at once (fault N16).
@@ -54,19 +57,19 @@ pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket, sto
         .initial_connection_window_size(WINDOW_BYTES)
         .initial_window_size(WINDOW_BYTES)
         .max_send_buffer_size(SEND_BUFFER_BYTES)
-        .handshake(socket);
+        .handshake(socket.clone());
     connection.readable_bytes.set(INPUT_BYTES_PER_TURN);
     let Ok(mut calls) = handshake.await else { return };
     tokio::select! {
-        () = accept_all(connection, &mut calls) => return,
+        () = accept_all(connection, &socket, &mut calls) => return,
         () = stop.requested() => {}
     }
     // This sends GOAWAY, and accepts calls until the client has confirmed it (fault K3). An idle client may not read its socket.
     calls.graceful_shutdown();
-    while timeout(ROUND_TRIP_MAX, accept_all(connection, &mut calls)).await.is_err() {
+    while timeout(ROUND_TRIP_MAX, accept_all(connection, &socket, &mut calls)).await.is_err() {
         if !calls.has_streams() {
             calls.abrupt_shutdown(Reason::NO_ERROR);
-            return accept_all(connection, &mut calls).await;
+            return accept_all(connection, &socket, &mut calls).await;
         }
     }
     // Input to a closed socket would reset the connection, and discard the last responses.
@@ -74,10 +77,15 @@ pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket, sto
 }
 
 /// Returns when the connection has ended. Dropping the future loses nothing.
-async fn accept_all(connection: &Rc<Connection>, calls: &mut Calls) {
+async fn accept_all(connection: &Rc<Connection>, socket: &BufferedSocket, calls: &mut Calls) {
     // `h2` reads all input before it returns a call. So the input pauses until the calls are accepted, and their tasks have run.
     let mut poll_accept = |context: &mut Context<'_>| {
         let accepted = calls.poll_accept(context);
+        // A full socket wakes this task later. Calls are accepted meanwhile.
+        let sent = socket.poll_send(context);
+        if let Poll::Ready(Err(_)) = sent {
+            return Poll::Ready(None);
+        }
         if accepted.is_pending() && connection.readable_bytes.replace(INPUT_BYTES_PER_TURN) == 0 {
             context.waker().wake_by_ref();
         }
