@@ -194,7 +194,9 @@ impl ClientTask {
             };
             self.has_slow_request |= matches!(body, RequestBody::Change { .. });
             if self.pending.len() < self.endpoint.tcp.options.connections.requests_max {
-                let bytes = frame.body.len().saturating_add(REQUEST_BYTES);
+                let overhead =
+                    if matches!(body, RequestBody::Extension(_)) { EXTENSION_REQUEST_BYTES } else { REQUEST_BYTES };
+                let bytes = frame.body.len().saturating_add(overhead);
                 self.pending_bytes = self.pending_bytes.saturating_add(bytes);
                 let response = self.endpoint.start_request(&mut self.requester, number, body);
                 self.pending.push(join(response.ok_or(CloseReason::NotAllowed)?, ready(bytes)));
@@ -286,6 +288,9 @@ const RESPONSE_BYTES_PER_TURN: usize = 256 << 10;
 
 /// The memory of a pending request besides its bytes: its future, and its place in the inbox.
 const REQUEST_BYTES: usize = 1 << 10;
+
+/// The same for a request to the extension, which has a future of its own. In the store, it may also hold a watcher.
+const EXTENSION_REQUEST_BYTES: usize = 2 << 10;
 
 /// The replication of such a request may take long. For a smaller one, the client tries another server instead of waiting.
 const LARGE_REQUEST_BYTES: usize = 32 << 10;

@@ -8,16 +8,16 @@ use raft_kv::KvMachine;
 use raft_kv::users::{Caller, Right};
 use raft_net_tcp::{CertificateOwner, ClientService, Inbox, ServiceError, ServiceFuture, Tcp};
 use raft_typed::codec;
+use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::local::{Consistency, LocalError, LocalStore};
-use crate::native::long_poll::LongPolls;
-use crate::native::request::{LoginResponse, StoreRequest};
+use crate::native::long_poll::poll;
+use crate::native::request::StoreRequest;
 
 #[derive(Clone)]
 struct StoreService {
     store: LocalStore,
-    polls: LongPolls,
     etcd_urls: Arc<[String]>,
 }
 
@@ -28,7 +28,7 @@ pub fn serve_logins_and_watches(tcp: &Tcp, inbox: &Inbox) {
 }
 
 pub(crate) fn extend(tcp: &Tcp, store: &LocalStore, etcd_urls: &[String]) {
-    let service = StoreService { store: store.clone(), polls: LongPolls::new(), etcd_urls: etcd_urls.into() };
+    let service = StoreService { store: store.clone(), etcd_urls: etcd_urls.into() };
     tcp.extend(move |certificate, token| {
         let caller = match (token, certificate) {
             (Some(token), _) => Caller::from_token(token),
@@ -42,12 +42,12 @@ pub(crate) fn extend(tcp: &Tcp, store: &LocalStore, etcd_urls: &[String]) {
 
 impl ClientService for StoreService {
     fn respond(&self, request: &[u8]) -> ServiceFuture<Vec<u8>> {
+        let store = self.store.clone();
         match codec::decode(request) {
-            Ok(StoreRequest::Poll(poll)) => {
-                let response = self.polls.respond(&self.store, poll, request.len());
-                Box::pin(async { Ok(response.await?) })
+            Ok(StoreRequest::Poll(request)) => Box::pin(async move { encode_result(poll(&store, request).await) }),
+            Ok(StoreRequest::LogIn { name, password }) => {
+                Box::pin(async move { encode_result(store.log_in(&name, &password, None).await) })
             }
-            Ok(StoreRequest::LogIn { name, password }) => Box::pin(log_in(self.store.clone(), name, password)),
             Ok(StoreRequest::EtcdUrls) => Box::pin(ready(Ok(codec::encode(&self.etcd_urls)))),
             Err(error) => {
                 let reason =
@@ -80,9 +80,10 @@ impl From<LocalError> for ServiceError {
     }
 }
 
-async fn log_in(store: LocalStore, name: String, password: Vec<u8>) -> Result<Vec<u8>, ServiceError> {
-    let response: LoginResponse = match store.log_in(&name, &password, None).await {
-        Ok(token) => Ok(token),
+/// An error of the store is part of the response. After an error of this server, the client tries another one.
+fn encode_result(result: Result<impl Serialize, LocalError>) -> Result<Vec<u8>, ServiceError> {
+    let response = match result {
+        Ok(value) => Ok(value),
         Err(LocalError::Store(error)) => Err(error),
         Err(LocalError::Server(error)) => return Err(error.into()),
     };
