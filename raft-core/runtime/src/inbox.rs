@@ -290,11 +290,6 @@ impl Inbox {
         WriteFuture { shared: Some(self.shared.clone()), number, lane, result }
     }
 
-    /// The active version in the last published status, or 0.
-    pub(crate) fn active_version(&self) -> u32 {
-        Option::as_ref(&self.shared.status.borrow()).map_or(0, |status| status.version)
-    }
-
     pub(crate) async fn confirm(&self) -> Result<ConfirmedState, Error> {
         let (caller, result) = self.waiting(self.timeout);
         self.shared

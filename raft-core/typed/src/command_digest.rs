@@ -23,7 +23,7 @@ impl CommandDigest {
     }
 
     /// Decodes a command, applies it, and returns its encoded reply. `apply` returns `None` if its database has failed.
-    pub(super) fn apply<C: Serialize + DeserializeOwned, R: Serialize>(
+    pub(super) fn apply<C: DeserializeOwned, R: Serialize>(
         &mut self,
         command: &[u8],
         apply: impl FnOnce(C) -> Option<R>,

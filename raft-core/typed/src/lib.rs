@@ -40,10 +40,14 @@
 //!   and `skip_serializing_if`, and clear it in [`Application::migrate`]. Until then, the old release still needs it.
 //! * Raise [`Application::VERSION`], and name the commands that need the new version in [`Application::version_of`]. The
 //!   cluster refuses them until all servers are upgraded and that version is activated.
-//! * A new field of an old command is unused while it has its default value. Old servers then drop it. With another value, the
-//!   command needs the new version.
+//! * A new field of an old command or query is an `Option`. An old server ignores it while it is `None`. With another value, the
+//!   command needs the new version. Only `version_of` can tell `None` from a value with the same encoding: `()`, or a `Some(None)`
+//!   that a `deserialize_with` reads from JSON's `null`.
+//! * Within a type with `tag`, `untagged` or `flatten`, serde shows that `None` to the old type. A tuple or a struct with
+//!   `deny_unknown_fields` then refuses it, and a flattened map collects it. In these places, give the new field
+//!   `#[serde(default, skip_serializing_if = "Option::is_none")]`.
 //!
-//! A server never skips a command, a variant or a used field that it cannot decode. It stops, names the entry, and keeps its files. There
+//! A server never skips a command, a variant or a value that it cannot decode. It stops, names the entry, and keeps its files. There
 //! are two exceptions, both in the state:
 //!
 //! * An old release drops unknown fields from a state that a release with a higher version has written. This allows a
@@ -220,13 +224,9 @@ pub fn encode_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) -> Re
     append_limited(buffer, |buffer| encoder::append(value, buffer).map(drop))
 }
 
-/// Like [`encode`], but fails if the command would be decoded to another value (fault A4). If it `has_older_readers`, this
-/// decodes it once more per field, and marks the unused fields, which an older release may drop (fault A3).
-pub fn encode_command<C: Serialize + DeserializeOwned>(
-    command: &C,
-    has_older_readers: bool,
-) -> Result<Vec<u8>, TypedError> {
-    encode_command_after(&[], command, has_older_readers)
+/// Like [`encode`], but fails if the command would be decoded to another value (fault A4).
+pub fn encode_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<Vec<u8>, TypedError> {
+    encode_command_after(&[], command)
 }
 
 /// Encodes the command that gives a machine from [`Typed::without_initial_state`] its state. Only the first such command
@@ -361,14 +361,10 @@ impl<A: Application> StateMachine for Typed<A> {
     }
 }
 
-fn encode_command_after<C: Serialize + DeserializeOwned>(
-    prefix: &[u8],
-    command: &C,
-    has_older_readers: bool,
-) -> Result<Vec<u8>, TypedError> {
+fn encode_command_after<C: Serialize + DeserializeOwned>(prefix: &[u8], command: &C) -> Result<Vec<u8>, TypedError> {
     let mut encoded = Vec::with_capacity(COMMAND_BYTES_TYPICAL);
     encoded.extend_from_slice(prefix);
-    append_limited(&mut encoded, |encoded| send::append(command, has_older_readers, encoded))?;
+    append_limited(&mut encoded, |encoded| send::append(command, encoded))?;
     Ok(encoded)
 }
 

@@ -70,12 +70,12 @@ impl<A> Queries<A> {
     }
 
     /// A query of another type is refused here, because a server could decode its bytes as the named type.
-    pub(super) fn encode<Q: Query<A>>(&self, query: &Q, has_older_readers: bool) -> Result<Vec<u8>, TypedError> {
+    pub(super) fn encode<Q: Query<A>>(&self, query: &Q) -> Result<Vec<u8>, TypedError> {
         let expected = self.type_name.ok_or(TypedError::NoQueries)?();
         if expected != type_name::<Q>() {
             return Err(TypedError::OtherQuery { expected });
         }
-        encode_command(query, has_older_readers)
+        encode_command(query)
     }
 
     pub(super) fn answer(&self, state: &A, query: &[u8]) -> Bytes {

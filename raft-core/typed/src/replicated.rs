@@ -35,13 +35,8 @@ pub trait Replicated: Send + 'static {
         Ok(None)
     }
 
-    /// Whether a command is accepted before the newest version is active, so that an older release may have to apply it.
-    fn has_older_readers(_command: &Self::Command) -> bool {
-        false
-    }
-
-    /// Encodes a command. `active_version` may return an earlier version than the cluster's.
-    fn encode(command: Self::Command, active_version: impl FnOnce() -> u32) -> Result<Vec<u8>, TypedError>;
+    /// Encodes a command.
+    fn encode(command: Self::Command) -> Result<Vec<u8>, TypedError>;
 
     /// Encodes a query, if it has the type in [`Application::QUERIES`].
     fn encode_query(_query: &impl Query<Self::State>) -> Result<Vec<u8>, TypedError> {
@@ -81,20 +76,12 @@ impl<A: Application + Sync> Replicated for A {
         Some(machine.machine().application())
     }
 
-    fn has_older_readers(command: &A::Command) -> bool {
-        A::OLDEST_VERSION < A::VERSION && A::version_of(command) < A::VERSION
-    }
-
-    fn encode(command: A::Command, active_version: impl FnOnce() -> u32) -> Result<Vec<u8>, TypedError> {
-        encode_command_after(
-            DIRECT_PREFIX,
-            &command,
-            Self::has_older_readers(&command) && active_version() < A::VERSION,
-        )
+    fn encode(command: A::Command) -> Result<Vec<u8>, TypedError> {
+        encode_command_after(DIRECT_PREFIX, &command)
     }
 
     fn encode_query(query: &impl Query<A>) -> Result<Vec<u8>, TypedError> {
-        A::QUERIES.encode(query, A::OLDEST_VERSION < A::VERSION)
+        A::QUERIES.encode(query)
     }
 
     fn decode(reply: Bytes) -> Result<A::Reply, TypedError> {
@@ -128,20 +115,12 @@ impl<D: Database> Replicated for OnDisk<D> {
         machine.open_reader()
     }
 
-    fn has_older_readers(command: &D::Command) -> bool {
-        D::OLDEST_VERSION < D::VERSION && D::version_of(command) < D::VERSION
-    }
-
-    fn encode(command: D::Command, active_version: impl FnOnce() -> u32) -> Result<Vec<u8>, TypedError> {
-        encode_command_after(
-            DIRECT_PREFIX,
-            &command,
-            Self::has_older_readers(&command) && active_version() < D::VERSION,
-        )
+    fn encode(command: D::Command) -> Result<Vec<u8>, TypedError> {
+        encode_command_after(DIRECT_PREFIX, &command)
     }
 
     fn encode_query(query: &impl Query<D>) -> Result<Vec<u8>, TypedError> {
-        D::QUERIES.encode(query, D::OLDEST_VERSION < D::VERSION)
+        D::QUERIES.encode(query)
     }
 
     fn decode(reply: Bytes) -> Result<D::Reply, TypedError> {
@@ -165,7 +144,7 @@ impl<M: StateMachine + Clone + Send + Sync + 'static> Replicated for Raw<M> {
         Some(machine)
     }
 
-    fn encode(command: Vec<u8>, _: impl FnOnce() -> u32) -> Result<Vec<u8>, TypedError> {
+    fn encode(command: Vec<u8>) -> Result<Vec<u8>, TypedError> {
         Ok(command)
     }
 

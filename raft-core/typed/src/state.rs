@@ -104,7 +104,7 @@ impl<A: Application> StoredState<A> {
 /// Some types write fields that they never read, such as the `tag` of a struct.
 fn skipped_in_own_encoding<A: Application>(state: &A) -> Result<u64> {
     let mut encoded = Vec::new();
-    send::append(state, false, &mut encoded)?;
+    send::append(state, &mut encoded)?;
     let mut decoder = Decoder::new(&encoded);
     decoder.decode::<A>().map(|_| decoder.skipped)
 }

@@ -28,8 +28,6 @@ pub(crate) enum ValueError {
     Malformed,
     #[error("the value is nested too deeply")]
     TooDeep,
-    #[error("missing field `{0}`")]
-    MissingField(&'static str),
     #[error("it has a field or variant that this program does not have")]
     Ignored,
     #[error("it would be decoded to another value: check the serde attributes of its types")]
@@ -51,10 +49,6 @@ impl serde::ser::Error for ValueError {
 impl serde::de::Error for ValueError {
     fn custom<T: Display>(message: T) -> Self {
         Self::Other(message.to_string())
-    }
-
-    fn missing_field(name: &'static str) -> Self {
-        Self::MissingField(name)
     }
 }
 

@@ -41,7 +41,7 @@ impl<A: Replicated<Command: Serialize + DeserializeOwned, Reply: DeserializeOwne
     /// The command was not applied. If [`ClientError::is_unknown`] holds, it may have been, or may still be until this
     /// client's next write.
     pub async fn write(&mut self, command: &A::Command) -> Result<A::Reply, ClientError> {
-        let command = raft_typed::encode_command(command, A::has_older_readers(command)).map_err(malformed)?;
+        let command = raft_typed::encode_command(command).map_err(malformed)?;
         let reply = self.client.write(&command).await?.value;
         raft_typed::decode(&reply).map_err(|error| ClientError::ReplyLost { what: error.to_string() })
     }

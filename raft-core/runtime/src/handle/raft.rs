@@ -62,8 +62,7 @@ impl<A: Replicated> Raft<A> {
         term: Option<Term>,
         command: A::Command,
     ) -> impl Future<Output = Result<A::Reply, Error>> + Send + use<A> {
-        let active_version = || self.inbox.active_version();
-        let written = A::encode(command, active_version).map(|command| self.inbox.write_in(None, term, command));
+        let written = A::encode(command).map(|command| self.inbox.write_in(None, term, command));
         async move {
             let (_, reply) = written.map_err(|error| Rejection::Invalid { what: error.to_string() })?.await?;
             A::decode(reply).map_err(|_| Error::ReplyLost)

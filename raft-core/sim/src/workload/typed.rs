@@ -73,9 +73,7 @@ impl TypedWorkload {
             has_last_write: false,
         };
         let clients = (1..=clients).map(client).collect();
-        // Any run may have an old release.
-        let has_older_readers = true;
-        let draw = Box::new(move |rng: &mut Rng| encode_command(&draw(rng), has_older_readers));
+        let draw = Box::new(move |rng: &mut Rng| encode_command(&draw(rng)));
         let model = Model::new::<M, C, R>(machine);
         Self { draw, model, clients, is_finishing: false, completed: 0, error: None }
     }

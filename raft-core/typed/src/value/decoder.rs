@@ -8,7 +8,7 @@ use serde::de::{
     MapAccess, SeqAccess, VariantAccess, Visitor,
 };
 
-use super::token::{END, MAP, NULL, SEQUENCE, SOME, Token, UNUSED, read_bytes, read_short_text};
+use super::token::{END, MAP, NULL, SEQUENCE, SOME, Token, read_bytes, read_short_text};
 use super::{DEPTH_MAX, Result, ValueError, catch_panic};
 
 pub(crate) struct Decoder<'de> {
@@ -18,7 +18,7 @@ pub(crate) struct Decoder<'de> {
     source: Option<Source<'de>>,
     /// The number of levels that may still be nested.
     levels: u8,
-    /// Whether to skip unknown fields also for a struct with `deny_unknown_fields`.
+    /// Whether to skip all unknown fields of a struct with `deny_unknown_fields`, and not only those that are `None`.
     pub(crate) hides_unknown_fields: bool,
     /// The number of values that were skipped.
     pub(crate) skipped: u64,
@@ -31,7 +31,7 @@ type Source<'a> = &'a mut dyn FnMut(&mut Vec<u8>) -> Result;
 
 type Names = &'static [&'static str];
 
-/// The entries of a map. If there are names, only the entries with these keys.
+/// The entries of a map. For a struct, it also has the names of the fields.
 struct Entries<'d, 'de>(&'d mut Decoder<'de>, Names);
 
 impl<'de> Decoder<'de> {
@@ -68,7 +68,6 @@ impl<'de> Decoder<'de> {
     fn peek_tag(&mut self) -> Result<u8> {
         loop {
             match self.chunk.get(self.position) {
-                Some(&UNUSED) => self.position += 1,
                 Some(tag) => return Ok(*tag),
                 None => self.read_chunk()?,
             }
@@ -99,6 +98,28 @@ impl<'de> Decoder<'de> {
             None => Token::read(&self.chunk, &mut { self.position })?,
         };
         Ok(matches!(token, Token::Text(text) if names.iter().all(|name| name.as_bytes() != text)))
+    }
+
+    /// Whether a field follows that a struct with these `names` must not see, because it could refuse it.
+    #[inline]
+    fn is_hidden_field(&mut self, names: Names) -> Result<bool> {
+        self.peek_tag()?;
+        let mut value_start = self.position;
+        if read_short_text(&self.chunk, &mut value_start).is_none() {
+            Token::read(&self.chunk, &mut value_start)?;
+        }
+        let is_none = self.chunk.get(value_start) == Some(&NULL);
+        Ok((is_none || self.hides_unknown_fields) && self.is_unknown_name(names)?)
+    }
+
+    /// Decodes the fields of a tuple. It skips further ones that are `None`, which a later release has added.
+    #[inline]
+    fn tuple_fields<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value> {
+        let result = visitor.visit_seq(&mut *self);
+        while result.is_ok() && self.take(NULL)? {
+            self.skipped += 1;
+        }
+        result
     }
 
     #[inline]
@@ -147,7 +168,7 @@ impl<'de> Decoder<'de> {
             Token::Some => self.nested(|decoder| visitor.visit_some(decoder)),
             Token::Sequence => self.container(|decoder| visitor.visit_seq(decoder)),
             Token::Map => self.container(|decoder| visitor.visit_map(Entries(decoder, &[]))),
-            Token::End | Token::Unused => Err(ValueError::Malformed),
+            Token::End => Err(ValueError::Malformed),
         }
     }
 }
@@ -167,7 +188,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         deserialize_bool() deserialize_char() deserialize_f32() deserialize_f64()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
-        deserialize_unit_struct(&str) deserialize_seq() deserialize_map() deserialize_tuple_struct(&str, usize)
+        deserialize_unit_struct(&str) deserialize_seq() deserialize_map()
     }
 
     // The most frequent types try their usual token first, which is faster than `visit`.
@@ -212,9 +233,13 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 
     fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value> {
         if self.take(SEQUENCE)? {
-            return self.container(|decoder| visitor.visit_seq(decoder));
+            return self.container(|decoder| decoder.tuple_fields(visitor));
         }
         self.visit(visitor, false)
+    }
+
+    fn deserialize_tuple_struct<V: Visitor<'de>>(self, _: &str, length: usize, visitor: V) -> Result<V::Value> {
+        self.deserialize_tuple(length, visitor)
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
@@ -245,7 +270,6 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 
     fn deserialize_struct<V: Visitor<'de>>(self, _: &str, fields: Names, visitor: V) -> Result<V::Value> {
         if self.take(MAP)? {
-            let fields = if self.hides_unknown_fields { fields } else { &[] };
             return self.container(|decoder| visitor.visit_map(Entries(decoder, fields)));
         }
         self.visit(visitor, false)
@@ -278,7 +302,7 @@ impl<'de> MapAccess<'de> for Entries<'_, 'de> {
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {
         let Self(decoder, names) = self;
-        while !names.is_empty() && decoder.is_unknown_name(names)? {
+        while !names.is_empty() && decoder.is_hidden_field(names)? {
             let _key = decoder.next_element::<IgnoredAny>()?;
             let _value = decoder.next_element::<IgnoredAny>()?;
         }
@@ -302,7 +326,9 @@ impl<'de> EnumAccess<'de> for &mut Decoder<'de> {
 impl<'de> VariantAccess<'de> for &mut Decoder<'de> {
     type Error = ValueError;
 
-    visit! { tuple_variant(usize) }
+    fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value> {
+        self.deserialize_tuple(length, visitor)
+    }
 
     fn unit_variant(self) -> Result {
         Deserialize::deserialize(self)

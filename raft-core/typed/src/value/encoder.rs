@@ -2,11 +2,9 @@
 
 use std::any::type_name;
 use std::mem;
-use std::ops::Range;
 
 use serde::ser::{self, Serialize, Serializer};
 
-use super::hash::{hash_bytes, hash_pair};
 use super::token::Token;
 use super::{Result, ValueError};
 
@@ -14,10 +12,6 @@ pub(crate) struct Encoder<'a> {
     out: &'a mut Vec<u8>,
     /// Takes the content of `out` whenever that is long enough.
     sink: Option<Sink<'a>>,
-    /// Receives each field of a struct.
-    fields: Option<&'a mut Vec<Field>>,
-    /// The [`Field::path`] at the current position.
-    path: u64,
     types: Types,
     /// The number of `Some`s around the next token.
     options: usize,
@@ -30,20 +24,10 @@ pub(crate) type Types = u64;
 
 type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result;
 
-pub(super) struct Field {
-    /// The bytes of its name and value.
-    pub(super) range: Range<usize>,
-    /// A hash of the names that lead to it. It is equal for the same field in all elements of a collection.
-    pub(super) path: u64,
-}
-
 /// An unfinished sequence or map.
 pub(crate) struct Container<'e, 'a> {
     encoder: &'e mut Encoder<'a>,
-    outer_path: u64,
     is_variant: bool,
-    has_fields: bool,
-    key_start: usize,
 }
 
 /// Appends the encoding of `value` to `out`.
@@ -58,18 +42,10 @@ pub(crate) fn stream(value: &impl Serialize, sink: Sink<'_>) -> Result<Types> {
     sink(&chunk).map(|()| types)
 }
 
-/// Returns the encoding of `value`, and its fields.
-pub(super) fn with_fields(value: &impl Serialize) -> Result<(Vec<u8>, Vec<Field>)> {
-    let mut encoded = Vec::new();
-    let mut fields = Vec::new();
-    Encoder { fields: Some(&mut fields), ..Encoder::new(&mut encoded) }.run(value)?;
-    Ok((encoded, fields))
-}
-
 impl<'a> Encoder<'a> {
     #[inline]
     const fn new(out: &'a mut Vec<u8>) -> Self {
-        Self { out, sink: None, fields: None, path: 0, types: 0, options: 0, byte: None }
+        Self { out, sink: None, types: 0, options: 0, byte: None }
     }
 
     fn run<T: Serialize + ?Sized>(mut self, value: &T) -> Result<Types> {
@@ -111,11 +87,7 @@ impl<'a> Encoder<'a> {
     fn open(&mut self, token: Token<'_>, name: &str) -> Result<Container<'_, 'a>> {
         self.note_type(name);
         self.write(token)?;
-        let outer_path = self.path;
-        if self.fields.is_some() {
-            self.path = hash_pair(outer_path, hash_bytes(name.as_bytes()));
-        }
-        Ok(Container { encoder: self, outer_path, is_variant: false, has_fields: true, key_start: 0 })
+        Ok(Container { encoder: self, is_variant: false })
     }
 
     #[inline(always)]
@@ -124,11 +96,6 @@ impl<'a> Encoder<'a> {
         self.write(Token::Map)?;
         self.write(Token::Text(variant.as_bytes()))?;
         Ok(Container { is_variant: true, ..self.open(token, variant)? })
-    }
-
-    /// Adds the bytes from `start` on to the path.
-    fn extend_path(&mut self, start: usize) {
-        self.path = hash_pair(self.path, hash_bytes(self.out.get(start..).unwrap_or_default()));
     }
 }
 
@@ -259,10 +226,9 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
         self.open_variant(Token::Sequence, name, variant)
     }
 
-    /// A struct with `flatten` is a map of unknown length.
     #[inline]
-    fn serialize_map(self, length: Option<usize>) -> Result<Container<'e, 'a>> {
-        Ok(Container { has_fields: length.is_none(), ..self.open(Token::Map, "")? })
+    fn serialize_map(self, _: Option<usize>) -> Result<Container<'e, 'a>> {
+        self.open(Token::Map, "")
     }
 
     #[inline]
@@ -277,15 +243,8 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
 }
 
 impl Container<'_, '_> {
-    fn unnamed_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
-        self.key_start = self.encoder.out.len();
-        self.encoder.path = self.encoder.path.wrapping_add(1);
-        ser::SerializeMap::serialize_value(self, value)
-    }
-
     #[inline]
     fn close(self) -> Result {
-        self.encoder.path = self.outer_path;
         if self.is_variant {
             self.encoder.write(Token::End)?;
         }
@@ -298,26 +257,11 @@ impl ser::SerializeMap for Container<'_, '_> {
     type Error = ValueError;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result {
-        self.key_start = self.encoder.out.len();
         key.serialize(&mut *self.encoder)
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
-        let encoder = &mut *self.encoder;
-        if encoder.fields.is_none() || !self.has_fields {
-            return value.serialize(encoder);
-        }
-        let struct_path = encoder.path;
-        encoder.extend_path(self.key_start);
-        value.serialize(&mut *encoder)?;
-        let path = mem::replace(&mut encoder.path, struct_path);
-        // Serde passes the `tag` of an enum as a `str`. The fields of a type have a size.
-        if size_of::<&T>() == size_of::<&str>() {
-            encoder.extend_path(self.key_start);
-        } else if let Some(fields) = &mut encoder.fields {
-            fields.push(Field { range: self.key_start..encoder.out.len(), path });
-        }
-        Ok(())
+        value.serialize(&mut *self.encoder)
     }
 
     fn end(self) -> Result {
@@ -346,8 +290,8 @@ macro_rules! containers {
 containers! {
     SerializeSeq::serialize_element(self, value) => value.serialize(&mut *self.encoder);
     SerializeTuple::serialize_element(self, value) => value.serialize(&mut *self.encoder);
-    SerializeTupleStruct::serialize_field(self, value) => self.unnamed_field(value);
-    SerializeTupleVariant::serialize_field(self, value) => self.unnamed_field(value);
+    SerializeTupleStruct::serialize_field(self, value) => value.serialize(&mut *self.encoder);
+    SerializeTupleVariant::serialize_field(self, value) => value.serialize(&mut *self.encoder);
     SerializeStruct::serialize_field(self, value, name) => ser::SerializeMap::serialize_entry(self, name, value);
     SerializeStructVariant::serialize_field(self, value, name) => ser::SerializeMap::serialize_entry(self, name, value);
 }

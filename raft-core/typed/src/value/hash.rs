@@ -67,7 +67,6 @@ impl ValueHasher {
                     let closed = self.open.pop().ok_or(ValueError::Malformed)?;
                     self.add(closed.kind, closed.sum);
                 }
-                Token::Unused => {}
             }
         }
         Ok(())

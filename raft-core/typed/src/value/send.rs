@@ -1,33 +1,23 @@
 //! Encodes a command or a query, and checks that it is decoded to the same value (fault A4).
-//!
-//! An older release lacks the new fields of a command. Only the sender can tell that such a field is *unused*: the command is
-//! decoded to the same value without it. The sender marks these fields, and a receiver may drop them (fault A3). It does not omit
-//! them, because another release may require the field, or have another default.
 
 use std::cell::Cell;
-use std::cmp::Reverse;
 use std::mem::discriminant;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::decoder::Decoder;
-use super::encoder::{self, Field, Types};
+use super::encoder::{self, Types};
 use super::hash::reply_hash;
-use super::token::{UNUSED, flatten_options, replace};
+use super::token::flatten_options;
 use super::{Result, ValueError};
 
 /// Appends the encoding of `value` to `out`.
-pub(crate) fn append<T: Serialize + DeserializeOwned>(value: &T, has_older_readers: bool, out: &mut Vec<u8>) -> Result {
+pub(crate) fn append<T: Serialize + DeserializeOwned>(value: &T, out: &mut Vec<u8>) -> Result {
     let start = out.len();
     let types = encoder::append(value, out)?;
     let original = Original { value, encoded: out.get(start..).unwrap_or_default(), types };
     let is_flat = original.needs_flat_options()?;
-    if has_older_readers && let Some(marked) = original.mark_unused_fields(is_flat)? {
-        out.truncate(start);
-        out.push(UNUSED);
-        out.extend(marked);
-    }
     if is_flat && let Some(flat) = out.get(start..).and_then(flatten_options) {
         out.truncate(start);
         out.extend(flat);
@@ -77,31 +67,6 @@ impl<T: Serialize + DeserializeOwned> Original<'_, T> {
         let Err(error) = self.check_copy(self.encoded) else { return Ok(false) };
         self.check_copy(&flatten_options(self.encoded).ok_or(error)?).map(|()| true)
     }
-
-    /// Returns `None` if all fields are used. A field is tried in all elements of a collection at once.
-    fn mark_unused_fields(&self, is_flat: bool) -> Result<Option<Vec<u8>>> {
-        let (encoded, mut fields) = encoder::with_fields(self.value)?;
-        fields.sort_by_key(|field| field.path);
-        let mut groups = Vec::from_iter(fields.chunk_by(|one, other| one.path == other.path));
-        // Only the last field of a tuple can be absent.
-        groups.sort_by_key(|group| Reverse(group.first().map(|field| field.range.start)));
-        if groups.len().saturating_mul(encoded.len()) > TRIED_BYTES_MAX {
-            return Err(ValueError::Other(
-                "it has too many different fields to be checked for an older release".into(),
-            ));
-        }
-        let mut unused: Vec<&Field> = Vec::new();
-        for group in groups {
-            let removed = unused.iter().copied().chain(group).map(|field| field.range.clone());
-            let rest = replace(&encoded, removed, &[]);
-            let flat = if is_flat { flatten_options(&rest) } else { None };
-            if self.check_copy(&flat.unwrap_or(rest)).is_ok() {
-                unused.extend(group);
-            }
-        }
-        let starts = unused.iter().map(|field| field.range.start..field.range.start);
-        Ok((!unused.is_empty()).then(|| replace(&encoded, starts, &[UNUSED])))
-    }
 }
 
 thread_local! {
@@ -110,6 +75,3 @@ thread_local! {
 }
 
 const BUFFER_BYTES_MAX: usize = 64 << 10;
-
-/// Each key of a flattened map counts as a field, so the work can grow with the square of the size.
-const TRIED_BYTES_MAX: usize = 256 << 20;

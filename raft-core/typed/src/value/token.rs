@@ -1,11 +1,11 @@
 //! The bytes of a value, which is a series of tokens.
 //!
 //! ```text
-//!   value = scalar | Some value | Sequence (Unused? value)* End | Map (Unused? value value)* End
+//!   value = scalar | Some value | Sequence value* End | Map (value value)* End
 //! ```
 //!
 //! As in JSON, a struct is a map, a unit variant is its name, and another variant is a map from its name to its content.
-//! Containers have no length, so a field can be removed by removing its bytes. No token begins with the byte `0xc1`.
+//! Containers have no length, so a part can be replaced without a change of the bytes around it. No token begins with the byte `0xc1`.
 
 use std::ops::Range;
 
@@ -27,8 +27,6 @@ pub(super) enum Token<'a> {
     Sequence,
     Map,
     End,
-    /// Precedes a field that has its default value, and also the command that has such fields.
-    Unused,
 }
 
 impl<'a> Token<'a> {
@@ -52,7 +50,6 @@ impl<'a> Token<'a> {
             Self::Sequence => out.push(SEQUENCE),
             Self::Map => out.push(MAP),
             Self::End => out.push(END),
-            Self::Unused => out.push(UNUSED),
         }
     }
 
@@ -79,7 +76,6 @@ impl<'a> Token<'a> {
             SEQUENCE => Self::Sequence,
             MAP => Self::Map,
             END => Self::End,
-            UNUSED => Self::Unused,
             TEXT..BYTES => Self::Text(read_string(tag - TEXT, rest)?),
             BYTES..UNSIGNED => Self::Bytes(read_string(tag - BYTES, rest)?),
             UNSIGNED..NEGATIVE => Self::Unsigned(read_integer(tag - UNSIGNED, rest)?),
@@ -181,7 +177,6 @@ pub(super) const SOME: u8 = 0xc6;
 pub(super) const SEQUENCE: u8 = 0xc7;
 pub(super) const MAP: u8 = 0xc8;
 pub(super) const END: u8 = 0xc9;
-pub(super) const UNUSED: u8 = 0xca;
 
 // A little-endian length or integer follows each of these tags. The number of its bytes, less one, is added to the tag.
 const TEXT: u8 = 0xd0;

@@ -16,19 +16,18 @@ struct New {
     #[serde(default)]
     amount: u64,
     note: Option<String>,
-    #[serde(default)]
-    is_urgent: bool,
-    #[serde(default)]
-    tags: Vec<u64>,
-    #[serde(default = "three")]
+    is_urgent: Option<bool>,
+    tags: Option<Vec<u64>>,
+    limit: Option<Option<u64>>,
+    policy: Option<Policy>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Policy {
     retries: Option<u64>,
 }
 
-const fn three() -> Option<u64> {
-    Some(3)
-}
-
-const UNUSED: New = New { amount: 0, note: None, is_urgent: false, tags: Vec::new(), retries: three() };
+const UNUSED: New = New { amount: 0, note: None, is_urgent: None, tags: None, limit: None, policy: None };
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -60,11 +59,11 @@ struct Flat<T> {
 }
 
 fn send<T: Serialize + DeserializeOwned>(command: &(impl Serialize + DeserializeOwned)) -> Result<T, String> {
-    decode(&encode_command(command, true).unwrap())
+    decode(&encode_command(command).unwrap())
 }
 
 #[track_caller]
-fn assert_drops_only_unused<N, O>(new: fn(New) -> N, old: fn(u64) -> O)
+fn assert_ignores_only_none<N, O>(new: fn(New) -> N, old: fn(u64) -> O)
 where
     N: Debug + PartialEq + Serialize + DeserializeOwned,
     O: Debug + PartialEq + Serialize + DeserializeOwned,
@@ -75,9 +74,11 @@ where
     let note = Some(String::new());
     for used in [
         New { note, ..UNUSED },
-        New { is_urgent: true, ..UNUSED },
-        New { tags: vec![0], ..UNUSED },
-        New { retries: None, ..UNUSED },
+        New { is_urgent: Some(false), ..UNUSED },
+        New { tags: Some(vec![]), ..UNUSED },
+        New { tags: Some(vec![0]), ..UNUSED },
+        New { limit: Some(None), ..UNUSED },
+        New { policy: Some(Policy { retries: None }), ..UNUSED },
     ] {
         let used = new(used);
         assert!(send::<O>(&used).is_err(), "{used:?}");
@@ -86,23 +87,48 @@ where
 }
 
 #[test]
-fn a3_an_old_release_drops_only_unused_fields() {
-    assert_drops_only_unused(|new| new, |amount| Old { amount });
-    assert_drops_only_unused(|new| new, |amount| Denying { amount });
-    assert_drops_only_unused(Tagged::Pay, |amount| Tagged::Pay(Old { amount }));
-    assert_drops_only_unused(Untagged::Pay, |amount| Untagged::Pay(Old { amount }));
-    assert_drops_only_unused(|inner| Flat { inner }, |amount| Flat { inner: Old { amount } });
-    assert_drops_only_unused(
+fn a3_an_old_release_ignores_only_fields_that_are_none() {
+    assert_ignores_only_none(|new| new, |amount| Old { amount });
+    assert_ignores_only_none(|new| new, |amount| Denying { amount });
+    assert_ignores_only_none(Tagged::Pay, |amount| Tagged::Pay(Old { amount }));
+    assert_ignores_only_none(Untagged::Pay, |amount| Untagged::Pay(Old { amount }));
+    assert_ignores_only_none(|inner| Flat { inner }, |amount| Flat { inner: Old { amount } });
+    assert_ignores_only_none(
         |new| vec![Tagged::Write { note: String::new() }, Tagged::Pay(UNUSED), Tagged::Pay(new)],
         |amount| {
-            vec![
-                Tagged::Write { note: String::new() },
-                Tagged::Pay(Denying { amount: 0 }),
-                Tagged::Pay(Denying { amount }),
-            ]
+            vec![Tagged::Write { note: String::new() }, Tagged::Pay(Old { amount: 0 }), Tagged::Pay(Old { amount })]
         },
     );
-    let new = New { amount: 7, ..UNUSED };
+}
+
+#[test]
+fn a3_another_default_value_than_none_is_not_ignored() {
+    for default in [json!(0), json!(false), json!(""), json!([]), json!({}), json!([null])] {
+        let new = json!({"amount": 7, "new": default});
+        assert!(send::<Old>(&new).is_err(), "{new}");
+        assert!(send::<Flat<Old>>(&new).is_err(), "{new}");
+        assert!(send::<Untagged<Old>>(&new).is_err(), "{new}");
+        assert!(send::<Tagged<Old>>(&Tagged::Pay(new)).is_err(), "{default}");
+    }
+}
+
+#[test]
+fn a3_a_struct_whose_fields_are_all_none_is_not_taken_for_an_ignored_one() {
+    assert_eq!(send(&json!({"note": null})), Ok(Flat { inner: UNUSED }));
+    assert_eq!(send(&json!({"note": null})), Ok(Flat { inner: Policy { retries: None } }));
+}
+
+#[test]
+fn a3_a_buffered_type_that_sees_unknown_fields_needs_a_sender_that_omits_none() {
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Omitting {
+        amount: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        note: Option<String>,
+    }
+    assert!(send::<Tagged<Denying>>(&Tagged::Pay(UNUSED)).is_err());
+    let new = Omitting { amount: 7, note: None };
+    assert_eq!(send(&Tagged::Pay(new.clone())), Ok(Tagged::Pay(Denying { amount: 7 })));
     assert_eq!(send(&new), Ok(Untagged::Pay(Denying { amount: 7 })));
     assert_eq!(send(&new), Ok(Flat { inner: BTreeMap::from([(String::from("amount"), Value::from(7))]) }));
 }
@@ -110,18 +136,23 @@ fn a3_an_old_release_drops_only_unused_fields() {
 #[test]
 fn a3_a_tuple_can_get_unused_fields() {
     #[derive(Serialize, Deserialize)]
-    struct Longer(u64, u64, #[serde(default)] bool, #[serde(default)] u64);
-    assert_eq!(send(&Longer(0, 0, false, 0)), Ok((0, 0)));
-    assert!(send::<(i32, i32)>(&Longer(0, 0, false, 1)).is_err());
+    struct Longer(u64, u64, #[serde(default)] Option<bool>, #[serde(default)] Option<u64>);
+    assert_eq!(send(&Longer(0, 0, None, None)), Ok((0, 0)));
+    assert!(send::<(i32, i32)>(&Longer(0, 0, None, Some(0))).is_err());
 }
 
 #[test]
 fn a3_a_release_with_another_default_gets_the_value_of_the_sender() {
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct Retries {
+        #[serde(default = "three")]
         retries: Option<u64>,
     }
-    assert_eq!(send(&UNUSED), Ok(Retries { retries: Some(3) }));
+    const fn three() -> Option<u64> {
+        Some(3)
+    }
+    assert_eq!(send(&Retries { retries: three() }), Ok(Policy { retries: Some(3) }));
+    assert_eq!(send(&Policy { retries: None }), Ok(Retries { retries: None }));
 }
 
 #[test]

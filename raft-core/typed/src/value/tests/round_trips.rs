@@ -46,9 +46,7 @@ struct Unit;
 #[track_caller]
 fn assert_comes_back<T: Clone + Debug + PartialEq + Serialize + DeserializeOwned + Send + 'static>(value: T) {
     let value = Plain { value };
-    for has_older_readers in [false, true] {
-        assert_eq!(decode(&encode_command(&value, has_older_readers).unwrap()).as_ref(), Ok(&value));
-    }
+    assert_eq!(decode(&encode_command(&value).unwrap()).as_ref(), Ok(&value));
     assert_eq!(crate::decode(&encode(&value).unwrap()).as_ref(), Ok(&value));
     let mut stored = Vec::new();
     state::write(&value, &mut stored).unwrap();
@@ -71,7 +69,7 @@ fn a4_values_come_back_as_they_were() {
     ];
     let several_chunks = vec!["x".repeat(1000); 200];
     assert_comes_back((value, buffered, u128::MAX, i128::MIN, BTreeMap::from([((1, 2), ())]), several_chunks));
-    assert!(decode::<f64>(&encode_command(&f64::NAN, true).unwrap()).unwrap().is_nan());
+    assert!(decode::<f64>(&encode_command(&f64::NAN).unwrap()).unwrap().is_nan());
 }
 
 #[test]
@@ -119,8 +117,8 @@ fn a4_a_command_that_would_change_is_refused() {
             amount: Option<u64>,
         },
     }
-    assert!(encode_command(&Ambiguous::Deposit { amount: 1 }, false).is_ok());
-    assert!(encode_command(&Ambiguous::Withdraw { amount: 1 }, false).is_err());
+    assert!(encode_command(&Ambiguous::Deposit { amount: 1 }).is_ok());
+    assert!(encode_command(&Ambiguous::Withdraw { amount: 1 }).is_err());
     let changed = [
         Lossy::Nested(Ambiguous::Large(1)),
         Lossy::Nested(Ambiguous::Transfer { amount: 1, to: None }),
@@ -128,9 +126,9 @@ fn a4_a_command_that_would_change_is_refused() {
         Lossy::Unwritten { _amount: 1 },
         Lossy::Renamed { amount: Some(1) },
     ];
-    assert_eq!(changed.map(|command| encode_command(&command, false).is_err()), [true; 5]);
+    assert_eq!(changed.map(|command| encode_command(&command).is_err()), [true; 5]);
     for command in [Lossy::Nested(Ambiguous::Large(u64::MAX)), Lossy::Unread { amount: 0 }] {
-        assert!(decode::<Lossy>(&encode_command(&command, false).unwrap()).is_ok());
+        assert!(decode::<Lossy>(&encode_command(&command).unwrap()).is_ok());
     }
 }
 
