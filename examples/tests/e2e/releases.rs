@@ -51,6 +51,28 @@ async fn an_application_opens_the_directory_and_the_backup_of_each_release() {
     }
 }
 
+/// These files have format 1 of the state, whose digests this program cannot reproduce.
+#[tokio::test]
+async fn v1_an_application_refuses_a_state_of_another_format_and_keeps_the_files() {
+    let fixture = Path::new(RELEASES).with_file_name("old_state_format");
+    let copied = tempfile::tempdir().unwrap();
+    copy_directory(&fixture.join("data"), copied.path());
+    let host = raft_net_tcp::host(options(copied.path())).await.unwrap();
+    let error = host.open(Group::new(GROUP, [1]), Seats::default()).await.map(drop).unwrap_err();
+    assert!(error.to_string().contains("the state has another format"), "{error}");
+    host.shutdown().await.unwrap();
+    for file in ["groups/7/segment-0000000000000001", "groups/7/snapshot-0000000000000004"] {
+        let original = fs::read(fixture.join("data").join(file)).unwrap();
+        assert!(fs::read(copied.path().join(file)).unwrap().starts_with(&original), "{file}");
+    }
+
+    let restored = tempfile::tempdir().unwrap();
+    let mut options = options(restored.path());
+    options.raft.group = GROUP;
+    let error = options.restore(&fixture.join("backup"), Seats::default(), &[]).await.unwrap_err();
+    assert!(error.to_string().contains("the state has another format"), "{error}");
+}
+
 fn write_store(fixture: &Path) {
     let mut cluster = Cluster::start(1);
     let lease = cluster.client(1, &["lease", "grant", "1h"]).ok();

@@ -66,11 +66,11 @@
 //! The [digest](StateMachine::digest) covers all commands with their replies, and everything that `Serialize` writes of the state.
 //! Only releases with the same [`Application::VERSION`] compare the state, so raise it when you change the types in the state.
 //!
-//! The order of maps, sets, heaps and fields is not compared, nor are the bits of a NaN. A field that is zero, `false`, `None` or
-//! empty counts as absent. The order of a `Vec` or `VecDeque` is compared, unless serde hides that type: behind `serialize_with`,
-//! `into`, `transparent` or `untagged`, it could be the copy of a set. If you serialize a set as one text, sort it first.
+//! Serde writes a `HashSet` like a `Vec`, so the order within sequences and maps is not compared, in a state or in a reply. To compare
+//! the order of a list, define [`Application::checksum`]. Keys stay bound to their values, and texts and bytes keep their order. So
+//! if you serialize a set as one text or as a `Vec<u8>`, sort it first.
 //!
-//! The order of the elements in a reply is not compared, so a reply may contain a `HashMap` or a `HashSet`.
+//! A field of the state that is zero, `false`, `None` or empty counts as absent. The bits of a NaN are not compared.
 //!
 //! Until its version is active, a new release must give the same replies as the old one. Otherwise it has another digest, and
 //! halts. A new field of a reply is therefore an `Option`, which is `None` until then: fields that are `None` are not compared.
@@ -150,6 +150,15 @@ pub trait Application: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// Default: there is no timer.
     fn next_deadline(&self) -> Option<Duration> {
         None
+    }
+
+    /// A hash that the servers compare in addition to the serialized state, for example of the order of a queue (fault A2). Default: 0,
+    /// so a different order alone is not noticed.
+    ///
+    /// It must be the same on every server, with every compiler, and after a snapshot is restored. Raise [`VERSION`](Self::VERSION)
+    /// when you add or change it. Commands wait for it.
+    fn checksum(&self) -> u64 {
+        0
     }
 
     /// An upper estimate of the state's size in bytes, which must be fast to compute. With it, the cluster refuses the commands that

@@ -16,15 +16,17 @@ use serde::Serialize;
 use crate::Application;
 use crate::value::decoder::Decoder;
 use crate::value::encoder::{self, Types};
+use crate::value::hash::{hash_pair, value_hash};
 use crate::value::token::flatten_options;
 use crate::value::{Result, ValueError, send};
 
-mod hash;
-mod order;
 #[cfg(test)]
 mod tests;
 
-pub(super) use hash::state_hash;
+/// The hash by which a state is compared: between servers (fault A2), and with the copy in its snapshot (fault S11).
+pub(super) fn state_hash<A: Application>(state: &A) -> u64 {
+    hash_pair(value_hash(state), state.checksum())
+}
 
 pub(super) fn freeze<A: Application>(state: A) -> FrozenState {
     FrozenState::verified_stream(
@@ -71,7 +73,7 @@ pub(super) fn check_copy<A: Application>(encoded: &mut dyn Read) -> Result<(), S
     {
         return Ok(());
     }
-    Err("the state is decoded to another state: check the serde attributes of its types".into())
+    Err("the state is decoded to another state: check the serde attributes of its types, and its `checksum`".into())
 }
 
 struct StoredState<A> {
@@ -121,4 +123,6 @@ fn read_array<const N: usize>(encoded: &mut dyn Read) -> Result<[u8; N]> {
     Ok(bytes)
 }
 
-const FORMAT: [u8; 4] = *b"app\x01";
+/// Changes with the encoding, and with [`state_hash`]. Each log begins with a state, so a server refuses the files before it
+/// compares a digest in them.
+const FORMAT: [u8; 4] = *b"app\x02";

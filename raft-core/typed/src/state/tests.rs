@@ -1,19 +1,25 @@
-//! The hash of a state has no false alarms, and misses no difference (fault A2).
+//! The hash of a state has no false alarms, and misses no difference but that of an order (fault A2).
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::ser::SerializeStruct as _;
+use raft_core::StateMachine as _;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 
-use super::state_hash;
-use crate::Application;
+use crate::value::hash::value_hash;
+use crate::{Application, Typed, encode_initial_state};
 
 #[derive(Clone, Serialize, Deserialize)]
 struct Field<T> {
     value: T,
+}
+
+impl Application for Field<u64> {
+    type Command = ();
+    type Reply = ();
+    fn apply(&mut self, (): ()) {}
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -26,17 +32,6 @@ enum Wrapped<T> {
     },
     #[serde(untagged)]
     Untagged(T),
-}
-
-/// Is serialized as a temporary of the type `T`.
-#[derive(Clone, Deserialize)]
-#[serde(transparent)]
-struct Temporary<T>(T);
-
-impl<T: Clone + Serialize> Serialize for Temporary<T> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.0.clone().serialize(serializer)
-    }
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -74,8 +69,8 @@ fn sets(seed: u8) -> Sets {
 }
 
 fn order_counts<T: Serialize>(state: impl Fn(Vec<u8>) -> T) -> bool {
-    assert_ne!(state_hash(&state(vec![1, 2, 3])), state_hash(&state(vec![1, 2, 4])));
-    state_hash(&state(vec![1, 2, 3])) != state_hash(&state(vec![2, 1, 3]))
+    assert_ne!(value_hash(&state(vec![1, 2, 3])), value_hash(&state(vec![1, 2, 4])));
+    value_hash(&state(vec![1, 2, 3])) != value_hash(&state(vec![2, 1, 3]))
 }
 
 #[test]
@@ -84,54 +79,107 @@ fn a2_the_order_of_a_set_the_bits_of_nan_and_a_snapshot_change_no_hash() {
     super::write(&sets(7), &mut stored).unwrap();
     super::check_copy::<Sets>(&mut &stored[..]).unwrap();
     for state in [sets(7), super::read(&mut &stored[..]).unwrap()] {
-        assert_eq!(state_hash(&state), state_hash(&sets(0)));
+        assert_eq!(value_hash(&state), value_hash(&sets(0)));
     }
 }
 
 #[test]
-fn a2_the_order_of_a_list_in_the_state_is_compared() {
-    assert!(order_counts(|list| list));
-    assert!(order_counts(|list| Field { value: VecDeque::from(list) }));
-    assert!(order_counts(|list| Some(Arc::<[u8]>::from(list))));
+fn a2_the_order_within_a_sequence_is_not_compared() {
+    assert!(!order_counts(|list| Vec::from_iter(list.into_iter().map(u64::from))));
+    assert!(!order_counts(|list| Field { value: VecDeque::from(list) }));
+    assert!(!order_counts(|list| json!({"a": [list]})));
+    assert_eq!(value_hash(&Some(vec![None, Some(1)])), value_hash(&Some(vec![Some(1), None])));
+}
+
+#[test]
+fn a2_texts_and_bytes_keep_their_order_and_keys_their_values() {
+    assert!(order_counts(|bytes| bytes));
+    assert!(order_counts(bytes::Bytes::from));
+    assert!(order_counts(|bytes| String::from_utf8(bytes).unwrap()));
+    assert!(order_counts(|bytes| <[u8; 3]>::try_from(bytes).unwrap()));
+    assert!(order_counts(|bytes| Some(Arc::<[u8]>::from(bytes))));
     assert!(order_counts(|value| HashMap::from([(1, vec![Box::new(Field { value })])])));
-    assert!(order_counts(|list| HashSet::from([(1, Ok::<_, ()>(list))])));
     assert!(order_counts(|value| Wrapped::Tagged(Field { value })));
     assert!(order_counts(|value| Wrapped::Flat { inner: Field { value } }));
-    assert!(order_counts(|list| json!({"a": [list]})));
+    assert!(order_counts(|values| BTreeMap::from_iter((1..).zip(values))));
 }
 
 #[test]
-fn a2_the_order_of_a_list_that_may_come_from_a_set_is_not_compared() {
-    struct ByHand(Vec<u8>);
-    impl Serialize for ByHand {
-        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-            let list = self.0.clone();
-            let mut fields = serializer.serialize_struct("ByHand", 2)?;
-            fields.serialize_field("vector", &list)?;
-            fields.serialize_field("slice", list.as_slice())?;
-            fields.end()
+fn a2_a_checksum_adds_to_the_comparison_and_must_survive_a_snapshot() {
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Queue {
+        jobs: Vec<u64>,
+        #[serde(skip)]
+        next: usize,
+    }
+    impl Application for Queue {
+        type Command = ();
+        type Reply = ();
+        fn apply(&mut self, (): ()) {}
+        fn checksum(&self) -> u64 {
+            self.jobs[self.next]
         }
     }
-    assert!(!order_counts(ByHand));
-    assert!(!order_counts(Temporary));
-    assert!(!order_counts(|list| Temporary(Some(list))));
-    assert!(!order_counts(|value| vec![Temporary(Field { value: Box::new(Field { value }) })]));
-    assert!(!order_counts(|value| Temporary(BTreeMap::from([(1, Field { value })]))));
-    assert!(!order_counts(|list| Temporary(vec![(1, list)])));
+    let queue = |jobs: [u64; 2], next| Typed::new(Queue { jobs: jobs.into(), next });
+    assert_ne!(queue([1, 2], 0).digest(), queue([2, 1], 0).digest());
+    assert_ne!(queue([1, 2], 0).digest(), queue([1, 3], 0).digest());
+    assert!(queue([1, 2], 0).snapshot().into_bytes().is_ok());
+    assert!(queue([1, 2], 1).snapshot().into_bytes().is_err());
+}
+
+#[test]
+fn a2_the_end_of_a_chunk_changes_no_hash() {
+    for length in 65_510..65_540 {
+        let text = "x".repeat(length);
+        assert_eq!(value_hash(&(&text, Field { value: (0, "") })), value_hash(&(&text,)), "{length}");
+        assert_ne!(value_hash(&(&text, Field { value: (1, "") })), value_hash(&(&text,)), "{length}");
+    }
+}
+
+#[test]
+fn a2_a_new_field_with_its_default_value_allows_an_upgrade_and_a_rollback() {
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Next {
+        value: u64,
+        #[serde(default)]
+        unused: (u64, f64, Vec<String>),
+    }
+    impl Application for Next {
+        type Command = ();
+        type Reply = ();
+        const VERSION: u32 = 2;
+        fn apply(&mut self, (): ()) {}
+    }
+    let old = Typed::new(Field { value: 7 });
+    let mut upgraded = Typed::new(Next { value: 0, unused: Default::default() });
+    upgraded.restore(&mut old.snapshot().into_bytes().unwrap()[..].into()).unwrap();
+    let mut rolled_back = Typed::new(Field { value: 0 });
+    rolled_back.restore(&mut upgraded.snapshot().into_bytes().unwrap()[..].into()).unwrap();
+    assert_eq!([upgraded.digest(), rolled_back.digest()], [old.digest(); 2]);
+}
+
+#[test]
+fn v1_a_log_that_begins_with_a_state_of_another_format_is_refused() {
+    let mut command = encode_initial_state(&sets(0)).unwrap();
+    command[1..5].copy_from_slice(b"app\x01");
+    let error = Typed::<Sets>::check_command(&command).unwrap_err();
+    assert_eq!(error.what, "the state has another format: start the release that wrote it");
 }
 
 #[test]
 fn a2_different_states_have_different_hashes() {
     fn assert_distinct<T: Serialize, const N: usize>(values: [T; N]) {
-        assert_eq!(BTreeSet::from(values.map(|value| state_hash(&Field { value }))).len(), N);
+        assert_eq!(BTreeSet::from(values.map(|value| value_hash(&Field { value }))).len(), N);
     }
     assert_distinct([None, Some(None), Some(Some(0))]);
+    assert_distinct([Ok(()), Err(())]);
+    assert_distinct([[("a", 0)], [("b", 0)]].map(HashMap::from));
     assert_distinct([0.0, -0.0, f64::NAN, f64::INFINITY]);
     assert_distinct([0, 1, -1, 1 << 64, i128::MIN]);
     assert_distinct([0..1, 1..1, std::ops::Range { start: 1, end: 0 }]);
     assert_distinct([Ok((0, 0)), Err((0, 0)), Ok((0, 1)), Ok((1, 0))]);
     assert_distinct([vec![], vec![0], vec![0, 0], vec![1, 1], vec![0, 2]].map(BinaryHeap::from));
-    assert_distinct([vec![vec![1], vec![]], vec![vec![], vec![1]], vec![vec![1]], vec![vec![]], vec![]]);
+    assert_distinct([vec![vec![1], vec![]], vec![vec![1]], vec![vec![]], vec![]]);
     assert_distinct([[(1, 2), (2, 1)], [(1, 1), (2, 2)]].map(HashMap::from));
     assert_distinct([HashMap::new(), [("a", None)].into(), [("b", None)].into(), [("a", Some(0))].into()]);
     assert_distinct([[[1, 2], [3, 4]], [[1, 3], [2, 4]]].map(|sets| BTreeSet::from(sets.map(BTreeSet::from))));
@@ -147,12 +195,12 @@ fn a2_reordered_fields_and_unused_new_ones_change_no_hash() {
         flat: Option<Field<u8>>,
         start: i64,
     }
-    let new = |value| state_hash(&New { start: 1, end: 2, flat: Some(Field { value }), ..New::default() });
-    assert_eq!(new(0), state_hash(&(1..2_u8)));
+    let new = |value| value_hash(&New { start: 1, end: 2, flat: Some(Field { value }), ..New::default() });
+    assert_eq!(new(0), value_hash(&(1..2_u8)));
     assert_ne!(new(1), new(0));
 }
 
 #[test]
 fn the_hash_is_fixed() {
-    assert_eq!(state_hash(&(sets(0), -1, true, 'a', Some(()), Ok::<_, ()>(u128::MAX))), 11_674_504_768_397_504_080);
+    assert_eq!(value_hash(&(sets(0), -1, true, 'a', Some(()), Ok::<_, ()>(u128::MAX))), 1_442_663_313_643_044_991);
 }

@@ -5,13 +5,17 @@ use std::mem;
 
 use serde::ser::{self, Serialize, Serializer};
 
-use super::token::Token;
+use super::token::{self, Token};
 use super::{Result, ValueError};
 
 pub(crate) struct Encoder<'a> {
     out: &'a mut Vec<u8>,
     /// Takes the content of `out` whenever that is long enough.
     sink: Option<Sink<'a>>,
+    /// The number of chunks that `sink` has taken.
+    chunks: u64,
+    /// See [`stream_normalized`].
+    normalizes: bool,
     types: Types,
     /// The number of `Some`s around the next token.
     options: usize,
@@ -28,6 +32,10 @@ type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result;
 pub(crate) struct Container<'e, 'a> {
     encoder: &'e mut Encoder<'a>,
     is_variant: bool,
+    /// Whether this map could be a struct with `flatten`, which serde writes as a map of unknown length.
+    may_have_fields: bool,
+    /// The number of fields of a tuple so far.
+    unnamed_fields: u64,
 }
 
 /// Appends the encoding of `value` to `out`.
@@ -42,10 +50,22 @@ pub(crate) fn stream(value: &impl Serialize, sink: Sink<'_>) -> Result<Types> {
     sink(&chunk).map(|()| types)
 }
 
+/// Like [`stream`], but writes the *normal form* of a state, which is only hashed and never decoded:
+///
+/// * An [empty](token::is_empty) field is omitted, so that a new field with such a default value changes no hash.
+/// * A tuple is a struct whose names are numbers, so that its fields keep their places.
+/// * Each `Some` is written, so that `Some(0)` is not empty.
+/// * Each value in a map or variant gets a `Some`, so that its key counts even if the value is `None` or `()`.
+pub(super) fn stream_normalized(value: &impl Serialize, sink: Sink<'_>) -> Result {
+    let mut chunk = Vec::new();
+    Encoder { sink: Some(&mut *sink), normalizes: true, ..Encoder::new(&mut chunk) }.run(value)?;
+    sink(&chunk)
+}
+
 impl<'a> Encoder<'a> {
     #[inline]
     const fn new(out: &'a mut Vec<u8>) -> Self {
-        Self { out, sink: None, types: 0, options: 0, byte: None }
+        Self { out, sink: None, chunks: 0, normalizes: false, types: 0, options: 0, byte: None }
     }
 
     fn run<T: Serialize + ?Sized>(mut self, value: &T) -> Result<Types> {
@@ -53,16 +73,41 @@ impl<'a> Encoder<'a> {
     }
 
     #[inline(always)]
-    fn write(&mut self, token: Token<'_>) -> Result {
-        if self.out.len() >= CHUNK_BYTES {
-            self.flush()?;
-        }
+    fn write(&mut self, token: Token<'_>) {
         let options = mem::take(&mut self.options);
-        if matches!(token, Token::Null) {
+        if matches!(token, Token::Null) || self.normalizes {
             (0..options).for_each(|_| Token::Some.write(self.out));
         }
         token.write(self.out);
-        Ok(())
+    }
+
+    /// Writes an element of a sequence, or a value of a map.
+    #[inline]
+    fn element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
+        value.serialize(&mut *self)?;
+        self.flush_if_full()
+    }
+
+    /// Writes a field of a struct, unless the normal form omits it.
+    #[inline]
+    fn field<N: Serialize + ?Sized, T: Serialize + ?Sized>(&mut self, name: &N, value: &T) -> Result {
+        let chunks_before = self.chunks;
+        let name_start = self.out.len();
+        name.serialize(&mut *self)?;
+        let value_start = self.out.len();
+        value.serialize(&mut *self)?;
+        let is_in_one_chunk = self.chunks == chunks_before;
+        if self.normalizes && is_in_one_chunk && self.out.get(value_start..).is_some_and(token::is_empty) {
+            self.out.truncate(name_start);
+            return Ok(());
+        }
+        self.flush_if_full()
+    }
+
+    /// Ends a chunk that is long enough. It is only called after a part that stays, so no chunk ends within an empty field.
+    #[inline]
+    fn flush_if_full(&mut self) -> Result {
+        if self.out.len() >= CHUNK_BYTES { self.flush() } else { Ok(()) }
     }
 
     #[cold]
@@ -70,8 +115,15 @@ impl<'a> Encoder<'a> {
         if let Some(sink) = &mut self.sink {
             sink(self.out)?;
             self.out.clear();
+            self.chunks += 1;
         }
         Ok(())
+    }
+
+    /// The token that begins a tuple.
+    #[inline]
+    const fn tuple_token(&self) -> Token<'static> {
+        if self.normalizes { Token::Map } else { Token::Sequence }
     }
 
     /// The compiler can compute this hash, which is FNV-1a.
@@ -86,15 +138,15 @@ impl<'a> Encoder<'a> {
     #[inline(always)]
     fn open(&mut self, token: Token<'_>, name: &str) -> Result<Container<'_, 'a>> {
         self.note_type(name);
-        self.write(token)?;
-        Ok(Container { encoder: self, is_variant: false })
+        self.write(token);
+        Ok(Container { encoder: self, is_variant: false, may_have_fields: false, unnamed_fields: 0 })
     }
 
     #[inline(always)]
     fn open_variant(&mut self, token: Token<'_>, name: &str, variant: &str) -> Result<Container<'_, 'a>> {
         self.note_type(name);
-        self.write(Token::Map)?;
-        self.write(Token::Text(variant.as_bytes()))?;
+        self.write(Token::Map);
+        self.write(Token::Text(variant.as_bytes()));
         Ok(Container { is_variant: true, ..self.open(token, variant)? })
     }
 }
@@ -104,7 +156,8 @@ macro_rules! scalars {
         #[inline]
         fn $method(self, value: $kind) -> Result {
             self.note_type(stringify!($kind));
-            self.write($token(value.into()))
+            self.write($token(value.into()));
+            Ok(())
         }
     )*};
 }
@@ -140,7 +193,7 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
     fn serialize_u8(self, value: u8) -> Result {
         match &mut self.byte {
             Some(byte) => *byte = value,
-            None => self.write(Token::Unsigned(value.into()))?,
+            None => self.write(Token::Unsigned(value.into())),
         }
         Ok(())
     }
@@ -151,7 +204,8 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
 
     #[inline(always)]
     fn serialize_str(self, value: &str) -> Result {
-        self.write(Token::Text(value.as_bytes()))
+        self.write(Token::Text(value.as_bytes()));
+        Ok(())
     }
 
     #[inline]
@@ -172,7 +226,8 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
     #[inline]
     fn serialize_unit_struct(self, name: &str) -> Result {
         self.note_type(name);
-        self.write(Token::Null)
+        self.write(Token::Null);
+        Ok(())
     }
 
     #[inline]
@@ -187,23 +242,25 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(self, name: &str, _: u32, variant: &str, value: &T) -> Result {
         self.note_type(name);
-        let map = self.open(Token::Map, variant)?;
+        let mut map = self.open(Token::Map, variant)?;
         map.encoder.serialize_str(variant)?;
-        value.serialize(&mut *map.encoder)?;
+        ser::SerializeMap::serialize_value(&mut map, value)?;
         map.close()
     }
 
-    /// Writes a `Vec<u8>` as a byte string. A `HashSet<u8>` must stay a sequence, whose hash ignores the order. Only the size of
-    /// the iterator distinguishes them.
+    /// Writes a `Vec<u8>` as a byte string. A set or heap of `u8` has another iterator. It must stay a sequence, whose hash
+    /// ignores the order.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result {
         let mut elements = elements.into_iter();
-        let is_slice = size_of_val(&elements) == size_of::<std::slice::Iter<'_, u8>>();
-        if is_slice && type_name::<I::Item>() == type_name::<&u8>() && elements.size_hint().0 > 0 {
-            return self.write(Token::Bytes(&Vec::from_iter(elements.map(to_byte))));
+        let is_byte_slice = type_name::<I::IntoIter>() == type_name::<std::slice::Iter<'_, u8>>();
+        if is_byte_slice && elements.size_hint().0 > 0 {
+            self.write(Token::Bytes(&Vec::from_iter(elements.map(to_byte))));
+            return Ok(());
         }
-        self.write(Token::Sequence)?;
-        elements.try_for_each(|element| element.serialize(&mut *self))?;
-        self.write(Token::End)
+        self.write(Token::Sequence);
+        elements.try_for_each(|element| self.element(&element))?;
+        self.write(Token::End);
+        Ok(())
     }
 
     #[inline]
@@ -213,22 +270,22 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
 
     #[inline]
     fn serialize_tuple(self, _: usize) -> Result<Container<'e, 'a>> {
-        self.open(Token::Sequence, "")
+        self.open(self.tuple_token(), "")
     }
 
     #[inline]
     fn serialize_tuple_struct(self, name: &str, _: usize) -> Result<Container<'e, 'a>> {
-        self.open(Token::Sequence, name)
+        self.open(self.tuple_token(), name)
     }
 
     #[inline]
     fn serialize_tuple_variant(self, name: &str, _: u32, variant: &str, _: usize) -> Result<Container<'e, 'a>> {
-        self.open_variant(Token::Sequence, name, variant)
+        self.open_variant(self.tuple_token(), name, variant)
     }
 
     #[inline]
-    fn serialize_map(self, _: Option<usize>) -> Result<Container<'e, 'a>> {
-        self.open(Token::Map, "")
+    fn serialize_map(self, length: Option<usize>) -> Result<Container<'e, 'a>> {
+        Ok(Container { may_have_fields: length.is_none(), ..self.open(Token::Map, "")? })
     }
 
     #[inline]
@@ -244,11 +301,22 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
 
 impl Container<'_, '_> {
     #[inline]
+    fn unnamed_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
+        self.unnamed_fields += 1;
+        if self.encoder.normalizes {
+            self.encoder.field(&self.unnamed_fields, value)
+        } else {
+            self.encoder.element(value)
+        }
+    }
+
+    #[inline]
     fn close(self) -> Result {
         if self.is_variant {
-            self.encoder.write(Token::End)?;
+            self.encoder.write(Token::End);
         }
-        self.encoder.write(Token::End)
+        self.encoder.write(Token::End);
+        Ok(())
     }
 }
 
@@ -261,7 +329,17 @@ impl ser::SerializeMap for Container<'_, '_> {
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
-        value.serialize(&mut *self.encoder)
+        self.encoder.options = usize::from(self.encoder.normalizes);
+        self.encoder.element(value)
+    }
+
+    fn serialize_entry<K: Serialize + ?Sized, T: Serialize + ?Sized>(&mut self, key: &K, value: &T) -> Result {
+        // Serde passes the name of a field as a `str`. The keys of a map have a size.
+        if self.may_have_fields && size_of::<&K>() == size_of::<&str>() {
+            return self.encoder.field(key, value);
+        }
+        self.serialize_key(key)?;
+        self.serialize_value(value)
     }
 
     fn end(self) -> Result {
@@ -288,12 +366,12 @@ macro_rules! containers {
 }
 
 containers! {
-    SerializeSeq::serialize_element(self, value) => value.serialize(&mut *self.encoder);
-    SerializeTuple::serialize_element(self, value) => value.serialize(&mut *self.encoder);
-    SerializeTupleStruct::serialize_field(self, value) => value.serialize(&mut *self.encoder);
-    SerializeTupleVariant::serialize_field(self, value) => value.serialize(&mut *self.encoder);
-    SerializeStruct::serialize_field(self, value, name) => ser::SerializeMap::serialize_entry(self, name, value);
-    SerializeStructVariant::serialize_field(self, value, name) => ser::SerializeMap::serialize_entry(self, name, value);
+    SerializeSeq::serialize_element(self, value) => self.encoder.element(value);
+    SerializeTuple::serialize_element(self, value) => self.unnamed_field(value);
+    SerializeTupleStruct::serialize_field(self, value) => self.unnamed_field(value);
+    SerializeTupleVariant::serialize_field(self, value) => self.unnamed_field(value);
+    SerializeStruct::serialize_field(self, value, name) => self.encoder.field(name, value);
+    SerializeStructVariant::serialize_field(self, value, name) => self.encoder.field(name, value);
 }
 
 /// `element` is a `u8`. The compiler reduces this to a copy.

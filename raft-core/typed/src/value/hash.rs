@@ -1,16 +1,18 @@
-//! The hash by which encoded values are compared: replies between releases (fault I12), and a command with its decoded copy.
+//! The hash by which encoded values are compared: replies (fault I12), states (fault A2), and a value with its decoded copy.
 //!
 //! A `HashMap` or `HashSet` has another order on each server, and serde encodes a set like a `Vec`. So the hash of a map
-//! or a sequence is the sum of the hashes of its elements. An entry whose value is `None` counts as absent, so that a new
-//! version of a program can add an optional field to a reply.
+//! or a sequence is the sum of the hashes of its elements. A key is hashed together with its value, and texts and byte strings
+//! keep their order. An entry whose value is `None` counts as absent, so that a new version of a program can add an optional field
+//! to a reply.
 //!
 //! The hash is part of the digests in the log, and must not change between versions.
 
+use serde::Serialize;
 use smallvec::SmallVec;
 use twox_hash::XxHash3_128;
 
 use super::token::Token;
-use super::{Result, ValueError};
+use super::{Result, ValueError, encoder};
 
 /// The hash by which servers compare an [encoded](crate::encode) reply. It ignores the order of elements, and fields that are `None`.
 /// All errors have the same hash.
@@ -18,6 +20,12 @@ use super::{Result, ValueError};
 pub fn reply_hash(reply: &[u8]) -> u64 {
     let mut hasher = ValueHasher::default();
     hasher.update(reply).map_or(u64::MAX, |()| hasher.hash)
+}
+
+/// The hash of the [normal form](encoder::stream_normalized) of a value. All values that refuse to be serialized have the same hash.
+pub(crate) fn value_hash(value: &impl Serialize) -> u64 {
+    let mut hasher = ValueHasher::default();
+    encoder::stream_normalized(value, &mut |chunk| hasher.update(chunk)).map_or(u64::MAX, |()| hasher.hash)
 }
 
 #[derive(Default)]
@@ -37,7 +45,7 @@ struct OpenContainer {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Kind {
+enum Kind {
     Bool = 1,
     Unsigned = 2,
     Negative = 3,
@@ -45,7 +53,6 @@ pub(crate) enum Kind {
     Bytes = 5,
     Sequence = 6,
     Map = 7,
-    Option = 8,
 }
 
 impl ValueHasher {
@@ -61,8 +68,8 @@ impl ValueHasher {
                 Token::F64(value) => self.add(Kind::Float, float_bits(value)),
                 Token::Text(bytes) | Token::Bytes(bytes) => self.add(Kind::Bytes, hash_bytes(bytes)),
                 Token::Some => self.options += 1,
-                Token::Sequence => self.open.push(OpenContainer { kind: Kind::Sequence, sum: 0, key: None }),
-                Token::Map => self.open.push(OpenContainer { kind: Kind::Map, sum: 0, key: None }),
+                Token::Sequence => self.begin(Kind::Sequence),
+                Token::Map => self.begin(Kind::Map),
                 Token::End => {
                     let closed = self.open.pop().ok_or(ValueError::Malformed)?;
                     self.add(closed.kind, closed.sum);
@@ -70,6 +77,11 @@ impl ValueHasher {
             }
         }
         Ok(())
+    }
+
+    fn begin(&mut self, kind: Kind) {
+        self.options = 0;
+        self.open.push(OpenContainer { kind, sum: 0, key: None });
     }
 
     fn add(&mut self, kind: Kind, content: u64) {
@@ -91,7 +103,7 @@ impl ValueHasher {
 }
 
 #[inline]
-pub(crate) fn hash_bytes(bytes: &[u8]) -> u64 {
+fn hash_bytes(bytes: &[u8]) -> u64 {
     XxHash3_128::oneshot(bytes) as u64
 }
 
@@ -101,7 +113,7 @@ pub(crate) const fn hash_pair(first: u64, second: u64) -> u64 {
 }
 
 #[inline]
-pub(crate) fn hash_integer(value: u128) -> u64 {
+fn hash_integer(value: u128) -> u64 {
     u64::try_from(value).unwrap_or_else(|_| hash_bytes(&value.to_le_bytes()))
 }
 
@@ -116,7 +128,7 @@ const fn mix(value: u64) -> u64 {
 
 /// The bits of a NaN differ between processors.
 #[inline]
-pub(crate) const fn float_bits(value: f64) -> u64 {
+const fn float_bits(value: f64) -> u64 {
     if value.is_nan() { u64::MAX } else { value.to_bits() }
 }
 

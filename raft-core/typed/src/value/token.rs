@@ -103,6 +103,13 @@ pub(super) fn read_bytes<'a>(bytes: &'a [u8], position: &mut usize) -> Option<&'
     Some(string)
 }
 
+/// Whether an encoded value is zero, `false`, `None`, or a text, byte string or container without content.
+#[inline]
+pub(super) const fn is_empty(value: &[u8]) -> bool {
+    let is_zero = matches!(value, [0] | [F32, 0, 0, 0, 0] | [F64, 0, 0, 0, 0, 0, 0, 0, 0]);
+    is_zero || matches!(value, [FALSE | NULL | SHORT_TEXT] | [BYTES, 0] | [SEQUENCE | MAP, END])
+}
+
 /// Returns `bytes` with `replacement` in place of each range. A range within another one has no effect.
 pub(super) fn replace(bytes: &[u8], ranges: impl IntoIterator<Item = Range<usize>>, replacement: &[u8]) -> Vec<u8> {
     let mut ranges = Vec::from_iter(ranges);
