@@ -41,7 +41,7 @@ pub(crate) fn final_state(input: &[u8]) -> Sessions<KvMachine> {
     let mut restored = machine();
     let mut index = 0;
     let mut time = LogTime::default();
-    while !input.is_empty() && index < 100 && one.size() < Some(STATE_BYTES_MAX) {
+    while !input.is_empty() && index < 100 && one.usage().size < Some(STATE_BYTES_MAX) {
         index += 1;
         match (input.number(1) as u8 % 4, input.sized()) {
             (COMMAND, bytes) => assert_eq!(apply(&mut one, index, bytes), apply(&mut restored, index, bytes)),
@@ -55,7 +55,7 @@ pub(crate) fn final_state(input: &[u8]) -> Sessions<KvMachine> {
             }
             _ => restored.restore(&mut encode(&restored)[..].into()).expect("a valid snapshot"),
         }
-        let facts = |machine: &Sessions<KvMachine>| (machine.digest(), machine.size(), machine.next_deadline());
+        let facts = |machine: &Sessions<KvMachine>| (machine.digest(), machine.usage().size, machine.next_deadline());
         assert_eq!(facts(&one), facts(&restored));
     }
     let snapshot = encode(&one);

@@ -189,10 +189,7 @@ impl<S: Storage> Node<S> {
 
     /// Handles one event. Appends the actions to the caller's buffer, which can be reused.
     pub fn step_into(&mut self, event: impl Into<Event>, actions: &mut Vec<Action>) {
-        let event = event.into();
-        self.storage.step_begins(&event);
-        self.handle(event);
-        self.storage.step_ends(&self.actions);
+        self.handle(event.into());
         if actions.is_empty() {
             core::mem::swap(actions, &mut self.actions);
         } else {

@@ -31,6 +31,7 @@ pub use crate::types::entry::apply_state::ApplyState;
 pub use crate::types::entry::batch::{Batch, Commands};
 pub use crate::types::entry::skip::SkipDecision;
 pub use crate::types::message::cluster_request::ClusterRequest;
+use actions::StepObserver;
 use apply::applier::{Applier, MachineFacts};
 use apply::comparison::Comparisons;
 pub use apply::decoding::check_entry;
@@ -168,6 +169,7 @@ pub struct Replica<S, T, M> {
     /// The progress of the current restore.
     restored_bytes: u64,
     seal: SealTimer,
+    observer: Option<StepObserver<S>>,
 }
 
 // Inputs.
@@ -241,6 +243,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             restored_bytes: 0,
             is_snapshot_requested: false,
             seal: SealTimer::default(),
+            observer: None,
         };
         replica.update_digest_progress();
         Ok(replica)
@@ -406,7 +409,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         Status {
             readiness: self.readiness(),
             has_free_space: status.has_free_space && growth_refusal != Some(Refusal::DiskFull),
-            state_bytes: self.facts.size,
+            state_bytes: self.facts.usage.size,
             growth_refusal,
             members: self.member_statuses(),
             is_changing: self.is_changing(),

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use alloc_tracker::{Allocator, Session};
 use raft_core::error::RestoreError;
 use raft_core::host::Scheduler;
-use raft_core::machine::{FrozenState, Position, SnapshotReader};
+use raft_core::machine::{FrozenState, MachineUsage, Position, SnapshotReader};
 use raft_core::message::ReadId;
 use raft_core::replica::Limits;
 use raft_core::{
@@ -195,8 +195,8 @@ impl StateMachine for Stateless {
     fn query(&self, _: &[u8]) -> Bytes {
         Bytes::new()
     }
-    fn size(&self) -> Option<u64> {
-        Some(0)
+    fn usage(&self) -> MachineUsage {
+        MachineUsage { size: Some(0), ..MachineUsage::default() }
     }
     fn snapshot(&self) -> FrozenState {
         FrozenState::from_bytes(self, [])

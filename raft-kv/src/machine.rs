@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::error::{DecodeError, RestoreError};
-use raft_core::machine::{CommandNeeds, FrozenState, LogTime, Position, SnapshotReader, Versions};
+use raft_core::machine::{CommandNeeds, FrozenState, LogTime, MachineUsage, Position, SnapshotReader, Versions};
 use raft_core::{Digest, LogIndex, NodeId, StateMachine};
 
 use crate::command::{HistoryLimits, OperationOutcome, Operations, Outcomes, Pair, StoreStatus};
@@ -156,20 +156,13 @@ impl StateMachine for KvMachine {
         Ok(codec::decode::<Operations<&[u8]>>(command)?.needs())
     }
 
-    fn size(&self) -> Option<u64> {
-        Some(self.store.size())
-    }
-
-    fn retained_size(&self) -> u64 {
-        count(self.store.pinned.bytes())
-    }
-
-    fn reclaimable_size(&self) -> u64 {
-        count(self.store.history.bytes())
-    }
-
-    fn work_done(&self) -> u64 {
-        self.work_done
+    fn usage(&self) -> MachineUsage {
+        MachineUsage {
+            size: Some(self.store.size()),
+            reclaimable_size: count(self.store.history.bytes()),
+            retained_size: count(self.store.pinned.bytes()),
+            work_done: self.work_done,
+        }
     }
 
     fn has_fast_queries(&self) -> bool {

@@ -85,7 +85,7 @@ pub struct Status {
     pub followers: Vec<(NodeId, Progress)>,
     /// Whether there is enough disk space for all commands (faults D6, D17).
     pub has_free_space: bool,
-    /// The [size](crate::StateMachine::size) of the state, if a [`Replica`](crate::Replica) has it.
+    /// The [size](crate::machine::MachineUsage::size) of the state, if a [`Replica`](crate::Replica) has it.
     pub state_bytes: Option<u64>,
     /// Why a `Replica` refuses the commands that may grow the state (fault D17).
     pub growth_refusal: Option<Refusal>,

@@ -16,7 +16,22 @@ use crate::types::error::Refusal;
 use crate::types::event::Event;
 use crate::types::notice::Notice;
 
+/// The functions of [`Replica::with_step_observer`].
+#[derive(Debug)]
+pub(super) struct StepObserver<S> {
+    before: fn(&mut S, &Event),
+    after: fn(&mut S, &[Action]),
+}
+
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Calls `before` with the event of each step of the node, and `after` with its actions, before they are performed. Both get the
+    /// storage, so that they can relate a step to the writes. The simulator checks its invariants this way.
+    #[must_use]
+    pub fn with_step_observer(mut self, before: fn(&mut S, &Event), after: fn(&mut S, &[Action])) -> Self {
+        self.observer = Some(StepObserver { before, after });
+        self
+    }
+
     pub(crate) fn handle(&mut self, event: Event) {
         self.events.push_back(event);
         self.run();
@@ -37,7 +52,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.waiting_work.clear();
             }
             let mut actions = core::mem::take(&mut self.actions);
+            if let Some(observer) = &self.observer {
+                (observer.before)(self.node.storage_mut(), &event);
+            }
             self.node.step_into(event, &mut actions);
+            if let Some(observer) = &self.observer {
+                (observer.after)(self.node.storage_mut(), &actions);
+            }
             for action in actions.drain(..) {
                 self.perform(action);
             }

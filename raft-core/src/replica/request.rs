@@ -17,7 +17,7 @@ pub struct Limits {
     /// Maximum size of the submitted commands that are not applied yet. A single larger command is accepted. A leader
     /// queues as many bytes of forwarded commands.
     pub max_queued_bytes: usize,
-    /// The quota of the state: from this [size](crate::StateMachine::size) on, the cluster refuses the commands that may grow it.
+    /// The quota of the state: from this [size](crate::machine::MachineUsage::size) on, the cluster refuses the commands that may grow it.
     /// The lowest quota of the running members applies. The commands that each server has accepted before may add a 64th of its quota, and
     /// one command. `None`: no quota.
     pub max_state_bytes: Option<u64>,

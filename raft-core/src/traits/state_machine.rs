@@ -120,32 +120,10 @@ pub trait StateMachine {
         Ok(CommandNeeds::of_version(1))
     }
 
-    /// An upper estimate of the state's size in bytes, both in memory and in a snapshot. It is called after each batch, so maintain
-    /// it incrementally.
-    ///
-    /// With it, a server refuses the commands that [may grow](CommandNeeds::may_grow) the state while deletes and a snapshot still
-    /// fit on its disk, and at its [quota](crate::replica::Limits::max_state_bytes) (fault D17). Default: unknown, so all commands are
-    /// accepted until the disk is full.
-    fn size(&self) -> Option<u64> {
-        None
-    }
-
-    /// The bytes besides [`size`](Self::size) that the state machine gives up by itself as its size nears the quota, such as a history.
-    /// They need space in a snapshot, but the quota refuses no command because of them (fault K1). Default: 0.
-    fn reclaimable_size(&self) -> u64 {
-        0
-    }
-
-    /// The bytes that have left the state, but that a running [snapshot](Self::snapshot) still holds. If they and the state exceed the
-    /// quota, the snapshot is written at full speed. Beyond a further quarter, large commands are refused (fault P8). Default: 0.
-    fn retained_size(&self) -> u64 {
-        0
-    }
-
-    /// A wrapping counter of the [work](CommandNeeds::work) that commands have really caused. A restart repeats the work since the last
-    /// snapshot, so much work causes an earlier snapshot (fault P9). Default: 0, so only the size of the log counts.
-    fn work_done(&self) -> u64 {
-        0
+    /// Reports the size of the state, and the work that commands have caused. It is called after each batch, so maintain the
+    /// numbers incrementally. Default: the size is unknown.
+    fn usage(&self) -> MachineUsage {
+        MachineUsage::default()
     }
 
     /// Replaces [`apply`](Self::apply) for a command that has panicked, and that an operator has
@@ -183,6 +161,26 @@ pub trait StateMachine {
     }
 }
 
+/// The space and the work that a state machine [uses](StateMachine::usage).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MachineUsage {
+    /// An upper estimate of the state's size in bytes, both in memory and in a snapshot.
+    ///
+    /// With it, a server refuses the commands that [may grow](CommandNeeds::may_grow) the state while deletes and a snapshot still
+    /// fit on its disk, and at its [quota](crate::replica::Limits::max_state_bytes) (fault D17). With `None`, all commands are
+    /// accepted until the disk is full.
+    pub size: Option<u64>,
+    /// The bytes besides [`size`](Self::size) that the state machine gives up by itself as its size nears the quota, such as a history.
+    /// They need space in a snapshot, but the quota refuses no command because of them (fault K1).
+    pub reclaimable_size: u64,
+    /// The bytes that have left the state, but that a running [snapshot](StateMachine::snapshot) still holds. If they and the state
+    /// exceed the quota, the snapshot is written at full speed. Beyond a further quarter, large commands are refused (fault P8).
+    pub retained_size: u64,
+    /// A wrapping counter of the [work](CommandNeeds::work) that commands have really caused. A restart repeats the work since the last
+    /// snapshot, so much work causes an earlier snapshot (fault P9). If it stays 0, only the size of the log counts.
+    pub work_done: u64,
+}
+
 /// The needs of a command, which a server checks before the command enters the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommandNeeds {
@@ -191,7 +189,7 @@ pub struct CommandNeeds {
     /// The most work that the command can cause in any state, besides that of reading its own bytes (fault P6). The unit is
     /// the work of copying one byte. A command above [`WORK_MAX`](Self::WORK_MAX) is refused.
     pub work: usize,
-    /// Whether the command can increase the [size](StateMachine::size) of the state. A delete cannot.
+    /// Whether the command can increase the [size](MachineUsage::size) of the state. A delete cannot.
     pub may_grow: bool,
     /// The most bytes that it adds to that size, besides as many as it has itself (fault P8).
     pub growth: usize,

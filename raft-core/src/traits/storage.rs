@@ -6,9 +6,8 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::types::action::{Action, HardState, Write};
+use crate::types::action::{HardState, Write};
 use crate::types::error::StorageError;
-use crate::types::event::Event;
 use crate::types::message::SnapshotMeta;
 use crate::types::quorum::Configuration;
 use crate::types::{Digest, Entry, Incarnation, LogIndex, Payload, Term, WriteId};
@@ -168,7 +167,7 @@ pub trait Storage {
     }
 
     /// Whether the state may grow: a snapshot of `bytes` would fit, and the log would still have space for deletes (fault D17).
-    /// Called once per tick, if the state machine reports its [size](crate::StateMachine::size). Default: always `true`.
+    /// Called once per tick, if the state machine reports its [size](crate::machine::MachineUsage::size). Default: always `true`.
     fn has_space_for_growth(&self, bytes: u64) -> bool {
         let _ = bytes;
         true
@@ -187,18 +186,6 @@ pub trait Storage {
     /// that a new leader lacks a committed entry (fault D10). Default: 0.
     fn commit_index(&self) -> LogIndex {
         LogIndex(0)
-    }
-
-    /// Called before the node handles `event`. Together with [`step_ends`](Self::step_ends), this lets a wrapper observe
-    /// each step of a node inside a [`Replica`](crate::Replica). The simulator checks its invariants this way. A real
-    /// storage keeps the default, which does nothing.
-    fn step_begins(&mut self, event: &Event) {
-        let _ = event;
-    }
-
-    /// Called after the node has handled an event. Default: does nothing.
-    fn step_ends(&mut self, actions: &[Action]) {
-        let _ = actions;
     }
 
     /// Begins a write. It may become durable before this method returns or later.

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::error::{DatabaseError, DecodeError, RestoreError, SnapshotError};
-use raft_core::machine::{CommandNeeds, DurableState, FrozenState, LogTime, Position, SnapshotReader, Versions};
+use raft_core::machine::{
+    CommandNeeds, DurableState, FrozenState, LogTime, MachineUsage, Position, SnapshotReader, Versions,
+};
 use raft_core::{Digest, LogIndex, StateMachine};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -326,8 +328,8 @@ impl<D: Database> StateMachine for OnDisk<D> {
         SessionTable::check_command(command, |operation| Ok(receive::needs_of(operation, D::version_of, D::may_grow)?))
     }
 
-    fn size(&self) -> Option<u64> {
-        self.connection.read(D::size)?
+    fn usage(&self) -> MachineUsage {
+        MachineUsage { size: self.connection.read(D::size).flatten(), ..MachineUsage::default() }
     }
 
     fn versions(&self) -> Versions {

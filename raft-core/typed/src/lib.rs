@@ -79,7 +79,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::error::{DecodeError, RestoreError};
-use raft_core::machine::{CommandNeeds, FrozenState, LogTime, Position, SnapshotReader, Versions};
+use raft_core::machine::{CommandNeeds, FrozenState, LogTime, MachineUsage, Position, SnapshotReader, Versions};
 use raft_core::{Digest, LogIndex, StateMachine};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -321,8 +321,8 @@ impl<A: Application> StateMachine for Typed<A> {
         Ok(needs?)
     }
 
-    fn size(&self) -> Option<u64> {
-        self.application.size()
+    fn usage(&self) -> MachineUsage {
+        MachineUsage { size: self.application.size(), ..MachineUsage::default() }
     }
 
     fn query(&self, query: &[u8]) -> Bytes {

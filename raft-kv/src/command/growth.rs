@@ -46,9 +46,9 @@ mod tests {
         machine.apply(&at, &codec::encode(&Operations::from(vec![put(1), put(2), put(3)])));
         let snapshot = machine.snapshot();
         machine.apply(&at, &codec::encode(&Operations::from(vec![put(1), put(1), delete(1), delete(2), put(4)])));
-        assert_eq!(machine.retained_size() / 1000, 2);
+        assert_eq!(machine.usage().retained_size / 1000, 2);
         drop(snapshot);
-        assert_eq!(machine.retained_size(), 0);
+        assert_eq!(machine.usage().retained_size, 0);
     }
 
     #[test]
@@ -64,7 +64,7 @@ mod tests {
             Operation::Add { key: key(5), amount: i64::MIN },
         ];
         let mut machine = KvMachine::default();
-        let size = |machine: &KvMachine| machine.size().unwrap();
+        let size = |machine: &KvMachine| machine.usage().size.unwrap();
         for (number, operation) in (0..).zip(operations) {
             let command = codec::encode(&Operations::from(operation));
             let most = size(&machine) + (command.len() + KvMachine::check_command(&command).unwrap().growth) as u64;

@@ -118,7 +118,7 @@ pub(super) fn limit_history(bytes: u64) -> Operation {
 }
 
 pub(super) fn total_size(machine: &impl StateMachine) -> u64 {
-    machine.size().unwrap() + machine.reclaimable_size()
+    machine.usage().size.unwrap() + machine.usage().reclaimable_size
 }
 
 fn at(index: u64) -> Position {

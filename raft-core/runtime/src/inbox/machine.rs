@@ -16,7 +16,9 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWrite
 use std::time::{Duration, Instant};
 
 use raft_core::error::{DatabaseError, DecodeError, RestoreError, StartError, StorageError};
-use raft_core::machine::{CommandNeeds, DurableState, FrozenState, LogTime, Position, SnapshotReader, Versions};
+use raft_core::machine::{
+    CommandNeeds, DurableState, FrozenState, LogTime, MachineUsage, Position, SnapshotReader, Versions,
+};
 use raft_core::replica::{MachineTask, SnapshotRequest};
 use raft_core::{Bytes, Digest, LogIndex, StateMachine};
 use tokio::runtime::Handle;
@@ -295,20 +297,8 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
         M::check_command(command)
     }
 
-    fn size(&self) -> Option<u64> {
-        self.read().size()
-    }
-
-    fn retained_size(&self) -> u64 {
-        self.read().retained_size()
-    }
-
-    fn reclaimable_size(&self) -> u64 {
-        self.read().reclaimable_size()
-    }
-
-    fn work_done(&self) -> u64 {
-        self.read().work_done()
+    fn usage(&self) -> MachineUsage {
+        self.read().usage()
     }
 
     fn has_fast_queries(&self) -> bool {

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::error::{DecodeError, RestoreError, SnapshotError, StorageError};
-use raft_core::machine::{CommandNeeds, DurableState, FrozenState, LogTime, Position, SnapshotReader, Versions};
+use raft_core::machine::{
+    CommandNeeds, DurableState, FrozenState, LogTime, MachineUsage, Position, SnapshotReader, Versions,
+};
 use raft_core::storage::{HardState, Incarnation, SnapshotMeta, Write, WriteId};
 use raft_core::{Action, Configuration, Digest, Entry, Event, LogIndex, StateMachine, Storage, Term};
 
@@ -38,6 +40,17 @@ impl<S> WatchedStorage<S> {
     /// The wrapped storage.
     pub(crate) const fn inner(&self) -> &S {
         &self.inner
+    }
+
+    /// Reports the event that the node is about to handle.
+    pub(crate) fn observe_event(&mut self, event: &Event) {
+        self.tap.borrow_mut().state.observe(event);
+        self.tap.borrow_mut().transfers.observe(event);
+    }
+
+    /// Checks the actions of one step of the node.
+    pub(crate) fn check_actions(&mut self, actions: &[Action]) {
+        self.tap.borrow_mut().check_actions(actions);
     }
 }
 
@@ -76,17 +89,6 @@ impl<S: Storage> Storage for WatchedStorage<S> {
         }
     }
 
-    fn step_begins(&mut self, event: &Event) {
-        self.tap.borrow_mut().state.observe(event);
-        self.tap.borrow_mut().transfers.observe(event);
-        self.inner.step_begins(event);
-    }
-
-    fn step_ends(&mut self, actions: &[Action]) {
-        self.tap.borrow_mut().check_actions(actions);
-        self.inner.step_ends(actions);
-    }
-
     fn write(&mut self, write: Write) -> Result<(), StorageError> {
         self.tap.borrow_mut().begin_write(&write, self.inner.has_free_space());
         self.inner.write(write)
@@ -103,10 +105,7 @@ impl<M: StateMachine> StateMachine for WatchedMachine<M> {
     delegate::delegate! {
         to self.inner {
             fn query(&self, query: &[u8]) -> Bytes;
-            fn work_done(&self) -> u64;
-            fn retained_size(&self) -> u64;
-            fn reclaimable_size(&self) -> u64;
-            fn size(&self) -> Option<u64>;
+            fn usage(&self) -> MachineUsage;
             fn has_fast_queries(&self) -> bool;
             fn skip(&mut self, at: &Position, command: &[u8]);
             fn versions(&self) -> Versions;

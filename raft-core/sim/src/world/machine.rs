@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::error::{DatabaseError, DecodeError, RestoreError};
-use raft_core::machine::{CommandNeeds, DurableState, FrozenState, LogTime, Position, SnapshotReader, Versions};
+use raft_core::machine::{
+    CommandNeeds, DurableState, FrozenState, LogTime, MachineUsage, Position, SnapshotReader, Versions,
+};
 use raft_core::{Digest, LogIndex, StateMachine};
 use rand::RngExt;
 
@@ -126,10 +128,7 @@ impl<M: StateMachine> StateMachine for SimMachine<M> {
         to self.inner {
             fn query(&self, query: &[u8]) -> Bytes;
             fn digest(&self) -> Digest;
-            fn work_done(&self) -> u64;
-            fn retained_size(&self) -> u64;
-            fn reclaimable_size(&self) -> u64;
-            fn size(&self) -> Option<u64>;
+            fn usage(&self) -> MachineUsage;
             fn has_fast_queries(&self) -> bool;
             fn skip(&mut self, at: &Position, command: &[u8]);
             fn versions(&self) -> Versions;

@@ -8,6 +8,7 @@ use super::releases::{Release, last_recorded};
 use super::server::{Caller, ServerInput, ServerProcess, SimServer, config};
 use super::{ProcessEvent, World, WorldEvent};
 use crate::network::{Outbox, address};
+use crate::oracle::WatchedStorage;
 use crate::plan::ClusterShape;
 use crate::report::Failure;
 use crate::time::{Rng, Time, between, chance, exponential};
@@ -51,6 +52,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             let watched = self.oracle.watch_machine(id, machine);
             let replica = Replica::new(config, shape.limits.replica_limits(), storage, Outbox::new(id), watched);
             let replica = replica.map_err(|error| refusal.insert(error).to_string())?;
+            let replica = replica.with_step_observer(WatchedStorage::observe_event, WatchedStorage::check_actions);
             if self.operator.damaged == Some(id) {
                 scrub(replica.node().storage()).map_err(|error| error.to_string())?;
             }

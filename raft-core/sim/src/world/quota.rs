@@ -12,7 +12,7 @@ use crate::workload::Workload;
 impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     pub(super) fn check_quota(&mut self, id: NodeId) -> Result<(), Failure> {
         let Some(quota) = self.plan.shape.limits.max_state_bytes else { return Ok(()) };
-        let Some(size) = self.servers.process_mut(id).and_then(|process| process.machine()?.size()) else {
+        let Some(size) = self.servers.process_mut(id).and_then(|process| process.machine()?.usage().size) else {
             return Ok(());
         };
         let starts: u64 = self.servers.iter().map(|server| server.boot_id).sum();

@@ -13,7 +13,7 @@ use super::panics::{catch_inspection, catch_panic};
 use crate::replica::request::{Outcome, Reply};
 use crate::replica::writes::own::Requests;
 use crate::traits::snapshot_stream::SnapshotReader;
-use crate::traits::state_machine::{Position, StateMachine};
+use crate::traits::state_machine::{MachineUsage, Position, StateMachine};
 use crate::types::entry::apply_state::{AdmittedBatch, ApplyState};
 use crate::types::entry::batch::Commands;
 use crate::types::entry::skip::{ApplyStep, MachineCall, MachinePanic};
@@ -44,11 +44,7 @@ pub(crate) struct MachineFacts {
     pub(crate) next_deadline: Option<Duration>,
     /// The term of the entry from which the state has its time.
     pub(crate) time_term: Term,
-    /// The part of the state that the quota counts.
-    pub(crate) size: Option<u64>,
-    reclaimable_size: u64,
-    pub(crate) retained_size: u64,
-    pub(crate) work_done: u64,
+    pub(crate) usage: MachineUsage,
     /// Number of commands applied since the start.
     pub(crate) commands: u64,
 }
@@ -85,7 +81,7 @@ pub(crate) enum RestoreFault {
 impl MachineFacts {
     /// The space that a snapshot needs.
     pub(crate) fn total_size(&self) -> Option<u64> {
-        self.size.map(|size| size.saturating_add(self.reclaimable_size))
+        self.usage.size.map(|size| size.saturating_add(self.usage.reclaimable_size))
     }
 }
 
@@ -98,10 +94,7 @@ impl<M: StateMachine> Applier<M> {
             is_durable,
             next_deadline: None,
             time_term: Term(0),
-            size: machine.size(),
-            reclaimable_size: machine.reclaimable_size(),
-            retained_size: 0,
-            work_done: machine.work_done(),
+            usage: machine.usage(),
             commands: 0,
         };
         Self { machine, digests: None, version: 0, facts, skippable, are_timers_suspended: false }
@@ -258,10 +251,7 @@ impl<M: StateMachine> Applier<M> {
         let deadline = || if self.are_timers_suspended { None } else { self.machine.next_deadline() };
         // The servers get here after different entries, so they could not agree on a step. A panic counts as a due timer instead.
         self.facts.next_deadline = catch_panic(applied, MachineCall::Advance, deadline).unwrap_or(Some(Duration::ZERO));
-        let measure = || (self.machine.size(), self.machine.reclaimable_size(), self.machine.work_done());
-        (self.facts.size, self.facts.reclaimable_size, self.facts.work_done) =
-            catch_inspection(applied, "`size`", measure)?;
-        self.facts.retained_size = catch_inspection(applied, "`size`", || self.machine.retained_size())?;
+        self.facts.usage = catch_inspection(applied, "`size`", || self.machine.usage())?;
         self.check_database()
     }
 

@@ -72,7 +72,7 @@ impl<M: StateMachine> MachineTask<M> {
     #[must_use]
     pub fn run(mut self, serve: &mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>) -> Self {
         if let Some((index, _)) = self.snapshot {
-            self.applier.facts.retained_size = 0;
+            self.applier.facts.usage.retained_size = 0;
             let Applier { machine, facts, version, .. } = &self.applier;
             match catch_inspection(index, "the digest", || machine.digest().comparable(facts.versions, *version)) {
                 Ok(digest) => self.frozen = Some((digest, machine.snapshot())),
@@ -187,7 +187,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Takes back the state machine, and the results of its work. Call [`poll`](Self::poll) afterwards.
     pub fn finish_task(&mut self, task: MachineTask<M>) {
         let MachineTask { applier, snapshot, frozen, work, marker, mut replies, mut events } = task;
-        let work_done = applier.facts.work_done.wrapping_sub(self.facts.work_done);
+        let work_done = applier.facts.usage.work_done.wrapping_sub(self.facts.usage.work_done);
         self.facts = applier.facts;
         self.own_writes.load.finish_applying();
         self.applier = Some(applier);
@@ -275,5 +275,5 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 /// Limits the memory for the entries of a task. A single larger entry is still applied.
 const ENTRY_BYTES_MAX: usize = 16 << 20;
 
-/// This much [work](StateMachine::work_done) counts as one byte towards the next snapshot. 64 MiB then stand for about five seconds.
+/// This much [work](crate::machine::MachineUsage::work_done) counts as one byte towards the next snapshot. 64 MiB then stand for about five seconds.
 const WORK_PER_BYTE: u64 = 64;

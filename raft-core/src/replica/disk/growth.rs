@@ -97,7 +97,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Why the state must not grow, after commands with a size of `pending_bytes`.
     pub(crate) fn growth_refusal(&self, pending_bytes: usize) -> Option<Refusal> {
-        let size = self.facts.size?.saturating_add(length_of(pending_bytes));
+        let size = self.facts.usage.size?.saturating_add(length_of(pending_bytes));
         let reported = self.growth.reports.values().filter_map(|(shortage, _)| match shortage {
             Refusal::QuotaExceeded { limit } => Some(*limit),
             _ => None,
@@ -113,7 +113,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// By how many bytes the state, and the old values that a running snapshot holds, exceed the quota.
     pub(crate) fn snapshot_excess(&self) -> u64 {
         let quota = self.limits.max_state_bytes.filter(|_| self.snapshot.is_some()).unwrap_or(u64::MAX);
-        self.facts.size.unwrap_or(0).saturating_add(self.facts.retained_size).saturating_sub(quota)
+        self.facts.usage.size.unwrap_or(0).saturating_add(self.facts.usage.retained_size).saturating_sub(quota)
     }
 
     /// A server with a small quota still has the memory for its queue.
@@ -197,6 +197,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             None if self.growth.low_since.is_some() => Some(Refusal::DiskFull),
             None => self
                 .facts
+                .usage
                 .size
                 .and_then(|size| shortage(size, self.limits.max_state_bytes, false))
                 .or(self.memory_shortage()),

@@ -53,7 +53,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     #[must_use]
     pub fn load_of(&self, bytes: usize, needs: &CommandNeeds) -> u64 {
         let pending = &self.own_writes.load;
-        let per_byte = if self.facts.size.is_some() { pending.per_byte } else { 1 };
+        let per_byte = if self.facts.usage.size.is_some() { pending.per_byte } else { 1 };
         let memory = length_of(bytes.saturating_add(needs.growth)).saturating_mul(per_byte);
         let load = length_of(needs.work).saturating_add(COMMAND_WORK).saturating_add(memory);
         // Most commands stay far below their estimate, but a scan of many keys reaches the limit. Only a few of those fit.

@@ -140,7 +140,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn overdue_timer(&self) -> Option<OverdueTimer> {
         let now = self.apply_state.now();
         let deadline = self.facts.next_deadline.filter(|deadline| *deadline <= now)?;
-        Some(OverdueTimer { deadline: (deadline < now).then_some(deadline), state_bytes: self.facts.size })
+        Some(OverdueTimer { deadline: (deadline < now).then_some(deadline), state_bytes: self.facts.usage.size })
     }
 
     /// Whether this server leads, and has applied the entry at `index` and all entries of earlier terms.

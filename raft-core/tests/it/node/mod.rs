@@ -14,5 +14,4 @@ mod reads;
 mod regressions;
 mod slow_links;
 mod snapshots;
-mod storage_hooks;
 mod transfer;

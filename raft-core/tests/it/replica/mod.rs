@@ -18,6 +18,7 @@ mod requests;
 mod snapshot_creation;
 mod snapshots_under_load;
 mod state_digests;
+mod step_observer;
 mod timers;
 mod unreadable;
 mod versions;

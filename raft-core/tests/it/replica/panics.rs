@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_core::error::{Fault, Refusal, RestoreError};
-use raft_core::machine::{ApplyStep, FrozenState, LogTime, MachineCall, Position, SnapshotReader};
+use raft_core::machine::{ApplyStep, FrozenState, LogTime, MachineCall, MachineUsage, Position, SnapshotReader};
 use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::{Bytes, Digest, LogIndex, NodeId, StateMachine};
@@ -31,9 +31,9 @@ impl StateMachine for Text {
         assert!(!self.has_bug || !self.text.ends_with('d'));
         None
     }
-    fn size(&self) -> Option<u64> {
+    fn usage(&self) -> MachineUsage {
         assert!(!self.has_bug || !self.text.ends_with('s'));
-        None
+        MachineUsage::default()
     }
     fn query(&self, _: &[u8]) -> Bytes {
         Bytes::new()

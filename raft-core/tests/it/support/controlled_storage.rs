@@ -51,6 +51,15 @@ impl ControlledStorage {
     pub fn sync(&mut self) {
         self.reported = self.inner.persisted().unwrap();
     }
+
+    pub fn record_event(&mut self, event: &Event) {
+        self.steps.push((event.clone(), None));
+    }
+
+    pub fn record_actions(&mut self, actions: &[Action]) {
+        let (_, recorded) = self.steps.last_mut().expect("a step has begun");
+        assert_eq!(recorded.replace(actions.to_vec()), None, "steps do not overlap");
+    }
 }
 
 impl Storage for ControlledStorage {
@@ -82,13 +91,6 @@ impl Storage for ControlledStorage {
     }
     fn seal(&mut self, _: LogIndex) {
         self.seals += 1;
-    }
-    fn step_begins(&mut self, event: &Event) {
-        self.steps.push((event.clone(), None));
-    }
-    fn step_ends(&mut self, actions: &[Action]) {
-        let (_, recorded) = self.steps.last_mut().expect("a step has begun");
-        assert_eq!(recorded.replace(actions.to_vec()), None, "steps do not overlap");
     }
     fn write(&mut self, write: Write) -> Result<(), StorageError> {
         if self.fail {

@@ -164,7 +164,9 @@ impl<M: StateMachine> Servers<M> {
         (self.configure)(&mut config, &mut limits);
         change(&mut config);
         let storage = storage.unwrap_or_else(|| empty_storage(self.counter));
-        self.running.insert(id, Replica::new(config, limits, ControlledStorage::new(storage), Vec::new(), machine)?);
+        let server = Replica::new(config, limits, ControlledStorage::new(storage), Vec::new(), machine)?;
+        let server = server.with_step_observer(ControlledStorage::record_event, ControlledStorage::record_actions);
+        self.running.insert(id, server);
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use raft_core::error::{DecodeError, RestoreError};
-use raft_core::machine::{CommandNeeds, FrozenState, Position, SnapshotReader};
+use raft_core::machine::{CommandNeeds, FrozenState, MachineUsage, Position, SnapshotReader};
 use raft_core::{Bytes, Digest, StateMachine};
 
 use crate::support::cluster::digest;
@@ -64,14 +64,9 @@ impl StateMachine for Sum {
         let growth = command.first().copied().map_or(0, usize::from);
         Ok(CommandNeeds { work, may_grow: command != DELETE, growth, ..CommandNeeds::of_version(1) })
     }
-    fn size(&self) -> Option<u64> {
-        self.has_size.get().then_some(self.sum)
-    }
-    fn work_done(&self) -> u64 {
-        self.work_done
-    }
-    fn retained_size(&self) -> u64 {
-        self.retained.get()
+    fn usage(&self) -> MachineUsage {
+        let size = self.has_size.get().then_some(self.sum);
+        MachineUsage { size, reclaimable_size: 0, retained_size: self.retained.get(), work_done: self.work_done }
     }
     fn query(&self, _query: &[u8]) -> Bytes {
         Bytes::from(self.sum.to_string())

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::error::{DecodeError, RestoreError};
-use raft_core::machine::{CommandNeeds, FrozenState, LogTime, Position, SnapshotReader, Versions};
+use raft_core::machine::{CommandNeeds, FrozenState, LogTime, MachineUsage, Position, SnapshotReader, Versions};
 use raft_core::{Digest, LogIndex, StateMachine};
 use serde::{Deserialize, Serialize};
 
@@ -94,20 +94,9 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
     }
 
     /// Does not count the sessions, which have limits of their own, and which a client cannot delete.
-    fn size(&self) -> Option<u64> {
-        self.machine.size()
-    }
-
-    fn retained_size(&self) -> u64 {
-        self.machine.retained_size()
-    }
-
-    fn reclaimable_size(&self) -> u64 {
-        self.machine.reclaimable_size()
-    }
-
-    fn work_done(&self) -> u64 {
-        self.machine.work_done().wrapping_add(self.sessions.work_done())
+    fn usage(&self) -> MachineUsage {
+        let usage = self.machine.usage();
+        MachineUsage { work_done: usage.work_done.wrapping_add(self.sessions.work_done()), ..usage }
     }
 
     fn has_fast_queries(&self) -> bool {

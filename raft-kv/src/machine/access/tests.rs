@@ -234,12 +234,12 @@ fn users_count_for_the_quota_and_the_digest_and_have_a_limit() {
     let before = fixture.0.clone();
     let large = |byte| KeyRange::key(&vec![byte; 600_000]);
     fixture.grant(large(1), Read);
-    assert!(fixture.0.size() > Some(1_200_000) && fixture.0.digest() != before.digest());
+    assert!(fixture.0.usage().size > Some(1_200_000) && fixture.0.digest() != before.digest());
     let permission = Permission { keys: large(2), access: Read };
     let grant = Operation::from(UserChange::GrantPermission { role: "team".into(), permission });
     let revoke = Operation::from(UserChange::RevokePermission { role: "team".into(), keys: large(1) });
     assert!(grant.may_grow() && !revoke.may_grow());
     assert_eq!(fixture.error(&Caller::Operator, vec![grant]), Some(UserError::TooManyUsers));
     fixture.apply(revoke);
-    assert_eq!(fixture.0.size(), before.size());
+    assert_eq!(fixture.0.usage().size, before.usage().size);
 }

@@ -42,7 +42,7 @@ fn k1_the_history_lasts_for_its_age_and_then_shrinks_to_its_default_size() {
 fn k1_the_history_stays_within_its_space_and_gives_way_to_the_data() {
     let mut run = with_quota(MIB);
     (0..100).for_each(|_| put(&mut run, 0, 10_000));
-    assert!((MIB / 5..=MIB / 4).contains(&run.machine.reclaimable_size()));
+    assert!((MIB / 5..=MIB / 4).contains(&run.machine.usage().reclaimable_size));
     let lost = run.machine.status().revisions_lost_early;
     for key in 0..95 {
         run.wait(1);
@@ -50,7 +50,7 @@ fn k1_the_history_stays_within_its_space_and_gives_way_to_the_data() {
         assert!(total_size(&run.machine) <= MIB);
     }
     (95..110).for_each(|key| put(&mut run, key, 10_000));
-    assert!((MIB / 20..=MIB / 16).contains(&run.machine.reclaimable_size()));
+    assert!((MIB / 20..=MIB / 16).contains(&run.machine.usage().reclaimable_size));
     assert!(0 < lost && lost < run.machine.status().revisions_lost_early);
 }
 
@@ -118,14 +118,14 @@ fn p9_a_read_skips_most_changes_of_a_busy_key_with_the_same_work_after_a_restore
 fn p9_all_keys_of_a_full_store_are_deleted_in_one_revision_that_watchers_can_read() {
     let mut run = with_quota(8 * MIB);
     run.fill(0..39_000, Expiry::Never);
-    assert!(run.machine.size() >= Some(8 * MIB));
+    assert!(run.machine.usage().size >= Some(8 * MIB));
     run.machine.store.revisions.backoff_end = Duration::MAX;
     let delete = |keys| Operation::DeleteRange { keys };
     let then = vec![delete(KeyRange::ALL), write(b"k", b"", Expiry::Never), delete(KeyRange::ALL)];
     let otherwise = vec![Operation::read(KvQuery::Range(all_at(99).into()))];
     let outcomes = run.apply(Operation::branch(vec![], then, otherwise));
     assert_eq!(outcomes[1], OperationOutcome::DeletedRange { count: 39_000, revision: 41 });
-    assert_eq!(run.machine.size(), Some(0));
+    assert_eq!(run.machine.usage().size, Some(0));
     run.wait(2);
     let some = KeyRange::ALL.after(&Key::of_bytes(&29_999_u32.to_be_bytes()).canonical);
     assert_eq!(run.events(&some, 41).map(|events| events.len()), Ok(9002));
@@ -151,10 +151,10 @@ fn p9_small_commands_report_their_real_work() {
     run.apply(Operation::DeleteRange { keys: KeyRange::ALL });
     run.apply(Operation::Edit { key, edit: Edit::Append("x".into()) });
     run.apply(touch.clone());
-    assert!(run.machine.work_done() < 100);
+    assert!(run.machine.usage().work_done < 100);
     put(&mut run, 0, 100_000);
     run.apply(touch);
-    assert!(run.machine.work_done() > 100_000);
+    assert!(run.machine.usage().work_done > 100_000);
 }
 
 #[test]

@@ -104,7 +104,7 @@ impl LocalServer {
         }
         // A small store with the default options needs no block for this.
         let HistoryLimits { bytes, age, bytes_max, .. } = self.limits;
-        let is_small = machine.size().unwrap_or(0).saturating_add(bytes) < bytes_max / 2;
+        let is_small = machine.usage().size.unwrap_or(0).saturating_add(bytes) < bytes_max / 2;
         let is_implied = recorded.is_empty() && age.is_none() && bytes == HistoryLimits::DEFAULT.bytes && is_small;
         let is_due = !is_implied && self.members.contains(&self.id) && recorded.get(&self.id) != Some(&self.limits);
         is_due.then_some(Operation::LimitHistory { server: self.id, limits: Some(self.limits) })

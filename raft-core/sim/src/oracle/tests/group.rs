@@ -132,6 +132,7 @@ impl TestGroup {
         let storage = self.oracle.watch(NodeId(id), log);
         let machine = self.oracle.watch_machine(NodeId(id), self.machine.clone());
         let replica = Replica::new(config, limits.replica_limits(), storage, Vec::new(), machine).unwrap();
+        let replica = replica.with_step_observer(WatchedStorage::observe_event, WatchedStorage::check_actions);
         self.oracle.started(NodeId(id), &replica)?;
         self.servers.insert(id, replica);
         Ok(())

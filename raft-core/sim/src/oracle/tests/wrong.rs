@@ -253,7 +253,7 @@ fn i12_a_server_with_a_different_state_continues() {
     let index = LogIndex(group.oracle.committed().0 + 3);
     let digest = StateDigest { index, state: Digest([9; 32]) };
     let event = Event::StateDigested(StateReport { digest, source: StateSource::Live, is_disputed: false });
-    group.input(follower, |server| server.storage_mut().step_begins(&event));
+    group.input(follower, |server| server.storage_mut().observe_event(&event));
     assert_eq!(broken_rule(|| (0..3).for_each(|_| group.settle())), "servers with a different state stop");
 }
 
