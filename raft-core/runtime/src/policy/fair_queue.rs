@@ -72,7 +72,7 @@ impl<T> FairQueue<T> {
         writes.get_mut(position).map(|(_, write)| write)
     }
 
-    /// The remaining lanes keep their order.
+    /// Removes and returns these writes. A lane keeps its place, unless it now belongs to another class.
     pub(crate) fn remove_if(&mut self, is_removed: impl Fn(&T) -> bool) -> Vec<T> {
         let mut removed = Vec::new();
         for writes in self.lanes.values_mut().filter(|writes| writes.iter().any(|(_, write)| is_removed(write))) {
@@ -81,8 +81,16 @@ impl<T> FairQueue<T> {
             }
         }
         if !removed.is_empty() {
-            let lanes: Vec<Lane> = self.classes.values_mut().flat_map(|class| take(&mut class.turns)).collect();
-            lanes.into_iter().for_each(|lane| self.schedule(lane));
+            let mut displaced = Vec::new();
+            for (key, class) in &mut self.classes {
+                for lane in take(&mut class.turns) {
+                    let first = self.lanes.get(&lane).and_then(VecDeque::front);
+                    let stays = first.is_some_and(|(load, _)| lane.class(*load) == *key);
+                    if stays { class.turns.push_back(lane) } else { displaced.push(lane) }
+                }
+            }
+            // These come last. Otherwise a client could overtake the others again and again, by abandoning a cheap write.
+            displaced.into_iter().for_each(|lane| self.schedule(lane));
         }
         removed
     }
@@ -93,15 +101,25 @@ impl<T> FairQueue<T> {
             self.lanes.remove(&lane);
             return;
         };
-        let class = self.classes.entry(load.checked_ilog(4).filter(|_| !lane.is_urgent)).or_default();
+        let class = self.classes.entry(lane.class(*load)).or_default();
         // An idle class saves no credit.
         class.start = class.start.max(self.virtual_time);
         class.turns.push_back(lane);
     }
 }
 
+impl Lane {
+    /// The class of this lane while its first write has this load.
+    const fn class(self, load: u64) -> Option<u32> {
+        if self.is_urgent { None } else { load.checked_ilog(4) }
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
     use super::*;
 
     const fn lane(client: u64) -> Lane {
@@ -138,5 +156,65 @@ mod tests {
         (0..1000).for_each(|number| queue.push(lane(number % 100), 1, '.'));
         queue.push(Lane { is_urgent: true, ..lane(7) }, 1, 'R');
         assert_eq!(pop(&mut queue, 3), "R..");
+    }
+
+    #[test]
+    fn p8_a_client_that_abandons_a_cheap_write_overtakes_nobody() {
+        let mut queue = FairQueue::default();
+        queue.push(lane(1), 16, 'a');
+        queue.push(lane(2), 1, '-');
+        queue.push(lane(2), 16, 'b');
+        queue.remove_if(|write| *write == '-');
+        assert_eq!(pop(&mut queue, 2), "ab");
+    }
+
+    /// A write of one of three clients: its lane, its load, and whether its caller leaves before the next write is taken.
+    fn arrival() -> impl Strategy<Value = (Lane, u64, bool)> {
+        let lane = (1..=3_u64, any::<bool>()).prop_map(|(client, is_urgent)| Lane { client: Some(client), is_urgent });
+        (lane, 1..=16_u64, any::<bool>())
+    }
+
+    proptest! {
+        #[test]
+        fn each_write_leaves_once_and_in_the_order_of_its_lane(rounds in vec(vec(arrival(), 0..4), 0..40)) {
+            let mut queue = FairQueue::default();
+            let mut expected = Vec::new();
+            let mut taken = Vec::new();
+            for arrivals in rounds {
+                for (lane, load, leaves) in arrivals {
+                    let write = if leaves { None } else { Some((lane, expected.len())) };
+                    expected.extend(write);
+                    queue.push(lane, load, write);
+                }
+                queue.remove_if(Option::is_none);
+                taken.extend(queue.pop_if(|_| true).map(Option::unwrap));
+            }
+            taken.extend(std::iter::from_fn(|| queue.pop_if(|_| true)).map(Option::unwrap));
+            // This sort is stable, so it keeps the order within a lane.
+            taken.sort_by_key(|(lane, _)| *lane);
+            expected.sort();
+            prop_assert_eq!(taken, expected);
+            prop_assert!(queue.is_empty() && queue.classes.values().all(|class| class.turns.is_empty()));
+        }
+
+        #[test]
+        fn p8_no_pattern_of_other_writes_starves_a_write(load in 1..=16_u64, pattern in vec(arrival(), 1..6)) {
+            let round = |queue: &mut FairQueue<char>| {
+                for (lane, load, leaves) in &pattern {
+                    queue.push(*lane, *load, if *leaves { '-' } else { '.' });
+                }
+                queue.remove_if(|write| *write == '-');
+                queue.pop_if(|_| true)
+            };
+            let mut queue = FairQueue::default();
+            for _ in 0..10 {
+                round(&mut queue);
+            }
+            queue.push(lane(0), load, 'w');
+            // It waits for the last write of its class and for three lanes, with a load of at most 16 each. Meanwhile, each of
+            // the four classes gets that load too.
+            let rounds_max = 4 * 16 * 4;
+            prop_assert!((0..rounds_max).any(|_| round(&mut queue) == Some('w')));
+        }
     }
 }
