@@ -109,7 +109,8 @@ fn missing_leader(statuses: &[&ServerStatus]) -> Option<String> {
     if let Some(leader) = statuses.iter().filter_map(|status| status.leader).find(is_missing) {
         return Some(format!("the leader, server {leader}, does not respond to this client. Check it, and try again"));
     }
-    let cause = if statuses.iter().flat_map(|status| &status.cut).any(|link| matches!(link, Link::Server(_))) {
+    let has_cut_links = statuses.iter().flat_map(|status| &status.cut).any(|link| matches!(link, Link::Server(_)));
+    let cause = if has_cut_links && !statuses.iter().any(|status| reaches_majority(status, statuses)) {
         "links between the servers are cut. Restore them with fixLink"
     } else if statuses.iter().any(|status| status.member_role(status.id) == Some(MemberRole::Replaced)) {
         "servers have lost their disks. The command members lists them"
@@ -121,6 +122,16 @@ fn missing_leader(statuses: &[&ServerStatus]) -> Option<String> {
         "no election has succeeded yet. Try again, then check the logs of the members and their network"
     };
     Some(format!("there is no leader: {cause}"))
+}
+
+/// Whether the cut links leave this server connected to a majority of the voters. A cut at one end stops both directions.
+fn reaches_majority(server: &ServerStatus, statuses: &[&ServerStatus]) -> bool {
+    let is_voter = |id| server.member_role(id) == Some(MemberRole::Voter);
+    let is_cut = |other: &ServerStatus| {
+        server.cut.contains(&Link::Server(other.id)) || other.cut.contains(&Link::Server(server.id))
+    };
+    let reached = statuses.iter().filter(|other| is_voter(other.id) && !is_cut(other)).count();
+    is_voter(server.id) && 2 * reached > server.members.iter().filter(|member| is_voter(member.id)).count()
 }
 
 const MAY_HAPPEN: &str = "The write may have happened, or may still: check before you repeat it";
