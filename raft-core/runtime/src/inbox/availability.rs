@@ -14,8 +14,9 @@ impl Inbox {
     /// at once.
     ///
     /// # Errors
-    /// The server has halted, is being repaired or has a dispute. Or it has not been [ready](Readiness) and has applied nothing for 3 s,
-    /// or for 10 s if it has no leader. An election timeout above 500 ms extends both times.
+    /// The server has halted, is being repaired or has a dispute. Or it has not been [ready](raft_core::status::Readiness) and
+    /// has applied nothing for 3 s, or for 10 s if it has no leader. An election timeout above 500 ms extends
+    /// both times.
     pub fn check_available(&self) -> Result<(), Error> {
         self.shared.state.borrow().machine().transpose()?;
         self.shared.queues().availability.refusal().map_or(Ok(()), |refusal| Err(refusal.into()))
