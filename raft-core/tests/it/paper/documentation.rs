@@ -48,7 +48,8 @@ fn assert_defined<'a>(text: &str, names: impl Iterator<Item = &'a str>) {
 }
 
 fn source(file: &str) -> String {
-    std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(file)).expect(file)
+    let folder = if file.starts_with("examples/") { "." } else { "src" };
+    std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder).join(file)).expect(file)
 }
 
 /// The comment at the top of a file, without its code blocks.
