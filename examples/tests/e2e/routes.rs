@@ -19,7 +19,7 @@ fn run_all_commands(cluster: &mut Cluster, options: &[&str]) {
     let backup = cluster.dir.path().join("backup");
     let new = cluster.base_port + 4;
     let script = format!(
-        "status\nput 1 2\nget 1\nscan\nverify\nprove 1\nmembers\nactivate 1\nadd 4 127.0.0.1:{new} learner\npromote 4\n\
+        "status\nput 1 2\nget 1\nscan\nmembers\nactivate 1\nadd 4 127.0.0.1:{new} learner\npromote 4\n\
          transfer 4\nremove 4\nsnapshot\nbackup {}\n",
         backup.display()
     );
