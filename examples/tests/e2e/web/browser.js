@@ -165,7 +165,7 @@ async function lesson() {
 
 async function checkStep(scene, step) {
   await page.waitForURL(url => url.hash === `#${scene}.${step}`);
-  assert.match(await page.textContent('#text'), /\w.*\.$/);
+  assert.match(await page.textContent('#text'), /\w.*\.\)?$/);
   await see('#source', `fn ${await page.textContent('#function')}(`);
   for (const link of ['#file', '#script']) assert(existsSync(new URL(await page.getAttribute(link, 'href'), page.url())));
   const { servers, messages } = await page.evaluate('steps[position]');
