@@ -157,7 +157,7 @@ async fn etcdctl_runs_the_routine_jobs() {
     assert_eq!(hashes, [hashes[0]; 3]);
     etcdctl(&format!("move-leader {successor}")).code(0);
     assert_eq!(cluster.servers.leader(), successor);
-    etcdctl("member add new --peer-urls=http://127.0.0.1:2380").code(1).logs("client 1 add");
+    etcdctl("member add new --peer-urls=http://127.0.0.1:2380").code(1).logs("raftkv client add");
     etcdctl(&format!("member remove {removed}")).code(0);
     assert_eq!(etcdctl("member list").stdout.lines().count(), 2);
     cluster.servers.kill_all();
