@@ -89,6 +89,8 @@ pub struct Node<S> {
     rng: ChaCha8Rng,
     /// Tick before which this server does not vote, because a leader's lease may rely on it (`lease.rs`).
     lease_promise_end: u64,
+    /// Tick before which this server asks its leader to announce each commit: see [`Event::SetWatched`].
+    watched_until: u64,
 
     /// The peers from which a part of a message has arrived since the last tick (`slow_link.rs`).
     receiving_from: Vec<NodeId>,
@@ -157,6 +159,7 @@ impl<S: Storage> Node<S> {
             election_elapsed: 0,
             randomized_election_timeout: 0,
             lease_promise_end: 0,
+            watched_until: u64::MAX,
             receiving_from: Vec::new(),
             transferring_until: 0,
             slow_transfers: SlowTransfers::default(),
@@ -255,6 +258,7 @@ impl<S: Storage> Node<S> {
             Event::Forward(payload) => self.forward(payload),
             Event::ConfirmForward(follower, response) => self.confirm_forward(follower, response),
             Event::Read(read) => self.on_read(read),
+            Event::SetWatched(is_watched) => self.set_watched(is_watched),
             Event::RequestReadIndex => self.request_read_index(),
             Event::Campaign => self.start_pre_vote()?,
             Event::ChangeMembership(change) => self.on_membership_change(change)?,

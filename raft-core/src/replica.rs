@@ -320,6 +320,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.handle(Event::TicksSkipped(count));
     }
 
+    /// Reports whether clients wait for the changes of this server's state: see [`Event::SetWatched`].
+    pub fn set_watched(&mut self, is_watched: bool) {
+        self.handle(Event::SetWatched(is_watched));
+    }
+
     /// Reports that a part of a message from `peer` has arrived: see [`Event::Receiving`].
     pub fn receiving(&mut self, peer: NodeId) {
         // Data that will be dropped is no progress. The leader would keep its log for this server.

@@ -219,7 +219,8 @@ impl Inbox {
     }
 
     /// Completes once entries were applied, or a snapshot was restored, after this call. With [`read_local`](Self::read_local), this
-    /// gives what [`Raft::watch`](crate::Raft::watch) does. Keep it only while you wait: the server applies smaller batches meanwhile.
+    /// gives what [`Raft::watch`](crate::Raft::watch) does. Keep it only while you wait: the server applies smaller batches meanwhile,
+    /// and the leader sends it more messages.
     pub fn applied(&self) -> impl Future<Output = ()> + Send + '_ {
         let mut applied = self.shared.applied.subscribe();
         // `self` keeps the sender alive, so this does not fail.

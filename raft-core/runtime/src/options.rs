@@ -46,9 +46,6 @@ pub struct RaftOptions {
     pub preferred_leader: Option<NodeId>,
     /// Sizes of commands and queues, and the intervals of snapshots and of comparisons of the states.
     pub limits: Limits,
-    /// As the leader, tell the followers of each commit at once, so that their [watches](crate::Raft::watch) do not wait for the next
-    /// heartbeat. This doubles the number of messages if clients write one after another. Default: `false`.
-    pub announce_commits: bool,
     /// If exactly this step panics, the server requests to [skip](crate::Raft::skip) it, and its start waits for the decision. Default:
     /// the environment variable `RAFT_SKIP`, so that an operator can also continue a program that exits after a halt.
     /// It also skips a step in which a [`Database`](crate::Database) returns an error on all servers.
@@ -71,7 +68,6 @@ impl RaftOptions {
             lease_drift: None,
             preferred_leader: None,
             limits: Limits { snapshot_every_bytes: Some(64 << 20), ..Limits::default() },
-            announce_commits: false,
             skip: step_from_environment(),
         }
     }
@@ -122,7 +118,6 @@ impl RaftOptions {
         let mut config = Config {
             election_timeout_ticks: ELECTION_TICKS,
             heartbeat_ticks: HEARTBEAT_TICKS,
-            announce_commits: self.announce_commits,
             seed: rand::random(),
             boot_id: Some(rand::random()),
             is_initial_member: !self.join,

@@ -59,6 +59,8 @@ impl<S: Storage> Node<S> {
     pub(super) fn settle_heartbeat(&mut self, follower: NodeId, round: u64) -> Result<(), Fault> {
         self.advance_transfer(follower);
         self.confirm_round(follower, round);
+        // The follower may have reported a new watcher.
+        self.announce_commit_index();
         self.advance_membership()
     }
 

@@ -45,10 +45,6 @@ pub struct Config {
     /// Maximum size of these entries in bytes (fault S10). A [`Replica`](crate::Replica) uses its interval between
     /// snapshots if that is smaller.
     pub tail_bytes: usize,
-    /// Whether the leader sends a new commit index to each follower as soon as that has no append in flight. Otherwise followers
-    /// receive it with the next append or heartbeat, which saves half of the messages if clients write one after another. A follower
-    /// that has [forwarded](crate::Event::Forward) entries always receives it at once.
-    pub announce_commits: bool,
     /// Seed of the random election timeouts, the only randomness in the protocol. Use another seed on each server.
     pub seed: u64,
     /// A number that is different after every restart of this server, for example a random one. A follower needs it to
@@ -136,7 +132,6 @@ impl Config {
             max_chunk_bytes: 256 << 10,
             tail_entries: 4096,
             tail_bytes: 64 << 20,
-            announce_commits: true,
             seed: u64::from(id.0),
             boot_id: None,
             is_initial_member: true,

@@ -90,6 +90,12 @@ pub enum Event {
     /// The leader's log has the proposals that this follower has forwarded. Its node returns
     /// [`ForwardConfirmed`](crate::Action::ForwardConfirmed), and receives their commit without delay.
     ConfirmForward(NodeId, ForwardResponse),
+    /// Whether clients wait for the changes of this server's state. The leader announces each commit to a *watched* follower at once.
+    /// Any other one receives the commit index with the next append or heartbeat, unless it has forwarded the entry or a read needs it.
+    /// That saves half of the messages if clients write one after another.
+    ///
+    /// A new node is watched. `false` takes effect after an election timeout, so that a client can renew its watch meanwhile.
+    SetWatched(bool),
     /// Ask the leader for its commit index, as for a read. A [`Replica`](crate::Replica) measures its lag with the response.
     RequestReadIndex,
     /// A state machine had applied the entry with this index and term before the restart. If the log has that entry, the

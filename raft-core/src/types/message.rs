@@ -258,6 +258,8 @@ pub struct Heartbeat {
 pub struct HeartbeatResponse {
     /// `round` of the heartbeat, or 0 if that was sent in an earlier term.
     pub round: u64,
+    /// Whether the follower needs each commit at once: see [`Event::SetWatched`](crate::Event::SetWatched).
+    pub is_watched: bool,
 }
 
 /// Asks the leader for a read index.

@@ -89,7 +89,7 @@ fn sample_message(from: NodeId, to: NodeId, number: u64) -> Message {
     let index = LogIndex(number);
     let term = Term(number % 7 + 1);
     let body = match number % 4 {
-        0 => Body::HeartbeatResponse(run, HeartbeatResponse { round: number }),
+        0 => Body::HeartbeatResponse(run, HeartbeatResponse { round: number, is_watched: true }),
         1 => Body::PreVoteResponse(run, PreVoteResponse { next_term: Term(number), vote_granted: number % 8 == 1 }),
         2 => {
             let prev_log_index = index;

@@ -26,8 +26,7 @@ pub struct FrontEnds {
     pub listen: Option<IpAddr>,
     /// The port for Redis clients. It needs the feature `redis`.
     pub redis_port: Option<u16>,
-    /// The port for the clients of etcd v3, with gRPC and JSON. It needs the feature `etcd`. Open it on all servers: a leader without
-    /// it does not [announce commits](raft_net_tcp::RaftOptions::announce_commits), which delays the watches on its followers.
+    /// The port for the clients of etcd v3, with gRPC and JSON. It needs the feature `etcd`.
     pub etcd_port: Option<u16>,
     /// The `clientURLs` of this server in the list of members. Default: the etcd port at [`listen`](Self::listen) if that is one
     /// address, and otherwise at the host of this server.
@@ -44,14 +43,10 @@ pub struct FrontEnds {
 /// Starts a server with the block log that [serves logins and watches](crate::serve_logins_and_watches), and returns at once, as
 /// [`Builder::spawn`](raft_net_tcp::Builder::spawn) does.
 #[allow(clippy::type_complexity, reason = "an alias would hide the state machine from the reader")]
-pub fn spawn(
-    mut options: Options,
-    front_ends: FrontEnds,
-) -> Result<(Raft<Raw<Sessions<KvMachine>>>, Tcp), ServerError> {
+pub fn spawn(options: Options, front_ends: FrontEnds) -> Result<(Raft<Raw<Sessions<KvMachine>>>, Tcp), ServerError> {
     let etcd_urls = etcd_urls(&options, &front_ends);
     let history = requested_limits(&front_ends, options.raft.limits.max_state_bytes);
     let FrontEnds { listen, redis_port, etcd_port, recorded_metrics, .. } = front_ends;
-    options.raft.announce_commits |= etcd_port.is_some();
     let cluster = options.raft.cluster.clone();
     let tls = options.tcp.tls.clone();
     let tcp = Tcp::new(options.tcp);

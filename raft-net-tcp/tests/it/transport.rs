@@ -148,9 +148,10 @@ impl TcpHarness {
 
 fn response_to(body: &Body) -> Option<Body> {
     match body {
-        Body::Heartbeat(request) => {
-            Some(Body::HeartbeatResponse(Incarnation::UNKNOWN, HeartbeatResponse { round: request.round }))
-        }
+        Body::Heartbeat(request) => Some(Body::HeartbeatResponse(
+            Incarnation::UNKNOWN,
+            HeartbeatResponse { round: request.round, is_watched: true },
+        )),
         Body::AppendEntries(request) => Some(rejection(request.prev_log_index)),
         _ => None,
     }
@@ -163,7 +164,7 @@ fn rejection(prev_log_index: LogIndex) -> Body {
 
 fn request_for(body: &Body) -> Body {
     match body {
-        Body::HeartbeatResponse(_, HeartbeatResponse { round }) => {
+        Body::HeartbeatResponse(_, HeartbeatResponse { round, .. }) => {
             Body::Heartbeat(Heartbeat { leader_commit: LogIndex(0), round: *round })
         }
         Body::AppendEntriesResponse(_, AppendEntriesResponse::Rejected { prev_log_index, .. }) => {
@@ -187,7 +188,7 @@ impl TransportHarness for TcpHarness {
     fn message(&mut self, from: NodeId, to: NodeId, number: u64) -> Message {
         // The response to a heartbeat of an old term does not repeat its round.
         let response = if number.is_multiple_of(2) && ![from, to].contains(&OTHER) {
-            Body::HeartbeatResponse(Incarnation::UNKNOWN, HeartbeatResponse { round: number })
+            Body::HeartbeatResponse(Incarnation::UNKNOWN, HeartbeatResponse { round: number, is_watched: true })
         } else {
             rejection(LogIndex(number))
         };

@@ -237,6 +237,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
             take(&mut queues.receiving)
         };
         receiving.into_iter().for_each(|peer| self.replica.receiving(peer));
+        self.replica.set_watched(!self.shared.applied.is_closed());
         if self.lease_clock.is_some() {
             self.count_lease_ticks()
         } else {

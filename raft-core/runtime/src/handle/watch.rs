@@ -25,8 +25,8 @@ pub struct Watch<A, T, F> {
 
 impl<A: Replicated> Raft<A> {
     /// Watches the result of `select`. It runs like the closure of [`read_local`](Self::read_local), after each batch of
-    /// entries, so it should be fast. A follower may see a change up to one heartbeat after the leader. So even the first
-    /// value may lack a completed write, unless a [`read`](Self::read) precedes it.
+    /// entries, so it should be fast. The leader announces each commit to a server with a watch at once, but it only receives notice of
+    /// a new watch with a heartbeat. So the first value may lack a completed write, unless a [`read`](Self::read) precedes it.
     ///
     /// ```
     /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]

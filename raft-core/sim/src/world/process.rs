@@ -52,7 +52,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             let watched = self.oracle.watch_machine(id, machine);
             let replica = Replica::new(config, shape.limits.replica_limits(), storage, Outbox::new(id), watched);
             let replica = replica.map_err(|error| refusal.insert(error).to_string())?;
-            let replica = replica.with_step_observer(WatchedStorage::observe_event, WatchedStorage::check_actions);
+            let mut replica = replica.with_step_observer(WatchedStorage::observe_event, WatchedStorage::check_actions);
+            // Followers with and without watchers occur in one cluster.
+            replica.set_watched(id.0 % 2 == 1);
             if self.operator.damaged == Some(id) {
                 scrub(replica.node().storage()).map_err(|error| error.to_string())?;
             }

@@ -266,8 +266,6 @@ pub(super) fn config(shape: &ClusterShape, id: NodeId, seed: u64, boot_id: u64) 
         discovery_ticks: shape.election_ticks.saturating_mul(5),
         seed: seed ^ (u64::from(id.0) << 48) ^ (boot_id << 32),
         boot_id: Some(boot_id),
-        // Both settings occur in one cluster.
-        announce_commits: id.0 % 2 == 1,
         ..shape.limits.node_config(id)
     }
 }

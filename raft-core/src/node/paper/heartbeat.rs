@@ -71,7 +71,7 @@ impl<S: Storage> Node<S> {
             self.log.commit(request.leader_commit);
         }
         self.report_lost_entries(from, &request);
-        let response = HeartbeatResponse { round: request.round };
+        let response = HeartbeatResponse { round: request.round, is_watched: self.now < self.watched_until };
         self.send(from, Body::HeartbeatResponse(self.identity.incarnation, response));
     }
 
@@ -95,6 +95,7 @@ impl<S: Storage> Node<S> {
         let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return Ok(()) };
         let Some(progress) = leader.follower_mut(from) else { return Ok(()) };
+        progress.is_watched = response.is_watched;
         progress.resume(self.now, self.config.retry_ticks(progress.chunks().in_flight_bytes()));
         if progress.match_index() < last || progress.state() != ProgressState::Replicate {
             self.replicate(from, true, &mut None)?;
@@ -102,19 +103,23 @@ impl<S: Storage> Node<S> {
         self.settle_heartbeat(from, response.round)
     }
 
-    /// Sends a heartbeat to each follower that lacks the commit index and should not wait for the next regular message: its
-    /// clients wait, or [`announce_commits`](crate::Config::announce_commits) is set. In the second case, the response to an append
-    /// in flight comes first, because the next append often carries the index.
+    /// Sends a heartbeat to each follower that lacks the commit index, if its clients should not wait for the next regular message.
     pub(in crate::node) fn announce_commit_index(&mut self) {
         for at in 0.. {
             let Role::Leader(leader) = &self.role else { return };
             let Some((follower, progress)) = leader.followers().get(at) else { return };
+            // While an append is in flight, a watcher waits for its response: the next append often carries the index.
             let is_idle = progress.state() == ProgressState::Replicate && progress.in_flight() == 0;
-            let is_urgent = progress.awaits_commit() || (self.config.announce_commits && is_idle);
+            let is_urgent = progress.awaits_commit() || (progress.is_watched && is_idle);
             if is_urgent && progress.lacks_commit(self.log.commit_index()) {
                 self.send_heartbeat(*follower);
             }
         }
+    }
+
+    pub(in crate::node) fn set_watched(&mut self, is_watched: bool) {
+        let end_of_delay = self.now.saturating_add(self.config.election_timeout_ticks.into());
+        self.watched_until = if is_watched { u64::MAX } else { self.watched_until.min(end_of_delay) };
     }
 
     /// Whether a quorum has responded within the last election timeout, or somewhat longer on a slow link.

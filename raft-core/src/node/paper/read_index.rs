@@ -21,7 +21,7 @@ use crate::node::state::read_rounds::{ConfirmedRead, PendingReadIndex};
 use crate::node::state::role::{Leader, Role};
 use crate::traits::storage::Storage;
 use crate::types::action::ReadKind;
-use crate::types::message::{Body, ReadIndex, ReadIndexResponse};
+use crate::types::message::{Body, ReadIndex, ReadIndexResponse, ReadToken};
 use crate::types::{LogIndex, NodeId, ReadId};
 
 impl<S: Storage> Node<S> {
@@ -55,8 +55,7 @@ impl<S: Storage> Node<S> {
             return;
         };
         if has_lease {
-            let response = ReadIndexResponse { token, index: Some(commit_index), lease: true };
-            self.send(from, Body::ReadIndexResponse(response));
+            self.send_read_index(from, token, commit_index, true);
         } else if progress.pending_read.is_none_or(|pending| pending.is_older_than(token)) {
             mark!(ReadForwarded);
             progress.pending_read = Some(PendingReadIndex { token, round: None });
@@ -148,9 +147,20 @@ impl<S: Storage> Node<S> {
             let pending =
                 leader.follower_mut(follower).and_then(|progress| progress.pending_read.take_if(is_confirmed));
             if let Some(PendingReadIndex { token, .. }) = pending {
-                let response = ReadIndexResponse { token, index: Some(index), lease: false };
-                self.send(follower, Body::ReadIndexResponse(response));
+                self.send_read_index(follower, token, index, false);
             }
         }
+    }
+
+    /// Answers the request of a follower. Its reads then wait for the entry at `index`, so it must receive that commit without delay.
+    fn send_read_index(&mut self, to: NodeId, token: ReadToken, index: LogIndex, lease: bool) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(progress) = leader.follower_mut(to) else { return };
+        // If the follower lacks the entry, the announcement follows its acknowledgement.
+        progress.awaited_commit = progress.awaited_commit.max(index);
+        if progress.lacks_commit(index) {
+            self.send_heartbeat(to);
+        }
+        self.send(to, Body::ReadIndexResponse(ReadIndexResponse { token, index: Some(index), lease }));
     }
 }

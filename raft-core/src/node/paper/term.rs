@@ -63,7 +63,7 @@ impl<S: Storage> Node<S> {
             }
             // The sender may lead the current term as well. Its old round must not confirm reads of this term (fault
             // R2).
-            Body::Heartbeat(_) => Body::HeartbeatResponse(own, HeartbeatResponse { round: 0 }),
+            Body::Heartbeat(_) => Body::HeartbeatResponse(own, HeartbeatResponse { round: 0, is_watched: false }),
             Body::ReadIndex(request) => Body::ReadIndexResponse(request.refused()),
             // These need no response. A pre-vote and a greeting never get here, because their terms are not compared.
             Body::PreVote(_)

@@ -43,8 +43,10 @@ pub struct Progress {
     congestion_window: usize,
     /// The highest commit index that a message has carried to the follower.
     announced_commit: LogIndex,
-    /// The follower has forwarded entries up to this one, and its clients wait until it applies them.
+    /// Clients of the follower wait until it applies this entry: it has forwarded their writes, or their reads need it.
     pub(crate) awaited_commit: LogIndex,
+    /// Whether clients of the follower wait for each commit. The leader assumes so until the first heartbeat is answered.
+    pub(crate) is_watched: bool,
     /// The transfer of the latest snapshot.
     chunks: ChunkWindow,
     /// Tick at which a chunk was last sent or confirmed.
@@ -109,6 +111,7 @@ impl Progress {
             congestion_window: usize::MAX,
             announced_commit: LogIndex(0),
             awaited_commit: LogIndex(0),
+            is_watched: true,
             chunks: ChunkWindow::at(0),
             last_chunk: 0,
             last_progress: 0,
@@ -253,7 +256,7 @@ impl Progress {
         self.announced_commit < commit_index.min(self.match_index)
     }
 
-    /// Whether the follower waits for the commit of entries that it has forwarded.
+    /// Whether the follower waits for the commit of entries that its writes or reads need.
     pub(crate) fn awaits_commit(&self) -> bool {
         self.announced_commit < self.awaited_commit
     }

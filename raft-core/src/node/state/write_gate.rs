@@ -155,7 +155,7 @@ mod tests {
     }
 
     fn heartbeat_response(peer: u32, round: u64) -> Message {
-        to(peer, Body::HeartbeatResponse(Incarnation::UNKNOWN, HeartbeatResponse { round }))
+        to(peer, Body::HeartbeatResponse(Incarnation::UNKNOWN, HeartbeatResponse { round, is_watched: true }))
     }
 
     /// A gate with this number of writes in progress. The first one contains the hard state.

@@ -146,7 +146,7 @@ fn body() -> impl Strategy<Value = Body> {
         }),
         1 => (index(), any::<u64>()).prop_map(|(leader_commit, round)| Body::Heartbeat(Heartbeat { leader_commit, round })),
         1 => (incarnation(), any::<u64>()).prop_map(|(incarnation, round)| {
-            Body::HeartbeatResponse(incarnation, HeartbeatResponse { round })
+            Body::HeartbeatResponse(incarnation, HeartbeatResponse { round, is_watched: true })
         }),
         3 => chunk(),
         1 => (incarnation(), install_response()).prop_map(|(incarnation, response)| {

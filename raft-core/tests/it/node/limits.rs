@@ -1,9 +1,8 @@
 //! Flow control: every limit is enforced, and released again.
 
 use bytes::Bytes;
-use raft_core::message::ForwardResponse;
 use raft_core::storage::WriteId;
-use raft_core::{Action, Event, LogIndex, NodeId, Storage as _};
+use raft_core::{Action, Event, LogIndex, Storage as _};
 use raft_suite::ClusterStorage as _;
 
 use crate::support::cluster::Cluster;
@@ -79,39 +78,4 @@ fn an_apply_action_ends_at_the_limit_or_at_the_commit_index() {
     }
     assert!(seen.iter().all(|entries| *entries <= 2), "each entry costs 64 bytes: {seen:?}");
     assert!((1..=3).all(|id| cluster.node(id).last_applied() <= cluster.node(1).commit_index()));
-}
-
-#[test]
-fn only_the_commit_of_a_forwarded_proposal_is_announced_to_its_origin() {
-    let mut cluster = Cluster::with_config(3, |config| config.announce_commits = false);
-    cluster.elect(1);
-    cluster.propose(1, "forwarded");
-    let response = ForwardResponse { boot_id: 1, since: LogIndex(0), number: 1 };
-    cluster.step(1, Event::ConfirmForward(NodeId(3), response));
-    cluster.settle();
-    assert_eq!([1, 2, 3].map(|id| cluster.commit(id)), [2, 1, 2]);
-    cluster.propose(1, "own");
-    cluster.settle();
-    assert_eq!([1, 2, 3].map(|id| cluster.commit(id)), [3, 2, 2]);
-}
-
-#[test]
-fn a_commit_is_announced_immediately_or_with_the_next_message() {
-    for announced in [true, false] {
-        let mut cluster = Cluster::with_config(3, |config| config.announce_commits = announced);
-        cluster.elect(1);
-        let commits = |cluster: &Cluster| [1, 2, 3].map(|id| cluster.commit(id));
-        cluster.propose(1, "a");
-        cluster.settle();
-        assert_eq!(
-            commits(&cluster),
-            if announced { [2, 2, 2] } else { [2, 1, 1] },
-            "server 3 responded after the commit"
-        );
-        cluster.propose(1, "b");
-        cluster.settle();
-        assert_eq!(commits(&cluster), if announced { [3, 3, 3] } else { [3, 2, 2] }, "announced by the next append");
-        cluster.run(3);
-        assert_eq!(commits(&cluster), [3, 3, 3], "announced by a heartbeat");
-    }
 }

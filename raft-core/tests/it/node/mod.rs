@@ -1,6 +1,7 @@
 //! Tests of `Node` beyond the claims of the paper.
 
 mod addresses;
+mod announcements;
 mod determinism;
 mod hostile;
 mod limits;

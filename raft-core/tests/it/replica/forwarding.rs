@@ -35,8 +35,12 @@ fn is_forward(message: &Message) -> bool {
     matches!(message.body, Body::Forward(_))
 }
 
+/// No server has a watcher, so the leader announces only the commits that a follower has asked for.
 fn cluster() -> Servers {
-    Servers::plain_with(3, |config, _| config.announce_commits = false)
+    let mut servers = Servers::plain(3);
+    servers.running.values_mut().for_each(|server| server.set_watched(false));
+    servers.run(2 * Config::new(NodeId(1)).election_timeout_ticks);
+    servers
 }
 
 #[test]
@@ -54,16 +58,6 @@ fn a_follower_replies_to_writes_without_waiting_for_a_tick() {
         let requests = [1, 2].map(|command| servers.submit(server, &[command]));
         servers.settle();
         assert_eq!(requests.map(|request| servers.reply(request)), sums);
-    }
-}
-
-#[test]
-fn a_leader_that_announces_commits_lets_all_followers_apply_without_a_tick() {
-    for (announces, expected) in [(false, [1, 0, 0]), (true, [1, 1, 1])] {
-        let mut servers = Servers::plain_with(3, move |config, _| config.announce_commits = announces);
-        servers.submit(1, &[1]);
-        servers.settle();
-        assert_eq!(servers.running.values().map(|server| server.machine().unwrap().sum).collect::<Vec<_>>(), expected);
     }
 }
 

@@ -158,7 +158,7 @@ pub fn parse_body(text: &str) -> Result<Body, String> {
             Body::Heartbeat(Heartbeat { leader_commit, round: fields.number("round")? })
         }
         "HeartbeatResponse" => {
-            Body::HeartbeatResponse(incarnation, HeartbeatResponse { round: fields.number("round")? })
+            Body::HeartbeatResponse(incarnation, HeartbeatResponse { round: fields.number("round")?, is_watched: true })
         }
         "TimeoutNow" => Body::TimeoutNow,
         "ReadIndex" => Body::ReadIndex(ReadIndex { token: fields.token()? }),

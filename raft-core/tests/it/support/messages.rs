@@ -93,7 +93,7 @@ pub fn heartbeat_of_round(commit: u64, round: u64) -> Body {
 }
 
 pub fn heartbeat_response(round: u64) -> Body {
-    Body::HeartbeatResponse(Incarnation::UNKNOWN, HeartbeatResponse { round })
+    Body::HeartbeatResponse(Incarnation::UNKNOWN, HeartbeatResponse { round, is_watched: true })
 }
 
 /// The same response from the disk with this incarnation.
