@@ -5,11 +5,14 @@
 //!
 //! * [`Groups`] decides which group receives a message, and which groups may be opened and deleted.
 //! * [`Scheduler`] divides the budgets, and lets the groups take turns for snapshots and leadership transfers.
+//! * [`Activity`] detects an idle group, which needs fewer ticks.
 
+mod activity;
 mod groups;
 mod scheduler;
 mod turns;
 
 pub use crate::replica::shares::share;
+pub use activity::Activity;
 pub use groups::{GroupError, Groups, Route, cannot_greet};
 pub use scheduler::Scheduler;

@@ -158,6 +158,8 @@ marks! {
     EventsPaged "A page of events ends at the limit of work (P6)."
     WatcherBehind "A watcher asks for events that the history no longer has."
 
+    GroupRests "An idle group may skip ticks."
+
     TornTailCut "A torn write at the end of the log is overwritten with zeros when the log is opened (D1)."
     TornFoundingCut "A log is created again, because a crash interrupted its creation (D1)."
     DamageFound "Damage is found when a log is opened (D2)."

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! One such round is a *pass*. At a tick, all groups have work, so their heartbeats share one write per peer. Only an idle group
-//! [rests](raft_core::host::Scheduler::allows_rest): it gets its ticks with its next visit, because most of its cost is to load its memory into the cache.
+//! [rests](raft_core::host::Scheduler::end_of_rest): it gets its ticks with its next visit, because most of its cost is to load its memory into the cache.
 //!
 //! A group is a future (`group/supervisor.rs`), and a *visit* polls it once. It handles the inputs that wait at that moment, which its
 //! shares of the budgets limit. It hands all work that may block to a pool.

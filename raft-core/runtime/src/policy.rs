@@ -1,6 +1,5 @@
 //! Rules of the runtime, each as a type without threads, locks or a clock. The time is an argument, or is counted in ticks.
 
-pub(crate) mod activity;
 pub(crate) mod availability;
 pub(crate) mod commit_timer;
 pub(crate) mod fair_queue;

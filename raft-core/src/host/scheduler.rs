@@ -1,5 +1,6 @@
 //! Shares the resources of a host between its groups.
 
+use super::activity::Activity;
 use super::turns::Turns;
 use crate::node::status::SnapshotProgress;
 use crate::replica::Replica;
@@ -7,6 +8,7 @@ use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::GroupId;
+use crate::types::action::RoleName;
 
 /// Gives the replicas of a host their turns, and their shares of its budgets. A *turn* is the permission for work that only a few
 /// groups may do at once.
@@ -59,11 +61,20 @@ impl Scheduler {
         self.transfers.visit(group, &mut replica.shares.transfer_turn, transfer, stall_ticks);
     }
 
-    /// Whether a replica that only exchanges heartbeats may *rest*: it then gets the ticks of a heartbeat interval at once. Timers, leases
-    /// and turns need each tick on time. A single group would save nothing, because its host wakes at each tick anyway.
+    /// Lets an [idle](Activity) replica *rest*: returns the tick of the host until which it needs no ticks, or `None` if it needs the one
+    /// after `now`. Deliver the missed ticks at that tick, or before any earlier input.
     #[must_use]
-    pub fn allows_rest<S: Storage, T: Transport, M: StateMachine>(&self, replica: &Replica<S, T, M>) -> bool {
-        self.groups > 1 && replica.is_idle() && !replica.needs_each_tick()
+    pub fn end_of_rest<S: Storage, T: Transport, M: StateMachine>(
+        &self,
+        replica: &Replica<S, T, M>,
+        activity: &Activity,
+        now: u64,
+    ) -> Option<u64> {
+        // A single group would save nothing, because its host wakes at each tick anyway. Timers, leases and turns need each tick on time.
+        if self.groups <= 1 || !replica.is_idle() || replica.needs_each_tick() {
+            return None;
+        }
+        activity.end_of_rest(now, replica.node().role() == RoleName::Leader)
     }
 
     fn write_divisor(&self, was_heavy: bool) -> usize {

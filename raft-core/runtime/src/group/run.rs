@@ -16,6 +16,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use metrics::histogram;
 use raft_core::error::Fault;
+use raft_core::host::Activity;
 use raft_core::recovery::{FormerMembership, RecoveryPolicy};
 use raft_core::replica::{DecodeTask, MachineTask, SnapshotTask};
 use raft_core::{Config, LogIndex, Message, NodeId, Replica, Storage, Term};
@@ -27,7 +28,6 @@ use crate::group::workers::Worker;
 use crate::inbox::loop_context::LoopContext;
 use crate::inbox::machine::{MachineLock, SharedMachine};
 use crate::inbox::{Job, Shared, Write};
-use crate::policy::activity::Activity;
 use crate::policy::commit_timer::CommitTimer;
 use crate::policy::open_batch::OpenBatch;
 use crate::transport::Outbox;
@@ -103,6 +103,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         let lock = machine.lock.clone();
         let has_database = machine.is_durable;
         let former = config.rejoin;
+        let activity = Activity::new(&config);
         let replica = Replica::new(config, options.limits, storage, Outbox::default(), machine)?;
         let pools = &shared.host.pools;
         let readers = lock.clone();
@@ -140,7 +141,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
             led_term: Term(0),
             notices: NoticeLog::default(),
             votes: VoteLog::default(),
-            activity: Activity::default(),
+            activity,
         })
     }
 
@@ -221,13 +222,13 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
     }
 
     fn end_of_rest(&self, context: &LoopContext) -> Option<u64> {
-        let is_leader = self.replica.node().leader() == Some(self.shared.options.id);
-        let end = self.activity.end_of_rest(context.ticks.get(), is_leader)?;
         // The replica detects a pause of the process at the tick after it, and must not take a rest for one (fault P7).
-        if context.skipped_ticks.get() > 0 || self.shared.options.tick() > RESTING_TICK_MAX {
+        let could_hide_pause = context.skipped_ticks.get() > 0 || self.shared.options.tick() > RESTING_TICK_MAX;
+        // The timeouts of callers are checked at each tick.
+        if could_hide_pause || !self.callers.is_empty() {
             return None;
         }
-        (self.callers.is_empty() && context.scheduler.borrow().allows_rest(&self.replica)).then_some(end)
+        context.scheduler.borrow().end_of_rest(&self.replica, &self.activity, context.ticks.get())
     }
 
     fn tick(&mut self) {
@@ -258,6 +259,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         // The readers that wait for the state machine check their timeouts.
         self.machine.unlocked.notify_waiters();
         self.continue_snapshots();
+        self.activity.tick(&self.replica);
         self.tick_status();
         self.report_availability();
     }

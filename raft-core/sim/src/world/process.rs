@@ -1,4 +1,5 @@
 use raft_core::error::StartError;
+use raft_core::host::Activity;
 use raft_core::{Config, NodeId, Replica, StateMachine, Storage};
 
 use super::clocks::Clocks;
@@ -34,6 +35,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let addresses = shape.servers().filter(|_| rejoin.is_some()).map(|id| (id, address(id))).collect();
         let config =
             Config { is_initial_member, rejoin, addresses, preferred_after_ticks, ..config(shape, id, seed, boot_id) };
+        let activity = Activity::new(&config);
         let storage = server.open_storage(shape);
         if std::mem::take(&mut server.crashes_at_creation) {
             drop(storage);
@@ -66,7 +68,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 if std::mem::take(&mut server.gets_changed_apply) {
                     self.oracle.change_apply(id, last_recorded(replica.node().storage()));
                 }
-                server.process = Some(ServerProcess::new(replica));
+                server.process = Some(ServerProcess::new(replica, activity));
                 server.is_altered = false;
                 if self.operator.damaged.take_if(|damaged| *damaged == id).is_some() {
                     server.is_lost = false;
@@ -121,6 +123,12 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         if self.servers.get(id).is_some_and(SimServer::is_paused) {
             return self.give(id, ServerInput::SkippedTick);
         }
+        let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
+        process.ticks += 1;
+        if process.end_of_rest.is_some_and(|end| process.ticks < end) {
+            process.missed_ticks += 1;
+            return Ok(());
+        }
         self.give(id, ServerInput::Tick)?;
         self.try_delete(id)
     }
@@ -137,6 +145,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         if process.held.is_some() {
             return Ok(());
         }
+        process.end_rest();
         process.replica.set_time(clocks.monotonic, clocks.unix);
         // Like the runtime, the server sends its replies and accepts more commands before it closes a batch.
         process.is_batch_open = process.replica.poll_writes() > 0 && !process.is_batch_open;
@@ -144,6 +153,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             self.schedule_poll(id);
         } else {
             process.replica.poll();
+            process.begin_rest(&self.hosts.host(id).scheduler);
         }
         self.after_input(id)
     }
@@ -185,9 +195,13 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             held.push(input);
             return Ok(());
         }
+        process.end_rest();
+        if let ServerInput::Message(message) = &input {
+            process.activity.receive(message);
+        }
         match input {
             ServerInput::Tick => {
-                process.replica.tick();
+                process.tick();
                 // After the faults, a command that gets no reply must be noticed.
                 let is_overdue = |request| process.commands.get(&request).is_some_and(|(_, until)| *until <= self.now);
                 // A change may wait forever for a new voter, so the operator gives up at the end of the faults.

@@ -2,6 +2,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
+use raft_core::host::{Activity, Scheduler};
 use raft_core::recovery::FormerMembership;
 use raft_core::replica::{MachineTask, Outcome, Reply, RequestId, SnapshotTask};
 use raft_core::status::RoleName;
@@ -66,6 +67,12 @@ pub(super) struct ServerProcess<S, M> {
     pub(super) held: Option<Vec<ServerInput>>,
     pub(super) is_poll_scheduled: bool,
     pub(super) is_batch_open: bool,
+    pub(super) activity: Activity,
+    /// The ticks of this process, including those that the replica has not received yet.
+    pub(super) ticks: u64,
+    /// The tick until which the idle replica rests, and the ticks that it has missed so far.
+    pub(super) end_of_rest: Option<u64>,
+    pub(super) missed_ticks: u64,
     pub(super) requests: BTreeMap<RequestId, Caller>,
     /// The requests that are commands, each with its tag and the time at which it is cancelled.
     pub(super) commands: BTreeMap<RequestId, (usize, Time)>,
@@ -199,9 +206,13 @@ impl<S, M> SimServer<S, M> {
     }
 }
 
-impl<S, M> ServerProcess<S, M> {
-    pub(super) const fn new(replica: SimReplica<S, M>) -> Self {
+impl<S: Storage, M: StateMachine> ServerProcess<S, M> {
+    pub(super) fn new(replica: SimReplica<S, M>, activity: Activity) -> Self {
         Self {
+            activity,
+            ticks: 0,
+            end_of_rest: None,
+            missed_ticks: 0,
             replica,
             machine_task: None,
             snapshot_tasks: VecDeque::new(),
@@ -228,9 +239,27 @@ impl<S, M> ServerProcess<S, M> {
             hung_leader_ticks: 0,
         }
     }
-}
 
-impl<S: Storage, M: StateMachine> ServerProcess<S, M> {
+    pub(super) fn tick(&mut self) {
+        self.replica.tick();
+        self.activity.tick(&self.replica);
+    }
+
+    /// Like the runtime, lets the replica rest if it is idle and no caller waits.
+    pub(super) fn begin_rest(&mut self, scheduler: &Scheduler) {
+        if self.requests.is_empty() && self.changes.is_empty() && self.stop_checks.is_empty() {
+            self.end_of_rest = scheduler.end_of_rest(&self.replica, &self.activity, self.ticks);
+        }
+    }
+
+    /// Delivers the missed ticks. Call it before each input.
+    pub(super) fn end_rest(&mut self) {
+        self.end_of_rest = None;
+        for _ in 0..std::mem::take(&mut self.missed_ticks) {
+            self.tick();
+        }
+    }
+
     pub(super) const fn next_request(&mut self) -> RequestId {
         self.last_request = self.last_request.saturating_add(1);
         RequestId(self.last_request)

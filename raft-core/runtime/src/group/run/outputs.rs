@@ -18,6 +18,7 @@ use crate::error::{Error, Rejection, ServerError};
 use crate::inbox::client_thread::ReplyBatch;
 use crate::inbox::host::HostKind;
 use crate::inbox::{ConfirmedState, ServerState};
+use crate::options::ELECTION_TICKS;
 
 impl<A: Replicated, S: Storage + 'static> Run<A, S> {
     pub(super) fn handle_notices(&mut self) {
@@ -98,10 +99,15 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         info!("waiting to be added to a cluster; run this command in a client: add {id} {address}");
     }
 
+    /// Publishes the status if it is due. That allocates, so an idle group avoids it: only the timers in its status change.
     pub(super) fn tick_status(&mut self) {
-        let node = self.replica.node();
-        self.activity.tick(self.replica.readiness(), (node.storage().last_index(), node.last_applied()));
-        if !self.shared.status.is_closed() || self.activity.is_status_due(self.shared.was_status_read.load(Relaxed)) {
+        let is_due = match self.activity.idle_ticks() {
+            Some(ticks) if self.shared.status.is_closed() => {
+                self.shared.was_status_read.load(Relaxed) && ticks.is_multiple_of(ELECTION_TICKS.into())
+            }
+            _ => true,
+        };
+        if is_due {
             self.publish_status();
         }
     }

@@ -127,6 +127,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             let is_altered = server.is_altered;
             let Some(process) = &mut server.process else { return Ok(()) };
             let Some(notice) = process.replica.next_notice() else { break };
+            process.activity.record();
             match &notice {
                 Notice::Removed => self.check_removed(id)?,
                 Notice::Rejoined => self.end_rejoin(id)?,
