@@ -37,9 +37,9 @@ pub(crate) mod host;
 pub(crate) mod host_status;
 pub(crate) mod loop_context;
 pub(crate) mod machine;
+mod reads;
 pub(crate) mod server_view;
 mod shared;
-mod starving_readers;
 pub(crate) mod status;
 pub(crate) mod stop_guard;
 mod unread_reply;
@@ -54,8 +54,8 @@ pub struct Inbox {
     pub(crate) shared: Arc<Shared>,
     pub(crate) timeout: Option<Duration>,
     needs_leader: bool,
-    /// Orders the waiting reads of [one client](Self::for_client).
-    pub(crate) client_reads: Option<Arc<tokio::sync::Mutex<()>>>,
+    /// Identifies the reads of [one client](Self::for_client).
+    client: Option<u64>,
 }
 
 pub(crate) struct Write {
@@ -170,10 +170,10 @@ impl Inbox {
         Self { needs_leader: true, ..self.clone() }
     }
 
-    /// Returns an inbox for one remote client. Under overload, the reads through it and its clones share one turn (fault P8).
+    /// Returns an inbox for one remote client. Under overload, it takes turns with the other clients for its reads (fault P8).
     #[must_use]
     pub fn for_client(&self) -> Self {
-        Self { client_reads: Some(Arc::default()), ..self.clone() }
+        Self { client: Some(rand::random()), ..self.clone() }
     }
 
     /// Like [`Raft::write`](crate::Raft::write), for a command of the [`StateMachine`](raft_core::StateMachine). Returns
@@ -205,17 +205,16 @@ impl Inbox {
 
     /// Like [`query`](Self::query), but without an encoding: `read` gets the state machine, which must have the type `M`.
     ///
-    /// `read` runs on the calling thread. After 2 ms of such reads, the other tasks of that thread run first (fault P6). On the
-    /// [client thread](Self::spawn), reads and queries may wait for each other: keep polling the future, or drop it.
+    /// `read` runs on the calling thread. After 2 ms of such reads, the other tasks of that thread run first (fault P6).
     pub async fn read<M: Any, R>(&self, read: impl Fn(&M) -> R) -> Result<R, Error> {
         let machine = self.confirm().await?.machine;
-        Ok(machine.read_in_turn(self, |machine| machine.downcast().map(&read)).await??)
+        Ok(machine.read_in_slice(self, |machine| machine.downcast().map(&read)).await??)
     }
 
     /// Like [`read`](Self::read), but with the guarantees of [`Raft::read_local`](crate::Raft::read_local).
     pub async fn read_local<M: Any, R>(&self, read: impl Fn(&M) -> R) -> Result<R, Error> {
         let machine = self.machine().await?;
-        Ok(machine.read_in_turn(self, |machine| machine.downcast().map(&read)).await??)
+        Ok(machine.read_in_slice(self, |machine| machine.downcast().map(&read)).await??)
     }
 
     /// Completes once entries were applied, or a snapshot was restored, after this call. With [`read_local`](Self::read_local), this
@@ -270,7 +269,7 @@ impl Inbox {
 
 impl Inbox {
     pub(crate) const fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, timeout: None, needs_leader: false, client_reads: None }
+        Self { shared, timeout: None, needs_leader: false, client: None }
     }
 
     pub(crate) fn write_in(&self, client: Option<u64>, term: Option<Term>, command: Vec<u8>) -> WriteFuture {

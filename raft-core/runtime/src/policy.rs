@@ -4,3 +4,4 @@ pub(crate) mod availability;
 pub(crate) mod commit_timer;
 pub(crate) mod fair_queue;
 pub(crate) mod open_batch;
+pub(crate) mod read_scheduler;

@@ -187,7 +187,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         self.replica.cancel(|_| true);
         self.send_replies(Some(&error));
         self.callers.fail_all(&error);
-        self.machine.end_waiting(error);
+        self.readable.reads.end(error);
         *applied = self.replica.node().last_applied().max(*applied);
         finished.err().unwrap_or(end)
     }
@@ -256,8 +256,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
             self.send_replies(None);
             self.callers.abandon_overdue_writes();
         }
-        // The readers that wait for the state machine check their timeouts.
-        self.machine.unlocked.notify_waiters();
+        self.readable.reads.tick();
         self.continue_snapshots();
         self.activity.tick(&self.replica);
         self.tick_status();
@@ -384,7 +383,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
     /// Submits the initial state if it is missing and a request needs it.
     fn has_initial_state(&mut self, has_writes: bool) -> bool {
         let Some(command) = &self.initial_command else { return true };
-        let lacks_state = self.machine.try_read(A::lacks_initial_state).ok().and_then(Result::ok);
+        let lacks_state = self.machine.try_read(A::lacks_initial_state);
         if lacks_state == Some(false) || self.replica.is_halted() {
             self.initial_command = None;
             return true;

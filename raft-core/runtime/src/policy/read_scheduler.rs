@@ -1,0 +1,219 @@
+//! Shares the time of a state machine between its readers and its tasks (faults P6, P8).
+//!
+//! Most reads find the state unlocked, and run at once. A read waits here for one of two reasons:
+//!
+//! * A task applies commands. Tasks may follow each other without a gap. So once reads have waited for a while, the next task *pauses*
+//!   for them, for about as long as the previous one took.
+//! * It is a read of a remote client, and such reads have used up their *time slice*. All clients share one thread, so their
+//!   sockets must be served before the next slice begins.
+//!
+//! The waiting reads are ordered in *rounds*, with one read per client. So a client gains nothing from many concurrent reads. They are
+//! woken in that order, in *waves*: the next wave begins once the previous one has run. A wave doubles in size while the reads fit
+//! into the slice. So cheap reads need few wake-ups, and costly ones run one by one.
+//!
+//! A read that nobody polls holds up the others, and the tasks, only until the next tick.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+/// `W` wakes a read.
+///
+/// Invariant: after [`next_wave`](Self::next_wave), a read sleeps only while a task runs or another read is awake.
+#[derive(Debug)]
+pub(crate) struct ReadScheduler<W> {
+    asleep: BTreeMap<Place, W>,
+    /// The reads that will try again without a further wake-up.
+    awake: BTreeSet<Place>,
+    /// The clients that have a waiting read.
+    clients: BTreeMap<u64, Client>,
+    /// The round that is being served. It never decreases.
+    round: u64,
+    arrivals: u64,
+    wave_size: usize,
+    /// The time that the reads of the current slice have taken.
+    slice_spent: Duration,
+    /// Since when some read has been waiting, without a gap.
+    waiting_since: Option<Instant>,
+    task: Task,
+    last_task_duration: Duration,
+}
+
+/// The position of a read in the order. The read keeps it until it [leaves](ReadScheduler::leave).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Place {
+    round: u64,
+    arrival: u64,
+    client: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+struct Client {
+    reads: usize,
+    last_round: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Task {
+    None,
+    Pausing,
+    Running { since: Instant },
+}
+
+// For readers.
+impl<W> ReadScheduler<W> {
+    /// Whether a read of a remote client may begin. It may pass the waiting reads: the first of them gets the start of each slice.
+    pub(crate) fn has_time(&self) -> bool {
+        self.slice_spent < SLICE
+    }
+
+    /// Counts a read of a remote client towards the slice.
+    pub(crate) const fn count_read(&mut self, duration: Duration) {
+        self.slice_spent = self.slice_spent.saturating_add(duration);
+    }
+
+    /// Adds a read that cannot run yet. It is awake. A read without a `client` counts as the only one of a new client.
+    pub(crate) fn join(&mut self, client: Option<u64>, now: Instant) -> Place {
+        self.round = self.round.max(self.first().map_or(0, |first| first.round));
+        // Joining the current round would let a stream of new clients keep it from ending.
+        let mut round = self.round + 1;
+        if let Some(client) = client {
+            let client = self.clients.entry(client).or_default();
+            round = round.max(client.last_round + 1);
+            client.last_round = round;
+            client.reads += 1;
+        }
+        self.arrivals += 1;
+        let place = Place { round, arrival: self.arrivals, client };
+        self.awake.insert(place);
+        self.waiting_since.get_or_insert(now);
+        place
+    }
+
+    /// Whether this read must let the other tasks of its thread run, and then [begin a slice](Self::begin_slice).
+    pub(crate) fn is_due_to_begin_slice(&self, place: Place) -> bool {
+        !self.has_time() && self.first() == Some(place)
+    }
+
+    pub(crate) const fn begin_slice(&mut self) {
+        self.slice_spent = Duration::ZERO;
+    }
+
+    /// The read has found the state locked, or the slice used up.
+    pub(crate) fn sleep(&mut self, place: Place, waker: W, now: Instant) {
+        self.awake.remove(&place);
+        self.asleep.insert(place, waker);
+        self.waiting_since.get_or_insert(now);
+    }
+
+    /// The read has the lock of the state, or its caller has given up.
+    pub(crate) fn leave(&mut self, place: Place) {
+        self.awake.remove(&place);
+        self.asleep.remove(&place);
+        if let Some(Entry::Occupied(mut client)) = place.client.map(|client| self.clients.entry(client)) {
+            client.get_mut().reads -= 1;
+            if client.get().reads == 0 {
+                client.remove();
+            }
+        }
+        self.note_if_empty();
+    }
+
+    /// Returns the reads to wake. Call it after each change.
+    pub(crate) fn next_wave(&mut self) -> Vec<W> {
+        if self.asleep.is_empty() || !self.awake.is_empty() || matches!(self.task, Task::Running { .. }) {
+            return Vec::new();
+        }
+        // Without time, only the first read has something to do: it begins the next slice.
+        self.wave_size = if self.has_time() { self.wave_size.saturating_mul(2) } else { 1 };
+        let mut wave = Vec::new();
+        while wave.len() < self.wave_size
+            && let Some((place, waker)) = self.asleep.pop_first()
+        {
+            self.awake.insert(place);
+            wave.push(waker);
+        }
+        wave
+    }
+
+    fn first(&self) -> Option<Place> {
+        self.asleep.keys().next().into_iter().chain(self.awake.first()).min().copied()
+    }
+
+    fn note_if_empty(&mut self) {
+        if self.first().is_none() {
+            self.waiting_since = None;
+        }
+    }
+}
+
+// For the tasks and the event loop.
+impl<W> ReadScheduler<W> {
+    /// Returns the longest time for which the next task pauses, if it must. The pause also ends once it is no longer
+    /// [needed](Self::is_pause_needed).
+    pub(crate) fn begin_pause(&mut self, now: Instant) -> Option<Duration> {
+        if now.saturating_duration_since(self.waiting_since?) < WAIT_MAX {
+            return None;
+        }
+        self.task = Task::Pausing;
+        Some(self.last_task_duration.clamp(PAUSE_MIN, PAUSE_MAX))
+    }
+
+    /// Whether a task pauses, and reads still wait.
+    pub(crate) fn is_pause_needed(&self) -> bool {
+        self.task == Task::Pausing && self.waiting_since.is_some()
+    }
+
+    pub(crate) const fn begin_task(&mut self, now: Instant) {
+        self.task = Task::Running { since: now };
+    }
+
+    pub(crate) fn end_task(&mut self, now: Instant) {
+        if let Task::Running { since } = self.task {
+            self.last_task_duration = now.saturating_duration_since(since);
+        }
+        self.task = Task::None;
+    }
+
+    /// Stops waiting for the reads that are awake, because their callers may not poll them. They keep their places.
+    pub(crate) fn tick(&mut self) {
+        self.awake.clear();
+        self.note_if_empty();
+    }
+
+    pub(crate) fn sleepers(&self) -> impl Iterator<Item = &W> {
+        self.asleep.values()
+    }
+}
+
+impl<W> Default for ReadScheduler<W> {
+    fn default() -> Self {
+        Self {
+            asleep: BTreeMap::new(),
+            awake: BTreeSet::new(),
+            clients: BTreeMap::new(),
+            round: 0,
+            arrivals: 0,
+            wave_size: usize::MAX,
+            slice_spent: Duration::ZERO,
+            waiting_since: None,
+            task: Task::None,
+            last_task_duration: Duration::ZERO,
+        }
+    }
+}
+
+/// Thousands of small reads fit into a slice, so serving the sockets between two slices costs little.
+const SLICE: Duration = Duration::from_millis(2);
+
+/// Shorter waits cause no pause. They are normal: the reads usually run in the gap between two tasks.
+const WAIT_MAX: Duration = Duration::from_millis(10);
+
+/// Long enough for the thread of a reader to wake up.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+
+/// A pause occupies a thread that all groups share.
+const PAUSE_MAX: Duration = Duration::from_millis(50);
+
+#[cfg(test)]
+mod tests;
