@@ -131,7 +131,6 @@ impl EventLoop {
 
     /// Returns a reason if the host stops together with a group.
     fn visit_ready_groups(&mut self) -> Option<ServerError> {
-        let mut pause = Some(Duration::ZERO);
         let mut ready = self.work.ready.drain(..);
         while let Some(id) = ready.next() {
             self.context.is_last_visit.set(ready.len() == 0);
@@ -145,13 +144,8 @@ impl EventLoop {
                 self.context.transport.borrow_mut().set_peers(id, BTreeMap::new());
                 self.host.close_group(id, reason);
             }
-            // The loop pauses only if all these groups wait for writes.
-            pause = pause.and(self.context.pause.take());
         }
         self.context.transport.borrow_mut().flush();
-        if let Some(pause) = pause {
-            std::thread::sleep(pause);
-        }
         None
     }
 }

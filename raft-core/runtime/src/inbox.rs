@@ -29,6 +29,7 @@ use crate::inbox::server_view::ServerView;
 use crate::inbox::status::StatusWatch;
 use crate::options::RaftOptions;
 use crate::policy::fair_queue::Lane;
+use crate::policy::handover::Request;
 use crate::threads::lock;
 
 mod availability;
@@ -276,9 +277,8 @@ impl Inbox {
         let needs = (self.shared.check_command)(&command).ok();
         let lane = Lane { client, is_urgent: client.is_some() && needs.is_some_and(|needs| needs.is_urgent) };
         let (caller, result) = self.waiting(self.timeout);
-        let number = self.shared.push_request(caller.is_remote, |queues| {
+        let number = self.shared.push_request(Request::Write { bytes: command.len() }, caller.is_remote, |queues| {
             queues.last_write = queues.last_write.saturating_add(1);
-            queues.collected_bytes = queues.collected_bytes.saturating_add(command.len());
             match queues.admit(&caller) {
                 Ok(()) => {
                     queues.writes.push_back(Write { number: queues.last_write, lane, command, needs, term, caller })
@@ -292,8 +292,9 @@ impl Inbox {
 
     pub(crate) async fn confirm(&self) -> Result<ConfirmedState, Error> {
         let (caller, result) = self.waiting(self.timeout);
-        self.shared
-            .push_request(caller.is_remote, |queues| queues.admit(&caller).map(|()| queues.reads.push(caller)))?;
+        self.shared.push_request(Request::Read, caller.is_remote, |queues| {
+            queues.admit(&caller).map(|()| queues.reads.push(caller))
+        })?;
         result.await.unwrap_or(Err(ServerError::Panicked.into()))
     }
 

@@ -3,5 +3,7 @@
 pub(crate) mod availability;
 pub(crate) mod commit_timer;
 pub(crate) mod fair_queue;
+pub(crate) mod handover;
 pub(crate) mod open_batch;
 pub(crate) mod read_scheduler;
+pub(crate) mod task_pace;

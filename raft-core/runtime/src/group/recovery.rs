@@ -59,7 +59,7 @@ impl<S: OpenStorage> RecoveryDriver<S> {
     pub(crate) fn run_started(&mut self, run: &Run<impl Replicated, S::Storage>) -> RecoveryPolicy {
         self.panic = None;
         self.former = run.former;
-        self.policy.run_started(&run.replica.status(), &self.shared.options.limits, run.has_database);
+        self.policy.run_started(&run.replica.status(), &self.shared.options.limits, run.has_database());
         self.policy.clone()
     }
 

@@ -118,7 +118,7 @@ impl<A: Replicated, S: OpenStorage> Supervisor<A, S> {
         let policy = recovery.run_started(&run);
         let end = catch_panic(run.drive(context, applied, policy, |replica| recovery.check(replica))).await;
         recovery.end_run().await;
-        let has_database = run.has_database;
+        let has_database = run.has_database();
         let closed = parts.clone();
         tokio::select! {
             biased;

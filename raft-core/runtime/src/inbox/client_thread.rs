@@ -1,6 +1,6 @@
 //! The thread that serves remote clients, so that their requests delay no heartbeat, whatever they cost (fault P9).
 //!
-//! A thread switch costs as much as a small request, so requests and replies change threads in batches:
+//! A thread switch costs as much as a small request, so requests and replies change threads in batches (`policy/handover.rs`):
 //!
 //! ```text
 //!   client thread   read sockets ── collect requests ──┐                  ┌──> wake the tasks ── write sockets
@@ -11,7 +11,6 @@
 use std::cell::Cell;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Instant;
 use std::{io, ptr};
 
 use raft_core::Bytes;
@@ -70,7 +69,6 @@ impl Drop for ClientThread {
 impl ReplyBatch {
     pub(crate) fn send(self, shared: &Shared) {
         if !(self.writes.0.is_empty() && self.reads.0.is_empty()) {
-            shared.queues().collected.count_replies(self.writes.0.len());
             shared.host.on_client_thread(move || {
                 self.writes.finish();
                 self.reads.finish();
@@ -124,29 +122,18 @@ fn run(
 
 /// Runs on the client thread until the group stops.
 pub(crate) async fn collect_requests(shared: Arc<Shared>) {
-    let collecting = spawn_local(collect_batches(shared.clone()));
+    let collecting = spawn_local(hand_over(shared.clone()));
     shared.stopped().await;
     collecting.abort();
 }
 
-/// Hands the requests to the event loop once a pass over the sockets has added none.
-async fn collect_batches(shared: Arc<Shared>) {
-    let stays_open = || {
-        let mut queues = shared.queues();
-        let requests = queues.requests();
-        queues.collected.stays_open(requests, Instant::now())
-    };
-    // A pause would delay the clients of other groups.
-    let pause = || shared.queues().collected.pause().filter(|_| shared.host.open_groups() == 1);
+/// Hands the requests to the event loop after the pass over the sockets in which the first one has arrived.
+async fn hand_over(shared: Arc<Shared>) {
     loop {
         shared.collecting.notified().await;
-        while stays_open() {
-            if let Some(pause) = pause() {
-                std::thread::sleep(pause);
-            }
-            yield_now().await;
+        yield_now().await;
+        if shared.queues().handover.finish() {
+            shared.request_visit();
         }
-        shared.queues().is_collecting = false;
-        shared.request_visit();
     }
 }

@@ -6,7 +6,6 @@ use std::mem::replace;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
-use std::time::Duration;
 
 use raft_core::GroupId;
 use raft_core::host::Scheduler;
@@ -23,8 +22,6 @@ pub(crate) struct LoopContext {
     pub(crate) ticks: Cell<u64>,
     /// The ticks that were missed just before the last one.
     pub(crate) skipped_ticks: Cell<u32>,
-    /// A group sets this if it expects more writes for its batch (`open_batch.rs`).
-    pub(crate) pause: Cell<Option<Duration>>,
     /// A group sets this if it needs no visit before that tick, unless it is woken.
     pub(crate) end_of_rest: Cell<Option<u64>>,
     pub(crate) is_last_visit: Cell<bool>,
@@ -44,7 +41,6 @@ impl LoopContext {
             scheduler: RefCell::default(),
             ticks: 0.into(),
             skipped_ticks: 0.into(),
-            pause: None.into(),
             end_of_rest: None.into(),
             is_last_visit: false.into(),
             busy: BusyWarning::new().into(),

@@ -19,7 +19,7 @@ use crate::inbox::machine::MachineLock;
 use crate::options::RaftOptions;
 use crate::policy::availability::Availability;
 use crate::policy::fair_queue::FairQueue;
-use crate::policy::open_batch::OpenBatch;
+use crate::policy::handover::{self, Handover, Request};
 use crate::storage::StorageContext;
 use crate::threads::lock;
 
@@ -36,7 +36,7 @@ pub(crate) struct Shared {
     pub(crate) may_be_deleted: AtomicBool,
     /// Whether a caller has ever asked for `status`.
     pub(crate) was_status_read: AtomicBool,
-    /// Notified when [`Queues::is_collecting`] is set.
+    /// Notified when the client thread begins to collect requests: see [`Handover`].
     pub(crate) collecting: Notify,
     /// Notified periodically while [`Queues::availability`] has a refusal.
     pub(crate) refusing: Notify,
@@ -80,12 +80,8 @@ pub(crate) struct Queues {
     pub(crate) jobs: Vec<Job>,
     /// The event loop runs one per iteration, so that their costs do not add up between two heartbeats (fault P9).
     pub(crate) inspections: VecDeque<Inspection>,
-    /// The client thread still adds to `writes` and `reads`, so the event loop leaves them until its next tick.
-    pub(crate) is_collecting: bool,
-    /// Decides when that ends.
-    pub(crate) collected: OpenBatch,
-    /// The size of the commands since it began.
-    pub(super) collected_bytes: usize,
+    /// Whether the event loop may take `writes` and `reads`.
+    pub(crate) handover: Handover,
     pub(crate) availability: Availability,
     pub(super) last_write: u64,
     /// Whether the server stops without a record of its state, as in a crash.
@@ -139,6 +135,11 @@ impl Shared {
         });
     }
 
+    /// Whether a caller waits for the next applied entries.
+    pub(crate) fn has_watchers(&self) -> bool {
+        !self.applied.is_closed()
+    }
+
     pub(crate) fn queues(&self) -> MutexGuard<'_, Queues> {
         lock(&self.queues)
     }
@@ -149,26 +150,16 @@ impl Shared {
         result
     }
 
-    /// Adds a write or a read. The first one wakes the event loop, or on the client thread, begins to collect a batch.
-    pub(super) fn push_request<R>(&self, is_remote: bool, push: impl FnOnce(&mut Queues) -> R) -> R {
+    /// Adds a write or a read, and wakes the task that passes it on.
+    pub(super) fn push_request<R>(&self, request: Request, is_remote: bool, push: impl FnOnce(&mut Queues) -> R) -> R {
         let mut queues = self.queues();
-        let was_collecting = queues.is_collecting;
-        if !was_collecting {
-            queues.collected_bytes = 0;
-        }
-        let has_room = queues.reads.len() < COLLECTED_READS_MAX && queues.collected_bytes < COLLECTED_BYTES_MAX;
-        let is_collecting = is_remote && (was_collecting || queues.requests() == 0) && has_room;
-        queues.is_collecting = is_collecting;
-        queues.collected.count_request();
-        // Writes stay here while the replica has no room, so a read cannot rely on them.
-        let were_empty = (queues.writes.is_empty(), queues.reads.is_empty());
         let result = push(&mut queues);
-        let is_first = were_empty != (queues.writes.is_empty(), queues.reads.is_empty());
+        let wake = queues.handover.add(request, is_remote);
         drop(queues);
-        if is_collecting && !was_collecting {
-            self.collecting.notify_one();
-        } else if !is_collecting && (is_first || was_collecting) {
-            self.request_visit();
+        match wake {
+            Some(handover::Wake::Collector) => self.collecting.notify_one(),
+            Some(handover::Wake::EventLoop) => self.request_visit(),
+            None => {}
         }
         result
     }
@@ -276,10 +267,6 @@ impl ServerState {
 }
 
 impl Queues {
-    pub(crate) fn requests(&self) -> usize {
-        self.writes.len().saturating_add(self.reads.len())
-    }
-
     pub(super) fn admit<T>(&self, caller: &Waiting<T>) -> Result<(), Error> {
         self.check_open()?;
         self.availability.refusal().filter(|_| caller.is_remote).map_or(Ok(()), |refusal| Err(refusal.into()))
@@ -296,9 +283,3 @@ impl Queues {
 
 /// With many groups, a smaller share would drop the messages of correct servers.
 const MESSAGES_MIN: usize = 1 << 10;
-
-/// Reads share no disk sync. So the event loop confirms this many, while the client thread decodes the next ones.
-const COLLECTED_READS_MAX: usize = 32;
-
-/// From this size on, the bytes of a batch cost more than its sync. So the servers write it while the client thread reads the next one.
-const COLLECTED_BYTES_MAX: usize = 256 << 10;

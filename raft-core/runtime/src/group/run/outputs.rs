@@ -1,14 +1,14 @@
 //! Passes the replies, notices and status of the replica on to callers and operators.
 
+use std::collections::BTreeMap;
 use std::mem::replace;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use metrics::counter;
 use raft_core::error::{Fault, MachinePanic, Refusal};
 use raft_core::replica::{ClusterRequest, Outcome, Reply};
 use raft_core::status::{Notice, SnapshotProgress};
-use raft_core::{Storage, Transport as _};
+use raft_core::{LogIndex, NodeId, Storage, Transport as _};
 use raft_typed::Replicated;
 use tracing::info;
 
@@ -20,6 +20,17 @@ use crate::inbox::host::HostKind;
 use crate::inbox::{ConfirmedState, ServerState};
 use crate::options::ELECTION_TICKS;
 
+/// The values that others have last received, so that only changes are passed on.
+#[derive(Default)]
+pub(super) struct Published {
+    /// For the transport.
+    peers: BTreeMap<NodeId, String>,
+    /// The last applied entry, for the watchers.
+    applied: LogIndex,
+    /// The last applied entry and the number of applied commands, for the availability.
+    progress: (LogIndex, u64),
+}
+
 impl<A: Replicated, S: Storage + 'static> Run<A, S> {
     pub(super) fn handle_notices(&mut self) {
         let mut has_changed = false;
@@ -28,12 +39,8 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
                 continue;
             }
             has_changed = true;
-            self.notices.push(&notice, self.shared.host.kind);
+            self.monitor.record_notice(&notice);
             match notice {
-                Notice::RoleChanged { term, leader: Some(_), .. } if term > self.led_term => {
-                    self.led_term = term;
-                    counter!("raft_server_leader_changes_seen_total").increment(1);
-                }
                 Notice::Halted(fault) => self.halt(fault),
                 Notice::Dispute { .. } | Notice::DisputeEnded => self.publish_state(),
                 Notice::Blocked(panic) => self.block(*panic),
@@ -68,7 +75,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
     pub(super) fn publish_state(&mut self) {
         if self.ready_at.is_none() && !self.replica.is_halted() && self.replica.blocking_panic().is_none() {
             self.publish_status();
-            let running = ServerState::Running(self.readable.clone());
+            let running = ServerState::Running(self.state.readable.clone());
             self.shared.state.send_replace(self.replica.dispute().map_or(running, ServerState::Disputed));
         }
     }
@@ -114,13 +121,13 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
 
     pub(super) fn publish_status(&mut self) {
         let peers = self.replica.peers();
-        if peers != self.peers {
+        if peers != self.published.peers {
             self.replica.transport_mut().set_peers(&peers);
-            self.peers = peers;
+            self.published.peers = peers;
         }
         let status = self.replica.status();
         // A snapshot advances, and a peer that is no member expires, without any message.
-        if status.snapshot_progress.is_some() || self.peers.len() >= status.members.len() {
+        if status.snapshot_progress.is_some() || self.published.peers.len() >= status.members.len() {
             self.activity.record();
         }
         let status = Some(status);
@@ -129,15 +136,24 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         }
     }
 
+    pub(super) fn wake_watchers(&mut self) {
+        let applied = self.replica.node().last_applied();
+        if self.published.applied != applied {
+            self.published.applied = applied;
+            // Fails if there is no watcher.
+            let _ = self.shared.applied.send(());
+        }
+    }
+
     /// Call this after the status was published.
     pub(super) fn report_availability(&mut self) {
         let published = self.shared.status.borrow().clone();
         let Some(status) = &*published else { return };
-        let applied = (status.last_applied, self.machine.applied.load(Relaxed));
-        let has_applied = replace(&mut self.last_reported, applied) != applied;
+        let applied = (status.last_applied, self.state.machine.applied.load(Relaxed));
+        let has_applied = replace(&mut self.published.progress, applied) != applied;
         let awaits_snapshot = matches!(status.snapshot_progress, Some(SnapshotProgress::Receiving { .. }));
         let awaits_large_entry =
-            self.replica.node().is_transferring() && !awaits_snapshot && self.task_progress.is_none();
+            self.replica.node().is_transferring() && !awaits_snapshot && !self.tasks.pace.is_running();
         let availability = &mut self.shared.queues().availability;
         availability.report(status.readiness, has_applied || awaits_large_entry);
         self.callers.refusal = availability.refusal();
@@ -154,17 +170,12 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
             has_confirmed |= matches!(outcome, Outcome::Readable { .. });
             match (caller, outcome) {
                 (Caller::Write(caller), Outcome::Applied { position, reply }) => {
-                    let reply = if caller.is_remote {
-                        self.shared.count_reply(reply)
-                    } else {
-                        self.batch.count_replies(1);
-                        reply
-                    };
+                    let reply = if caller.is_remote { self.shared.count_reply(reply) } else { reply };
                     replies.writes.push(caller, (position, reply))
                 }
                 (Caller::Reads(callers), Outcome::Readable { index, .. }) => {
                     let digest = self.replica.node().digest(index).ok().flatten();
-                    let state = ConfirmedState { machine: self.readable.clone(), index, digest };
+                    let state = ConfirmedState { machine: self.state.readable.clone(), index, digest };
                     callers.into_iter().for_each(|caller| replies.reads.push(caller, state.clone()));
                 }
                 (Caller::Change(caller), Outcome::Done) => {

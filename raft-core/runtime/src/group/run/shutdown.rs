@@ -74,11 +74,10 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
 
     /// Waits until the database of the state machine is closed, if it has one. A state in memory is dropped by its last user.
     pub(crate) fn close(self, initial: &A) {
-        if self.has_database {
-            self.snapshot_worker.join();
-            self.machine_worker.join();
-            self.readable.close(initial.machine());
-            self.machine.close(initial.machine());
+        if self.state.is_database {
+            self.tasks.join();
+            self.state.readable.close(initial.machine());
+            self.state.machine.close(initial.machine());
         }
     }
 }

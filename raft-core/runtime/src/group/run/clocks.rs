@@ -1,17 +1,25 @@
-//! Ticks for servers with leases ([`raft_core::config::LeaderLease`]).
+//! The clocks of a replica, and the ticks of one with leases ([`raft_core::config::LeaderLease`]).
 //!
 //! Without leases, a server skips the ticks that it has missed while its process was stopped, so that it reads the waiting
 //! messages before it starts an election (fault P1). With leases, the pause must count, or a lease would be used after its end
 //! (fault R4). The ticks then follow a clock that also runs while the machine is suspended, and missed ticks come before
 //! every other event.
 
-use std::time::Duration;
+use std::time::{Duration, Instant, SystemTime};
 
 use crate::options::{ELECTION_TICKS, RaftOptions};
 use crate::threads::clocks::uptime;
 
 #[derive(Debug)]
-pub(crate) struct LeaseClock {
+pub(super) struct Clocks {
+    start: Instant,
+    /// Is added to both clocks: see [`TestCluster::advance`](crate::TestCluster::advance).
+    pub(super) offset: Duration,
+    lease: Option<LeaseClock>,
+}
+
+#[derive(Debug)]
+struct LeaseClock {
     tick: Duration,
     /// Limit per call. Every lease has expired after fewer ticks.
     ticks_max: u64,
@@ -19,16 +27,27 @@ pub(crate) struct LeaseClock {
     ticks: u64,
 }
 
-impl LeaseClock {
-    /// Returns `None` if leases are off.
-    pub(crate) fn new(options: &RaftOptions) -> Option<Self> {
-        options.lease_drift?;
-        Some(Self { tick: options.tick(), ticks_max: 2 * u64::from(ELECTION_TICKS), start: uptime(), ticks: 0 })
+impl Clocks {
+    pub(super) fn new(options: &RaftOptions) -> Self {
+        let lease = options.lease_drift.map(|_| LeaseClock::new(options.tick()));
+        Self { start: Instant::now(), offset: Duration::ZERO, lease }
     }
 
-    /// The number of ticks since the last call.
-    pub(crate) fn elapsed_ticks(&mut self) -> u64 {
-        self.ticks_until(uptime())
+    /// The monotonic time and the Unix time, for [`Replica::set_time`](raft_core::Replica::set_time).
+    pub(super) fn read(&self, now: Instant) -> [Duration; 2] {
+        let unix = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        [now - self.start, unix].map(|time| time.saturating_add(self.offset))
+    }
+
+    /// The number of ticks since the last call. `None` without leases: the ticks of the event loop count then.
+    pub(super) fn lease_ticks(&mut self) -> Option<u64> {
+        self.lease.as_mut().map(|lease| lease.ticks_until(uptime()))
+    }
+}
+
+impl LeaseClock {
+    fn new(tick: Duration) -> Self {
+        Self { tick, ticks_max: 2 * u64::from(ELECTION_TICKS), start: uptime(), ticks: 0 }
     }
 
     fn ticks_until(&mut self, now: Duration) -> u64 {

@@ -1,0 +1,60 @@
+//! The log lines and the metrics of a run. Nothing here affects the replica.
+
+use std::time::Instant;
+
+use metrics::{counter, histogram};
+use raft_core::status::Notice;
+use raft_core::{Replica, StateMachine, Storage, Term};
+
+use super::notice_log::NoticeLog;
+use super::vote_log::VoteLog;
+use crate::inbox::host::HostKind;
+use crate::policy::commit_timer::CommitTimer;
+use crate::transport::Outbox;
+
+pub(super) struct Monitor {
+    host: HostKind,
+    notices: NoticeLog,
+    votes: VoteLog,
+    commit_timer: CommitTimer,
+    /// The last term in which this server has had a leader.
+    led_term: Term,
+}
+
+impl Monitor {
+    pub(super) fn new(host: HostKind) -> Self {
+        Self {
+            host,
+            notices: NoticeLog::default(),
+            votes: VoteLog::default(),
+            commit_timer: CommitTimer::default(),
+            led_term: Term(0),
+        }
+    }
+
+    pub(super) fn record_notice(&mut self, notice: &Notice) {
+        self.notices.push(notice, self.host);
+        if let Notice::RoleChanged { term, leader: Some(_), .. } = *notice
+            && term > self.led_term
+        {
+            self.led_term = term;
+            counter!("raft_server_leader_changes_seen_total").increment(1);
+        }
+    }
+
+    /// Records the commits and the votes of an iteration. Call it before the messages are sent.
+    pub(super) fn record_iteration(
+        &mut self,
+        replica: &mut Replica<impl Storage, Outbox, impl StateMachine>,
+        now: Instant,
+    ) {
+        let node = replica.node();
+        if let Some(duration) = self.commit_timer.update(node, now) {
+            histogram!("raft_server_commit_duration_seconds").record(duration);
+        }
+        let vote = node.voted_for().map(|candidate| (node.current_term(), candidate));
+        for message in replica.transport_mut().messages() {
+            self.votes.push(message, vote, self.host);
+        }
+    }
+}

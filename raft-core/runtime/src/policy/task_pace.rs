@@ -1,0 +1,77 @@
+//! Decides when the state machine gets its next task, and detects the progress within a slow one.
+
+use std::time::{Duration, Instant};
+
+/// A task applies all committed entries that wait. Only one runs at a time.
+#[derive(Debug)]
+pub(crate) struct TaskPace {
+    last_start: Instant,
+    task: Task,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Task {
+    None,
+    /// No tick has seen the running task yet.
+    New,
+    /// With the number of applied commands at the last tick.
+    Seen {
+        applied: u64,
+    },
+}
+
+impl TaskPace {
+    pub(crate) const fn new(now: Instant) -> Self {
+        Self { last_start: now, task: Task::None }
+    }
+
+    /// Whether a task may begin. `is_awaited` says whether a caller or a watcher waits for its entries.
+    pub(crate) fn is_due(&self, is_awaited: bool, now: Instant) -> bool {
+        is_awaited || now.saturating_duration_since(self.last_start) >= INTERVAL
+    }
+
+    pub(crate) const fn begin(&mut self, now: Instant) {
+        *self = Self { last_start: now, task: Task::New };
+    }
+
+    pub(crate) const fn end(&mut self) {
+        self.task = Task::None;
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.task != Task::None
+    }
+
+    /// Returns whether one task has run since the last tick, and has applied commands in that time.
+    pub(crate) fn tick(&mut self, applied: u64) -> bool {
+        let has_progress = matches!(self.task, Task::Seen { applied: before } if before != applied);
+        if self.is_running() {
+            self.task = Task::Seen { applied };
+        }
+        has_progress
+    }
+}
+
+/// A task costs two context switches. While nobody waits for it, a server collects entries for this time, or until its next tick.
+const INTERVAL: Duration = Duration::from_millis(5);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_wait_for_an_interval_unless_they_are_awaited() {
+        let start = Instant::now();
+        let pace = TaskPace::new(start);
+        assert!(pace.is_due(true, start) && !pace.is_due(false, start) && pace.is_due(false, start + INTERVAL));
+    }
+
+    #[test]
+    fn only_commands_of_a_task_that_spans_two_ticks_count_as_its_progress() {
+        let mut pace = TaskPace::new(Instant::now());
+        pace.begin(Instant::now());
+        assert_eq!([1, 2, 2, 3].map(|applied| pace.tick(applied)), [false, true, false, true]);
+        pace.end();
+        assert!(!pace.tick(4));
+    }
+}
