@@ -91,4 +91,7 @@ pub use raft_typed::{Application, Cause, Database, OnDisk, Queries, Query, Raw, 
 pub use storage::blocking::{BackendChange, BlockingBackend, BlockingStorage};
 pub use storage::{HostStorage, OpenStorage, StorageContext, StoredGroups};
 pub use test_cluster::TestCluster;
+// Only for the block log of `raft-kv`.
+#[doc(hidden)]
+pub use threads::pool::Pool;
 pub use transport::{HostTransport, OneGroup};

@@ -14,16 +14,17 @@ pub(crate) mod busy_warning;
 pub(crate) mod clocks;
 pub(crate) mod pool;
 
-/// Starts a thread of a server, which logs to the subscriber of the caller.
+/// Starts a thread that logs to the subscriber of the caller. Its log lines name the `server`.
 pub(crate) fn spawn_thread(
-    id: NodeId,
-    suffix: &str,
+    name: String,
+    server: Option<NodeId>,
     run: impl FnOnce() + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
     let subscriber = dispatcher::get_default(Dispatch::clone);
-    thread::Builder::new().name(format!("raft-{id}{suffix}")).spawn(move || {
+    thread::Builder::new().name(name).spawn(move || {
         let _subscriber = (!subscriber.is::<NoSubscriber>()).then(|| dispatcher::set_default(&subscriber));
-        info_span!("server", message = %id).in_scope(run);
+        let _span = server.map(|id| info_span!("server", message = %id).entered());
+        run();
     })
 }
 

@@ -16,7 +16,6 @@ mod device;
 mod directory;
 mod host;
 mod open_files;
-mod pool;
 mod queue;
 
 pub(crate) use directory::create_dir;
@@ -66,7 +65,7 @@ impl FileDisk {
         sync_dir(&dir)?;
         let directory = Arc::new(Directory::new(&dir, Arc::clone(&group.host.device)));
         names.iter().for_each(|(name, entry)| directory.add(entry.file, name));
-        let queue = WriteQueue::new(directory.clone(), &group.host, notify);
+        let queue = WriteQueue::new(directory.clone(), &group, notify);
         Ok(Self { dir, directory, queue, next_file: names.len() as u64, names, group })
     }
 
@@ -244,7 +243,7 @@ impl Disk for FileDisk {
     }
 
     fn queue_position(&self) -> Option<u64> {
-        self.group.host.writers.position(&self.queue)
+        self.group.host.writers.position(self.group.group)
     }
 
     fn capacity(&self) -> u64 {

@@ -32,7 +32,8 @@ pub(crate) fn spawn<T: HostTransport + 'static, S: 'static>(
     open_storage: impl FnOnce(&HostShared) -> Result<S, Cause> + Send + 'static,
 ) -> Result<Arc<RunningHost>, ServerError> {
     let running = RunningHost(host.clone());
-    let spawned = spawn_thread(host.options.id, "", move || {
+    let id = host.options.id;
+    let spawned = spawn_thread(format!("raft-{id}"), Some(id), move || {
         let run = || run_tasks(&host, Box::pin(serve(host.clone(), open_transport, open_storage)), tasks);
         let ended = catch_unwind(AssertUnwindSafe(run));
         host.close(ended.map_or(ServerError::Panicked, |ended| ended.unwrap_or_else(Into::into)));

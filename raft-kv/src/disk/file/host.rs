@@ -17,11 +17,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use raft_core::GroupId;
+use raft_runtime::Pool;
 
 use super::device::Device;
 use super::directory::{create_dir, free_gradually, parent, sync_dir};
-use super::pool::Pool;
-use super::queue::WriteQueue;
 use super::{DiskError, FileDisk, entries, lock};
 use crate::block_log::belongs_to_log;
 use crate::crc::crc32c;
@@ -52,7 +51,7 @@ struct Groups {
 #[derive(Debug)]
 pub(super) struct GroupLock {
     pub(super) host: Arc<HostDirectory>,
-    group: GroupId,
+    pub(super) group: GroupId,
 }
 
 impl HostDirectory {
@@ -68,8 +67,8 @@ impl HostDirectory {
         sync_dir(parent(root))?;
         let no_thread = |error| DiskError::io("start a thread for", root, &error);
         let _lock = DirectoryLock::exclusive(root)?;
-        let writers = Pool::start("block-log-writer", WRITERS_MAX, WriteQueue::write_batch).map_err(no_thread)?;
-        let preparers = Pool::start("block-log-spare", PREPARERS_MAX, WriteQueue::write_spare);
+        let writers = Pool::start("block-log-writer", WRITERS_MAX).map_err(no_thread)?;
+        let preparers = Pool::start("block-log-spare", PREPARERS_MAX);
         let preparers = preparers.inspect_err(|_| writers.close()).map_err(no_thread)?;
         let device = Arc::new(Device::new(root.into()));
         let mut host = Self {
@@ -211,6 +210,8 @@ impl HostDirectory {
         stored.remove(&group);
         stored.extend(is_stored.then_some(group));
         self.device.set_groups(stored.len());
+        self.writers.set_groups(stored.len());
+        self.preparers.set_groups(stored.len());
     }
 
     fn groups_in(&self, folder: &str) -> Result<BTreeSet<GroupId>, DiskError> {

@@ -8,11 +8,13 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use metrics::histogram;
+use raft_core::GroupId;
+use raft_runtime::Pool;
 
 use super::device::Device;
 use super::directory::FileSystem;
-use super::pool::Pool;
-use super::{DiskError, HostDirectory, lock};
+use super::host::GroupLock;
+use super::{DiskError, lock};
 use crate::block_log::{RECEIVING, SEGMENT};
 use crate::disk::clear_buffer;
 use crate::system::{ZEROS_SYNCED, ZEROS_WRITTEN};
@@ -34,6 +36,7 @@ pub(super) enum QueuedOperation {
 pub(super) type Notify = Box<dyn Fn() + Send + Sync>;
 
 pub(super) struct WriteQueue {
+    group: GroupId,
     queue: Mutex<QueueState>,
     /// Signals the end of a turn while the queue is closing.
     turn_ended: Condvar,
@@ -72,8 +75,10 @@ pub(super) struct PreparedFile {
 }
 
 impl WriteQueue {
-    pub(super) fn new(file_system: Arc<dyn FileSystem>, host: &HostDirectory, notify: Notify) -> Arc<Self> {
+    pub(super) fn new(file_system: Arc<dyn FileSystem>, group: &GroupLock, notify: Notify) -> Arc<Self> {
+        let host = &group.host;
         Arc::new(Self {
+            group: group.group,
             queue: Mutex::default(),
             turn_ended: Condvar::new(),
             file_system,
@@ -167,13 +172,18 @@ impl WriteQueue {
         let was_scheduled = std::mem::replace(&mut queue.is_scheduled, true);
         drop(queue);
         if !was_scheduled {
-            self.writers.request_turn(self);
+            self.request_turn(&self.writers, Self::write_batch);
         }
         Ok(ticket)
     }
 
+    fn request_turn(self: &Arc<Self>, pool: &Arc<Pool>, work: fn(&Arc<Self>)) {
+        let queue = Arc::clone(self);
+        pool.run(self.group, Box::new(move || work(&queue)));
+    }
+
     /// The turn of a writer: performs all waiting operations. Later ones wait behind the other groups.
-    pub(super) fn write_batch(self: &Arc<Self>) {
+    fn write_batch(self: &Arc<Self>) {
         let mut queue = self.lock();
         let batch = take(&mut queue.waiting);
         let ticket = queue.submitted;
@@ -182,9 +192,8 @@ impl WriteQueue {
         let write = || perform(&*self.file_system, &batch, || !self.lock().closing);
         let result = failure.map_or_else(|| catch_panic(write).flatten(), Err);
         self.device.release(batch.iter().map(|operation| operation.bytes() as u64).sum());
-        self.writers.end_turn();
         if self.finish_batch(batch, ticket, result) {
-            self.writers.request_turn(self);
+            self.request_turn(&self.writers, Self::write_batch);
         }
         if let Err(error) = catch_panic(&self.notify) {
             self.fail(error);
@@ -227,13 +236,13 @@ impl WriteQueue {
     pub(super) fn prepare(self: &Arc<Self>, file: PreparedFile) {
         self.device.claim(file.len);
         self.lock().unprepared = Some(file);
-        self.preparers.request_turn(self);
+        self.request_turn(&self.preparers, Self::write_spare);
     }
 
     /// The turn of a thread that prepares files.
-    pub(super) fn write_spare(self: &Arc<Self>) {
+    fn write_spare(self: &Arc<Self>) {
         let mut queue = self.lock();
-        let Some(spare) = queue.unprepared.take() else { return self.preparers.end_turn() };
+        let Some(spare) = queue.unprepared.take() else { return };
         queue.is_preparing = true;
         drop(queue);
         let written = self.write_zeros(&spare);
@@ -241,7 +250,6 @@ impl WriteQueue {
             // A file that remains is deleted at the next start.
             let _ = self.file_system.remove(spare.file, &spare.temporary_name);
         }
-        self.preparers.end_turn();
         let mut queue = self.lock();
         match written {
             Ok(()) => {
