@@ -58,7 +58,8 @@ pub use raft_core::status::{Readiness, Status};
 pub use raft_runtime::*;
 pub use raft_typed::codec;
 pub use server::{
-    AcceptedSocket, AnonymousConnections, ClientService, ConnectionLimits, ServiceError, ServiceFuture, Tcp, TcpOptions,
+    AcceptedSocket, AnonymousConnections, ClientService, ConnectionLimits, ConnectionPlace, OpenConnections,
+    ServiceError, ServiceFuture, Tcp, TcpOptions,
 };
 pub use tls::{PortSecurity, PortTls, Tls};
 pub use wire::handshake::HandshakeRefusal;

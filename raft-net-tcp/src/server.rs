@@ -52,7 +52,7 @@ mod connection;
 mod dialing;
 mod listener;
 mod log_limit;
-mod open_clients;
+mod open_connections;
 mod options;
 mod output;
 mod peers;
@@ -63,7 +63,8 @@ mod tunnel;
 pub use accepted_socket::AcceptedSocket;
 pub use anonymous::AnonymousConnections;
 use listener::{Listener, discard};
-use open_clients::OpenClients;
+use log_limit::LogLimit;
+pub use open_connections::{ConnectionPlace, OpenConnections};
 pub use options::{ConnectionLimits, TcpOptions};
 use peers::{Loss, Peers};
 use service::Extension;
@@ -95,7 +96,11 @@ struct TcpState {
     peers: Mutex<Peers>,
     /// Until this is set, requests do not need the lock of `peers`, which the event loop uses.
     has_cut_a_link: AtomicBool,
-    clients: Mutex<OpenClients>,
+    clients: OpenConnections,
+    /// Operators have a budget of their own, so that they can connect during a flood.
+    admins: OpenConnections,
+    /// For the lines about closed connections of clients.
+    log_limit: Mutex<LogLimit>,
     extension: OnceLock<Extension>,
 }
 
@@ -118,7 +123,7 @@ struct GroupEndpoint {
 
 enum Admitted {
     Server(NodeId, Lane),
-    Client(ClientIdentity, GroupEndpoint),
+    Client(ClientIdentity, GroupEndpoint, ConnectionPlace),
 }
 
 struct TcpTransport {
@@ -138,7 +143,9 @@ impl Tcp {
             address: OnceLock::new(),
             peers: Mutex::new(Peers::new(options.connections)),
             has_cut_a_link: false.into(),
-            clients: Mutex::default(),
+            clients: OpenConnections::new(options.connections.clients_max, CLIENTS_GAUGE),
+            admins: OpenConnections::new(options.connections.admins_max, CLIENTS_GAUGE),
+            log_limit: Mutex::default(),
             extension: OnceLock::new(),
             options,
         }))
@@ -274,12 +281,12 @@ impl Endpoint {
                 let round_trip = Duration::ZERO;
                 drop(self.serve_peer(server, lane, ServerConnection { socket, frames, server, round_trip }));
             }
-            Ok(Admitted::Client(client, group)) => {
+            Ok(Admitted::Client(client, group, place)) => {
                 if let Role::Tunnel(server) = hello.role {
-                    return group.open_tunnel(client, server, socket, hello).await;
+                    return group.open_tunnel(client, place, server, socket, hello).await;
                 }
                 handshake::send(&mut socket, FrameKind::Hello, &response).await?;
-                group.serve_client(client, socket, frames);
+                group.serve_client(client, place, socket, frames);
             }
             Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
         }
@@ -294,10 +301,7 @@ impl Endpoint {
             PeerIdentity::Server(..) => Err(HandshakeRefusal::TooManyConnections),
             PeerIdentity::Client(client) => {
                 let group = self.group(hello.group)?;
-                if !matches!(hello.role, Role::Tunnel(_)) {
-                    lock(&self.tcp.clients).make_room(client, &self.tcp.options.connections, Instant::now())?;
-                }
-                Ok(Admitted::Client(client, group))
+                Ok(Admitted::Client(client, group, self.tcp.admit_client(client)?))
             }
         }
     }
@@ -396,7 +400,9 @@ impl Drop for TcpTransport {
         // The client thread first receives the last replies.
         let tcp = self.endpoint.tcp.clone();
         let stop = self.endpoint.host.stop_guard();
-        self.endpoint.host.spawn(async move || lock(&tcp.clients).close_all(&stop));
+        self.endpoint
+            .host
+            .spawn(async move || [&tcp.clients, &tcp.admins].into_iter().for_each(|open| open.close_all(&stop)));
         lock(&self.endpoint.tcp.peers).close(&CloseReason::ShuttingDown);
         self.flush();
     }
@@ -417,3 +423,5 @@ fn malformed(error: impl std::fmt::Display) -> CloseReason {
 }
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+const CLIENTS_GAUGE: &str = "raft_network_client_connections";

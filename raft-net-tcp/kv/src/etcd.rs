@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Instant;
 
-use raft_net_tcp::{ClientOptions, ConnectionLimits, Tcp, TcpError};
+use raft_net_tcp::{ClientOptions, ConnectionLimits, OpenConnections, Tcp, TcpError};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tonic::{Code, Status};
@@ -48,7 +48,6 @@ use cluster::ClusterView;
 use connection::Reservation;
 
 use crate::local::LocalStore;
-use crate::local::open_connections::OpenConnections;
 use crate::monitor::{Monitor, calls};
 
 struct EtcdServer {
@@ -86,7 +85,7 @@ pub(crate) fn serve_etcd(
     // A client that offers both protocols, such as curl, wants the gateway.
     tcp.listen(&store.inbox, address, &["http/1.1", "h2"], move || {
         let cluster = ClusterView::start(&own_store.inbox, urls, peers);
-        let open = OpenConnections::new("raft_network_etcd_connections");
+        let open = OpenConnections::new(limits.port_clients_max, "raft_network_etcd_connections");
         let server =
             Rc::new(EtcdServer { store: own_store, cluster, monitor, limits, open, stranger_bytes: Cell::new(0) });
         move |socket| connection::admit(server.clone(), socket)

@@ -16,7 +16,7 @@ use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use raft_net_tcp::{ConnectionLimits, Inbox, Tcp, TcpError};
+use raft_net_tcp::{ConnectionLimits, Inbox, OpenConnections, Tcp, TcpError};
 use tracing::info;
 
 use crate::local::LocalStore;
@@ -36,8 +36,6 @@ mod transaction;
 
 use connection::RedisConnection;
 use cursors::ScanCursors;
-
-use crate::local::open_connections::OpenConnections;
 
 struct RedisServer {
     limits: ConnectionLimits,
@@ -62,7 +60,7 @@ pub(crate) fn listen_for_redis(tcp: &Tcp, store: &LocalStore, address: SocketAdd
     let own_store = store.clone();
     tcp.listen(&store.inbox, address, &[], move || {
         let cursors = ScanCursors::new(rand::random());
-        let open = OpenConnections::new("raft_network_redis_connections");
+        let open = OpenConnections::new(limits.port_clients_max, "raft_network_redis_connections");
         let server = Rc::new(RedisServer { limits, store: own_store, cursors, open });
         let last_id = Cell::new(0);
         move |socket| {

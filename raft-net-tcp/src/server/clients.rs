@@ -6,7 +6,6 @@
 use std::future::{Future as _, Ready, poll_fn, ready};
 use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -20,25 +19,26 @@ use tokio::io::{AsyncReadExt as _, ReadHalf, split};
 use tokio::task::JoinSet;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Sleep, sleep};
+use tracing::info;
 
 use super::connection::{AfterFlush, OpenConnection};
-use super::open_clients::{ClientPlace, Order, Usage};
+use super::open_connections::{ConnectionPlace, Order};
 use super::output::SendQueue;
 use super::requests::{PendingResponse, Requester};
-use super::{GroupEndpoint, discard, malformed};
+use super::{GroupEndpoint, TcpState, discard, malformed};
 use crate::buffer_budget::BufferShare;
 use crate::link::Link;
 use crate::sync::lock;
 use crate::tls::{Socket, move_to_this_thread};
 use crate::wire::frame::{CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
-use crate::wire::handshake::ClientIdentity;
+use crate::wire::handshake::{ClientIdentity, HandshakeRefusal};
 use crate::wire::protocol::{ClientRequest, CloseReason, RequestBody, RequestProgress, Response, ResponseBody};
 
 struct ClientTask {
     endpoint: GroupEndpoint,
     requester: Requester,
-    place: ClientPlace,
-    usage: Arc<Mutex<Usage>>,
+    place: ConnectionPlace,
+    last_received: Instant,
     input: ReadHalf<Socket>,
     frames: FrameReader,
     output: OpenConnection,
@@ -60,11 +60,27 @@ struct ClientTask {
     timer: Pin<Box<Sleep>>,
 }
 
+impl TcpState {
+    pub(super) fn admit_client(&self, client: ClientIdentity) -> Result<ConnectionPlace, HandshakeRefusal> {
+        let limits = &self.options.connections;
+        let (open, max) =
+            if client.is_admin { (&self.admins, limits.admins_max) } else { (&self.clients, limits.clients_max) };
+        if max == 0 {
+            return Err(HandshakeRefusal::RoleNotAllowed);
+        }
+        open.admit(client.id, true).ok_or(HandshakeRefusal::TooManyConnections)
+    }
+}
+
 impl GroupEndpoint {
-    pub(super) fn serve_client(&self, client: ClientIdentity, mut socket: Socket, mut frames: FrameReader) {
+    pub(super) fn serve_client(
+        &self,
+        client: ClientIdentity,
+        place: ConnectionPlace,
+        mut socket: Socket,
+        mut frames: FrameReader,
+    ) {
         let now = Instant::now();
-        let usage = Usage::new();
-        let place = self.count_client(client, &usage);
         let endpoint = Self { inbox: self.inbox.failing_without_leader().for_client(), ..self.clone() };
         frames.set_length_max(CLIENT_FRAME_BYTES_MAX);
         self.inbox.spawn(move || {
@@ -78,7 +94,7 @@ impl GroupEndpoint {
                 requester: endpoint.requester(client),
                 endpoint,
                 place,
-                usage,
+                last_received: now,
                 input,
                 frames,
                 output: OpenConnection::new(output, queue, now),
@@ -93,13 +109,20 @@ impl GroupEndpoint {
             task.run()
         });
     }
+
+    fn log_closed(&self, client: ClientIdentity, reason: &CloseReason) {
+        let line = format_args!("closed the connection of client {}: {reason}", client.id);
+        if let Some(line) = lock(&self.tcp.log_limit).admit(line) {
+            info!("{line}");
+        }
+    }
 }
 
 impl ClientTask {
     async fn run(mut self) {
         // In this task, the wait would cost a lock per request. Dropping the set ends it.
         let mut waiting = JoinSet::new();
-        waiting.spawn_local(close_with_group(self.endpoint.inbox.clone(), self.usage.clone()));
+        waiting.spawn_local(close_with_group(self.endpoint.inbox.clone(), self.place.closer()));
         // The handshake may have read more than the hello.
         self.start_requests();
         let ended = poll_fn(|context| self.poll(context).map_or_else(Poll::Ready, |()| Poll::Pending)).await;
@@ -231,19 +254,16 @@ impl ClientTask {
     }
 
     fn update_usage(&mut self, context: &Context<'_>, received: Option<Instant>) -> Result<(), Option<CloseReason>> {
-        let order = {
-            let mut usage = lock(&self.usage);
-            let order = usage.update(context, !self.pending.is_empty(), received);
-            self.output.mark_received(usage.last_received);
-            order
-        };
-        match order {
-            Some(Order::MakeRoom) => return Err(None),
-            Some(Order::ShutDown(stop)) => {
+        self.last_received = received.unwrap_or(self.last_received);
+        self.output.mark_received(self.last_received);
+        self.place.set_idle_since(self.pending.is_empty().then_some(self.last_received));
+        match self.place.poll_order(context) {
+            Poll::Ready(Order::MakeRoom) => return Err(None),
+            Poll::Ready(Order::ShutDown(stop)) => {
                 self.stop = Some(stop);
                 context.waker().wake_by_ref();
             }
-            None => {}
+            Poll::Pending => {}
         }
         Ok(())
     }
@@ -276,11 +296,11 @@ impl ClientTask {
 }
 
 /// The group may be opened again, and only a new connection reaches it then.
-async fn close_with_group(inbox: Inbox, usage: Arc<Mutex<Usage>>) {
+async fn close_with_group(inbox: Inbox, close: impl FnOnce(StopGuard) + Send + 'static) {
     inbox.closed().await;
     let stop = inbox.stop_guard();
     // The client thread first receives the last replies.
-    inbox.host().spawn(async move || lock(&usage).give(Order::ShutDown(stop)));
+    inbox.host().spawn(async move || close(stop));
 }
 
 /// More responses wait for the next turn of the task, so that they do not delay other clients.

@@ -50,7 +50,7 @@ pub struct ConnectionLimits {
     pub handshakes_max: usize,
     /// Connections of clients; 0 refuses all. Beyond this number, the client with the most connections loses an idle one.
     pub clients_max: usize,
-    /// Connections on a [further port](crate::Tcp::listen), such as that for Redis clients. Its server enforces this.
+    /// Connections on a [further port](crate::Tcp::listen), such as that for Redis clients. Its server enforces this, with [`OpenConnections`](crate::OpenConnections).
     pub port_clients_max: usize,
     /// Connections of operators' tools; 0 refuses all.
     pub admins_max: usize,

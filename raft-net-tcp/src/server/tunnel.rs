@@ -7,7 +7,6 @@
 
 use std::future::{Future as _, poll_fn};
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Instant;
 
@@ -16,7 +15,7 @@ use tokio::io::{copy, split};
 use tokio::time::sleep;
 
 use super::GroupEndpoint;
-use super::open_clients::Usage;
+use super::open_connections::ConnectionPlace;
 use crate::address::connect_tcp;
 use crate::link::Link;
 use crate::sync::lock;
@@ -30,6 +29,7 @@ impl GroupEndpoint {
     pub(super) async fn open_tunnel(
         &self,
         client: ClientIdentity,
+        place: ConnectionPlace,
         server: NodeId,
         mut socket: Socket,
         hello: Hello,
@@ -41,20 +41,16 @@ impl GroupEndpoint {
             return Ok(());
         };
         // A tunnel has two sockets, so it counts as two connections.
-        let usage = Usage::new();
-        let places = [(); 2].map(|()| self.reserve_client(client, &usage));
-        if let Some(refusal) = places.iter().find_map(|place| place.as_ref().err().copied()) {
-            return handshake::refuse(&mut socket, refusal).await;
-        }
+        let places = match self.tcp.admit_client(client) {
+            Ok(second) => [place, second],
+            Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
+        };
         let Ok((far, _)) = connect_tcp(&address, &[]).await else {
             return handshake::refuse(&mut socket, unreachable).await;
         };
         handshake::send(&mut socket, FrameKind::Hello, &hello.response(self.policy.this)).await?;
         let endpoint = self.clone();
-        self.inbox.spawn(async move || {
-            endpoint.copy_both_ways(socket, Box::new(far), &usage).await;
-            drop(places);
-        });
+        self.inbox.spawn(async move || endpoint.copy_both_ways(socket, Box::new(far), &places).await);
         Ok(())
     }
 
@@ -70,7 +66,7 @@ impl GroupEndpoint {
     }
 
     /// Ends when one side closes, when the tunnel is idle for too long, or when it must make room.
-    async fn copy_both_ways(&self, mut near: Socket, mut far: Socket, usage: &Arc<Mutex<Usage>>) {
+    async fn copy_both_ways(&self, mut near: Socket, mut far: Socket, places: &[ConnectionPlace]) {
         move_to_this_thread(&mut near);
         move_to_this_thread(&mut far);
         let (mut near_input, mut near_output) = split(near);
@@ -85,9 +81,10 @@ impl GroupEndpoint {
         let mut timer = pin!(sleep(idle_max));
         poll_fn(|context| {
             // Apart from the timer and an order, only traffic wakes this task.
-            if timer.is_elapsed() || lock(usage).update(context, false, Some(Instant::now())).is_some() {
+            if timer.is_elapsed() || places.iter().any(|place| place.poll_order(context).is_ready()) {
                 return Poll::Ready(());
             }
+            places.iter().for_each(|place| place.set_idle_since(Some(Instant::now())));
             timer.as_mut().reset(deadline_after(idle_max).into());
             if timer.as_mut().poll(context).is_ready() { Poll::Ready(()) } else { copying.as_mut().poll(context) }
         })

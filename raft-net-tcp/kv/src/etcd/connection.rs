@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use bytes::{Buf, Bytes};
 use http::HeaderMap;
-use raft_net_tcp::AcceptedSocket;
+use raft_net_tcp::{AcceptedSocket, ConnectionPlace};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf, copy, sink};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
@@ -19,7 +19,6 @@ use tonic::Status;
 use super::authority::AuthorityRepair;
 use super::{EtcdServer, Handler, call_options, gateway, grpc};
 use crate::local::LocalStore;
-use crate::local::open_connections::ConnectionUsage;
 
 pub(super) struct Connection {
     pub(super) server: Rc<EtcdServer>,
@@ -28,7 +27,9 @@ pub(super) struct Connection {
     /// A random number.
     pub(super) id: u64,
     socket: RefCell<AcceptedSocket>,
-    usage: Rc<ConnectionUsage>,
+    place: ConnectionPlace,
+    /// Whether no user has called yet.
+    is_stranger: Cell<bool>,
     /// Invariant: the sum of all reservations.
     reserved_bytes: Cell<usize>,
     /// Invariant: the remaining bytes of all payloads.
@@ -62,27 +63,23 @@ pub(super) struct SharedSocket {
 /// (fault N14).
 pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
     let Some(head) = read_head(&mut socket).await else { return };
-    if !server.open.make_room(server.limits.port_clients_max, Instant::now()) {
-        return;
-    }
     let id = rand::random();
-    let usage = server.open.insert(id);
-    usage.idle_since.set(Some(Instant::now()));
-    usage.stranger_since.set(usage.idle_since.get());
+    let Some(place) = server.open.admit(id, false) else { return };
     let (reserved_bytes, unsent_bytes, has_sent) = Default::default();
     let connection = Connection {
         server: server.clone(),
         last_caller: RefCell::new((Vec::new(), server.store.for_client().for_socket(&socket, None).into())),
         id,
         socket: socket.into(),
-        usage,
+        place,
+        is_stranger: true.into(),
         reserved_bytes,
         unsent_bytes,
         has_sent,
         readable_bytes: usize::MAX.into(),
     };
     let mut stop = server.store.inbox.stop_guard();
-    let task = spawn_local(async move {
+    spawn_local(async move {
         let connection = Rc::new(connection);
         let is_grpc = head.starts_with(b"PRI * HTTP/2.0");
         let socket = SharedSocket { connection: connection.clone(), head, repair: AuthorityRepair::new(is_grpc) };
@@ -96,10 +93,9 @@ pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
         tokio::select! {
             () = serve => {}
             () = connection.stalled() => {}
+            () = connection.place.evicted() => {}
         }
-        connection.server.open.remove(id);
     });
-    server.open.set_task(id, task.abort_handle());
 }
 
 /// An empty line ends the head of HTTP/1.1, and also the first part of the preface of HTTP/2.
@@ -144,11 +140,13 @@ impl Connection {
     }
 
     pub(super) fn is_stranger(&self) -> bool {
-        self.usage.stranger_since.get().is_some()
+        self.is_stranger.get()
     }
 
     pub(super) fn count_as_client(&self) {
-        if self.usage.stranger_since.take().is_some() {
+        if self.is_stranger.get() {
+            self.is_stranger.set(false);
+            self.place.authenticate();
             self.server.stranger_bytes.update(|all| all.saturating_sub(self.reserved_bytes.get()));
         }
     }
@@ -177,7 +175,7 @@ impl Connection {
 
     fn set_reserved(&self, bytes: usize) -> bool {
         let previous = self.reserved_bytes.replace(bytes);
-        self.usage.idle_since.set((bytes == 0).then(Instant::now));
+        self.place.set_idle_since((bytes == 0).then(Instant::now));
         let fits = self.socket.borrow_mut().count_buffers(bytes);
         if !self.is_stranger() {
             return fits;

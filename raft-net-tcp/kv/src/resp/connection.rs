@@ -13,7 +13,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use raft_core::error::Refusal;
 use raft_kv::store::Operation;
-use raft_net_tcp::{AcceptedSocket, ConnectionLimits, Error, StopGuard};
+use raft_net_tcp::{AcceptedSocket, ConnectionLimits, ConnectionPlace, Error, StopGuard};
 use tokio::io::AsyncReadExt as _;
 use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
@@ -29,7 +29,6 @@ use super::reply_buffer::ReplyBuffer;
 use super::server_commands::ServerCommands;
 use super::store::error_reply;
 use super::transaction::RedisTransaction;
-use crate::local::open_connections::ConnectionUsage;
 use crate::local::{LocalError, LocalStore};
 
 mod batches;
@@ -42,7 +41,8 @@ pub(super) struct RedisConnection {
     store: LocalStore,
     cursors: ScanCursors,
     id: u64,
-    usage: Rc<ConnectionUsage>,
+    /// `None` until the client is admitted.
+    place: Option<ConnectionPlace>,
     socket: AcceptedSocket,
     read_ahead: ReadAhead,
     parser: RespParser,
@@ -73,7 +73,7 @@ impl RedisConnection {
             store,
             server,
             id,
-            usage: Rc::default(),
+            place: None,
             socket,
             read_ahead: ReadAhead::default(),
             parser: RespParser::default(),
@@ -114,12 +114,14 @@ impl RedisConnection {
         };
         let now = Instant::now();
         let deadline = now.checked_add(time_max).ok_or(ConnectionClosed)?;
-        self.usage.idle_since.set(self.replies.unwritten().is_empty().then_some(now));
+        if let Some(place) = &self.place {
+            place.set_idle_since(self.replies.unwritten().is_empty().then_some(now));
+        }
         if deadline < self.timer.deadline().into_std() {
             self.timer.as_mut().reset(deadline.into());
         }
         loop {
-            let Self { socket, replies, parser, timer, usage, stop, .. } = self;
+            let Self { socket, replies, parser, timer, place, stop, .. } = self;
             let progress = poll_fn(|context| {
                 if let written @ Poll::Ready(_) = replies.poll_write_to(socket, context) {
                     return written;
@@ -127,7 +129,9 @@ impl RedisConnection {
                 match pin!(socket.read_buf(parser.read_buffer())).poll(context) {
                     Poll::Ready(Ok(0) | Err(_)) => Poll::Ready(Err(ConnectionClosed)),
                     Poll::Ready(Ok(_)) => {
-                        usage.idle_since.set(None);
+                        if let Some(place) = place {
+                            place.set_idle_since(None);
+                        }
                         Poll::Ready(Ok(()))
                     }
                     Poll::Pending => Poll::Pending,
@@ -263,15 +267,9 @@ impl RedisConnection {
         } else if spec.name != "info" {
             return self.server_commands.execute(spec, words, &mut self.replies);
         }
-        match self.store.info(self.server.open.len()).await {
+        match self.store.info(self.server.open.count()).await {
             Ok(info) => self.replies.bulk(info.text().as_bytes()),
             Err(error) => self.replies.error(&error_reply(&error)),
         }
-    }
-}
-
-impl Drop for RedisConnection {
-    fn drop(&mut self) {
-        self.server.open.remove(self.id);
     }
 }

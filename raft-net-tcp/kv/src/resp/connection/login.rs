@@ -1,7 +1,5 @@
 //! The user of a connection. The store checks its permissions with each command.
 
-use std::time::Instant;
-
 use bytes::Bytes;
 use raft_kv::store::StoreError;
 use raft_kv::users::UserError;
@@ -20,16 +18,22 @@ impl RedisConnection {
         if self.authenticate().await.is_err() {
             return;
         }
-        let server = self.server.clone();
-        let id = self.id;
-        if server.open.make_room(self.limits.port_clients_max, Instant::now()) {
-            self.usage = server.open.insert(id);
-            server.open.set_task(id, spawn_local(async move { self.run().await }).abort_handle());
-        } else {
+        let Some(place) = self.server.open.admit(self.id, true) else {
             self.replies = ReplyBuffer::default();
             self.replies.error("ERR max number of clients reached");
             let _ = self.close().await;
-        }
+            return;
+        };
+        // Commands may have arrived together with the login.
+        place.set_idle_since(None);
+        let evicted = place.evicted();
+        self.place = Some(place);
+        spawn_local(async move {
+            tokio::select! {
+                _ = self.run() => {}
+                () = evicted => {}
+            }
+        });
     }
 
     /// The buffers are small, so they do not count towards the budget of the clients.
