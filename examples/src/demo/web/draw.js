@@ -5,6 +5,7 @@
 //     "trouble": null,                 or why it takes no part, such as "stopped". The other fields are then old, or missing
 //     "role": "follower", "term": 5,   follower, pre-candidate, candidate or leader
 //     "member": true, "voter": true,   according to its own configuration
+//     "lost_disk": false,              optional: it is listed as a voter, but has another disk, and does not count
 //     "votes": 2,                      the votes of a candidate, or the pre-votes of a pre-candidate
 //     "voted_for": 3,                  optional
 //     "timer": [120, 310],             the elapsed time of its election timer, and the timeout
@@ -45,6 +46,7 @@ const look = server => server.trouble ? 'trouble' : server.role;
 function roleName(server) {
   if (server.trouble) return server.trouble;
   if (server.role !== 'follower' || server.voter) return server.role;
+  if (server.lost_disk) return 'disk lost';
   return server.member ? 'learner' : 'not a member';
 }
 

@@ -89,8 +89,12 @@ function lacksMajority({ id }) {
 function withoutLeader(up) {
   const upVoters = up.filter(server => state.voters?.includes(server.id));
   if (state.voters && upVoters.length < quorum()) {
-    return [`${upVoters.length} of ${count(state.voters.length, 'voter')} ${upVoters.length === 1 ? 'responds' : 'respond'}; `
-      + `${quorum()} ${quorum() === 1 ? 'is' : 'are'} needed.`,
+    const share = `${upVoters.length} of ${count(state.voters.length, 'voter')}`;
+    // The voters that do not respond to this page may be running, with a leader.
+    if (!state.servers.every(lacksMajority)) {
+      return [`This page has the current state of only ${share}.`, 'It cannot tell whether the others have a leader.'];
+    }
+    return [`${share} ${upVoters.length === 1 ? 'is' : 'are'} known to work; ${quorum()} ${quorum() === 1 ? 'is' : 'are'} needed.`,
       'An election and a commit each need a majority of all voters, including those that have failed.'];
   }
   if (state.servers.every(lacksMajority)) {

@@ -49,8 +49,9 @@ pub(super) struct Demo {
 struct ObservedServer {
     /// Why the server takes no part in the protocol, as far as the observer can tell. `None` if it does.
     trouble: Option<&'static str>,
-    /// Its last response.
+    /// Its last response, and the time at which that arrived.
     status: Option<ServerStatus>,
+    responded: Option<Instant>,
 }
 
 impl Observer {
@@ -74,6 +75,7 @@ impl Observer {
         self.poll_own_server().await;
         self.start_polls();
         self.finish_polls(next + INTERVAL / 2).await;
+        self.expire_statuses();
         self.check_processes();
         let blocks = self.blocks().await;
         let (via, delay_ms) = match &self.source {
@@ -172,6 +174,16 @@ impl Observer {
         }
         server.trouble = if status.fault.is_some() { Some("halted") } else { None };
         server.status = Some(status);
+        server.responded = Some(Instant::now());
+    }
+
+    /// A poll may take seconds to fail. Until then, the page would show an old role as the current one.
+    fn expire_statuses(&mut self) {
+        for server in self.servers.values_mut() {
+            if server.responded.is_some_and(|at| at.elapsed() > STATUS_AGE_MAX) {
+                server.trouble = Some("no response");
+            }
+        }
     }
 
     /// Marks the stopped and the paused servers of the demo. A poll cannot tell these from slow ones.
@@ -208,7 +220,7 @@ impl Observer {
 }
 
 impl ObservedServer {
-    const UNKNOWN: Self = Self { trouble: Some("unknown"), status: None };
+    const UNKNOWN: Self = Self { trouble: Some("unknown"), status: None, responded: None };
 
     fn current_status(&self) -> Option<&ServerStatus> {
         if self.trouble.is_none() { self.status.as_ref() } else { None }
@@ -227,6 +239,7 @@ impl ObservedServer {
             "leader": status.leader.map(|leader| leader.0),
             "member": membership.is_some(),
             "voter": matches!(membership, Some(MemberRole::Voter | MemberRole::Leaving)),
+            "lost_disk": membership == Some(MemberRole::Replaced),
             "votes": status.votes,
             "timer": [status.silence.as_millis(), status.election_timeout.as_millis()],
             "first": status.first_index.0,
@@ -253,3 +266,6 @@ fn sent_between(before: &ServerStatus, now: &ServerStatus) -> impl Iterator<Item
 
 /// With a message delay of 200 ms, each phase of an election lasts for several intervals.
 const INTERVAL: Duration = Duration::from_millis(100);
+
+/// Five intervals, so that one slow poll does not count. `live.html` names this time.
+const STATUS_AGE_MAX: Duration = Duration::from_millis(500);

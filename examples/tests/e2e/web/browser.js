@@ -99,7 +99,7 @@ async function loseMajority() {
   await healthyLeader();
   await click('Cut the link between servers 1 and 5');
   for (const id of [1, 2, 3]) await page.click(server(id));
-  await see('#headline', '2 of 5 voters respond; 3 are needed');
+  await see('#headline', '2 of 5 voters are known to work; 3 are needed');
   await click('Repair');
   await healthyLeader();
 }
