@@ -73,7 +73,27 @@ pub(crate) const IDLE_CAPACITY_MAX: usize = 64 << 10;
 
 #[cfg(test)]
 mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
     use super::*;
+
+    proptest! {
+        /// Each step resizes the buffer of a connection, or replaces the connection.
+        #[test]
+        fn the_budget_counts_exactly_the_open_connections(steps in vec((0..4_usize, proptest::option::of(0..600_usize)), 0..50)) {
+            let budget = BufferBudget::new(1000);
+            let mut shares = [(); 4].map(|()| (budget.share(), 0));
+            for (connection, bytes) in steps {
+                match bytes {
+                    Some(bytes) if shares[connection].0.resize(bytes) => shares[connection].1 = bytes,
+                    // The client has left, or its buffer was refused.
+                    _ => shares[connection] = (budget.share(), 0),
+                }
+                prop_assert_eq!(budget.bytes.load(Relaxed), shares.iter().map(|(_, bytes)| bytes).sum::<usize>());
+            }
+        }
+    }
 
     #[test]
     fn n5_one_byte_does_not_keep_a_large_allocation() {

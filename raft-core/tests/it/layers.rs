@@ -24,7 +24,8 @@ fn the_network_crate_has_layers() {
 
 #[test]
 fn the_policies_of_the_runtime_use_no_thread_lock_or_clock() {
-    for file in module_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("runtime/src/policy.rs")) {
+    let files = module_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("runtime/src/policy.rs"));
+    for file in files.into_iter().filter(|file| !file.ends_with("tests.rs")) {
         let code = code(&file);
         let without_tests = code.split("#[cfg(test)]").next().unwrap();
         for word in ["thread", "sync::", "tokio", "::now(", ".elapsed("] {

@@ -115,7 +115,8 @@ impl Model {
 fn p8_clients_take_turns_with_costly_reads() {
     let mut model = Model::after_task([1, 1, 1, 1, 2, 2, 3], 3000, Duration::ZERO);
     model.poll_all();
-    assert_eq!(model.done, [0, 4, 6, 1, 5, 2, 3]);
+    // Read 0 is the first round, so clients 2 and 3 join the second one.
+    assert_eq!(model.done, [0, 1, 4, 6, 2, 5, 3]);
 }
 
 #[test]

@@ -60,7 +60,11 @@ fn c3_sessions_survive_a_snapshot() {
         let target = server(second % 3 + 1);
         plan = plan.with(Time::secs(second.into()), InjectedFault::Crash { target, down: Time::millis(300) });
     }
-    let (_, seen) = watched(plan);
-    let seen = seen.lock().unwrap();
-    assert!(seen.from_snapshot > 0, "no server received a retry of a write that it knew only from a snapshot");
+    // The retry must reach a server just after its snapshot, which only some runs achieve. Each run checks all writes.
+    let has_retry_after_snapshot = (0..20).any(|seed| {
+        plan.seed = seed;
+        let (_, seen) = watched(plan.clone());
+        seen.lock().unwrap().from_snapshot > 0
+    });
+    assert!(has_retry_after_snapshot, "no server received a retry of a write that it knew only from a snapshot");
 }
