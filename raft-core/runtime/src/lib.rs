@@ -47,7 +47,7 @@
 //! ```
 //!
 //! To follow a write, read `handle/raft.rs`, `inbox.rs` and `group/run.rs`. `group/supervisor.rs` begins a new run after a repair.
-//! The callers for remote clients share another thread (`inbox/client_thread.rs`).
+//! The callers for remote clients share another thread (`inbox/client_thread.rs`). `policy/` has the rules for batches and fairness.
 //!
 //! A [`Host`] runs many groups on the same threads (`event_loop.rs`, `threads/pool.rs`). [`Raft::builder`] starts a host with one group.
 //!
