@@ -123,7 +123,7 @@ struct GroupEndpoint {
 
 enum Admitted {
     Server(NodeId, Lane),
-    Client(ClientIdentity, GroupEndpoint, ConnectionPlace),
+    Client(ClientIdentity, GroupEndpoint),
 }
 
 struct TcpTransport {
@@ -281,10 +281,14 @@ impl Endpoint {
                 let round_trip = Duration::ZERO;
                 drop(self.serve_peer(server, lane, ServerConnection { socket, frames, server, round_trip }));
             }
-            Ok(Admitted::Client(client, group, place)) => {
+            Ok(Admitted::Client(client, group)) => {
                 if let Role::Tunnel(server) = hello.role {
-                    return group.open_tunnel(client, place, server, socket, hello).await;
+                    return group.open_tunnel(client, server, socket, hello).await;
                 }
+                let place = match self.tcp.admit_client(client) {
+                    Ok(place) => place,
+                    Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
+                };
                 handshake::send(&mut socket, FrameKind::Hello, &response).await?;
                 group.serve_client(client, place, socket, frames);
             }
@@ -299,10 +303,7 @@ impl Endpoint {
                 Ok(Admitted::Server(server, lane))
             }
             PeerIdentity::Server(..) => Err(HandshakeRefusal::TooManyConnections),
-            PeerIdentity::Client(client) => {
-                let group = self.group(hello.group)?;
-                Ok(Admitted::Client(client, group, self.tcp.admit_client(client)?))
-            }
+            PeerIdentity::Client(client) => Ok(Admitted::Client(client, self.group(hello.group)?)),
         }
     }
 

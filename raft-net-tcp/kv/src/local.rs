@@ -17,7 +17,6 @@ mod dispatch;
 pub(crate) mod history_limit;
 pub(crate) mod login;
 #[cfg(any(feature = "etcd", feature = "redis"))]
-#[cfg(any(feature = "etcd", feature = "redis"))]
 mod port_callers;
 mod strangers;
 pub(crate) mod watchers;

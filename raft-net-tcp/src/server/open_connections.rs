@@ -176,8 +176,9 @@ impl Usage {
     }
 }
 
-/// Only this number of connections is compared for a new one, so that many handshakes do not block the loop (fault P4).
-const SAMPLE_MAX: usize = 256;
+/// Only this number of connections is compared for a new one, so that many handshakes do not block the loop (fault P4). With the default
+/// limits, these are all.
+const SAMPLE_MAX: usize = 512;
 
 /// A connection that is used more often than this does not count as idle.
 const IDLE_MIN: Duration = Duration::from_secs(1);

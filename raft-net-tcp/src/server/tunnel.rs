@@ -29,7 +29,6 @@ impl GroupEndpoint {
     pub(super) async fn open_tunnel(
         &self,
         client: ClientIdentity,
-        place: ConnectionPlace,
         server: NodeId,
         mut socket: Socket,
         hello: Hello,
@@ -41,8 +40,9 @@ impl GroupEndpoint {
             return Ok(());
         };
         // A tunnel has two sockets, so it counts as two connections.
-        let places = match self.tcp.admit_client(client) {
-            Ok(second) => [place, second],
+        let admit = || self.tcp.admit_client(client);
+        let places = match admit().and_then(|first| Ok([first, admit()?])) {
+            Ok(places) => places,
             Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
         };
         let Ok((far, _)) = connect_tcp(&address, &[]).await else {
