@@ -93,19 +93,15 @@ impl Reads {
 
     /// The event loop calls this at each tick, so the timeouts of reads need no timer.
     pub(crate) fn tick(&self) {
-        self.update(ReadScheduler::tick);
-        self.wake_all();
+        let mut sleepers = Vec::new();
+        self.update(|scheduler| sleepers = scheduler.tick());
+        sleepers.into_iter().for_each(Waker::wake);
     }
 
     /// Fails the reads that must wait, now or later. No further tick would wake them, and the state machine may hang (fault A8).
     pub(crate) fn end(&self, error: Error) {
         self.end.get_or_init(|| error);
-        self.wake_all();
-    }
-
-    fn wake_all(&self) {
-        let sleepers: Vec<Waker> = lock(&self.scheduler).sleepers().cloned().collect();
-        sleepers.into_iter().for_each(Waker::wake);
+        self.tick();
     }
 
     /// Changes the scheduler, and wakes the task and the reads that can then continue.
@@ -132,7 +128,7 @@ impl WaitingRead<'_> {
                 return Poll::Ready(());
             }
             has_slept = true;
-            self.reads.update(|scheduler| scheduler.sleep(self.place, context.waker().clone(), Instant::now()));
+            self.reads.update(|scheduler| scheduler.sleep(self.place, context.waker().clone()));
             // The run may have ended just before the waker was stored.
             if self.reads.end.get().is_some() { Poll::Ready(()) } else { Poll::Pending }
         })

@@ -11,7 +11,7 @@
 //! woken in that order, in *waves*: the next wave begins once the previous one has run. A wave doubles in size while the reads fit
 //! into the slice. So cheap reads need few wake-ups, and costly ones run one by one.
 //!
-//! A read that nobody polls holds up the others, and the tasks, only until the next tick.
+//! A read that nobody polls holds up the others, and the tasks, for at most two ticks.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,6 +45,7 @@ pub(crate) struct Place {
     round: u64,
     arrival: u64,
     client: Option<u64>,
+    since: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -84,7 +85,7 @@ impl<W> ReadScheduler<W> {
             client.reads += 1;
         }
         self.arrivals += 1;
-        let place = Place { round, arrival: self.arrivals, client };
+        let place = Place { round, arrival: self.arrivals, client, since: now };
         self.awake.insert(place);
         self.waiting_since.get_or_insert(now);
         place
@@ -97,13 +98,15 @@ impl<W> ReadScheduler<W> {
 
     pub(crate) const fn begin_slice(&mut self) {
         self.slice_spent = Duration::ZERO;
+        // The reads are costly, or many. A large wave would mostly find the slice used up again.
+        self.wave_size = 1;
     }
 
     /// The read has found the state locked, or the slice used up.
-    pub(crate) fn sleep(&mut self, place: Place, waker: W, now: Instant) {
+    pub(crate) fn sleep(&mut self, place: Place, waker: W) {
         self.awake.remove(&place);
         self.asleep.insert(place, waker);
-        self.waiting_since.get_or_insert(now);
+        self.waiting_since.get_or_insert(place.since);
     }
 
     /// The read has the lock of the state, or its caller has given up.
@@ -175,14 +178,13 @@ impl<W> ReadScheduler<W> {
         self.task = Task::None;
     }
 
-    /// Stops waiting for the reads that are awake, because their callers may not poll them. They keep their places.
-    pub(crate) fn tick(&mut self) {
-        self.awake.clear();
+    /// Returns all sleeping reads, so that they check their timeouts. Stops waiting for those that are still awake, because their
+    /// callers may not poll them. These keep their places.
+    pub(crate) fn tick(&mut self) -> Vec<W> {
+        let (places, wakers) = std::mem::take(&mut self.asleep).into_iter().unzip();
+        self.awake = places;
         self.note_if_empty();
-    }
-
-    pub(crate) fn sleepers(&self) -> impl Iterator<Item = &W> {
-        self.asleep.values()
+        wakers
     }
 }
 

@@ -13,6 +13,9 @@ struct Model {
     waiting: BTreeMap<usize, (Place, Duration)>,
     /// The reads that the thread will poll.
     runnable: VecDeque<usize>,
+    /// The reads that begin a slice at their next poll.
+    yielding: BTreeSet<usize>,
+    neglected: BTreeSet<usize>,
     arrivals: usize,
     done: Vec<usize>,
 }
@@ -26,8 +29,8 @@ enum Step {
     Poll,
     /// The caller of a waiting read drops it. The number selects the read.
     Leave(usize),
-    /// The caller of the next runnable read keeps it, but never polls it.
-    Neglect,
+    /// The caller of a waiting read keeps it, but never polls it again.
+    Neglect(usize),
     BeginTask,
     EndTask,
     Tick,
@@ -37,7 +40,8 @@ impl Model {
     fn new() -> Self {
         let scheduler = ReadScheduler::default();
         let now = Instant::now();
-        Self { scheduler, now, waiting: BTreeMap::new(), runnable: VecDeque::new(), arrivals: 0, done: Vec::new() }
+        let (waiting, runnable, yielding, neglected, done) = Default::default();
+        Self { scheduler, now, waiting, runnable, yielding, neglected, arrivals: 0, done }
     }
 
     fn run(&mut self, step: Step) {
@@ -49,10 +53,10 @@ impl Model {
                     self.leave(number);
                 }
             }
-            Step::Neglect => drop(self.runnable.pop_front()),
+            Step::Neglect(choice) => self.neglected.extend(self.waiting.keys().cycle().nth(choice)),
             Step::BeginTask => self.scheduler.begin_task(self.now),
             Step::EndTask => self.scheduler.end_task(self.now),
-            Step::Tick => self.scheduler.tick(),
+            Step::Tick => self.runnable.extend(self.scheduler.tick()),
         }
         self.runnable.extend(self.scheduler.next_wave());
     }
@@ -60,28 +64,40 @@ impl Model {
     fn arrive(&mut self, client: Option<u64>, cost: Duration) {
         let number = self.arrivals;
         self.arrivals += 1;
-        if !self.try_read(number, cost) {
+        if self.may_read() {
+            self.read(number, cost);
+        } else {
             self.waiting.insert(number, (self.scheduler.join(client, self.now), cost));
             self.runnable.push_back(number);
         }
     }
 
     fn poll(&mut self) {
-        let Some(number) = self.runnable.pop_front() else { return };
+        let Some(number) = self.runnable.pop_front().filter(|number| !self.neglected.contains(number)) else { return };
         let Some(&(place, cost)) = self.waiting.get(&number) else { return };
-        if self.scheduler.is_due_to_begin_slice(place) {
+        if self.yielding.remove(&number) {
             self.scheduler.begin_slice();
+        } else if self.scheduler.is_due_to_begin_slice(place) {
+            self.yielding.insert(number);
+            return self.runnable.push_back(number);
         }
-        if self.try_read(number, cost) { self.leave(number) } else { self.scheduler.sleep(place, number, self.now) }
+        if self.may_read() {
+            // The next wave begins before the cost of this read is known.
+            self.leave(number);
+            self.runnable.extend(self.scheduler.next_wave());
+            self.read(number, cost);
+        } else {
+            self.scheduler.sleep(place, number);
+        }
     }
 
-    fn try_read(&mut self, number: usize, cost: Duration) -> bool {
-        let may_read = self.scheduler.has_time() && !matches!(self.scheduler.task, Task::Running { .. });
-        if may_read {
-            self.scheduler.count_read(cost);
-            self.done.push(number);
-        }
-        may_read
+    fn may_read(&self) -> bool {
+        self.scheduler.has_time() && !matches!(self.scheduler.task, Task::Running { .. })
+    }
+
+    fn read(&mut self, number: usize, cost: Duration) {
+        self.scheduler.count_read(cost);
+        self.done.push(number);
     }
 
     fn leave(&mut self, number: usize) {
@@ -142,7 +158,7 @@ fn p8_a_task_pauses_until_the_reads_that_have_waited_long_have_run() {
 #[test]
 fn a_read_that_nobody_polls_causes_no_pause_after_the_next_tick() {
     let mut model = Model::after_task([1], 1, PAUSE_MAX);
-    model.run(Step::Neglect);
+    model.run(Step::Neglect(0));
     model.run(Step::Tick);
     assert_eq!(model.scheduler.begin_pause(model.now), None);
 }
@@ -153,11 +169,12 @@ fn arrival() -> impl Strategy<Value = Step> {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let others = vec![Step::Neglect, Step::BeginTask, Step::EndTask, Step::Tick];
+    let others = vec![Step::BeginTask, Step::EndTask, Step::Tick];
     prop_oneof![
         3 => arrival(),
         3 => Just(Step::Poll),
         1 => (0..9_usize).prop_map(Step::Leave),
+        1 => (0..9_usize).prop_map(Step::Neglect),
         3 => proptest::sample::select(others),
     ]
 }
@@ -166,20 +183,13 @@ proptest! {
     #[test]
     fn each_read_that_is_polled_runs_and_nothing_remains(steps in vec(step(), 0..100)) {
         let mut model = Model::new();
-        let mut neglected = BTreeSet::new();
-        for step in steps {
-            if let Step::Neglect = step {
-                neglected.extend(model.runnable.front());
-            }
+        steps.into_iter().for_each(|step| model.run(step));
+        for step in [Step::EndTask, Step::Tick, Step::Tick] {
             model.run(step);
+            model.poll_all();
         }
-        model.run(Step::EndTask);
-        model.poll_all();
-        // One tick is enough for all neglected reads: each of them has been awake.
-        model.run(Step::Tick);
-        model.poll_all();
         let remaining: BTreeSet<usize> = model.waiting.keys().copied().collect();
-        prop_assert!(remaining.is_subset(&neglected), "{remaining:?} still wait");
+        prop_assert!(remaining.is_subset(&model.neglected), "{remaining:?} still wait");
 
         remaining.into_iter().for_each(|number| model.leave(number));
         let ReadScheduler { asleep, awake, clients, waiting_since, .. } = model.scheduler;
