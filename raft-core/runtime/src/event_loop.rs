@@ -29,6 +29,7 @@ use crate::inbox::Shared;
 use crate::inbox::host::{HostKind, HostShared, Work};
 use crate::inbox::host_status::HostStatus;
 use crate::inbox::loop_context::{GroupFuture, LoopContext};
+use crate::policy::open_batch::PAUSE;
 use crate::threads::lock;
 use crate::transport::HostTransport;
 
@@ -131,6 +132,7 @@ impl EventLoop {
 
     /// Returns a reason if the host stops together with a group.
     fn visit_ready_groups(&mut self) -> Option<ServerError> {
+        let mut needs_pause = !self.work.ready.is_empty();
         let mut ready = self.work.ready.drain(..);
         while let Some(id) = ready.next() {
             self.context.is_last_visit.set(ready.len() == 0);
@@ -144,8 +146,13 @@ impl EventLoop {
                 self.context.transport.borrow_mut().set_peers(id, BTreeMap::new());
                 self.host.close_group(id, reason);
             }
+            // A pause would delay a group that does not wait for writes.
+            needs_pause &= self.context.needs_pause.take();
         }
         self.context.transport.borrow_mut().flush();
+        if needs_pause {
+            std::thread::sleep(PAUSE);
+        }
         None
     }
 }

@@ -186,6 +186,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
             if let Some(result) = result(self) {
                 return Ok(result);
             }
+            context.needs_pause.set(self.batch.needs_pause());
             context.end_of_rest.set(self.end_of_rest(context));
             ticks = context.next_visit().await;
         }

@@ -22,6 +22,8 @@ pub(crate) struct LoopContext {
     pub(crate) ticks: Cell<u64>,
     /// The ticks that were missed just before the last one.
     pub(crate) skipped_ticks: Cell<u32>,
+    /// A group sets this if it waits for more writes for its batch (`policy/open_batch.rs`).
+    pub(crate) needs_pause: Cell<bool>,
     /// A group sets this if it needs no visit before that tick, unless it is woken.
     pub(crate) end_of_rest: Cell<Option<u64>>,
     pub(crate) is_last_visit: Cell<bool>,
@@ -41,6 +43,7 @@ impl LoopContext {
             scheduler: RefCell::default(),
             ticks: 0.into(),
             skipped_ticks: 0.into(),
+            needs_pause: false.into(),
             end_of_rest: None.into(),
             is_last_visit: false.into(),
             busy: BusyWarning::new().into(),

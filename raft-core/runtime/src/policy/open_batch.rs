@@ -3,6 +3,9 @@
 //! Each batch costs every server a disk sync, so larger batches are cheaper. When the disk becomes idle, the event loop
 //! first sends its replies and reads the sockets again. It repeats this while more commands arrive, so a single client waits for one
 //! more iteration, not for a timer.
+//!
+//! Callers often write again after a reply, but need a moment for that. If the first of them got a sync of its own, the others would
+//! wait for two. So while a batch is much smaller than the previous one, the event loop pauses between these iterations.
 
 use std::time::{Duration, Instant};
 
@@ -11,6 +14,8 @@ pub(crate) struct OpenBatch {
     /// Size of the batch in the previous iteration.
     size: usize,
     since: Option<Instant>,
+    /// Size of the last batch that was closed.
+    closed_size: usize,
 }
 
 impl OpenBatch {
@@ -18,13 +23,29 @@ impl OpenBatch {
     pub(crate) fn stays_open(&mut self, size: usize, now: Instant) -> bool {
         let since = self.since.unwrap_or(now);
         let stays_open = size > self.size && now.saturating_duration_since(since) < OPEN_MAX;
-        *self = if stays_open { Self { size, since: Some(since) } } else { Self::default() };
+        if stays_open {
+            self.size = size;
+            self.since = Some(since);
+        } else {
+            // Most iterations have no commands, and so close no batch.
+            let closed_size = if size > 0 { size } else { self.closed_size };
+            *self = Self { size: 0, since: None, closed_size };
+        }
         stays_open
+    }
+
+    /// Whether the event loop should [`PAUSE`] before the next iteration. A single client's batches have similar sizes, so it causes none.
+    pub(crate) const fn needs_pause(&self) -> bool {
+        self.since.is_some() && self.size < self.closed_size / 2
     }
 }
 
 /// Limits the delay if commands arrive without a pause. With thousands of clients, a lower limit causes small batches.
 const OPEN_MAX: Duration = Duration::from_millis(3);
+
+/// Too short for the timers of Tokio. Linux adds up to 50 µs. With it, 64 callers write 1.1 times as fast on a leader, and 1.7 times as
+/// fast on a follower (the section `handle` of `benches/compare`, on two cores).
+pub(crate) const PAUSE: Duration = Duration::from_micros(5);
 
 #[cfg(test)]
 mod tests {
@@ -39,6 +60,17 @@ mod tests {
         let now = Instant::now();
         let stays_open = [0, 10, 20, 20, 5, 5].map(|size| batch.stays_open(size, now));
         assert_eq!(stays_open, [false, true, true, false, true, false]);
+    }
+
+    #[test]
+    fn only_a_batch_that_is_much_smaller_than_the_previous_one_causes_a_pause() {
+        let mut batch = OpenBatch::default();
+        let now = Instant::now();
+        let pauses = [90, 90, 0, 10, 60, 60, 50, 50].map(|size| {
+            batch.stays_open(size, now);
+            batch.needs_pause()
+        });
+        assert_eq!(pauses, [false, false, false, true, false, false, false, false]);
     }
 
     proptest! {
