@@ -248,7 +248,8 @@ function recordChanges(before) {
 }
 
 function addEvent(text) {
-  const EVENTS_MAX = 6;
+  // A restart of five servers adds about twenty events.
+  const EVENTS_MAX = 100;
   const row = add($('events'), 'li');
   add(row, 'time', { class: 'soft' }, new Date().toLocaleTimeString('en-GB'));
   add(row, 'span', {}, text);
