@@ -23,7 +23,7 @@ async function controls() {
   // The page begins without a delay, so that choice comes last.
   for (const delay of [50, 200, 500, 0]) {
     console.log(`a delay of ${delay} ms`);
-    await Promise.all([see('#events', `restart with a message delay of ${delay} ms`), page.selectOption('#delay', `${delay}`)]);
+    await changeDelay(delay);
     await putAndGet(`${delay}`);
     await cutLinks(delay);
     await replaceLeader(delay);
@@ -41,6 +41,16 @@ async function controls() {
   await healthyLeader();
   await page.route('**/state', route => route.abort());
   await see('#headline', 'unknown');
+}
+
+/** Waits for a leader of a later term: for a moment, the page still shows the last responses from before the restart. */
+async function changeDelay(delay) {
+  await healthyLeader();
+  await see('#headline', 'leads in term');
+  const term = Number((await page.textContent('#headline')).match(/term (\d+)/)[1]);
+  await page.selectOption('#delay', `${delay}`);
+  await see('#events', `restart with a message delay of ${delay} ms`);
+  await page.waitForFunction(term => document.querySelector('#headline').textContent.match(/leads in term (\d+)/)?.[1] > term, term);
 }
 
 /** Waits until all five servers run and show the same committed log. Returns the id of the leader. */
