@@ -44,7 +44,7 @@ impl OpenBatch {
 const OPEN_MAX: Duration = Duration::from_millis(3);
 
 /// Too short for the timers of Tokio. Linux adds up to 50 µs. With it, 64 callers write 1.1 times as fast on a leader, and 1.7 times as
-/// fast on a follower (the section `handle` of `benches/compare`, on two cores).
+/// fast on a follower (`benches/handle.rs` on two cores, medians of five runs).
 pub(crate) const PAUSE: Duration = Duration::from_micros(5);
 
 #[cfg(test)]
