@@ -58,6 +58,11 @@ impl<M: ?Sized> MachineLock<M> {
     /// Reads on a thread that belongs to the caller. Without a timeout, the read fails after [`STALL_MAX`] in which no command was
     /// applied.
     pub(crate) async fn read<R>(&self, timeout: Option<Duration>, read: impl FnOnce(&M) -> R) -> Result<R, Error> {
+        // Most reads find the state unlocked, and take less time than it takes to prepare a wait.
+        if let Some(machine) = self.try_lock() {
+            let machine = machine?;
+            return catch_panic(|| read(&machine));
+        }
         let mut applied = self.applied.load(Relaxed);
         let mut deadline = timeout.unwrap_or(STALL_MAX);
         let check_wait = |waited: Duration| {

@@ -47,3 +47,45 @@ impl Drop for UnreadReply {
 
 /// A connection counts at least this much for a pending request.
 const UNCOUNTED_BYTES_MAX: usize = 1 << 10;
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::Index;
+
+    use super::*;
+    use crate::inbox::host::{HostKind, HostShared};
+    use crate::options::RaftOptions;
+    use crate::threads::lock;
+
+    proptest! {
+        /// Each step adds a reply of some size, or drops one: its connection has sent it, or its caller has left.
+        #[test]
+        fn a_reply_counts_until_it_is_dropped_and_then_wakes_the_waiting_writes(
+            steps in vec((any::<Option<Index>>(), prop_oneof![0..2000_usize, 0..LARGEST]), 0..40),
+        ) {
+            let options = RaftOptions::new(1, [(1, "a")]);
+            let (host, _) = HostShared::new(options.clone(), HostKind::OneGroup);
+            let shared = Shared::new(host.clone(), options, |_| Ok(CommandNeeds::default()));
+            let zeros = Bytes::from(vec![0; LARGEST]);
+            let mut replies: Vec<Bytes> = Vec::new();
+            for (dropped, length) in steps {
+                let had_room = shared.has_room_for_replies();
+                shared.begin_visit();
+                match dropped {
+                    Some(index) if !replies.is_empty() => drop(replies.swap_remove(index.index(replies.len()))),
+                    _ => replies.push(shared.count_reply(zeros.slice(..length))),
+                }
+                let counted = replies.iter().map(Bytes::len).filter(|length| *length > UNCOUNTED_BYTES_MAX);
+                prop_assert_eq!(shared.unread_reply_bytes.load(Relaxed), counted.sum::<usize>());
+                let is_woken = lock(&host.work).ready.pop().is_some();
+                prop_assert!(is_woken || had_room || !shared.has_room_for_replies());
+            }
+            drop(replies);
+            prop_assert_eq!(shared.unread_reply_bytes.load(Relaxed), 0);
+        }
+    }
+
+    const LARGEST: usize = CommandNeeds::WORK_MAX / 2;
+}

@@ -5,7 +5,7 @@
 //! more iteration, not for a timer.
 //!
 //! Callers often write again after a reply, but need a moment for that. If the first of them got a sync of its own, the others would
-//! wait for two. So while a batch is much smaller than the previous one, the event loop pauses between these iterations.
+//! wait for two. So while a batch is clearly smaller than the previous one, the event loop pauses between these iterations.
 
 use std::time::{Duration, Instant};
 
@@ -36,7 +36,7 @@ impl OpenBatch {
 
     /// Whether the event loop should [`PAUSE`] before the next iteration. A single client's batches have similar sizes, so it causes none.
     pub(crate) const fn needs_pause(&self) -> bool {
-        self.since.is_some() && self.size < self.closed_size / 2
+        self.since.is_some() && self.size < self.closed_size - self.closed_size / 8
     }
 }
 
@@ -63,10 +63,10 @@ mod tests {
     }
 
     #[test]
-    fn only_a_batch_that_is_much_smaller_than_the_previous_one_causes_a_pause() {
+    fn only_a_batch_that_is_clearly_smaller_than_the_previous_one_causes_a_pause() {
         let mut batch = OpenBatch::default();
         let now = Instant::now();
-        let pauses = [90, 90, 0, 10, 60, 60, 50, 50].map(|size| {
+        let pauses = [90, 90, 0, 10, 85, 85, 80, 80].map(|size| {
             batch.stays_open(size, now);
             batch.needs_pause()
         });

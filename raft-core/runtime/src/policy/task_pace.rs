@@ -57,6 +57,9 @@ const INTERVAL: Duration = Duration::from_millis(5);
 
 #[cfg(test)]
 mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
     use super::*;
 
     #[test]
@@ -73,5 +76,28 @@ mod tests {
         assert_eq!([1, 2, 2, 3].map(|applied| pace.tick(applied)), [false, true, false, true]);
         pace.end();
         assert!(!pace.tick(4));
+    }
+
+    proptest! {
+        /// In each step, some microseconds pass, a caller may wait or have left, and a tick may occur.
+        #[test]
+        fn entries_get_their_task_even_if_all_callers_leave(steps in vec((0..3000_u64, any::<[bool; 2]>()), 0..50)) {
+            let mut now = Instant::now();
+            let mut last_task = now;
+            let mut pace = TaskPace::new(now);
+            for (micros, [is_awaited, is_tick]) in steps {
+                now += Duration::from_micros(micros);
+                if is_tick {
+                    pace.tick(micros);
+                }
+                pace.end();
+                if pace.is_due(is_awaited, now) {
+                    pace.begin(now);
+                    last_task = now;
+                } else {
+                    prop_assert!(!is_awaited && now - last_task < INTERVAL);
+                }
+            }
+        }
     }
 }
