@@ -43,8 +43,8 @@ impl OpenBatch {
 /// Limits the delay if commands arrive without a pause. With thousands of clients, a lower limit causes small batches.
 const OPEN_MAX: Duration = Duration::from_millis(3);
 
-/// Too short for the timers of Tokio. Linux adds up to 50 µs. With it, 64 callers write 1.1 times as fast on a leader, and 1.7 times as
-/// fast on a follower (`benches/handle.rs` on two cores, medians of five runs).
+/// Too short for the timers of Tokio. Linux adds up to 50 µs. It lets the callers that have just had their replies join the next
+/// batch. `benches/handle.rs` shows the effect with 64 callers.
 pub(crate) const PAUSE: Duration = Duration::from_micros(5);
 
 #[cfg(test)]
