@@ -142,8 +142,11 @@ impl Server {
     }
 
     async fn open(&self, id: u64, leader: u32, members: &[u32]) -> Result<(u64, Raft<Map>)> {
-        let group = Group::new(id, members.iter().copied()).prefer_leader(leader);
-        let group = if members.contains(&self.id) { group } else { group.join() };
+        let group = Group::new(id).prefer_leader(leader);
+        if members.contains(&self.id) && !self.host.inbox().is_stored(id.into()) {
+            let members = members.iter().map(|member| (*member, address(self.base_port, *member)));
+            return Ok((id, self.host.create(group, members, Map::default()).await?));
+        }
         Ok((id, self.host.open(group, Map::default()).await?))
     }
 

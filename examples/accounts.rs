@@ -5,25 +5,28 @@
 //! cargo run --example accounts
 //! ```
 //!
-//! To kill servers yourself, start `accounts 1` to `accounts 4` and `accounts client`, and type 4, 8, 12 or 16 into the client.
+//! To kill servers yourself, start `accounts 1 create` to `accounts 3 create`, `accounts 4` and `accounts client`, and type 4, 8, 12
+//! or 16 into the client. Omit `create` at each later start.
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use raft_net_tcp::raft_core::{NodeId, error::Refusal};
-use raft_net_tcp::{Application, BlockFiles, Cause, Group, GroupError, Host, Options, ServerError};
+use raft_net_tcp::{Application, BlockFiles, Cause, Group, Host, Options, ServerError};
 use raft_net_tcp::{Client, ClientError, ClientOptions, RaftClient};
 use serde::{Deserialize, Serialize};
 
 const ACCOUNTS: u64 = 32;
 const GROUPS: u64 = 16;
 const MOVING_GROUPS: [u64; 4] = [4, 8, 12, 16];
+const FOUNDERS: [u32; 3] = [1, 2, 3];
 const NEW_SERVER: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(100);
 
+static BASE_PORT: AtomicU32 = AtomicU32::new(7700);
 static IS_DONE: AtomicBool = AtomicBool::new(false);
 
 /// The state of one group.
@@ -51,21 +54,30 @@ impl Application for Accounts {
 
 #[tokio::main]
 async fn main() -> Result<(), Cause> {
-    match std::env::args().nth(1).as_deref() {
-        None => run_all().await,
-        Some("client") => run_client(std::io::stdin().lines().map_while(|line| line.ok()?.parse().ok())).await,
-        Some(id) => run_server(id.parse()?).await,
+    if let Ok(port) = std::env::var("BASE_PORT") {
+        BASE_PORT.store(port.parse()?, Ordering::Relaxed);
+    }
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        [] => run_all().await,
+        ["client"] => run_client(std::io::stdin().lines().map(|line| Ok(line?.parse()?))).await,
+        [id] => run_server(id.parse()?, false).await,
+        [id, "create"] => run_server(id.parse()?, true).await,
+        _ => Err("usage: accounts [client | ID [create]]".into()),
     }
 }
 
 async fn run_all() -> Result<(), Cause> {
     let program = std::env::current_exe()?;
     let dir = tempfile::tempdir()?;
-    let start = |id: u32| Command::new(&program).arg(id.to_string()).current_dir(&dir).stdin(Stdio::piped()).spawn();
+    let start = |id: u32| {
+        let create = FOUNDERS.contains(&id).then_some("create");
+        Command::new(&program).arg(id.to_string()).args(create).current_dir(&dir).stdin(Stdio::piped()).spawn()
+    };
     let servers = (1..=NEW_SERVER).map(start).collect::<Result<Vec<_>, _>>()?;
-    wait_for_leaders(first_leader).await;
-    run_client(MOVING_GROUPS).await?;
-    wait_for_leaders(|group| if MOVING_GROUPS.contains(&group) { NEW_SERVER } else { first_leader(group) }).await;
+    wait_for_leaders(first_leader).await?;
+    run_client(MOVING_GROUPS.map(Ok)).await?;
+    wait_for_leaders(|group| if MOVING_GROUPS.contains(&group) { NEW_SERVER } else { first_leader(group) }).await?;
     println!("waiting until the former members have deleted the moved groups");
     for group in MOVING_GROUPS {
         while !dir.path().join(format!("data/accounts-{}/deleted/{group}", first_leader(group))).exists() {
@@ -73,30 +85,41 @@ async fn run_all() -> Result<(), Cause> {
         }
         println!("server {} has deleted group {group}", first_leader(group));
     }
-    Ok(servers.into_iter().try_for_each(|mut server| server.wait().map(drop))?)
+    for mut server in servers {
+        // This closes the input of the server, which then ends.
+        let status = server.wait()?;
+        if !status.success() {
+            return Err(format!("a server has failed: {status}").into());
+        }
+    }
+    Ok(())
 }
 
-async fn run_server(id: u32) -> Result<(), Cause> {
+/// Only an operator asks to create the groups. A server that decided this by itself would create them again after losing its disk.
+async fn run_server(id: u32, creates: bool) -> Result<(), Cause> {
     // The server ends with its input, so it does not outlive the process that has started it.
     std::thread::spawn(|| {
-        std::io::stdin().lines().for_each(drop);
-        std::process::exit(0);
+        let input = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+        std::process::exit(input.is_err().into());
     });
-    let host = raft_net_tcp::host(Options::new(id, servers(), format!("data/accounts-{id}"))).await?;
-    let groups = (1..=GROUPS).filter(|group| id != NEW_SERVER || MOVING_GROUPS.contains(group));
-    try_join_all(groups.map(|group| run_group(&host, id, group))).await?;
+    let host = raft_net_tcp::host(Options::new(id, [(id, address(id))], format!("data/accounts-{id}"))).await?;
+    let groups: Vec<u64> = match id {
+        _ if creates => (1..=GROUPS).collect(),
+        // These groups are empty here until a client adds this server.
+        NEW_SERVER => MOVING_GROUPS.into(),
+        _ => host.groups().iter().map(|group| group.0).collect(),
+    };
+    try_join_all(groups.into_iter().map(|group| run_group(&host, id, group, creates))).await?;
     Ok(())
 }
 
 /// Runs a group until this server is removed from it, and then deletes its files. After a crash, it continues at any step.
-async fn run_group(host: &Host<BlockFiles>, server: u32, id: u64) -> Result<(), ServerError> {
-    let group = match server {
-        NEW_SERVER => Group::new(id, [1, 2, 3]).prefer_leader(NEW_SERVER).join(),
-        _ => Group::new(id, [1, 2, 3]).prefer_leader(first_leader(id)),
-    };
-    let raft = match host.open(group, Accounts::default()).await {
-        Err(ServerError::Group(GroupError::Deleted { .. })) => return Ok(()),
-        opened => opened?,
+async fn run_group(host: &Host<BlockFiles>, server: u32, id: u64, creates: bool) -> Result<(), ServerError> {
+    let group = Group::new(id).prefer_leader(if server == NEW_SERVER { NEW_SERVER } else { first_leader(id) });
+    let raft = if creates {
+        host.create(group, FOUNDERS.map(|founder| (founder, address(founder))), Accounts::default()).await?
+    } else {
+        host.open(group, Accounts::default()).await?
     };
     match raft.stopped().await {
         ServerError::Removed => host.delete(id).await,
@@ -104,10 +127,11 @@ async fn run_group(host: &Host<BlockFiles>, server: u32, id: u64) -> Result<(), 
     }
 }
 
-async fn run_client(moving_groups: impl IntoIterator<Item = u64>) -> Result<(), Cause> {
+async fn run_client(moving_groups: impl IntoIterator<Item = Result<u64, Cause>>) -> Result<(), Cause> {
     let accounts = (0..ACCOUNTS).map(|account| tokio::spawn(deposit_until_done(account)));
     let deposits = try_join_all(accounts);
     for group in moving_groups {
+        let group = group?;
         while let Err(error) = move_group(group).await {
             println!("retrying the move of group {group}: {error}");
             tokio::time::sleep(PAUSE).await;
@@ -148,17 +172,18 @@ async fn move_group(group: u64) -> Result<(), ClientError> {
     operator.remove_member(NodeId(first_leader(group))).await.map(drop).or_else(unless_done)
 }
 
-async fn wait_for_leaders(preferred: impl Fn(u64) -> u32) {
+async fn wait_for_leaders(preferred: impl Fn(u64) -> u32) -> Result<(), ClientError> {
     println!("waiting for the preferred leaders");
     let mut leaders = BTreeMap::<u32, Vec<u64>>::new();
     for group in 1..=GROUPS {
         let server = NodeId(preferred(group));
-        while !client(group).status(server).await.is_ok_and(|status| status.leader == Some(server)) {
+        while client(group).members().await?.leader != Some(server) {
             tokio::time::sleep(PAUSE).await;
         }
         leaders.entry(server.0).or_default().push(group);
     }
     leaders.iter().for_each(|(server, groups)| println!("server {server} leads the groups {groups:?}"));
+    Ok(())
 }
 
 fn client(group: u64) -> Client {
@@ -176,6 +201,5 @@ fn servers() -> impl Iterator<Item = (u32, String)> {
 }
 
 fn address(server: u32) -> String {
-    let base_port = std::env::var("BASE_PORT").ok().and_then(|port| port.parse().ok());
-    format!("127.0.0.1:{}", base_port.unwrap_or(7700) + server)
+    format!("127.0.0.1:{}", BASE_PORT.load(Ordering::Relaxed) + server)
 }

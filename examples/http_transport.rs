@@ -12,6 +12,7 @@ use axum::http::{Request, StatusCode};
 use axum::routing::post;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
+use raft_net_tcp::raft_core::config::PeerAddress;
 use raft_net_tcp::raft_core::{MemStorage, Message, NodeId, Transport};
 use raft_net_tcp::{Application, Cause, Inbox, Raft, RaftOptions, StorageContext, codec};
 use tokio::net::TcpListener;
@@ -56,9 +57,9 @@ impl Transport for Http {
         }
     }
 
-    fn set_peers(&mut self, peers: &BTreeMap<NodeId, String>) {
-        self.0.retain(|id, (address, _)| peers.get(id) == Some(address));
-        for (id, address) in peers {
+    fn set_peers(&mut self, peers: &BTreeMap<NodeId, PeerAddress>) {
+        self.0.retain(|id, (address, _)| peers.get(id).is_some_and(|peer| peer.address == *address));
+        for (id, PeerAddress { address, .. }) in peers {
             self.0.entry(*id).or_insert_with(|| {
                 let (queue, queued) = mpsc::channel(256);
                 tokio::spawn(send_queued(format!("http://{address}/raft"), queued));

@@ -167,7 +167,7 @@ async fn list(raft: State<Raft<Jobs>>, Path(queue): Path<String>) -> Result<Json
 fn failure(error: Error) -> HttpError {
     let status = match error {
         Error::NotApplied(_) | Error::Stopped(_) => StatusCode::SERVICE_UNAVAILABLE,
-        Error::OutcomeUnknown | Error::ReplyLost => StatusCode::GATEWAY_TIMEOUT,
+        Error::OutcomeUnknown | Error::ReplyLost | Error::Blocked(_) => StatusCode::GATEWAY_TIMEOUT,
     };
     (status, error.to_string())
 }

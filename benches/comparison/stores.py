@@ -95,8 +95,8 @@ class OurStore(Store):
         """An empty server is added as a learner, and removed again. It and the others connect to `route(port)` instead of `port`."""
         id = 4
         addresses = {server: f"127.0.0.1:{route(self.base_port + server)}" for server in (*self.founders, id)}
-        moved = [f"--moved={founder}={addresses[founder]}" for founder in self.founders]
-        self.start(id, "--join", f"--listen=127.0.0.1:{self.base_port + id}", f"--advertise={addresses[id]}", *moved)
+        peers = ",".join(f"{founder}={addresses[founder]}" for founder in self.founders)
+        self.start(id, "--join", f"--listen=127.0.0.1:{self.base_port + id}", f"--advertise={addresses[id]}", f"--peers={peers}")
         self.wait_for("the new server", lambda: self.call(id, "maintenance/status"))
         seconds = timed(lambda: self.client("add", id, addresses[id], "learner")) + timed(lambda: self.wait_for_marker(id))
         self.kill(id)

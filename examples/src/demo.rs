@@ -22,7 +22,7 @@ pub mod web;
 /// Start a cluster on this machine, with a prompt to use it and to make its servers fail.
 #[derive(Clone, Debug, clap::Parser)]
 #[command(name = "demo", version, args_override_self = true)]
-#[command(mut_arg("peers", |arg| arg.hide(true)), mut_arg("moved", |arg| arg.hide(true)))]
+#[command(mut_arg("peers", |arg| arg.hide(true)))]
 pub struct DemoArgs {
     #[command(flatten)]
     shared: SharedArgs,

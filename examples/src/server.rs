@@ -10,8 +10,8 @@ use raft_core::NodeId;
 use raft_core::config::SharedSettings;
 use raft_core::error::{Mismatch, StartError};
 use raft_kv::KvMachine;
+use raft_kv::log::OpenError;
 use raft_kv::log::inspect::Inspection;
-use raft_kv::log::{Genesis, OpenError};
 use raft_net_kv::FrontEnds;
 use raft_net_tcp::{
     ClientOptions, Options, PortSecurity, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, TcpOptions, Tls, port_of,
@@ -270,7 +270,7 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     };
     match result {
         // A service manager should not start it again.
-        Err(error @ ServerError::Removed) => {
+        Err(error @ (ServerError::Removed | ServerError::Replaced)) => {
             span.in_scope(|| warn!("{error}"));
             Ok(())
         }
@@ -315,31 +315,14 @@ fn explain(args: &ServerArgs, error: &ServerError) -> String {
         ServerError::Storage(cause) if matches!(cause.downcast_ref(), Some(StartError::NoMember { .. })) => {
             no_member(args)
         }
-        ServerError::Storage(cause)
-            if let Some(OpenError::OtherGenesis { found, expected, .. }) = cause.downcast_ref() =>
-        {
-            other_cluster(args, found, expected)
-        }
+        ServerError::Storage(cause) if matches!(cause.downcast_ref(), Some(OpenError::OtherGenesis { .. })) => format!(
+            "{} has the files of a cluster with another name: use the --cluster of its first start, or another --data-dir \
+             for an empty cluster",
+            args.data_dir.display()
+        ),
         ServerError::ZeroId if args.shared.peers.is_empty() => no_member(args),
         _ => error.to_string(),
     }
-}
-
-/// Names the option that differs from the first start.
-fn other_cluster(args: &ServerArgs, found: &Genesis, expected: &Genesis) -> String {
-    let members = found.configuration.members();
-    let count = members.len();
-    let is_numbered = args.shared.peers.is_empty() && members.iter().zip(1..).all(|(id, number)| id.0 == number);
-    let advice = if found.cluster != expected.cluster {
-        "a cluster with another name: use the --cluster of its first start".into()
-    } else if is_numbered {
-        format!("a cluster of {count}: use --servers {count}")
-    } else {
-        format!("a cluster that began with servers {}: list only these in --peers", found.configuration)
-    };
-    let has_more_members = expected.configuration.members().len() > count;
-    let growth = if has_more_members && !args.is_in_demo { ". To add a member, start it with --join" } else { "" };
-    format!("{} has the files of {advice}, or another --data-dir for an empty cluster{growth}", args.data_dir.display())
 }
 
 fn explain_tcp(error: &TcpError) -> String {
@@ -354,9 +337,7 @@ fn explain_tcp(error: &TcpError) -> String {
 fn options(args: &ServerArgs) -> Result<Options, String> {
     let ServerArgs { id, shared, .. } = args;
     shared.check_ids()?;
-    let initial_members = shared.members();
-    let members = shared.addresses()?.into_iter().filter(|(id, _)| initial_members.contains(id));
-    let mut options = Options::new(u32::from(*id), members, args.data_dir.join(format!("server-{id}")));
+    let mut options = Options::new(u32::from(*id), shared.addresses()?, args.data_dir.join(format!("server-{id}")));
     let own_address = args.advertise.clone().map_or_else(|| shared.address(options.raft.id), Ok);
     let own_address = own_address.map_err(|error| if args.join { error } else { no_member(args) })?;
     let delay = Duration::from_millis(args.delay_ms);
@@ -366,10 +347,9 @@ fn options(args: &ServerArgs) -> Result<Options, String> {
     raft.address = Some(own_address.clone());
     // Numbered servers share a directory, so the files of server 1 show whether their number has changed (fault A7).
     let first = Inspection::genesis_of(&args.data_dir.join("server-1"));
-    let has_changed = first.is_some_and(|genesis| genesis.configuration.members() != initial_members);
+    let has_changed = first.is_some_and(|genesis| genesis.configuration.members() != shared.members());
     raft.waits_for_all_members = !shared.peers.is_empty() || has_changed;
     raft.cluster.clone_from(&shared.cluster);
-    raft.moved = shared.moved.iter().cloned().collect();
     raft.election_timeout = Duration::from_millis(args.election_timeout_ms) + delay * DELAYS_PER_ELECTION;
     raft.lease_drift = args.lease_drift_ms.map(|drift| Duration::from_millis(drift.into()));
     raft.preferred_leader = args.prefer_leader.map(Into::into);
@@ -386,8 +366,7 @@ fn options(args: &ServerArgs) -> Result<Options, String> {
     tcp.delay = delay;
     tcp.connections.client_buffers_bytes_max = memory::client_bytes_max(raft.limits.max_state_bytes);
     raise_open_files_max();
-    tcp.connections.clients_max = CLIENTS_MAX;
-    tcp.connections.port_clients_max = CLIENTS_MAX;
+    tcp.connections.port_clients_max = PORT_CLIENTS_MAX;
     Ok(options)
 }
 
@@ -398,7 +377,7 @@ fn listen_address(args: &ServerArgs, own: &str) -> Result<SocketAddr, String> {
     })
 }
 
-const CLIENTS_MAX: usize = 10_000;
+const PORT_CLIENTS_MAX: usize = 10_000;
 
 fn stop_signal() -> impl Future<Output = ()> {
     let signals = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()));

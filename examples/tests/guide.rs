@@ -130,11 +130,18 @@ impl Application for NewSeats {
     }
 }
 
-async fn open_theater(options: Options) -> Result<(Raft<Seats>, Raft<Lock>), ServerError> {
+async fn open_theater(options: Options, is_new: bool) -> Result<(Raft<Seats>, Raft<Lock>), ServerError> {
+    let members = options.raft.members.clone();
     let host = raft_net_tcp::host(options).await?;
-    let seats = host.open(Group::new(1, [1, 2, 3]).prefer_leader(1), Seats::default()).await?;
-    let stage = host.open(Group::new(2, [1, 2, 3]).prefer_leader(2), Lock::default()).await?;
-    Ok((seats, stage))
+    let [seats, stage] = [Group::new(1).prefer_leader(1), Group::new(2).prefer_leader(2)];
+    if is_new {
+        host.create(seats, members.clone(), Seats::default()).await?;
+        host.create(stage, members, Lock::default()).await?;
+    } else {
+        host.open(seats, Seats::default()).await?;
+        host.open(stage, Lock::default()).await?;
+    }
+    Ok((host.get(1)?, host.get(2)?))
 }
 
 async fn restore(options: Options, backup: &Path) -> Result<Raft<Seats>, Cause> {
@@ -208,7 +215,7 @@ async fn a_backup_becomes_a_new_cluster() -> Result<(), Cause> {
 async fn two_groups_share_their_servers() -> Result<(), Cause> {
     let dir = tempfile::tempdir()?;
     let servers = [1, 2, 3].map(|id| (id, format!("127.200.{}.{id}:7000", std::process::id() % 250)));
-    let open = |id: u32| open_theater(Options::new(id, servers.clone(), dir.path().join(id.to_string())));
+    let open = |id: u32| open_theater(Options::new(id, servers.clone(), dir.path().join(id.to_string())), true);
     let (first, second, _third) = tokio::try_join!(open(1), open(2), open(3))?;
     let time = Duration::from_secs(60);
     assert!(book(&first.0.with_timeout(time), 7, "Ada").await?);

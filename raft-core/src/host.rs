@@ -6,13 +6,16 @@
 //! * [`Groups`] decides which group receives a message, and which groups may be opened and deleted.
 //! * [`Scheduler`] divides the budgets, and lets the groups take turns for snapshots and leadership transfers.
 //! * [`Activity`] detects an idle group, which needs fewer ticks.
+//! * [`StopProbe`] asks whether another host runs a group, before this one restores it.
 
 mod activity;
 mod groups;
 mod scheduler;
+mod stop_probe;
 mod turns;
 
 pub use crate::replica::shares::share;
 pub use activity::Activity;
-pub use groups::{GroupError, Groups, Route, cannot_greet};
+pub use groups::{GroupError, Groups, OpenMode, Route, cannot_greet};
 pub use scheduler::Scheduler;
+pub use stop_probe::StopProbe;

@@ -182,8 +182,9 @@ pub use types::message::Message;
 pub use types::quorum::Configuration;
 pub use types::{Digest, Entry, GroupId, LogIndex, NodeId, Payload, Term};
 
-/// The parts of a [`Config`] and of a [`Configuration`], and changes of the members.
+/// The parts of a [`Config`] and of a [`Configuration`], changes of the members, and their addresses.
 pub mod config {
+    pub use crate::types::address_book::{AddressSource, PeerAddress};
     pub use crate::types::config::LeaderLease;
     pub use crate::types::event::MembershipChange;
     pub use crate::types::quorum::Member;
@@ -195,8 +196,8 @@ pub mod error {
     pub use crate::traits::snapshot_stream::SnapshotError;
     pub use crate::types::entry::skip::MachinePanic;
     pub use crate::types::error::{
-        ConfigError, DatabaseError, DecodeError, Fault, Mismatch, PeerFault, Refusal, RestoreError, StartError,
-        StorageError, UnreadableEntry, UnsupportedVersion,
+        ConfigError, DatabaseError, DecodeError, Fault, Mismatch, Obstacle, PeerFault, Refusal, RestoreError,
+        StartError, StorageError, UnreadableEntry, UnsupportedVersion,
     };
 }
 

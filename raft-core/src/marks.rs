@@ -94,6 +94,8 @@ marks! {
     ChangeBeforeCommit "A membership change is refused, because the leader has not committed an entry of its term (M1)."
     LearnerPromoted "Learners have caught up and become voters."
     CatchUpRound "New voters have not caught up in time, and another round begins."
+    RemovedFollowerInformed "A leader sends a follower the committed entry that removes it (M7)."
+    WriteEndedByRemoval "A removed server refuses a write that it has already sent (M7)."
     RemovedLeaderLeaves "A leader that is no longer a voter transfers leadership (M7)."
 
     TimeoutNowSent "The target of a leadership transfer is up-to-date and receives `TimeoutNow`."
@@ -122,8 +124,8 @@ marks! {
     OwnSnapshotAborted "This server stops creating a snapshot, because it receives one from the leader."
     SnapshotReplacesLog "A received snapshot replaces the whole log (S2)."
 
-    OtherDiskVotes "A vote from a server with a replaced disk is dropped (M10)."
-    DiskReplaced "A member responds with another incarnation than the recorded one, and its progress is reset (M10)."
+    OtherDiskDropped "A message from another disk than the member's is dropped (M10)."
+    DiskReplaced "An empty disk greets in place of a silent member, whose progress is reset (M10)."
     IncarnationsRecorded "A leader records the incarnations of members in the configuration (M10)."
 
     LineageAdopted "A server takes over the lineage of a peer, without having its first configuration (M12)."
@@ -161,7 +163,6 @@ marks! {
     GroupRests "An idle group may skip ticks."
 
     TornTailCut "A torn write at the end of the log is overwritten with zeros when the log is opened (D1)."
-    TornFoundingCut "A log is created again, because a crash interrupted its creation (D1)."
     DamageFound "Damage is found when a log is opened (D2)."
     TruncationRead "A truncation is replayed when a log is opened."
     InstallRead "The installation of a snapshot is replayed when a log is opened."

@@ -30,7 +30,7 @@ use crate::types::settings::{OwnSettings, SharedSettings};
 use crate::types::{Digest, Entry, LineageId, LogIndex, NodeId, Term, WriteId};
 use extensions::slow_link::SlowTransfers;
 use state::configurations::Configurations;
-use state::disk_identity::DiskIdentity;
+use state::disk_identity::{DiskIdentity, HandledMessage};
 use state::disk_latency::DiskLatency;
 use state::forwarded_reads::ForwardedReads;
 use state::known_peers::KnownPeers;
@@ -59,6 +59,10 @@ pub struct Node<S> {
     identity: DiskIdentity,
     settings: OwnSettings,
     peers: KnownPeers,
+    /// `Some` during the step for a message.
+    handled: Option<HandledMessage>,
+    /// Whether this server is empty, and its cluster expects another disk under its id (`incarnation.rs`).
+    has_lost_disk: bool,
 
     // Persistent state (Figure 2).
     current_term: Term,
@@ -132,10 +136,12 @@ impl<S: Storage> Node<S> {
         let configurations = Configurations::open(&storage)?;
         let log = Log::open(&storage, TailSizes::new(config.tail_bytes))?;
         check_log(&log, current_term)?;
+        // A storage that was created to join a cluster has no initial members.
+        let joins = has_joined || config.rejoin.is_some() || configurations.current().voters().is_empty();
         let identity = DiskIdentity {
             id: config.id,
             incarnation: storage.incarnation(),
-            is_initial_member: config.is_initial_member && config.rejoin.is_none() && !has_joined,
+            is_initial_member: config.is_initial_member && !joins,
         };
         let mut node = Self {
             rng: ChaCha8Rng::seed_from_u64(config.seed),
@@ -144,6 +150,8 @@ impl<S: Storage> Node<S> {
             config,
             storage,
             identity,
+            handled: None,
+            has_lost_disk: false,
             current_term,
             voted_for,
             log,
@@ -253,7 +261,11 @@ impl<S: Storage> Node<S> {
     fn dispatch(&mut self, event: Event) -> Result<(), Fault> {
         match event {
             Event::Tick => self.on_tick()?,
-            Event::Message(message) => self.on_message(message)?,
+            Event::Message(message) => {
+                let result = self.on_message(message);
+                self.handled = None;
+                result?;
+            }
             Event::Propose(payloads) => self.on_propose(payloads)?,
             Event::Forward(payload) => self.forward(payload),
             Event::ConfirmForward(follower, response) => self.confirm_forward(follower, response),
@@ -326,30 +338,30 @@ impl<S: Storage> Node<S> {
         if !self.admit(&message) {
             return Ok(());
         }
-        let Message { from, term, body, .. } = message;
-        // A vote counts only if it comes from the disk that the configuration records: a new disk has lost its votes.
-        if !self.adopt_term(from, term, &body) || !self.is_vote_recognized(from, &body) {
+        let Message { from, term, from_incarnation, to_incarnation, body, .. } = message;
+        self.handled = Some(HandledMessage { from, from_incarnation, names_this_disk: to_incarnation.is_known() });
+        // A response counts only if it comes from the disk that the configuration records: a new disk has lost its votes.
+        if !self.adopt_term(from, term, &body) || !self.recognize_sender(from, from_incarnation, &body) {
             return Ok(());
         }
-        self.record_response(from, &body);
         match body {
             // Two leaders in one term are impossible, so such a message is dropped.
             _ if body.is_from_leader() && !self.follow(from) => {}
             Body::PreVote(request) => self.on_pre_vote(from, request),
-            Body::PreVoteResponse(_, response) => self.on_pre_vote_response(from, response)?,
+            Body::PreVoteResponse(response) => self.on_pre_vote_response(from, response)?,
             Body::RequestVote(request) => self.on_request_vote(from, request),
-            Body::RequestVoteResponse(_, response) => self.on_request_vote_response(from, response)?,
+            Body::RequestVoteResponse(response) => self.on_request_vote_response(from, response)?,
             Body::AppendEntries(request) => self.on_append_entries(from, request)?,
-            Body::AppendEntriesResponse(_, response) => self.on_append_entries_response(from, response)?,
+            Body::AppendEntriesResponse(response) => self.on_append_entries_response(from, response)?,
             Body::Heartbeat(request) => self.on_heartbeat(from, request),
-            Body::HeartbeatResponse(_, response) => self.on_heartbeat_response(from, response)?,
+            Body::HeartbeatResponse(response) => self.on_heartbeat_response(from, response)?,
             Body::InstallSnapshot(chunk) => self.on_install_snapshot(from, chunk)?,
-            Body::InstallSnapshotResponse(_, response) => self.on_install_snapshot_response(from, response)?,
+            Body::InstallSnapshotResponse(response) => self.on_install_snapshot_response(from, response)?,
             Body::TimeoutNow => self.on_timeout_now()?,
             Body::ReadIndex(request) => self.on_read_index(from, request, self.lease_remaining().is_some()),
             Body::ReadIndexResponse(response) => self.on_read_index_response(from, response),
             Body::StateDigest(report) => self.on_state_report(from, &report)?,
-            Body::Receiving(_) => self.on_peer_receiving(from),
+            Body::Receiving => self.on_peer_receiving(from),
             Body::Greeting(_) | Body::Recovery(_) => {} // Handled above.
             Body::Cluster(_) => {}                      // For a `Replica`.
             Body::Forward(request) => self.on_forward(from, *request),

@@ -26,10 +26,11 @@ use alloc::string::String;
 use core::fmt;
 use core::time::Duration;
 
+use crate::types::address_book::{AddressBook, PeerAddress};
 use crate::types::config::Config;
 use crate::types::error::StorageError;
 use crate::types::message::{Body, Message};
-use crate::types::{LineageId, NodeId, Term};
+use crate::types::{Incarnation, LineageId, NodeId, Term};
 
 mod fetch;
 pub(crate) mod new_cluster;
@@ -56,7 +57,9 @@ pub struct Recovery<S: ?Sized = dyn DamagedStorage> {
     tick: Duration,
     storage: Box<S>,
     lineage: LineageId,
-    peers: BTreeMap<NodeId, String>,
+    /// Read only for a reset, because that may take long.
+    incarnation: Incarnation,
+    peers: BTreeMap<NodeId, PeerAddress>,
     /// Set if the storage is reset even though it may be intact.
     reset_reason: Option<String>,
     /// Number of ticks since the start.
@@ -133,15 +136,20 @@ pub enum RecoveryError {
 impl<S: DamagedStorage + ?Sized> Recovery<S> {
     /// Prepares a repair, which becomes a reset if it is impossible. The work begins with the first tick.
     ///
-    /// `peers` are the other servers with their addresses, and `tick` is the length of a tick. [`Config::boot_id`] or
+    /// `peers` are those of the last run. Without any, the server asks the members in its
+    /// [address book](DamagedStorage::address_book), or all [listed servers](Config::addresses). `tick` is the length of a tick. [`Config::boot_id`] or
     /// [`Config::seed`] must differ from that of earlier recoveries, so that responses to them are recognized.
     #[must_use]
-    pub fn new(config: Config, tick: Duration, mut peers: BTreeMap<NodeId, String>, storage: Box<S>) -> Self {
+    pub fn new(config: Config, tick: Duration, mut peers: BTreeMap<NodeId, PeerAddress>, storage: Box<S>) -> Self {
+        if peers.is_empty() {
+            peers = AddressBook::open(&storage.address_book(), &config.addresses).probable_members();
+        }
         peers.remove(&config.id);
         Self {
             config,
             tick,
             lineage: LineageId::UNKNOWN,
+            incarnation: Incarnation::UNKNOWN,
             storage,
             peers,
             reset_reason: None,
@@ -201,11 +209,12 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
                 let entries = self.intact_entries(lineage, first, last);
                 return self.send(from, run, Content::Entries { first, entries });
             }
+            Content::AskOpen => return self.send(from, run, Content::Open),
             _ if run != self.run() => return,
             Content::Entries { first, entries } => self.on_entries(from, lineage, first, entries),
             Content::Leading(leading) => self.on_leading(from, lineage, term, leading),
             Content::Following { leader, address } => return self.on_following(lineage, leader, address),
-            Content::WhoLeads | Content::Closed | Content::GroupClosed => return,
+            Content::WhoLeads | Content::Closed | Content::GroupClosed | Content::Open => return,
         };
         self.check(result);
     }
@@ -222,7 +231,7 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
 
     /// The servers to which messages go, with their addresses. A leader is added if a peer names it.
     #[must_use]
-    pub const fn peers(&self) -> &BTreeMap<NodeId, String> {
+    pub const fn peers(&self) -> &BTreeMap<NodeId, PeerAddress> {
         &self.peers
     }
 
@@ -277,7 +286,7 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
     /// The term and the settings of this server are unknown, and no receiver compares them.
     fn send(&mut self, to: NodeId, run: u64, content: Content) {
         let message = Message::new(self.config.id, to, Term(0), content.into_body(run));
-        self.messages.push_back(Message { lineage: self.lineage, ..message });
+        self.messages.push_back(Message { lineage: self.lineage, from_incarnation: self.incarnation, ..message });
     }
 
     fn run(&self) -> u64 {

@@ -196,6 +196,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 panics.record(entry)
             })?;
         members::check_initial_member(&node)?;
+        if let Some(version) = node.config().initial_version.filter(|it| node.is_empty() && !versions.contains(*it)) {
+            return Err(ConfigError::InitialVersion { version, supported: versions }.into());
+        }
         let mut recorded_at_start = Default::default();
         if limits.compares_states() {
             let digests =
@@ -284,7 +287,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn handle_message(&mut self, message: Message) {
         let Some(message) = self.admit(message) else { return };
-        if matches!(message.body, Body::Receiving(_)) && self.node.leader() == Some(message.from) {
+        if matches!(message.body, Body::Receiving) && self.node.leader() == Some(message.from) {
             self.own_writes.window.data_arrives();
         }
         let has_space = self.has_space_for(&message);

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub(crate) mod action;
+pub(crate) mod address_book;
 pub(crate) mod config;
 pub(crate) mod entry;
 pub(crate) mod error;
@@ -23,7 +24,7 @@ pub(crate) mod readiness;
 pub(crate) mod settings;
 pub(crate) mod version;
 
-/// Identifies a server. An id is never reused for another server.
+/// Identifies a server, together with the [`Incarnation`] of its disk.
 ///
 /// It has only 32 bits, because each message contains two ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -158,10 +158,11 @@ fn an_idle_group_allocates_nothing() {
     let ids = [1, 2, 3].map(NodeId);
     let mut hosts = ids.map(|id| {
         let addresses = ids.map(|id| (id, format!("host{id}"))).into();
-        let preferred_after_ticks = (id == NodeId(2)).then_some(20);
-        let config = Config { boot_id: Some(1), addresses, preferred_after_ticks, ..Config::new(id) };
+        let config = Config { boot_id: Some(1), addresses, ..Config::new(id) };
         let storage = MemStorage::new(Configuration::new(ids));
-        (Scheduler::default(), Replica::new(config, Limits::default(), storage, Vec::new(), Stateless).unwrap())
+        let mut replica = Replica::new(config, Limits::default(), storage, Vec::new(), Stateless).unwrap();
+        replica.prefer_as_leader((id == NodeId(2)).then_some(20));
+        (Scheduler::default(), replica)
     });
     let mut messages = Vec::new();
     let mut tick = |_| {

@@ -5,8 +5,9 @@
 //! `height` and `term` have 8 bytes each, `kind` has 1. Numbers are little-endian. All fields before the payload have a
 //! fixed width, so two different blocks never hash the same bytes.
 //!
-//! The payload of block 0, the genesis, is the cluster's id, the group and its initial configuration. Every later hash depends
-//! on it, so the chains of two clusters or groups have no block in common (fault N3).
+//! The payload of block 0, the genesis, is the cluster's id and the group. Every later hash depends on it, so the chains of two
+//! clusters or groups have no block in common (fault N3). It does not name the initial members, so a server can join without
+//! knowing them.
 
 use core::fmt;
 
@@ -18,22 +19,19 @@ use sha2::{Digest as _, Sha256};
 /// The kind of block 0.
 pub const GENESIS_KIND: u8 = 255;
 
-/// Precedes the group in block 0. A configuration begins with its number of voters, which is never as large.
-const GROUP_TAG: [u8; 4] = [0xff; 4];
-
 /// Identifies a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ClusterId(pub [u8; 16]);
 
-/// Content of block 0.
+/// How a log begins. Block 0 covers the cluster and the group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Genesis {
     /// The cluster.
     pub cluster: ClusterId,
     /// The group.
     pub group: GroupId,
-    /// The initial configuration.
+    /// The members with which this server creates the group; none if it joins. A log keeps those of its creation.
     pub configuration: Configuration,
 }
 
@@ -87,7 +85,7 @@ impl Genesis {
     /// Block 0.
     #[must_use]
     pub fn block(&self) -> Block {
-        let payload = Bytes::from(self.to_bytes());
+        let payload = Bytes::from(self.chain_id());
         let prev_hash = Digest([0; 32]);
         let height = LogIndex(0);
         let term = Term(0);
@@ -95,26 +93,30 @@ impl Genesis {
         Block { height, term, kind, prev_hash, hash: prev_hash.link(height, term, kind, &payload), payload }
     }
 
-    /// The cluster id's 16 bytes, a tag and the group unless that is 0, and the configuration's [`to_bytes`](Configuration::to_bytes).
+    /// The cluster id (16 bytes), the group (8), and the configuration's [`to_bytes`](Configuration::to_bytes) if it has members.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let group = match self.group {
-            GroupId(0) => Vec::new(),
-            GroupId(id) => [&GROUP_TAG[..], &id.to_le_bytes()].concat(),
-        };
-        [&self.cluster.0[..], &group, &self.configuration.to_bytes()].concat()
+        let members = if self.configuration.voters().is_empty() { Vec::new() } else { self.configuration.to_bytes() };
+        [self.chain_id(), members].concat()
     }
 
-    /// Decodes [`to_bytes`](Self::to_bytes).
+    /// Decodes [`to_bytes`](Self::to_bytes), or the payload of block 0.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (cluster, rest) = bytes.split_first_chunk::<16>()?;
-        let (group, rest) = match rest.strip_prefix(&GROUP_TAG) {
-            Some(tagged) => tagged.split_first_chunk().filter(|(id, _)| **id != [0; 8])?,
-            None => (&[0; 8], rest),
-        };
-        let group = GroupId(u64::from_le_bytes(*group));
-        Some(Self { cluster: ClusterId(*cluster), group, configuration: Configuration::from_bytes(rest)? })
+        let (group, members) = rest.split_first_chunk()?;
+        let configuration =
+            if members.is_empty() { Configuration::new([]) } else { Configuration::from_bytes(members)? };
+        Some(Self { cluster: ClusterId(*cluster), group: GroupId(u64::from_le_bytes(*group)), configuration })
+    }
+
+    /// Whether both have the same block 0.
+    pub(crate) fn has_same_chain(&self, other: &Self) -> bool {
+        self.cluster == other.cluster && self.group == other.group
+    }
+
+    fn chain_id(&self) -> Vec<u8> {
+        [&self.cluster.0[..], &self.group.0.to_le_bytes()].concat()
     }
 }
 
@@ -145,7 +147,7 @@ impl fmt::Display for Genesis {
         if self.group != GroupId(0) {
             write!(f, "group {} of ", self.group.0)?;
         }
-        write!(f, "cluster {} with servers {}", self.cluster, self.configuration)
+        write!(f, "cluster {}", self.cluster)
     }
 }
 
@@ -187,24 +189,18 @@ mod tests {
         assert_eq!(hash(&noop), "3a7e24610735f56431ed3b76caffaf5aefb6d61ca06a11932867ab49e980ece2");
         assert_eq!(ClusterId::from_name("demo").to_string(), "fd6dcb9cd0da76c553d5dece9df0cbec");
         let block = genesis("demo", &[1, 2, 3]).block();
-        assert_eq!(block.hash.to_string(), "2008ba5380c79370ab527945a059937e0f2652aec698a785c5963ea98f0af884");
+        assert_eq!(block.hash.to_string(), "a3d637e47e616d46003dcb032d85bbe8289b716d950ab31836d2157ec441f7f8");
     }
 
     #[test]
-    fn n3_the_genesis_depends_on_the_cluster_and_on_each_initial_member() {
+    fn n3_block_0_depends_on_the_cluster_and_the_group_but_not_on_the_members() {
         let here = genesis("a", &[1, 2, 3]).block();
         assert!(here.is_intact());
-        for other in [genesis("b", &[1, 2, 3]), genesis("a", &[1, 2]), genesis("a", &[1, 2, 4])] {
+        for other in [genesis("b", &[1, 2, 3]), Genesis { group: GroupId(1), ..genesis("a", &[1, 2, 3]) }] {
             assert_ne!(other.block().hash, here.hash);
         }
-        let learner = Configuration::joint([NodeId(1), NodeId(2)], [], [NodeId(3)]);
-        assert_ne!(Genesis { configuration: learner, ..genesis("a", &[]) }.block().hash, here.hash);
-    }
-
-    #[test]
-    fn a_genesis_is_displayed_with_its_members() {
-        let text = genesis("demo", &[3, 1, 2]).to_string();
-        assert!(text.ends_with("with servers 1,2,3"), "{text}");
+        assert_eq!(genesis("a", &[]).block(), here);
+        assert_eq!(Genesis::from_bytes(&here.payload), Some(genesis("a", &[])));
     }
 
     proptest! {

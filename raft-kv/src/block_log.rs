@@ -9,6 +9,7 @@
 //! snapshot-0000000000041250    state of the state machine after block 41250
 //! seal                         the end of the durable frames, a moment ago
 //! spare                        preallocated file for the next segment
+//! addresses                    where this server looks for the others
 //! ```
 //!
 //! * **Group commit.** All waiting writes share one write and one `fdatasync`, and are then reported as persisted.
@@ -59,6 +60,7 @@ use raft_core::{Configuration, Digest, Entry, LogIndex, Storage, Term};
 use crate::block::{Block, Genesis, link};
 use crate::disk::{Disk, DiskError, FileDisk, FileOperation};
 
+mod address_book;
 mod block_reader;
 mod contents;
 mod error;
@@ -77,6 +79,7 @@ mod segments;
 mod snapshot;
 mod write;
 
+pub use address_book::read_address_book;
 pub use error::OpenError;
 pub use scrub::{ScrubOutcome, scrub};
 
@@ -85,10 +88,10 @@ use contents::Contents;
 use frame::{BlockHeader, SEGMENT_HEADER_LEN};
 use free_space::FreeSpace;
 use reclaim::PendingReclaim;
-pub(crate) use repair::belongs_to_log;
+pub(crate) use repair::{belongs_to_log, has_log};
 use seal::{LogEnd, SEAL, Seal, StoredSeal};
+use segments::{PARTIAL, Segment, Segments, is_snapshot, segment_name, segment_number};
 pub(crate) use segments::{RECEIVING, SEGMENT};
-use segments::{Segment, Segments, is_snapshot, segment_name, segment_number};
 use write::PendingWrite;
 
 /// Options of a log.
@@ -129,6 +132,7 @@ pub struct BlockLog<D> {
     /// torn, and must not be taken for damage.
     durable: LogEnd,
     sealed: StoredSeal,
+    address_book: Bytes,
     removed_tail_bytes: u64,
     received_snapshots: u64,
     free_space: FreeSpace,
@@ -150,21 +154,27 @@ impl<D: Disk> BlockLog<D> {
     ///
     /// # Errors
     /// The directory already contains a log, or writing failed.
-    pub fn create(
+    pub fn create(disk: D, genesis: Genesis, incarnation: Incarnation, options: LogOptions) -> Result<Self, OpenError> {
+        if holds_log(&disk) {
+            return Err(OpenError::Exists { place: disk.place() });
+        }
+        Self::write_first_segment(disk, genesis, incarnation, options)
+    }
+
+    /// The segment gets its name when it is complete, so a crash leaves a whole log or none (fault D1).
+    fn write_first_segment(
         mut disk: D,
         genesis: Genesis,
         incarnation: Incarnation,
         options: LogOptions,
     ) -> Result<Self, OpenError> {
-        if holds_log(&disk) {
-            return Err(OpenError::Exists { place: disk.place() });
-        }
         let bytes = recovery::first_segment_bytes(&genesis, incarnation).ok_or_else(|| write::too_long(&disk))?;
-        let file = segment_name(1);
-        disk.settle(&[
-            FileOperation::Create { file: &file },
-            FileOperation::Write { file: &file, offset: 0, bytes: &bytes },
-        ])?;
+        let file = &format!("{PARTIAL}first-segment");
+        if disk.holds(file) {
+            disk.settle(&[FileOperation::Remove { file }])?;
+        }
+        disk.settle(&[FileOperation::Create { file }, FileOperation::Write { file, offset: 0, bytes: &bytes }])?;
+        disk.settle(&[FileOperation::Rename { from: file, to: &segment_name(1) }])?;
         let first = (bytes.len().saturating_sub(SEGMENT_HEADER_LEN)) as u64;
         let segments = Segments::new(Segment { number: 1, start: 0, checkpoint_end: first });
         let contents = Contents::from_checkpoint(&contents::initial_checkpoint(&genesis, incarnation));
@@ -172,23 +182,24 @@ impl<D: Disk> BlockLog<D> {
     }
 
     /// Opens a log: verifies everything that is kept, and clears a torn write at the end. All of the log is
-    /// durable and sealed when this returns.
+    /// durable and sealed when this returns. It keeps its initial members, whichever `genesis` has.
     ///
     /// # Errors
-    /// The directory has no log, a log of another cluster, group, initial configuration or format version, or one that
-    /// is damaged or cannot be read. Nothing was changed.
+    /// The directory has no log, a log of another cluster, group or format version, or one that is damaged or cannot be
+    /// read. Nothing was changed.
     pub fn open(mut disk: D, genesis: Genesis, options: LogOptions) -> Result<Self, OpenError> {
         restore::check_not_restoring(&disk)?;
         let found = recovery::recover(&disk, &genesis)?.ok_or_else(|| OpenError::Missing { place: disk.place() })?;
         found.repair_tail(&mut disk)?;
-        let mut log = Self::with_parts(disk, options, (genesis, found.incarnation), found.contents, found.segments)?;
+        let mut log =
+            Self::with_parts(disk, options, (found.genesis, found.incarnation), found.contents, found.segments)?;
         log.removed_tail_bytes = found.removed_tail_bytes;
         log.prune(log.first_needed(log.segments.end()))?;
         Ok(log)
     }
 
-    /// Opens the log, or [`create`](Self::create)s it with the incarnation `new` if there is none or a crash
-    /// interrupted its creation. A log for other initial members is also replaced, if it has no vote and no block.
+    /// Opens the log, or [`create`](Self::create)s it with the incarnation `new` if there is none. A log that has never
+    /// been used takes the initial members of `genesis`, so that an operator can correct a wrong list (fault N10).
     ///
     /// # Errors
     /// As for [`create`](Self::create) and [`open`](Self::open).
@@ -199,16 +210,13 @@ impl<D: Disk> BlockLog<D> {
         options: LogOptions,
     ) -> Result<Self, OpenError> {
         restore::check_not_restoring(&disk)?;
-        if recovery::is_torn_creation(&disk, &genesis)? {
-            raft_core::mark!(TornFoundingCut);
-            disk.settle(&[FileOperation::Remove { file: &segment_name(1) }])?;
-        }
-        if recovery::is_unused_with_other_members(&disk, &genesis) {
-            let first = segment_name(1);
-            let seal = disk.holds(seal::SEAL).then_some(seal::SEAL);
-            // A seal without a segment would be damage.
-            let files = seal.into_iter().chain([first.as_str()]);
-            disk.settle(&files.map(|file| FileOperation::Remove { file }).collect::<Vec<_>>())?;
+        if let Some(incarnation) = recovery::unused_with_other_members(&disk, &genesis) {
+            // The old seal may lie beyond the end of the new segment.
+            if disk.holds(SEAL) {
+                disk.settle(&[FileOperation::Remove { file: SEAL }])?;
+            }
+            // A database may already record the incarnation.
+            return Self::write_first_segment(disk, genesis, incarnation, options);
         }
         if holds_log(&disk) { Self::open(disk, genesis, options) } else { Self::create(disk, genesis, new, options) }
     }
@@ -227,6 +235,7 @@ impl<D: Disk> BlockLog<D> {
         let sealed = seal.settle(&mut disk)?;
         let mut log = Self {
             options: options.fitted_to(&disk),
+            address_book: read_address_book(&disk)?,
             disk,
             genesis,
             incarnation,
@@ -249,7 +258,7 @@ impl<D: Disk> BlockLog<D> {
         Ok(log)
     }
 
-    /// The content of block 0.
+    /// How this log began.
     #[must_use]
     pub const fn genesis(&self) -> &Genesis {
         &self.genesis
@@ -434,6 +443,15 @@ impl<D: Disk> Storage for BlockLog<D> {
 
     fn link(&self, prev: &Digest, entry: &Entry) -> Option<Digest> {
         Some(link(prev, entry))
+    }
+
+    fn address_book(&self) -> Bytes {
+        self.address_book.clone()
+    }
+
+    fn store_address_book(&mut self, bytes: Bytes) {
+        // The next write reports an error.
+        let _ = self.write_address_book(bytes);
     }
 
     fn write(&mut self, write: Write) -> Result<(), StorageError> {

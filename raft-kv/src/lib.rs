@@ -41,7 +41,7 @@ pub use machine::KvMachine;
 /// The blocks and disks of a [`BlockLog`], and its inspection and repair.
 pub mod log {
     pub use crate::block::{Block, ClusterId, GENESIS_KIND, Genesis, link};
-    pub use crate::block_log::{LogOptions, OpenError, ScrubOutcome, inspect, repair, scrub};
+    pub use crate::block_log::{LogOptions, OpenError, ScrubOutcome, inspect, read_address_book, repair, scrub};
     pub use crate::disk::{Disk, DiskError, FileDisk, FileOperation, HostDirectory, MemDisk};
 }
 

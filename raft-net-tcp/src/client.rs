@@ -308,7 +308,7 @@ impl Client {
     ) -> Result<ServerStatus, ClientError> {
         match self.ask_within(server, RequestBody::Status, self.options.attempt_max, search, deadline).await? {
             ResponseBody::Status(status) => {
-                self.discover_servers(&status.members);
+                self.discover_from(&status);
                 Ok(*status)
             }
             _ => Err(ClientError::UnexpectedReply),

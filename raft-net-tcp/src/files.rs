@@ -80,7 +80,7 @@ impl BlockFiles {
     fn describe(&self, log: &BlockLog<FileDisk>, context: &StorageContext) {
         let dir = log.disk().dir().display();
         let last = log.last_index();
-        if last == LogIndex(0) && !context.join && log.hard_state().is_ok_and(|state| state.lineage.is_known()) {
+        if last == LogIndex(0) && may_create(context) && log.hard_state().is_ok_and(|state| state.lineage.is_known()) {
             info!(
                 "has reached a cluster with data before, and creates no other. If that cluster is gone for good, delete {dir}"
             );
@@ -135,10 +135,11 @@ impl OpenStorage for BlockFiles {
     fn open(&mut self, context: &StorageContext) -> Result<Self::Storage, Cause> {
         self.group = context.group;
         // A server without a `Host` has no list of the deleted groups (fault M12).
-        if !context.join && HostDirectory::was_deleted(&self.dir, self.group) {
+        let is_new = || Inspection::genesis_of(&self.group_dir()).is_none();
+        if may_create(context) && HostDirectory::was_deleted(&self.dir, self.group) && is_new() {
             return Err(GroupError::Deleted { group: self.group }.into());
         }
-        if !context.join && !context.configuration.is_member(context.id) && !self.group_dir().exists() {
+        if may_create(context) && !context.configuration.is_member(context.id) && !self.group_dir().exists() {
             // The replica would refuse too, but only after the files are created.
             return Err(raft_core::error::StartError::NoMember { id: context.id }.into());
         }
@@ -181,12 +182,17 @@ impl OpenStorage for BlockFiles {
     }
 
     fn begin_restore(&mut self, context: &StorageContext) -> Result<Self::Storage, Cause> {
-        Ok(BlockLog::begin_restore(&self.dir, genesis(context), context.incarnation, self.log)?)
+        Ok(BlockLog::begin_restore(&self.dir, self.host.clone(), genesis(context), context.incarnation, self.log)?)
     }
 
     fn finish_restore(&mut self, log: Self::Storage) -> Result<(), Cause> {
         Ok(log.finish_restore()?)
     }
+}
+
+/// A server that joins has no initial members.
+fn may_create(context: &StorageContext) -> bool {
+    !context.configuration.voters().is_empty()
 }
 
 fn genesis(context: &StorageContext) -> Genesis {

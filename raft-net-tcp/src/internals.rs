@@ -47,7 +47,7 @@ pub fn admit(sent: &[u8], cluster: [u8; 16], this: NodeId) -> Result<Hello, Hand
     let mut socket = join(Cursor::new(sent.to_vec()), sink());
     let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
     let hello = run_ready(handshake::receive_hello(&mut socket, &mut frames))?;
-    HandshakePolicy { cluster, this }.admit(&hello, None).map_err(HandshakeError::Refusing)?;
+    HandshakePolicy { cluster, this, process: 0 }.admit(&hello, None).map_err(HandshakeError::Refusing)?;
     Ok(hello)
 }
 

@@ -30,7 +30,8 @@ pub struct Options {
     pub tcp: TcpOptions,
 }
 
-/// Starts a [`host`] with only group 0 in this process, and waits until it has restored its state. See [`Builder::start`](crate::Builder::start).
+/// Starts a [`host`] with only group 0 in this process, and waits until it has restored its state. If no listed server has data, they
+/// create the group. See [`Builder::start`](crate::Builder::start).
 ///
 /// On several machines, the servers need [certificates](TcpOptions::tls).
 pub async fn start<A: Replicated>(options: Options, initial: A) -> Result<Raft<A>, ServerError> {
@@ -38,19 +39,21 @@ pub async fn start<A: Replicated>(options: Options, initial: A) -> Result<Raft<A
     Raft::builder(options.raft).storage(options.files).transport(move |inbox| tcp.open(inbox)).start(initial).await
 }
 
-/// Starts a server for many groups, which share its port, its directory and its threads. [`Host::open`] creates or continues each group.
+/// Starts a server for many groups, which share its port, its directory and its threads. [`Host::create`] creates a group, and
+/// [`Host::open`] continues one.
 ///
-/// The members in `options` are the known servers. Each [`Group`](crate::Group) names its initial members among them. A server that
-/// is added later lists itself too: with [`Options::join`], it could only join groups, and never create one.
-pub async fn host(options: Options) -> Result<Host<BlockFiles>, ServerError> {
+/// The list of servers in `options` needs only this one.
+pub async fn host(mut options: Options) -> Result<Host<BlockFiles>, ServerError> {
     options.check()?;
+    // This host opens no further port, so its clients get those file descriptors.
+    options.tcp.connections.port_clients_max = 0;
     let tcp = Tcp::new(options.tcp);
     Host::start(options.raft, options.files, move |inbox| tcp.open_host(inbox)).await
 }
 
 impl Options {
-    /// Server `id` of a cluster with these initial members, whose addresses are `HOST:PORT`. All servers need the same list,
-    /// also those that [join](Self::join). The directory is created if it does not exist, and only its owner can read it.
+    /// Server `id`, with a [list of servers](RaftOptions::members) whose addresses are `HOST:PORT`. The servers that create a cluster need
+    /// the same ids. The directory is created if it does not exist, and only its owner can read it.
     pub fn new(
         id: impl Into<NodeId>,
         members: impl IntoIterator<Item = (impl Into<NodeId>, impl ToString)>,
@@ -70,17 +73,15 @@ impl Options {
     /// Makes this server the only member, as [`Builder::force_new_cluster`](crate::Builder::force_new_cluster) does, after it
     /// has checked that the other members are stopped. `assume_stopped` lists those that neither accept nor refuse a
     /// connection, and that the operator has shut down or locked out for good (fault C7).
-    pub async fn force_new_cluster(mut self, assume_stopped: &[NodeId]) -> Result<Option<LogIndex>, ServerError> {
+    pub async fn force_new_cluster(self, assume_stopped: &[NodeId]) -> Result<Option<LogIndex>, ServerError> {
         self.check()?;
         let newest = self.newest_configuration().map_err(|error| ServerError::Storage(Arc::new(error)))?;
         self.check_stopped(Some(&newest), assume_stopped).await.map_err(transport_error)?;
-        // The log exists, so it may also be that of a deleted group which has joined again.
-        self.raft.join = true;
         Raft::<()>::builder(self.raft).storage(self.files).force_new_cluster().await
     }
 
     /// Creates the files of this server from a backup, as [`Builder::restore`](crate::Builder::restore) does, after it has checked
-    /// that the initial members and those in the backup are stopped. `assume_stopped` is as for
+    /// that the listed servers and the members in the backup are stopped. `assume_stopped` is as for
     /// [`force_new_cluster`](Self::force_new_cluster).
     pub async fn restore<A: Replicated>(
         self,
@@ -122,12 +123,8 @@ impl Options {
 
     fn newest_configuration(&self) -> Result<Configuration, OpenError> {
         let disk = self.files.host_directory()?.disk(self.raft.group, || ()).map_err(OpenError::Disk)?;
-        let initial = Configuration::new(self.raft.members.iter().map(|(id, _)| *id));
-        let genesis = Genesis {
-            cluster: ClusterId::from_name(&self.raft.cluster),
-            group: self.raft.group,
-            configuration: initial,
-        };
+        let cluster = ClusterId::from_name(&self.raft.cluster);
+        let genesis = Genesis { cluster, group: self.raft.group, configuration: Configuration::new([]) };
         let log = BlockLog::open(disk, genesis, self.files.log)?;
         let newest = log.configurations()?.pop().map(|(_, newest)| newest);
         Ok(newest.unwrap_or(log.snapshot_meta()?.configuration))
@@ -135,12 +132,12 @@ impl Options {
 
     /// Refuses to replace a cluster that may still run. Only a refused connection shows that a server is stopped.
     async fn check_stopped(&self, newest: Option<&Configuration>, assume_stopped: &[NodeId]) -> Result<(), TcpError> {
-        let RaftOptions { id: this, members, moved, .. } = &self.raft;
+        let RaftOptions { id: this, members, .. } = &self.raft;
         let recorded =
             newest.iter().flat_map(|it| it.members().into_iter().filter_map(|id| Some((id, it.address(id)?))));
-        let listed = members.iter().map(|(id, address)| (*id, address.as_str())).chain(recorded);
+        // Either address may be the current one.
         let servers: BTreeSet<_> =
-            listed.map(|(id, address)| (id, moved.get(&id).map_or(address, String::as_str))).collect();
+            members.iter().map(|(id, address)| (*id, address.as_str())).chain(recorded).collect();
         for (id, address) in servers.into_iter().filter(|(id, _)| id != this) {
             match probe(address).await {
                 Ok(()) => return Err(TcpError::OtherServerRuns { id }),

@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use raft_core::config::PeerAddress;
 use raft_core::{GroupId, Message, NodeId, Transport};
 use raft_kv::log::ClusterId;
 use raft_runtime::{Cause, Error, HostInbox, HostTransport, Inbox, OneGroup, StatusWatch};
@@ -66,7 +67,7 @@ use listener::{Listener, discard};
 use log_limit::LogLimit;
 pub use open_connections::{ConnectionPlace, OpenConnections};
 pub use options::{ConnectionLimits, TcpOptions};
-use peers::{Loss, Peers};
+use peers::{Loss, Peers, ProcessId};
 use service::Extension;
 pub use service::{ClientService, ServiceError, ServiceFuture};
 
@@ -123,14 +124,21 @@ struct GroupEndpoint {
 
 enum Admitted {
     Server(NodeId, Lane),
+    Probe,
     Client(ClientIdentity, GroupEndpoint),
 }
 
 struct TcpTransport {
     endpoint: Endpoint,
     accepting: JoinHandle<()>,
-    /// The addresses of each server, and the tasks that dial it.
-    dialing: BTreeMap<NodeId, (BTreeSet<String>, [JoinHandle<()>; 2])>,
+    /// By server and address.
+    dialing: BTreeMap<(NodeId, String), Dialing>,
+}
+
+/// The tasks that dial one address, as long as a group uses it.
+struct Dialing {
+    groups: BTreeSet<GroupId>,
+    tasks: [JoinHandle<()>; 2],
 }
 
 impl Tcp {
@@ -167,7 +175,8 @@ impl Tcp {
         let options = host.options();
         let listener = Listener::bind(self.0.options.listen_address(options)?, self.limits())?;
         let address = *self.0.address.get_or_init(|| listener.address);
-        let policy = HandshakePolicy { cluster: ClusterId::from_name(&options.cluster).0, this: options.id };
+        let cluster = ClusterId::from_name(&options.cluster).0;
+        let policy = HandshakePolicy { cluster, this: options.id, process: rand::random() };
         let endpoint = Endpoint { tcp: self.0.clone(), host, policy };
         spawn_local(endpoint.clone().maintain_peers());
         let accepted = endpoint.clone();
@@ -274,13 +283,15 @@ impl Endpoint {
         let (mut socket, certificate) = tls::accept(self.tcp.options.tls.as_ref(), socket).await?;
         let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
         let hello = handshake::receive_hello(&mut socket, &mut frames).await?;
-        let response = hello.response(self.policy.this);
+        let response = hello.response(self.policy.this, self.policy.process);
         match self.admit(&hello, certificate) {
             Ok(Admitted::Server(server, lane)) => {
                 handshake::send(&mut socket, FrameKind::Hello, &response).await?;
                 let round_trip = Duration::ZERO;
-                drop(self.serve_peer(server, lane, ServerConnection { socket, frames, server, round_trip }));
+                let process = hello.process;
+                drop(self.serve_peer(lane, ServerConnection { socket, frames, server, process, round_trip }));
             }
+            Ok(Admitted::Probe) => handshake::send(&mut socket, FrameKind::Hello, &response).await?,
             Ok(Admitted::Client(client, group)) => {
                 if let Role::Tunnel(server) = hello.role {
                     return group.open_tunnel(client, server, socket, hello).await;
@@ -298,10 +309,11 @@ impl Endpoint {
     }
 
     fn admit(&self, hello: &Hello, certificate: Option<PeerCertificate>) -> Result<Admitted, HandshakeRefusal> {
+        let has_room =
+            |server, lane| lock(&self.tcp.peers).has_room_for(ProcessId { server, number: hello.process }, lane);
         match self.policy.admit(hello, certificate)? {
-            PeerIdentity::Server(server, lane) if lock(&self.tcp.peers).has_room_for(server, lane) => {
-                Ok(Admitted::Server(server, lane))
-            }
+            PeerIdentity::Server(server, lane) if has_room(server, lane) => Ok(Admitted::Server(server, lane)),
+            PeerIdentity::Probe => Ok(Admitted::Probe),
             PeerIdentity::Server(..) => Err(HandshakeRefusal::TooManyConnections),
             PeerIdentity::Client(client) => Ok(Admitted::Client(client, self.group(hello.group)?)),
         }
@@ -373,15 +385,19 @@ impl HostTransport for TcpTransport {
         lock(&self.endpoint.tcp.peers).discard_data(group);
     }
 
-    fn set_peers(&mut self, peers: &BTreeMap<NodeId, BTreeSet<String>>) {
-        lock(&self.endpoint.tcp.peers).set_wanted(peers.keys().copied().collect());
-        for (_, (_, tasks)) in self.dialing.extract_if(.., |peer, (dialed, _)| peers.get(peer) != Some(dialed)) {
-            tasks.iter().for_each(JoinHandle::abort);
+    fn set_peers(&mut self, group: GroupId, peers: &BTreeMap<NodeId, PeerAddress>) {
+        for dialing in self.dialing.values_mut() {
+            dialing.groups.remove(&group);
         }
-        for (peer, addresses) in peers {
-            let dial = |lane| spawn_local(self.endpoint.clone().dial(*peer, lane, addresses.clone()));
-            self.dialing.entry(*peer).or_insert_with(|| (addresses.clone(), [Lane::Main, Lane::Control].map(dial)));
+        for (peer, address) in peers {
+            let dial = |lane| spawn_local(self.endpoint.clone().dial(*peer, lane, address.clone()));
+            let begin = || Dialing { groups: BTreeSet::new(), tasks: [Lane::Main, Lane::Control].map(dial) };
+            self.dialing.entry((*peer, address.address.clone())).or_insert_with(begin).groups.insert(group);
         }
+        self.dialing.retain(|_, dialing| !dialing.groups.is_empty());
+        let mut connections = lock(&self.endpoint.tcp.peers);
+        connections.set_addresses(group, peers);
+        connections.set_wanted(self.dialing.keys().map(|(peer, _)| *peer).collect());
     }
 
     /// Replaces port 0 by the actual one.
@@ -397,7 +413,7 @@ impl HostTransport for TcpTransport {
 impl Drop for TcpTransport {
     fn drop(&mut self) {
         self.accepting.abort();
-        self.dialing.values().flat_map(|(_, tasks)| tasks).for_each(JoinHandle::abort);
+        self.dialing.clear();
         // The client thread first receives the last replies.
         let tcp = self.endpoint.tcp.clone();
         let stop = self.endpoint.host.stop_guard();
@@ -406,6 +422,12 @@ impl Drop for TcpTransport {
             .spawn(async move || [&tcp.clients, &tcp.admins].into_iter().for_each(|open| open.close_all(&stop)));
         lock(&self.endpoint.tcp.peers).close(&CloseReason::ShuttingDown);
         self.flush();
+    }
+}
+
+impl Drop for Dialing {
+    fn drop(&mut self) {
+        self.tasks.iter().for_each(JoinHandle::abort);
     }
 }
 

@@ -69,8 +69,8 @@ fn content(block: &FoundBlock) -> Option<Json> {
             json!({ "after": index.0, "state": state.to_string() })
         }
         GENESIS_KIND => {
-            let Genesis { cluster, group, configuration } = Genesis::from_bytes(payload)?;
-            json!({ "cluster": cluster.to_string(), "group": group.0, "members": configuration.to_string() })
+            let Genesis { cluster, group, .. } = Genesis::from_bytes(payload)?;
+            json!({ "cluster": cluster.to_string(), "group": group.0 })
         }
         _ => return None,
     })

@@ -4,7 +4,7 @@ use raft_core::Configuration;
 use raft_core::message::StateDigest;
 use raft_core::replica::{Commands, SkipDecision};
 use raft_kv::literal::Literal;
-use raft_kv::log::{GENESIS_KIND, Genesis};
+use raft_kv::log::GENESIS_KIND;
 use raft_kv::store::{Key, KvCommand, Operation, Pair};
 use raft_kv::users::Caller;
 use raft_typed::session::client_id;
@@ -42,7 +42,7 @@ impl Content {
                 let what = if digest.is_dispute() { "the states differ" } else { "digest of the state" };
                 format!("{what} after block {}", digest.index)
             }),
-            GENESIS_KIND => Genesis::from_bytes(payload).map(|it| format!("genesis: servers {}", it.configuration)),
+            GENESIS_KIND => Some("genesis".into()),
             _ => None,
         };
         Self::Internal(phrase.unwrap_or_else(|| format!("{} unreadable bytes of kind {kind}", payload.len())))

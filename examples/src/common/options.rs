@@ -1,4 +1,4 @@
-//! Options that must be equal for all servers and clients of a cluster.
+//! Options that the servers and the clients of a cluster have in common.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -15,8 +15,8 @@ use raft_net_tcp::{Client, ClientOptions, Tls, port_of};
 pub struct SharedArgs {
     /// Servers on several machines: 1=db1:8001,2=db2:8001
     ///
-    /// Lists the initial members, and replaces --servers and --base-port. A client needs only one address, and no id: that of any
-    /// server, or of a load balancer. The option is also called --endpoints
+    /// Replaces --servers and --base-port. Empty servers create a cluster of these members. Afterwards the list only gives addresses: edit
+    /// it when a server moves. A client needs only one address, and no id: that of any server, or of a load balancer. The option is also called --endpoints
     #[arg(long, alias = "endpoints", value_name = "ID=HOST:PORT", value_delimiter = ',', value_parser = peer)]
     #[arg(help_heading = "Cluster")]
     pub peers: Vec<(NodeId, String)>,
@@ -27,11 +27,6 @@ pub struct SharedArgs {
     /// Server N listens on 127.0.0.1, port PORT + N
     #[arg(long, value_name = "PORT", default_value_t = 8000, help_heading = "Cluster")]
     pub base_port: u16,
-    /// Address of a server that has moved, instead of the one that the cluster has stored. Give it to all servers and
-    /// clients, once per server that has moved
-    #[arg(long, value_name = "ID=HOST:PORT", value_delimiter = ',', value_parser = address_of_server)]
-    #[arg(help_heading = "Cluster", hide_short_help = true)]
-    pub moved: Vec<(NodeId, String)>,
     /// Name of the cluster. Servers refuse connections from servers and clients of another cluster
     #[arg(long, value_name = "NAME", default_value = "example", help_heading = "Cluster", hide_short_help = true)]
     pub cluster: String,
@@ -115,7 +110,7 @@ pub(crate) fn etcd_port(text: &str) -> Result<u16, String> {
 pub const CLIENT_MAX: u16 = 999;
 
 impl SharedArgs {
-    /// The initial members.
+    /// The listed servers.
     #[must_use]
     pub fn members(&self) -> Vec<NodeId> {
         if self.peers.is_empty() {
@@ -131,21 +126,20 @@ impl SharedArgs {
             .map_or(Ok(()), |(_, address)| Err(format!("--peers needs the id of each server: write it as 1={address}")))
     }
 
-    /// The addresses of the initial members, and of those that have moved. Fails if a port would be above 65535.
+    /// The addresses of the listed servers. Fails if a port would be above 65535.
     pub fn addresses(&self) -> Result<Vec<(NodeId, String)>, String> {
         let mut seen = BTreeSet::new();
         if let Some((id, _)) = self.peers.iter().find(|(id, _)| *id != Client::ANY_SERVER && !seen.insert(id)) {
             return Err(format!("--peers has server {id} twice"));
         }
-        let ids = self.members().into_iter().chain(self.moved.iter().map(|(id, _)| *id));
-        let ids: BTreeSet<NodeId> = ids.filter(|id| *id != Client::ANY_SERVER).collect();
+        let ids: BTreeSet<NodeId> = self.members().into_iter().filter(|id| *id != Client::ANY_SERVER).collect();
         let without_id = self.peers.iter().filter(|(id, _)| *id == Client::ANY_SERVER).cloned();
         without_id.map(Ok).chain(ids.into_iter().map(|id| Ok((id, self.address(id)?)))).collect()
     }
 
     /// The address of a server. Fails if the port would be above 65535.
     pub fn address(&self, id: NodeId) -> Result<String, String> {
-        if let Some((_, address)) = self.moved.iter().rev().chain(&self.peers).find(|(known, _)| *known == id) {
+        if let Some((_, address)) = self.peers.iter().find(|(known, _)| *known == id) {
             return Ok(address.clone());
         }
         if !self.peers.is_empty() {

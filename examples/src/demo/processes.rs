@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser as _;
 use raft_core::NodeId;
+use raft_kv::log::inspect::Inspection;
 use raft_net_tcp::port_of;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -64,6 +65,18 @@ pub fn serve(mut arguments: impl Iterator<Item = String>) -> ExitCode {
     server::main(&ServerArgs { is_in_demo: true, ..args })
 }
 
+/// The servers would keep the members in their files, and the demo would show others.
+fn check_size(shared: &SharedArgs, data_dir: &Path) -> Result<(), String> {
+    let first = Inspection::genesis_of(&data_dir.join("server-1"));
+    match first.map_or(0, |genesis| genesis.configuration.members().len()) {
+        count if count == 0 || count == usize::from(shared.servers) => Ok(()),
+        count => Err(format!(
+            "{} has the files of a cluster of {count}: use --servers {count}, or another --data-dir for an empty cluster",
+            data_dir.display()
+        )),
+    }
+}
+
 impl ServerProcesses {
     /// Starts all servers.
     pub fn start(
@@ -78,6 +91,7 @@ impl ServerProcesses {
         if etcd_port.is_some_and(|first| first.checked_add(shared.servers - 1).is_none()) {
             return Err("--etcd-port is too high: a port would be above 65535".into());
         }
+        check_size(shared, data_dir)?;
         // Without this check, the demo could find the leader of another cluster on these ports.
         for (_, address) in &shared.addresses()? {
             TcpListener::bind(address).map_err(|error| {

@@ -96,7 +96,7 @@ fn the_chain_of_a_killed_server_is_verified_shown_and_exported() {
     let ran = chain(&["verify", text(&dir)]);
     assert!(ran.status.success() && ran.stderr.is_empty(), "{}{}", ran.stdout, ran.stderr);
     let lines: Vec<&str> = ran.stdout.lines().collect();
-    assert!(lines[0].contains("with servers 1") && lines[1].starts_with("blocks 1 to "), "{}", ran.stdout);
+    assert!(lines[0].contains(": cluster ") && lines[1].starts_with("blocks 1 to "), "{}", ran.stdout);
     assert!(lines.last().unwrap().starts_with("no damage"), "{}", ran.stdout);
     let ran = chain(&["export", text(&dir)]);
     assert!(ran.status.success() && ran.stderr.is_empty(), "{}", ran.stderr);

@@ -151,7 +151,7 @@ fn c7_a_server_that_cannot_be_reached_is_not_taken_for_stopped() {
     cluster.client(1, &["backup", &backup]).ok();
     cluster.kill_all();
     // TCP cannot connect to a multicast address.
-    cluster.options = vec!["--moved=2=224.0.0.1:8002"];
+    cluster.options = vec![format!("--peers=1=127.0.0.1:{},2=224.0.0.1:8002", cluster.base_port + 1).leak()];
     for action in [&["--force-new-cluster"][..], &["--restore", &backup]] {
         let run = |options: &[&str]| run_program(cluster.server_command(1).args(action).args(options), "");
         run(&[]).code(1).logs("may still run").logs("--assume-stopped");

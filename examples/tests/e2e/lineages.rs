@@ -59,26 +59,27 @@ fn m13_a_survivor_and_the_old_servers_refuse_each_other_and_keep_their_writes() 
 #[test]
 fn n10_a_forgotten_number_of_servers_is_named_with_both_values() {
     let mut cluster = Cluster::new(5);
-    (3..=5).for_each(|id| cluster.start_server(id));
-    cluster.client(1, &["--timeout=30s", "put", "'a'", "1"]).ok();
+    cluster.start_server(3);
     cluster.options = vec!["--servers=3"];
-    (1..=2).for_each(|id| cluster.start_server(id));
+    cluster.start_server(1);
     cluster.server(1).wait_for_log("\"initial members\" (1,2,3,4,5; this server: 1,2,3)");
     cluster.server(1).wait_for_log("--servers");
     cluster.server(3).wait_for_log("\"initial members\" (1,2,3; this server: 1,2,3,4,5)");
-    for id in 1..=5 {
+    for id in [1, 3] {
         assert_eq!(
             cluster.server(id).log_line_count("damaged") + cluster.server(id).log_line_count("lost its disk"),
             0
         );
     }
 
-    // Their directories have no data, and need not be deleted.
+    // Its directory has no data, and need not be deleted.
     cluster.options.clear();
-    for id in 1..=2 {
-        cluster.kill(id);
-        cluster.start_server(id);
-    }
+    [1, 2, 4, 5].into_iter().for_each(|id| cluster.start_server(id));
+    cluster.client(1, &["--timeout=30s", "put", "'a'", "1"]).ok();
+
+    // Once the cluster exists, the number no longer matters.
+    cluster.options = vec!["--servers=3"];
+    cluster.start_server(2);
     cluster.converged();
 }
 
@@ -104,8 +105,10 @@ fn a7_a_higher_number_of_servers_creates_no_second_cluster() {
     cluster.client(1, &["--servers=1", "--timeout=30s", "put", "'a'", "1"]).ok();
     cluster.kill(1);
     cluster.options.clear();
-    run_program(&mut cluster.server_command(1), "").code(1).logs("To add a member");
     (2..=3).for_each(|id| cluster.start_server(id));
     cluster.server(2).wait_for_log("waiting for server 1: a new cluster needs all");
     assert!(!cluster.client(1, &["--timeout=1s", "put", "'a'", "2"]).status.success());
+    cluster.start_server(1);
+    cluster.server(2).wait_for_log("waiting to be added");
+    assert_eq!(cluster.client(1, &["--timeout=30s", "get", "'a'"]).ok()["result"], "1");
 }

@@ -27,6 +27,7 @@ mod leases;
 mod lineages;
 mod locks;
 mod members;
+mod moves;
 mod narrow_links;
 mod prompt;
 mod readme;

@@ -43,7 +43,6 @@ fn cluster_with_a_lost_disk() -> (Cluster, [u16; 3]) {
     let notice = Notice::DiskReplaced { id: NodeId(lost.into()) }.to_string();
     cluster.server(leader).wait_for_log(&notice);
     cluster.server(lost).wait_for_log(&notice);
-    cluster.converged();
     (cluster, [leader, lost, other])
 }
 
@@ -57,8 +56,9 @@ fn m11_a_stopped_cluster_starts_on_other_ports() {
     remove(&cluster, 3).ok();
     cluster.kill_all();
     cluster.change_ports();
-    let moved = format!("--moved=4={}", address(&cluster, 4));
-    cluster.options.push(moved.leak());
+    // The list loses the removed server, and gains the added one.
+    let listed = [1, 2, 4].map(|id| format!("{id}={}", address(&cluster, id)));
+    cluster.options.push(format!("--peers={}", listed.join(",")).leak());
     // Server 4 is needed for a majority.
     [1, 4].into_iter().for_each(|id| cluster.start_server(id));
     assert_eq!(cluster.client(1, &["--timeout=30s", "get", "'a'"]).ok()["result"], "1");
@@ -89,7 +89,6 @@ fn m10_a_server_that_lost_its_files_does_not_count_until_it_is_added_again() {
 
     cluster.start_server(other);
     cluster.client(1, &["put", "'a'", "3"]).ok();
-    cluster.converged();
     remove(&cluster, lost).ok();
     let members = add(&cluster, lost).ok();
     assert_eq!(voters(&cluster, &members), [1, 2, 3], "{members}");
@@ -198,7 +197,7 @@ fn a_client_redirected_to_a_failed_leader_tries_the_other_servers() {
     cluster.delete_files(next);
     cluster.options = vec!["--join"];
     cluster.start_server(next);
-    cluster.converged();
+    cluster.server(next).wait_for_log(&Notice::DiskReplaced { id: NodeId(next.into()) }.to_string());
     remove(&cluster, next).ok();
     cluster.kill(leader);
     cluster.client(1, &["--timeout=10s", "put", "'a'", "2"]).ok();

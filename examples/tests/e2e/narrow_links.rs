@@ -26,10 +26,12 @@ impl LinkedCluster {
         let addresses = [1, 2, 3].map(|id| (id, link.forward([cluster.base_port + id])));
         for id in 1..=3 {
             let crosses = |other: u16| other != id && (remote.contains(&id) || remote.contains(&other));
-            let moved = addresses.iter().filter(|(other, _)| crosses(*other));
-            let moved = moved.map(|(other, address)| format!("--moved={other}={address}"));
+            let listed = addresses.iter().map(|(other, linked)| match crosses(*other) {
+                true => format!("--peers={other}={linked}"),
+                false => format!("--peers={other}=127.0.0.1:{}", cluster.base_port + other),
+            });
             let http = format!("--http=127.0.0.1:{}", http_base_port + id);
-            cluster.own_options.insert(id, moved.chain([http]).collect());
+            cluster.own_options.insert(id, listed.chain([http]).collect());
         }
         cluster.start_all();
         cluster.client(1, &["--timeout=30s", "transfer", "1"]).ok();

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use raft_net_tcp::{Application, BlockFiles, Group, GroupId, Host, Options, Raft};
+use raft_net_tcp::{Application, BlockFiles, GroupId, Host, Options, Raft};
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -51,15 +51,15 @@ async fn an_application_opens_the_directory_and_the_backup_of_each_release() {
     }
 }
 
-/// These files have format 1 of the state, whose digests this program cannot reproduce.
+/// These files have format 13 of the log, and format 9 of a backup.
 #[tokio::test]
-async fn v1_an_application_refuses_a_state_of_another_format_and_keeps_the_files() {
-    let fixture = Path::new(RELEASES).with_file_name("old_state_format");
+async fn v1_an_application_refuses_another_format_and_keeps_the_files() {
+    let fixture = Path::new(RELEASES).with_file_name("old_format");
     let copied = tempfile::tempdir().unwrap();
     copy_directory(&fixture.join("data"), copied.path());
     let host = raft_net_tcp::host(options(copied.path())).await.unwrap();
-    let error = host.open(Group::new(GROUP, [1]), Seats::default()).await.map(drop).unwrap_err();
-    assert!(error.to_string().contains("the state has another format"), "{error}");
+    let error = host.open(GROUP, Seats::default()).await.map(drop).unwrap_err();
+    assert!(error.to_string().contains("has format version 13"), "{error}");
     host.shutdown().await.unwrap();
     for file in ["groups/7/segment-0000000000000001", "groups/7/snapshot-0000000000000004"] {
         let original = fs::read(fixture.join("data").join(file)).unwrap();
@@ -70,7 +70,7 @@ async fn v1_an_application_refuses_a_state_of_another_format_and_keeps_the_files
     let mut options = options(restored.path());
     options.raft.group = GROUP;
     let error = options.restore(&fixture.join("backup"), Seats::default(), &[]).await.unwrap_err();
-    assert!(error.to_string().contains("the state has another format"), "{error}");
+    assert!(error.to_string().contains("the backup has format 9"), "{error}");
 }
 
 fn write_store(fixture: &Path) {
@@ -144,8 +144,12 @@ async fn check_application(dir: &Path) {
 
 async fn open_group(dir: &Path) -> (Host<BlockFiles>, Raft<Seats>) {
     let host = raft_net_tcp::host(options(dir)).await.unwrap();
-    let raft = host.open(Group::new(GROUP, [1]), Seats::default()).await.unwrap();
-    (host, raft.with_timeout(DEADLINE))
+    let raft = if host.groups().is_empty() {
+        host.create(GROUP, [(1, "127.0.0.1:0")], Seats::default()).await
+    } else {
+        host.open(GROUP, Seats::default()).await
+    };
+    (host, raft.unwrap().with_timeout(DEADLINE))
 }
 
 fn options(dir: &Path) -> Options {

@@ -8,7 +8,7 @@ use raft_net_tcp::{Client, ClientOptions};
 use crate::support::{Cluster, Process, Proxy, program, run_program, wait_until};
 
 /// For the client, the addresses that the servers announce lead nowhere.
-const INNER_NETWORK: &str = "--moved=1=127.0.0.1:1,2=127.0.0.1:1,3=127.0.0.1:1,4=127.0.0.1:1";
+const INNER_NETWORK: &str = "--peers=1=127.0.0.1:1,2=127.0.0.1:1,3=127.0.0.1:1,4=127.0.0.1:1";
 
 fn ports(cluster: &Cluster, ids: impl IntoIterator<Item = u16>) -> Vec<u16> {
     ids.into_iter().map(|id| cluster.base_port + id).collect()
@@ -54,7 +54,10 @@ fn c8_every_command_works_if_only_one_follower_can_be_reached() {
     let address = format!("127.0.0.1:{}", cluster.base_port + follower);
     cluster.client(1, &[&format!("--peers=127.0.0.1:1,{address}"), INNER_NETWORK, "put", "1", "1"]).ok();
     run_program(program("server").args(["1", "--peers", &address]), "").code(1).logs("needs the id of each server");
-    run_all_commands(&mut cluster, &[&format!("{INNER_NETWORK},{follower}={address}")]);
+    run_all_commands(
+        &mut cluster,
+        &[&INNER_NETWORK.replace(&format!("{follower}=127.0.0.1:1"), &format!("{follower}={address}"))],
+    );
 }
 
 #[test]
@@ -112,8 +115,10 @@ fn n13_servers_and_clients_connect_over_a_long_round_trip() {
     let mut cluster = Cluster::new(2);
     cluster.create_certificates(0);
     let link = Proxy::with_round_trip(Duration::from_millis(800));
-    let [first, second] = [1, 2].map(|id| format!("--moved={id}={}", link.forward(ports(&cluster, [id]))));
-    let servers = [(1, &second), (2, &first)].map(|(id, other)| Process::start(cluster.server_command(id).arg(other)));
+    let [first, second] = [1, 2].map(|id| format!("--peers={id}={}", link.forward(ports(&cluster, [id]))));
+    let own = |id| format!("--peers={id}=127.0.0.1:{}", cluster.base_port + id);
+    let start = |(id, other)| Process::start(cluster.server_command(id).arg(own(id)).arg(other));
+    let servers = [(1, &second), (2, &first)].map(start);
     servers.iter().for_each(|server| server.wait_for_log("is connected"));
     let status = cluster.client(1, &[&first, &second, "status"]).lines().remove(0);
     assert!(status["result"].as_array().unwrap().iter().all(|server| server["role"].is_string()), "{status}");

@@ -60,7 +60,7 @@ fn v2_a_rolling_upgrade_under_load_loses_no_write_and_can_be_undone_until_its_ac
 #[test]
 fn a_server_refuses_files_of_the_previous_format() {
     let cluster = Cluster::new(3);
-    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../raft-kv/tests/golden/v12");
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../raft-kv/tests/golden/v13");
     let dir = cluster.server_dir(1);
     std::fs::create_dir_all(&dir).unwrap();
     let before = contents(&golden);

@@ -1,7 +1,6 @@
 use std::sync::Arc;
 
 use raft_core::message::{AppendEntriesResponse, Body, PreVoteResponse};
-use raft_core::storage::Incarnation;
 use raft_core::{Action, Configuration, Entry, Event, Message, Payload, Storage};
 
 use crate::state::{ClusterState, ModelServer, SentMessage};
@@ -11,10 +10,10 @@ impl ClusterModel {
     pub(crate) fn deliver(&self, state: &mut ClusterState, message: &Message) {
         let mut message = message.clone();
         match &mut message.body {
-            Body::RequestVoteResponse(_, response) if self.defect == Defect::GrantsRefusedVotes => {
+            Body::RequestVoteResponse(response) if self.defect == Defect::GrantsRefusedVotes => {
                 response.vote_granted = true;
             }
-            Body::AppendEntriesResponse(_, AppendEntriesResponse::Accepted { match_index })
+            Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index })
                 if self.defect == Defect::AcceptsOneMore =>
             {
                 *match_index = match_index.next();
@@ -81,7 +80,7 @@ impl ClusterModel {
 
 fn pre_vote_granted(request: &Message) -> Message {
     let granted = PreVoteResponse { next_term: request.term.next(), vote_granted: true };
-    let body = Body::PreVoteResponse(Incarnation::UNKNOWN, granted);
+    let body = Body::PreVoteResponse(granted);
     Message { from: request.to, to: request.from, body, ..*request }
 }
 

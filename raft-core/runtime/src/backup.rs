@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use raft_core::error::{RestoreError, UnreadableEntry};
 use raft_core::storage::{HardState, SnapshotChunk, SnapshotMeta};
-use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
+use raft_core::{Configuration, Digest, Entry, GroupId, LogIndex, NodeId, Storage, Term};
 use tokio::sync::oneshot;
 
 use crate::error::{Cause, ServerError};
@@ -25,6 +25,9 @@ use file::{BackupRecord, BackupWriter};
 ///
 /// The methods run on a thread of their own, within a new Tokio runtime.
 pub trait BackupSource: Send + Sized + 'static {
+    /// The group that is copied.
+    fn group(&self) -> GroupId;
+
     /// Begins an attempt with a linearizable read. Returns an entry that the read includes, and its hash if the storage
     /// chains its entries by [`Digest::link`]. The other methods then read from the same server.
     fn begin(&mut self) -> impl Future<Output = Result<(LogIndex, Option<Digest>), BackupError>>;
@@ -90,7 +93,17 @@ pub enum BackupError {
         .0.index, .0.what
     )]
     OtherCommands(UnreadableEntry),
-    /// Each restored server is a cluster of its own, so only the initial member with the lowest id may be restored.
+    /// The backup was made of another group.
+    #[error(
+        "the backup is of group {found}, not of group {expected}: check the file. `Host::restore_as` gives it another id"
+    )]
+    OtherGroup {
+        /// The group in the backup.
+        found: GroupId,
+        /// The group that was to be restored.
+        expected: GroupId,
+    },
+    /// Each restored server is a cluster of its own, so only the listed server with the lowest id may be restored.
     #[error("restore the backup on server {first} only. The other servers then join it with empty directories")]
     NotFirst {
         /// The server to restore.
@@ -113,19 +126,9 @@ struct IncompleteFile(PathBuf);
 /// # Errors
 /// The file cannot be read, or is not a complete backup.
 pub fn configuration_in_backup(path: &Path) -> Result<Option<Configuration>, BackupError> {
-    let configuration = |entry: &Entry| match &entry.payload {
-        Payload::Configuration(bytes) => Configuration::from_bytes(bytes),
-        _ => None,
-    };
     let mut newest = None;
     file::read(File::open(path)?, |record| {
-        match record {
-            BackupRecord::Snapshot(chunk) => newest = Some(chunk.meta.configuration),
-            BackupRecord::Entries { entries, .. } => {
-                newest = entries.iter().rev().find_map(configuration).or(newest.take());
-            }
-            BackupRecord::Begin { .. } | BackupRecord::End(_) => {}
-        }
+        newest = record.newest_members().or(newest.take());
         Ok(())
     })?;
     Ok(newest)
@@ -164,7 +167,7 @@ async fn copy_with_retries(source: &mut impl BackupSource, mut file: &File) -> R
         let (index, hash) = source.begin().await?;
         let mut out = BackupWriter::begin(BufWriter::new(file))?;
         let copied = copy_state(source, index, hash, async |record| out.write(&record)).await;
-        match copied.and_then(|(last, hash)| out.finish(last, hash)) {
+        match copied.and_then(|(last, hash)| out.finish(source.group(), last, hash)) {
             // A new snapshot may have replaced the old one meanwhile.
             Err(BackupError::Interrupted | BackupError::Unreadable { .. } | BackupError::Request(_))
                 if attempts < ATTEMPTS_MAX =>

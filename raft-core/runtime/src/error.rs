@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raft_core::error::{Fault, Refusal, StartError};
+use raft_core::error::{Fault, Obstacle, Refusal, StartError};
 use raft_core::host::GroupError;
 use raft_core::machine::ApplyStep;
 use raft_core::{GroupId, NodeId};
@@ -18,6 +18,10 @@ pub enum Error {
     /// server.
     #[error("no response in time, the outcome is unknown: check whether the command was applied before you repeat it")]
     OutcomeUnknown,
+    /// A change of the members has begun, but a new server does not get its vote. Remove the obstacle and repeat the call, or remove the
+    /// server.
+    #[error("{0}")]
+    Blocked(Box<Obstacle>),
     /// The write was applied. This server has received it as a part of a snapshot, or its reply cannot be encoded.
     #[error("the command was applied, but its reply is lost: read the state instead of repeating the command")]
     ReplyLost,
@@ -69,13 +73,33 @@ pub enum ServerError {
         /// The id.
         id: NodeId,
     },
-    /// A member of a group is missing in the options of the host.
-    #[error("server {id} has no address: add it to the list of servers")]
-    UnknownServer {
-        /// The member.
+    /// A restore or a forced recovery of a group is refused, because it would exist twice (fault C7). Nothing has changed.
+    #[error("server {id} runs group {group}: shut the group down there first")]
+    GroupRuns {
+        /// The group.
+        group: GroupId,
+        /// The other server.
         id: NodeId,
     },
-    /// The host refuses to open or delete a group.
+    /// The same, but the other server does not respond.
+    #[error(
+        "server {id} does not respond, and may run group {group}: start its host. If it is gone for good, name it in `assume_stopped`"
+    )]
+    GroupMayRun {
+        /// The group.
+        group: GroupId,
+        /// The other server.
+        id: NodeId,
+    },
+    /// [`Host::get`](crate::Host::get) was called with another type than that of the open group.
+    #[error("group {group} does not run with the type `{given}`: check its id")]
+    NotOfType {
+        /// The group.
+        group: GroupId,
+        /// The name of the type in the refused call.
+        given: String,
+    },
+    /// The host refuses to create, open or delete a group.
     #[error(transparent)]
     Group(#[from] GroupError),
     /// The group was first opened with another [type](crate::Group::type_name). Nothing has changed.
@@ -146,6 +170,9 @@ pub enum ServerError {
         "removed from the cluster. To use this server again, delete its files (on a host: only this group), and let it join the cluster"
     )]
     Removed,
+    /// The cluster has another server with this id now. This one keeps its files.
+    #[error("replaced by another server with the same id. Do not start this one again; its files are unchanged")]
+    Replaced,
     /// The application has stopped the server.
     #[error("the server has stopped")]
     ShutDown,

@@ -122,6 +122,9 @@ impl EventLoop {
         self.work.ready.extend(due.map(|(id, _)| id));
         self.work.ready.sort_unstable();
         self.work.ready.dedup();
+        if self.context.ticks.get().is_multiple_of(options.ticks(RESPONSE_PEERS_MAX_AGE).into()) {
+            self.context.transport.borrow_mut().keep_peers_of(|group| self.groups.contains_key(&group));
+        }
         if *kind == HostKind::ManyGroups
             && self.context.ticks.get().is_multiple_of(options.ticks(REPORT_INTERVAL).into())
             && replace(&mut self.reported, self.host.status()) != self.reported
@@ -178,3 +181,6 @@ async fn yield_until<R>(event: impl Future<Output = R>) -> R {
 }
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A closed group keeps the address of a server that it has responded to for at most this time.
+const RESPONSE_PEERS_MAX_AGE: Duration = Duration::from_secs(10);

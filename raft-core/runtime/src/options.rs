@@ -2,10 +2,10 @@
 //!
 //! `raft_net_tcp::Options` contains the same type, so each option exists once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raft_core::config::{LeaderLease, SharedSettings};
+use raft_core::config::LeaderLease;
 use raft_core::machine::ApplyStep;
 use raft_core::replica::Limits;
 use raft_core::{Config, Configuration, GroupId, NodeId};
@@ -18,10 +18,13 @@ use crate::error::ServerError;
 pub struct RaftOptions {
     /// This server, from 1.
     pub id: NodeId,
-    /// The group. [`Host::open`](crate::Host::open) sets it. Set it yourself only to restore or recover the storage of a group. Default: 0.
+    /// The group. A [`Host`](crate::Host) sets it. Set it yourself only to restore or recover a group of a stopped host. Default: 0.
     pub group: GroupId,
-    /// The members of the cluster when it is created, with their addresses in the format of the transport. The ids must
-    /// be the same on every server, also on those that join, and at every start.
+    /// The list of servers, with their addresses in the format of the transport.
+    ///
+    /// Empty servers create a cluster of these members, and need the same ids for that. Afterwards the list only says where to look for a
+    /// server: it may grow, shrink, and differ between servers. A listed address is used unless [`add_member`](crate::Raft::add_member)
+    /// has set another one since that entry last changed (fault M11).
     pub members: Vec<(NodeId, String)>,
     /// The address under which the others reach this server. Default: the one in [`members`](Self::members).
     pub address: Option<String>,
@@ -31,9 +34,6 @@ pub struct RaftOptions {
     /// A new cluster begins only after all [`members`](Self::members) have responded. With `false`, a majority begins after two
     /// seconds, even if a stopped member has the data of an existing cluster (fault A7). Default: `true`.
     pub waits_for_all_members: bool,
-    /// Addresses of members that have moved while the cluster was down. They take precedence over the replicated
-    /// configuration (fault M11).
-    pub moved: BTreeMap<NodeId, String>,
     /// The name of the cluster. Servers with different names refuse each other (fault N3).
     pub cluster: String,
     /// A follower starts an election if the leader has sent nothing for this time. Default: 300 ms.
@@ -50,10 +50,15 @@ pub struct RaftOptions {
     /// the environment variable `RAFT_SKIP`, so that an operator can also continue a program that exits after a halt.
     /// It also skips a step in which a [`Database`](crate::Database) returns an error on all servers.
     pub skip: Option<ApplyStep>,
+    /// The [version](crate::Application::VERSION) with which a new cluster begins. Name the older one while a rollback must stay
+    /// possible. Default: the newest one that all members support.
+    pub initial_version: Option<u32>,
+    /// The initial members of a group of a host, which its list does not determine. They are empty unless the host creates the group.
+    pub(crate) group_members: Option<Configuration>,
 }
 
 impl RaftOptions {
-    /// Server `id` of a cluster with these initial members.
+    /// Server `id`, with this [list of servers](Self::members).
     pub fn new(id: impl Into<NodeId>, members: impl IntoIterator<Item = (impl Into<NodeId>, impl ToString)>) -> Self {
         Self {
             id: id.into(),
@@ -62,13 +67,14 @@ impl RaftOptions {
             address: None,
             join: false,
             waits_for_all_members: true,
-            moved: BTreeMap::new(),
             cluster: "raft".into(),
             election_timeout: Duration::from_millis(300),
             lease_drift: None,
             preferred_leader: None,
             limits: Limits { snapshot_every_bytes: Some(64 << 20), ..Limits::default() },
             skip: step_from_environment(),
+            initial_version: None,
+            group_members: None,
         }
     }
 
@@ -93,8 +99,10 @@ impl RaftOptions {
         Ok(())
     }
 
+    /// The members for a new storage; none if the server joins.
     pub(crate) fn initial_configuration(&self) -> Configuration {
-        Configuration::new(self.members.iter().map(|(id, _)| *id))
+        let listed = self.members.iter().map(|(id, _)| *id).filter(|_| !self.join);
+        self.group_members.clone().unwrap_or_else(|| Configuration::new(listed))
     }
 
     pub(crate) fn listed_address(&self, server: NodeId) -> Option<&str> {
@@ -124,15 +132,13 @@ impl RaftOptions {
             discovery_ticks: self.ticks(CONNECTING_MAX).saturating_add(ELECTION_TICKS),
             waits_for_all_members: self.waits_for_all_members,
             lease: self.lease_drift.map(lease),
-            preferred_after_ticks: (self.preferred_leader == Some(self.id)).then(|| self.ticks(PREFERRED_AFTER)),
+            initial_version: self.initial_version,
             addresses: self.members.iter().cloned().chain(own).collect(),
-            moved: self.moved.clone(),
             skippable: self.skip,
             ..Config::new(self.id)
         };
         let settings = &mut config.shared_settings;
         settings.set("cluster", &self.cluster);
-        settings.set(SharedSettings::INITIAL_MEMBERS, self.initial_configuration());
         if self.lease_drift.is_some() {
             // The node compares timeouts only in ticks, whose length it does not know.
             settings.set("timeout of leases", format_args!("{:?}", self.election_timeout));
@@ -160,7 +166,7 @@ pub(crate) const ELECTION_TICKS: u32 = 15;
 pub(crate) const HEARTBEAT_TICKS: u32 = 3;
 
 /// A server that crashes soon after each start must not become the leader.
-const PREFERRED_AFTER: Duration = Duration::from_secs(5);
+pub(crate) const PREFERRED_AFTER: Duration = Duration::from_secs(5);
 
 /// An empty server waits this long for the other initial members, because connecting takes time (fault M12).
 const CONNECTING_MAX: Duration = Duration::from_millis(1700);

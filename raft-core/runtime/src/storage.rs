@@ -115,9 +115,7 @@ pub struct StorageContext {
     pub group: GroupId,
     /// The name of its cluster.
     pub cluster: String,
-    /// Whether the server was started to join a running cluster.
-    pub join: bool,
-    /// The initial members, for a new storage.
+    /// The initial members, for a new storage. There are none if the server joins a cluster.
     pub configuration: Configuration,
     /// A random identifier, for a new storage (fault M10).
     pub incarnation: Incarnation,
@@ -134,7 +132,6 @@ impl StorageContext {
             id: options.id,
             group: options.group,
             cluster: options.cluster.clone(),
-            join: options.join,
             configuration: options.initial_configuration(),
             incarnation: Incarnation(rand::random::<NonZeroU64>().get()),
             waker,

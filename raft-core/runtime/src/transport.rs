@@ -1,8 +1,9 @@
 //! One transport for all groups of a host.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::mem::take;
 
+use raft_core::config::{AddressSource, PeerAddress};
 use raft_core::{GroupId, Message, NodeId, Transport};
 
 /// Sends the messages of all groups of a [`Host`](crate::Host). The receiving side passes each message with its group to
@@ -21,10 +22,10 @@ pub trait HostTransport {
         let _ = group;
     }
 
-    /// Reports the other servers of all groups, after each change. The groups may have different addresses for a server that has
-    /// moved, so try all of them. Default: does nothing.
-    fn set_peers(&mut self, peers: &BTreeMap<NodeId, BTreeSet<String>>) {
-        let _ = peers;
+    /// Like [`Transport::set_peers`], for one group. A group that closes has no peers. Groups may have different addresses for a server.
+    /// Default: does nothing.
+    fn set_peers(&mut self, group: GroupId, peers: &BTreeMap<NodeId, PeerAddress>) {
+        let _ = (group, peers);
     }
 
     /// See [`Transport::address`].
@@ -47,24 +48,31 @@ pub(crate) struct Outbox(Vec<Call>);
 enum Call {
     Send(Message),
     DiscardData,
-    SetPeers(BTreeMap<NodeId, String>),
+    SetPeers(BTreeMap<NodeId, PeerAddress>),
 }
 
 /// The transport of a host, with the peers of its groups.
 pub(crate) struct SharedTransport {
     transport: Box<dyn HostTransport>,
-    /// The groups that use each address. No set is empty.
-    users: BTreeMap<(NodeId, String), BTreeSet<GroupId>>,
+    peers: BTreeMap<GroupId, BTreeMap<NodeId, PeerAddress>>,
     needs_flush: bool,
 }
 
 impl SharedTransport {
     pub(crate) fn new(transport: Box<dyn HostTransport>) -> Self {
-        Self { transport, users: BTreeMap::new(), needs_flush: false }
+        Self { transport, peers: BTreeMap::new(), needs_flush: false }
     }
 
     pub(crate) fn send(&mut self, group: GroupId, outbox: &mut Outbox) {
         self.needs_flush |= !outbox.0.is_empty();
+        // A replica reports its peers after the step that has changed them. But the first message to a new member needs its address.
+        for call in &outbox.0 {
+            if let Call::SetPeers(newer) = call {
+                let mut peers = self.peers.remove(&group).unwrap_or_default();
+                peers.extend(newer.clone());
+                self.set_peers(group, peers);
+            }
+        }
         for call in outbox.0.drain(..) {
             match call {
                 Call::Send(message) => self.transport.send(group, message),
@@ -74,14 +82,25 @@ impl SharedTransport {
         }
     }
 
-    /// Responds for a group without a replica. Some transports need the `address` of the receiver for that.
-    pub(crate) fn respond(&mut self, group: GroupId, response: Message, address: Option<&str>) {
-        if let Some(address) = address.filter(|_| self.users.keys().all(|(peer, _)| *peer != response.to)) {
-            self.users.insert((response.to, address.into()), [group].into());
-            self.report_peers();
+    /// Responds for a group without a replica. Some transports need an address of the receiver for that, such as the `listed` one.
+    pub(crate) fn respond(&mut self, group: GroupId, response: Message, listed: Option<&str>) {
+        if !self.peers.get(&group).is_some_and(|peers| peers.contains_key(&response.to)) {
+            // An open group may know of a move that the list lacks.
+            let in_use = self.peers.values().find_map(|peers| peers.get(&response.to)).cloned();
+            let listed = listed.map(|address| PeerAddress { address: address.into(), source: AddressSource::List });
+            let mut peers = self.peers.remove(&group).unwrap_or_default();
+            peers.extend(in_use.or(listed).map(|address| (response.to, address)));
+            self.set_peers(group, peers);
         }
         self.transport.send(group, response);
         self.needs_flush = true;
+    }
+
+    /// Forgets the peers that only [responses](Self::respond) have needed.
+    pub(crate) fn keep_peers_of(&mut self, is_open: impl Fn(GroupId) -> bool) {
+        for (group, _) in self.peers.extract_if(.., |group, _| !is_open(*group)) {
+            self.transport.set_peers(group, &BTreeMap::new());
+        }
     }
 
     pub(crate) fn flush(&mut self) {
@@ -90,26 +109,13 @@ impl SharedTransport {
         }
     }
 
-    pub(crate) fn set_peers(&mut self, group: GroupId, peers: BTreeMap<NodeId, String>) {
-        let known = self.users.len();
-        for groups in self.users.values_mut() {
-            groups.remove(&group);
+    pub(crate) fn set_peers(&mut self, group: GroupId, peers: BTreeMap<NodeId, PeerAddress>) {
+        self.transport.set_peers(group, &peers);
+        if peers.is_empty() {
+            self.peers.remove(&group);
+        } else {
+            self.peers.insert(group, peers);
         }
-        for peer in peers {
-            self.users.entry(peer).or_default().insert(group);
-        }
-        let unused = self.users.extract_if(.., |_, groups| groups.is_empty()).count();
-        if unused > 0 || self.users.len() > known {
-            self.report_peers();
-        }
-    }
-
-    fn report_peers(&mut self) {
-        let mut peers = BTreeMap::<NodeId, BTreeSet<String>>::new();
-        for (peer, address) in self.users.keys() {
-            peers.entry(*peer).or_default().insert(address.clone());
-        }
-        self.transport.set_peers(&peers);
     }
 }
 
@@ -129,7 +135,7 @@ impl Transport for Outbox {
         self.0.push(Call::DiscardData);
     }
 
-    fn set_peers(&mut self, peers: &BTreeMap<NodeId, String>) {
+    fn set_peers(&mut self, peers: &BTreeMap<NodeId, PeerAddress>) {
         self.0.push(Call::SetPeers(peers.clone()));
     }
 }
@@ -147,8 +153,8 @@ impl<T: HostTransport> Transport for OneGroup<T> {
         self.0.discard_data(GroupId(0));
     }
 
-    fn set_peers(&mut self, peers: &BTreeMap<NodeId, String>) {
-        self.0.set_peers(&peers.iter().map(|(peer, address)| (*peer, [address.clone()].into())).collect());
+    fn set_peers(&mut self, peers: &BTreeMap<NodeId, PeerAddress>) {
+        self.0.set_peers(GroupId(0), peers);
     }
 
     fn address(&self) -> Option<String> {
@@ -169,8 +175,8 @@ impl<T: Transport> HostTransport for WithoutGroup<T> {
         self.0.discard_data();
     }
 
-    fn set_peers(&mut self, peers: &BTreeMap<NodeId, BTreeSet<String>>) {
-        self.0.set_peers(&peers.iter().filter_map(|(peer, all)| Some((*peer, all.first()?.clone()))).collect());
+    fn set_peers(&mut self, _: GroupId, peers: &BTreeMap<NodeId, PeerAddress>) {
+        self.0.set_peers(peers);
     }
 
     fn address(&self) -> Option<String> {

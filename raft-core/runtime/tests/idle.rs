@@ -5,7 +5,7 @@ use std::alloc::System;
 use std::time::{Duration, Instant};
 
 use alloc_tracker::{Allocator, Session};
-use raft_runtime::{Application, Group};
+use raft_runtime::Application;
 
 #[path = "it/hosts.rs"]
 mod hosts;
@@ -34,7 +34,7 @@ async fn idle_groups_allocate_nothing() {
     for id in 1..=3 {
         let host = network.start(id, &Disks::default(), election_timeout).await;
         for group in 1..=3 {
-            replicas.push(host.open(Group::new(group, [1, 2, 3]), Nothing).await.unwrap());
+            replicas.push(host.create(group, (1..=3).map(|id| (id, id)), Nothing).await.unwrap());
         }
     }
     let patience = Duration::from_secs(60);

@@ -170,7 +170,8 @@ impl<F: FnMut(&RunPlan) -> bool, P: FnMut(MinimizeProgress)> Minimizer<F, P> {
     }
 }
 
-const SIMPLIFICATIONS: [fn(&mut ClusterShape); 27] = [
+const SIMPLIFICATIONS: [fn(&mut ClusterShape); 28] = [
+    |shape| shape.has_moves = false,
     |shape| shape.hosting = None,
     |shape| shape.hosting.iter_mut().for_each(|hosting| hosting.groups = 1),
     |shape| shape.others = 0,

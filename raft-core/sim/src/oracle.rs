@@ -32,6 +32,8 @@
 //! | 25 | routing | A message reaches only its own group. A closed or deleted group responds to greetings, and to nothing else (`world/group.rs`). |
 //! | 26 | deleting | A host deletes only a replica whose removal a leader has confirmed. It never creates that group again, also after a crash. |
 //! | 27 | preferred leader | When all faults have ended, a preferred voter becomes the leader. |
+//! | 28 | addresses | A server uses the newer of an edit of its list and an add. A restart alone changes no address. |
+//! | 29 | old machine | The old machine of a replaced server never leads, changes nothing that a leader knows about the member, and learns of its replacement. No member takes itself for replaced. |
 //!
 //! Three cases are not violations. A server whose disk was replaced (`wiped`) may vote again and lacks
 //! its old entries; what the old disk acknowledged counts only for configurations that refer to that disk. The leader
@@ -283,7 +285,7 @@ impl Oracle {
         drop(tap);
         match body {
             _ if server.origin.is_outsider => Ok(()),
-            Body::RequestVoteResponse(_, response) if response.vote_granted => {
+            Body::RequestVoteResponse(response) if response.vote_granted => {
                 self.past.record_vote(*from, disk, *term, *to)
             }
             Body::AppendEntries(request) => self.check_leader_message(*from, *term, request.leader_commit),
@@ -344,7 +346,7 @@ impl Oracle {
                 let what = || format!("server {id} responds from entry {index}, but has applied only {}", seen.applied);
                 check(*index <= seen.applied, "durable responses", what)
             }
-            Outcome::Refused(_) | Outcome::Unknown | Outcome::ReplyLost | Outcome::Done => Ok(()),
+            Outcome::Refused(_) | Outcome::Unknown | Outcome::ReplyLost | Outcome::Done | Outcome::Blocked(_) => Ok(()),
         }
     }
 }

@@ -87,6 +87,9 @@ pub struct ClusterShape {
     /// `None`: one group, without deletes and without a preferred leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hosting: Option<Hosting>,
+    /// Whether the operator edits lists of addresses, and the old machine of a replaced server boots again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_moves: bool,
 }
 
 /// Makes the commands and snapshots of any application costly: see [`RunPlan::steady`].

@@ -44,7 +44,7 @@ type OpenStorage<S> = dyn Fn(&StorageConfig) -> Result<S, String>;
 pub struct StorageConfig {
     /// The server that owns the storage.
     pub server: NodeId,
-    /// The initial configuration, for a new storage.
+    /// The initial members, for a new storage. There are none if the server joins.
     pub configuration: Configuration,
     /// The incarnation of this disk, for a new storage.
     pub incarnation: Incarnation,

@@ -235,6 +235,7 @@ impl Storage for SimStorage {
         to self.storage() {
             fn hard_state(&self) -> Result<HardState, StorageError>;
             fn incarnation(&self) -> Incarnation;
+            fn address_book(&self) -> Bytes;
             fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError>;
             fn first_index(&self) -> LogIndex;
             fn last_index(&self) -> LogIndex;
@@ -260,6 +261,10 @@ impl Storage for SimStorage {
 
     fn has_space_for_snapshot(&self, _bytes: u64) -> bool {
         self.has_free_space()
+    }
+
+    fn store_address_book(&mut self, bytes: Bytes) {
+        self.device.borrow_mut().storage.store_address_book(bytes);
     }
 
     fn write(&mut self, write: Write) -> Result<(), StorageError> {

@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft_core::status::RoleName;
+use raft_core::storage::Incarnation;
 use raft_core::{GroupId, Message, Node, NodeId, StateMachine, Storage};
 
 use crate::oracle::{LogTimes, Oracle, Submissions, WatchedStorage, check};
@@ -38,8 +39,10 @@ mod healing;
 mod hosts;
 mod hung;
 mod leases;
+mod lists;
 mod machine;
 mod maintenance;
+mod old_machine;
 mod operator;
 mod process;
 mod quota;
@@ -55,6 +58,7 @@ use faults::FaultEnd;
 use healing::RunPhase;
 use hosts::Hosts;
 pub(crate) use hosts::run;
+use old_machine::OldMachine;
 use operator::Operator;
 use recovery::Disaster;
 use requests::MembershipRecord;
@@ -74,6 +78,7 @@ struct World<'a, M, S, W> {
     fault_rng: Rng,
     timeout_rng: Rng,
     clock_rng: Rng,
+    move_rng: Rng,
     /// See `oracle/times.rs`.
     fastest_clock: Duration,
     log_times: LogTimes,
@@ -87,6 +92,7 @@ struct World<'a, M, S, W> {
     membership: MembershipRecord,
     damaged: Option<DamagedServer>,
     disaster: Option<Disaster>,
+    old_machine: Option<OldMachine<S, M>>,
     phase: RunPhase,
     steady: SteadyRun,
     messages: u64,
@@ -105,6 +111,8 @@ enum WorldEvent {
     Message(u64, Box<Message>),
     /// A part of a message from the first server reaches the second.
     Receiving(NodeId, NodeId),
+    /// A tick or a message for the old machine with this disk.
+    OldMachine(Incarnation, Option<Box<Message>>),
     WakeClient(u32),
     Call(NodeId, Caller, Call),
     Reply(NodeId, Caller, Box<CallOutcome>),
@@ -154,6 +162,7 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
             fault_rng: rng(seed, "faults"),
             timeout_rng: rng(seed, "timeouts"),
             clock_rng: rng(seed, "clocks"),
+            move_rng: rng(seed, "moves"),
             fastest_clock: Duration::ZERO,
             log_times: LogTimes::default(),
             may_need_new_release: false,
@@ -165,6 +174,7 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
             membership: MembershipRecord::default(),
             damaged: None,
             disaster: None,
+            old_machine: None,
             phase: RunPhase::Faults,
             steady: SteadyRun::default(),
             messages: 0,
@@ -218,6 +228,7 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
             }
             WorldEvent::Receiving(from, to) if self.is_repairing(to) => self.step_repair(|it| it.receiving(from))?,
             WorldEvent::Receiving(from, to) => self.give(to, ServerInput::Receiving(from))?,
+            WorldEvent::OldMachine(disk, message) => self.run_old_machine(disk, message)?,
             WorldEvent::WakeClient(client) => self.wake(client),
             WorldEvent::Call(id, caller, call) => {
                 let id = self.disaster.as_ref().map_or(id, |disaster| disaster.survivor);

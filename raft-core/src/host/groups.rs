@@ -1,17 +1,18 @@
 //! The life cycle of the groups of a host.
 //!
 //! ```text
-//!   unknown ──open──> open <──open, close──> closed ──delete──> deleted ──open, only to join──> open
+//!   unknown ──create, open──> open <──open, close──> closed ──delete──> deleted ──open──> open
 //! ```
 //!
 //! Three rules prevent a second lineage of a group (fault M12):
 //!
-//! 1. No message creates a group.
+//! 1. Only a *create* gives a replica initial members. One that is merely opened waits to be added, and no message opens one.
 //! 2. A closed or deleted group responds to greetings that it cannot greet. Empty servers then create no group.
-//! 3. A deleted group can only be joined. Otherwise two former members could create it again.
+//! 3. A group that is or was stored cannot be created. Otherwise two former members could create it again.
 
 use alloc::collections::BTreeMap;
 
+use crate::host::stop_probe::answer_probe;
 use crate::types::message::recovery::Content;
 use crate::types::message::{Body, Message};
 use crate::types::{GroupId, Term};
@@ -34,6 +35,17 @@ struct Record {
     was_deleted: bool,
 }
 
+/// How a host begins to run a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OpenMode {
+    /// This server is an initial member of a new group.
+    Create,
+    /// The group continues from its files. Without any, it waits to be added.
+    Open,
+    /// The group gets its files from a backup. It may have been deleted before.
+    Restore,
+}
+
 /// The destination of a received message.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Route<'a, G> {
@@ -45,14 +57,18 @@ pub enum Route<'a, G> {
     Drop,
 }
 
-/// The reason why a group cannot be opened or deleted. Nothing has changed.
+/// The reason why a group cannot be created, opened or deleted. Nothing has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum GroupError {
-    #[error("group {group} is already open: use its handle, or shut it down first")]
+    #[error("group {group} is already open: `get` its handle, or shut it down first")]
     AlreadyOpen { group: GroupId },
-    #[error("group {group} was deleted on this server: open it with `join`, or use another id for a new group")]
+    #[error("group {group} is not open on this server: `open` it first")]
+    NotOpen { group: GroupId },
+    #[error("this server already stores group {group}: `open` continues it")]
+    Exists { group: GroupId },
+    #[error("group {group} was deleted on this server: `open` it to join it again, or use another id for a new group")]
     Deleted { group: GroupId },
     #[error("group {group} is being deleted: complete that first")]
     Deleting { group: GroupId },
@@ -84,32 +100,25 @@ impl<G> Groups<G> {
             return Route::Deliver(open);
         }
         let has_existed = self.records.get(&group).is_some_and(|record| record.is_stored || record.was_deleted);
-        cannot_greet(message).filter(|_| has_existed).map_or(Route::Drop, Route::Respond)
-    }
-
-    /// Checks whether [`open`](Self::open) would succeed.
-    ///
-    /// # Errors
-    /// The group is open, is being deleted, or was deleted and `joins` is `false`.
-    pub fn check_open(&self, group: GroupId, joins: bool) -> Result<(), GroupError> {
-        let record = self.records.get(&group).copied().unwrap_or_default();
-        if record.is_deleting {
-            Err(GroupError::Deleting { group })
-        } else if self.open.contains_key(&group) {
-            Err(GroupError::AlreadyOpen { group })
-        } else if record.was_deleted && !joins {
-            Err(GroupError::Deleted { group })
-        } else {
-            Ok(())
-        }
+        let response = cannot_greet(message).filter(|_| has_existed).or_else(|| answer_probe(message, false));
+        response.map_or(Route::Drop, Route::Respond)
     }
 
     /// Opens a group. Call it before the first access to its files.
     ///
     /// # Errors
-    /// Those of [`check_open`](Self::check_open).
-    pub fn open(&mut self, group: GroupId, joins: bool, state: G) -> Result<(), GroupError> {
-        self.check_open(group, joins)?;
+    /// The group is open or is being deleted. Or it is stored or was deleted, and the mode does not allow that.
+    pub fn open(&mut self, group: GroupId, mode: OpenMode, state: G) -> Result<(), GroupError> {
+        let record = self.records.get(&group).copied().unwrap_or_default();
+        if record.is_deleting {
+            return Err(GroupError::Deleting { group });
+        } else if self.open.contains_key(&group) {
+            return Err(GroupError::AlreadyOpen { group });
+        } else if mode != OpenMode::Open && record.is_stored {
+            return Err(GroupError::Exists { group });
+        } else if mode == OpenMode::Create && record.was_deleted {
+            return Err(GroupError::Deleted { group });
+        }
         self.records.entry(group).or_default().is_removed = false;
         self.open.insert(group, state);
         Ok(())

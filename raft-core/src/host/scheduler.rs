@@ -19,7 +19,7 @@ use crate::types::action::RoleName;
 ///   half of the queued and uncommitted bytes. The shares of the others are halved.
 /// * Two groups at once create or receive a snapshot. A sender needs no turn, so hosts never wait for each other in a cycle.
 ///   A snapshot that is received, or that a caller has requested, passes those that only compact a log.
-/// * Sixteen [preferred leaders](crate::Config::preferred_after_ticks) at once ask for a transfer.
+/// * Sixteen [preferred leaders](crate::Replica::prefer_as_leader) at once ask for a transfer.
 /// * While several groups write, all groups delay their [seals](Replica::seal) as a busy group does. Otherwise each batch would cost up to
 ///   three syncs once the disk is overloaded, because the pauses between the batches of a group grow.
 #[derive(Debug, Default)]

@@ -10,7 +10,7 @@ use crate::types::action::{Action, HardState, Write, WriteOp};
 use crate::types::error::PeerFault;
 use crate::types::message::{AppendEntriesResponse, Body, Heartbeat, Message};
 use crate::types::notice::Notice;
-use crate::types::{LogIndex, NodeId, WriteId};
+use crate::types::{Incarnation, LogIndex, NodeId, Term, WriteId};
 
 impl<S: Storage> Node<S> {
     /// Sends a message once the current term and vote are durable.
@@ -23,10 +23,23 @@ impl<S: Storage> Node<S> {
         if self.hard_state_changed {
             self.persist_hard_state();
         }
-        let lineage = self.lineage;
-        let settings = self.settings.digest();
-        let message = Message { from: self.config.id, to, term: self.current_term, lineage, settings, body };
+        let to_incarnation = self.receiving_incarnation(to, &body);
+        let message = Message { to_incarnation, ..self.message(to, self.current_term, body) };
         self.gate.send(message, write, &mut self.actions);
+    }
+
+    /// A message from this server, for any disk of the receiver.
+    pub(crate) fn message(&self, to: NodeId, term: Term, body: Body) -> Message {
+        Message {
+            from: self.config.id,
+            to,
+            term,
+            lineage: self.lineage,
+            settings: self.settings_digest(),
+            from_incarnation: self.identity.incarnation,
+            to_incarnation: Incarnation::UNKNOWN,
+            body,
+        }
     }
 
     /// Starts a write.
@@ -94,7 +107,7 @@ impl<S: Storage> Node<S> {
             self.notify(Notice::PeerDiverged { peer: leader, index });
         }
         let response = AppendEntriesResponse::Diverged { prev_log_index: index };
-        self.send(leader, Body::AppendEntriesResponse(self.identity.incarnation, response));
+        self.send(leader, Body::AppendEntriesResponse(response));
     }
 
     /// Reports a message that a correct peer does not send.

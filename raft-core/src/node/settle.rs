@@ -46,7 +46,8 @@ impl<S: Storage> Node<S> {
             self.replicate(follower, false, &mut None)?;
         }
         self.announce_commit_index();
-        // 3. A committed configuration may have a successor, and an up-to-date server may be promoted.
+        // 3. A committed configuration may have removed servers or have a successor, and an up-to-date server may be promoted.
+        self.dismiss_departing()?;
         self.advance_membership()?;
         // 4. Leadership is transferred to the follower once its log is complete.
         if let Some(follower) = follower {

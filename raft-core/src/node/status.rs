@@ -17,7 +17,7 @@ use crate::types::event::MembershipChange;
 use crate::types::quorum::Configuration;
 use crate::types::readiness::Readiness;
 use crate::types::version::PendingUpgrade;
-use crate::types::{Digest, Incarnation, LineageId, LogIndex, NodeId, Term};
+use crate::types::{Digest, Incarnation, LineageId, LogIndex, NodeId, Term, mix};
 
 /// Status of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct Status {
     pub id: NodeId,
     /// Incarnation of its disk.
     pub incarnation: Incarnation,
-    /// Whether the configuration records another disk for this server (fault M10). It then does not vote or lead.
+    /// Whether the cluster has recorded another disk for this server (fault M10). It then does not vote or lead.
     pub is_replaced: bool,
     /// The lineage of its log.
     pub lineage: LineageId,
@@ -150,7 +150,7 @@ impl fmt::Display for MemberRole {
         f.write_str(match self {
             Self::Voter => "votes",
             Self::Leaving => "is leaving",
-            Self::CatchingUp => "is catching up, votes then",
+            Self::CatchingUp => "does not vote until it has caught up",
             Self::Learner => "receives, does not vote",
             Self::Replaced => "has lost its disk, does not count: remove it and add it again",
         })
@@ -167,7 +167,7 @@ impl<S: Storage> Node<S> {
             incarnation: self.identity.incarnation,
             is_replaced: self.is_replaced(),
             lineage: self.lineage,
-            refused: self.peers.refused(self.configurations.current()),
+            refused: self.peers.refused(),
             role: self.role.name(),
             term: self.current_term,
             leader: self.leader(),
@@ -230,6 +230,7 @@ impl<S: Storage> Node<S> {
     pub(crate) fn unmeasured_readiness(&self) -> Readiness {
         match () {
             () if self.is_halted() => Readiness::Halted,
+            () if self.has_lost_disk => Readiness::NoMember,
             () if !self.has_active_leader() => Readiness::NoLeader,
             () if !self.configuration().is_member(self.config.id) || self.is_replaced() => Readiness::NoMember,
             () => Readiness::CatchingUp,
@@ -273,12 +274,21 @@ impl<S: Storage> Node<S> {
 
     /// The value of [`Message::settings`](crate::Message::settings) that this server sends and accepts.
     #[must_use]
-    pub const fn settings_digest(&self) -> u64 {
-        self.settings.digest()
+    pub fn settings_digest(&self) -> u64 {
+        if !self.awaits_lineage() {
+            return self.settings.digest();
+        }
+        // Servers that create a cluster must also agree on its members (`greeting.rs`).
+        self.initial_members().iter().fold(self.settings.digest(), |digest, id| mix(digest, id.0.into()))
+    }
+
+    /// The servers with which this one would create a cluster. The members do not change before there is a lineage.
+    pub(crate) fn initial_members(&self) -> &[NodeId] {
+        if self.is_empty() || self.awaits_lineage() { self.configurations.current().voters() } else { &[] }
     }
 
     pub(crate) fn is_replaced(&self) -> bool {
-        self.identity.is_replaced_in(self.configurations.current())
+        self.has_lost_disk || self.identity.is_replaced_in(self.configurations.current())
     }
 
     /// Whether this server must not vote, because of a leader's [lease](crate::config::LeaderLease).

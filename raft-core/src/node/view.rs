@@ -2,10 +2,12 @@
 
 use super::Node;
 use super::state::forwarded_reads::ForwardedReads;
+use super::state::known_peers::RefusedPeer;
 use super::state::log::Log;
 use super::state::role::{Leader, Role};
 use super::state::snapshot_transfer::IncomingSnapshot;
 use crate::types::config::Config;
+use crate::types::quorum::Configuration;
 use crate::types::{Incarnation, NodeId, WriteId};
 
 impl<S> Node<S> {
@@ -46,6 +48,21 @@ impl<S> Node<S> {
     /// The write that installs the latest snapshot.
     pub(crate) const fn last_install(&self) -> WriteId {
         self.last_install
+    }
+
+    /// Whether this server is empty, and its cluster expects another disk under its id.
+    pub(crate) const fn has_lost_disk(&self) -> bool {
+        self.has_lost_disk
+    }
+
+    /// Why this server drops the messages of a peer, if it does.
+    pub(crate) fn refusal_of(&self, peer: NodeId) -> Option<&RefusedPeer> {
+        self.peers.refusal_of(peer)
+    }
+
+    /// The members as of the last applied entry.
+    pub(crate) fn applied_configuration(&self) -> &Configuration {
+        self.configurations.at(self.log.last_applied()).unwrap_or(self.configurations.current())
     }
 
     /// The initial members that have not responded to a greeting.

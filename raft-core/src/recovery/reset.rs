@@ -17,6 +17,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{DamagedStorage, FormerMembership, Phase, Recovery, RecoveryError, RecoveryOutcome};
+use crate::types::address_book::{AddressBook, AddressSource, PeerAddress};
 use crate::types::message::recovery::{Content, Leading};
 use crate::types::{LineageId, NodeId, Term};
 
@@ -56,6 +57,7 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
         let lineage = if self.lineage.is_known() { format!(" in lineage {}", self.lineage) } else { String::new() };
         let line = format!("the log must be reset ({reason}): waiting until the other servers have a leader{lineage}");
         self.notices.push_back(line);
+        self.incarnation = self.storage.incarnation();
         self.phase = Phase::AwaitLeader(LeaderWatch { reason, leaders: BTreeMap::new() });
     }
 
@@ -94,8 +96,11 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
 
     /// The members may have changed since this server last read its configuration.
     pub(super) fn on_following(&mut self, lineage: LineageId, leader: NodeId, address: String) {
-        if self.is_own_lineage(lineage) && leader != self.config.id && self.peers.len() < PEERS_MAX {
-            self.peers.entry(leader).or_insert(address);
+        let is_new = leader != self.config.id && !self.peers.contains_key(&leader);
+        if self.is_own_lineage(lineage) && is_new && self.peers.len() < PEERS_MAX {
+            let book = AddressBook::open(&self.storage.address_book(), &self.config.addresses);
+            let sent = PeerAddress { address, source: AddressSource::Peer };
+            self.peers.insert(leader, book.address(leader, None).unwrap_or(sent));
         }
     }
 

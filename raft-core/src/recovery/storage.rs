@@ -4,9 +4,11 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use bytes::Bytes;
+
 use crate::types::config::FormerMembership;
 use crate::types::error::StorageError;
-use crate::types::{Entry, LineageId, LogIndex};
+use crate::types::{Entry, Incarnation, LineageId, LogIndex};
 
 /// A closed storage that may be damaged. No other process may open it while this value exists (fault D7).
 ///
@@ -36,6 +38,16 @@ pub trait DamagedStorage {
     /// The lineage of the log, as far as the storage still shows it. Default: unknown.
     fn lineage(&self) -> LineageId {
         LineageId::UNKNOWN
+    }
+
+    /// The incarnation of the log, as far as the storage still shows it. Default: unknown.
+    fn incarnation(&self) -> Incarnation {
+        Incarnation::UNKNOWN
+    }
+
+    /// The [address book](crate::Storage::address_book), if it is intact. A reset should keep it. Default: empty.
+    fn address_book(&self) -> Bytes {
+        Bytes::new()
     }
 
     /// Examines the storage, and begins a repair if one is possible. Abandons an earlier repair.

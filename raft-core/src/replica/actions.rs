@@ -98,7 +98,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Action::ForwardConfirmed(response) => self.own_writes.confirm(&response),
             // `due_bytes` has checked that the node accepts the proposal.
             Action::ProposalAppended { .. } | Action::ProposalRefused(_) => {}
-            Action::Notice(Notice::DiskReplaced { id }) if id == self.node.id() => self.on_own_disk_replaced(),
+            // A new member finds its old disk in the configurations that it replays. `tick_removal` reports a real loss.
+            Action::Notice(Notice::DiskReplaced { id }) if id == self.node.id() => {}
             Action::Notice(notice) => {
                 match notice {
                     Notice::SnapshotInstalled { .. } => self.end_snapshot(false),

@@ -54,7 +54,7 @@ mod stop_check;
 mod trials;
 mod versions;
 
-use addresses::Contacts;
+use addresses::Addresses;
 use origin::{Next, OpenRequest, Owner};
 use preferred::Preference;
 use rejoin::Rejoin;
@@ -71,7 +71,7 @@ pub(super) struct Members {
     requests: Vec<OpenRequest>,
     stop_checks: Vec<StopCheck>,
     last_token: Token,
-    contacts: Contacts,
+    addresses: Addresses,
     versions: VersionReports,
     trial: Option<Trial>,
     panics: PanicReports,
@@ -83,6 +83,8 @@ pub(super) struct Members {
     removal: Removal,
     rejoin: Option<Rejoin>,
     has_reported_lost_disk: bool,
+    /// Whether this server has been ready since its start.
+    has_served: bool,
     task: TaskTimer,
 }
 
@@ -95,7 +97,7 @@ impl Members {
             requests: Vec::new(),
             stop_checks: Vec::new(),
             last_token: Token { boot_id: boot_id.unwrap_or_default(), sequence: 0 },
-            contacts: Contacts::default(),
+            addresses: Addresses::new(node),
             versions: VersionReports::default(),
             trial: None,
             panics: PanicReports::default(),
@@ -105,6 +107,7 @@ impl Members {
             removal: Removal::new(election_timeout_ticks),
             rejoin: rejoin.map(|_| Rejoin::new(election_timeout_ticks, was_added_again)),
             has_reported_lost_disk: false,
+            has_served: false,
             task: TaskTimer::default(),
         }
     }
@@ -121,6 +124,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// * [`Outcome::Done`] when the change is committed, or the target leads. A member waits a few election timeouts
     ///   longer if its own status does not show this yet.
     /// * [`Outcome::Refused`] if the change is impossible or changes nothing.
+    /// * [`Outcome::Blocked`] if the leader refuses a new voter, or if the request is cancelled while the leader knows another obstacle.
     /// * [`Outcome::Unknown`] if the change may have begun, and cannot continue: another change has cancelled it, the
     ///   target of a transfer has not taken over in time, or this server has halted.
     ///
@@ -182,7 +186,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.on_cluster_message(message);
             return None;
         }
-        self.members.contacts.confirm(from, node.now());
+        self.members.addresses.contacts.confirm(from, node.now());
         if self.declines_election(&message.body) {
             return None;
         }
@@ -208,22 +212,27 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let agrees = message.settings == node.settings_digest()
             && (has_same_lineage || (is_request && !message.lineage.is_known()));
         if let Some(contact) = &body.contact {
-            self.members.contacts.insert(contact, contact.id == from && has_same_lineage, node.now());
+            self.members.addresses.contacts.insert(contact, contact.id == from && has_same_lineage, node.now());
         }
         // The node adopts the lineage. Otherwise, it could create a second cluster (fault M12).
         if node.awaits_lineage() && message.lineage.is_known() {
             self.handle(Event::Message(message.clone()));
         }
-        self.record_versions(from, body.versions);
+        // A process with the id of a member but another disk must not report in its name.
+        let is_other_disk = !self.node.incarnation_of(from).matches(message.from_incarnation);
+        if !is_other_disk {
+            self.record_versions(from, body.versions);
+        }
         match &body.content {
             // `finish_receive` responds to a trial.
             Content::Address | Content::Trial(..) => {}
             Content::AskVersions => self.send_cluster_message(from, None, Content::Address),
+            Content::Tried(..) | Content::Blocked(_) | Content::Shortage(_) | Content::Health(_) if is_other_disk => {}
             Content::Tried(token, failed) => self.on_tried(from, *token, failed),
             // The node responds with a greeting.
             _ if !agrees => self.handle(Event::Message(message)),
             _ if self.is_halted() => {}
-            Content::Request(attempt) => self.on_attempt(from, attempt),
+            Content::Request(attempt) => self.on_attempt(from, is_other_disk, attempt),
             Content::Blocked(step) => self.on_panic_report(from, *step),
             Content::Shortage(shortage) => self.on_growth_report(from, *shortage),
             Content::Response(response) => self.on_response(from, response),
@@ -237,10 +246,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    fn on_attempt(&mut self, from: NodeId, attempt: &Attempt) {
+    fn on_attempt(&mut self, from: NodeId, is_other_disk: bool, attempt: &Attempt) {
         match self.node.leader() {
             Some(leader) if leader == self.node.id() => {
-                let response = self.respond(from, attempt);
+                let response = self.respond(from, is_other_disk, attempt);
                 self.send_cluster_message(from, self.contact(leader), Content::Response(response));
             }
             // The sender may be a non-member that lacks the leader's address.
@@ -297,7 +306,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let id = self.node.id();
         let receivers = match self.node.leader() {
             Some(leader) if leader == id => {
-                let response = self.respond(id, &attempt);
+                let response = self.respond(id, false, &attempt);
                 return self.on_response(id, &response);
             }
             Some(leader) => Vec::from([leader]),
@@ -311,10 +320,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Like a greeting, the message has no term and promises nothing, so it waits for no write.
     pub(super) fn send_cluster_message(&mut self, to: NodeId, contact: Option<Contact>, content: Content) {
         let lineage = if self.node.may_change_lineage() { LineageId::UNKNOWN } else { self.node.lineage() };
-        let from = self.node.id();
-        let settings = self.node.settings_digest();
         let body = Body::Cluster(Box::new(ClusterMessage { contact, versions: self.facts.versions, content }));
-        self.transport.send(Message { from, to, term: Term(0), lineage, settings, body });
+        self.transport.send(Message { lineage, ..self.node.message(to, Term(0), body) });
     }
 
     fn is_heartbeat_due(&self) -> bool {

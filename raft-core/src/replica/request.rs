@@ -1,11 +1,13 @@
 //! Requests of clients to a [`Replica`](crate::Replica).
 
+use alloc::boxed::Box;
+
 use bytes::Bytes;
 
 use crate::traits::state_machine::Position;
 use crate::types::LogIndex;
 use crate::types::action::ReadKind;
-use crate::types::error::Refusal;
+use crate::types::error::{Obstacle, Refusal};
 
 /// Limits of a [`Replica`](crate::Replica). All sizes are in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +72,9 @@ pub enum Outcome {
     ReplyLost,
     /// The [`ClusterRequest`](crate::replica::ClusterRequest) has taken effect.
     Done,
+    /// The [`ClusterRequest`](crate::replica::ClusterRequest) has begun, but a new voter does not get its vote. The change
+    /// continues once the obstacle is removed.
+    Blocked(Box<Obstacle>),
 }
 
 impl Limits {

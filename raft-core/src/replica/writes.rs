@@ -25,7 +25,7 @@ use crate::types::error::Refusal;
 use crate::types::event::Event;
 use crate::types::{Entry, NodeId, ReadId, Term};
 use forwarded::ForwardedWrites;
-use own::Cost;
+use own::{Cost, REMOVED};
 
 pub(crate) mod decode_task;
 pub(crate) mod forwarded;
@@ -98,6 +98,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Err(Refusal::Halted)
         } else if let Some(refusal) = self.dispute() {
             Err(refusal)
+        } else if self.has_left() {
+            Err(REMOVED)
         } else if length_of(command.len()) > largest {
             Err(Refusal::TooLarge { limit: largest })
         } else if !self.has_free_space() {
@@ -195,6 +197,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.own_writes.window.tick(self.node.config().retry_ticks(self.own_writes.unconfirmed_bytes()));
         if self.catch_up == CatchUp::Failed {
             self.catch_up = CatchUp::Unknown;
+        }
+        if self.has_left() {
+            self.own_writes.refuse_unsent(|_| true, REMOVED, &mut self.replies);
         }
     }
 

@@ -188,6 +188,18 @@ pub trait Storage {
         LogIndex(0)
     }
 
+    /// The bytes of the last [`store_address_book`](Self::store_address_book), or after a crash those of an earlier one. Empty if there
+    /// are none. With the default, each start counts as a change of all [listed addresses](crate::Config::addresses).
+    fn address_book(&self) -> Bytes {
+        Bytes::new()
+    }
+
+    /// Begins to store a few hundred bytes that belong to this server alone. They promise nothing, so the storage may skip this, for
+    /// example while its disk is full: the server repeats it until [`address_book`](Self::address_book) returns them.
+    fn store_address_book(&mut self, bytes: Bytes) {
+        let _ = bytes;
+    }
+
     /// Begins a write. It may become durable before this method returns or later.
     ///
     /// # Errors

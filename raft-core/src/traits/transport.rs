@@ -4,6 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 
 use crate::types::NodeId;
+use crate::types::address_book::PeerAddress;
 use crate::types::message::Message;
 
 /// Sends messages to other servers. Delivery is best effort, because Raft retries.
@@ -17,6 +18,8 @@ use crate::types::message::Message;
 /// 2. Messages may be lost, delayed, duplicated and reordered. They are never modified, and reach only the server in
 ///    their `to` field.
 /// 3. The receiving side sets `from` to the peer that it has authenticated, whatever the message contains.
+/// 4. A message goes to the process at the receiver's [address](Self::set_peers). It may also go to other processes with that id,
+///    unless it [introduces a member](Message::introduces_member).
 ///
 /// # Narrow links
 ///
@@ -34,8 +37,9 @@ pub trait Transport {
     /// drops it: while it arrives, the followers elect no new leader (fault N12). Default: does nothing.
     fn discard_data(&mut self) {}
 
-    /// Reports the other servers and their addresses: at the start, and after each change. Default: does nothing.
-    fn set_peers(&mut self, peers: &BTreeMap<NodeId, String>) {
+    /// Reports the other servers and their addresses: at the start, and after each change. Messages that were sent
+    /// before should still arrive, because a server learns of its removal from the last one. Default: does nothing.
+    fn set_peers(&mut self, peers: &BTreeMap<NodeId, PeerAddress>) {
         let _ = peers;
     }
 

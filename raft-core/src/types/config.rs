@@ -56,8 +56,8 @@ pub struct Config {
     /// server that joins a running cluster, also if it had the same id before it lost its disk. Such a server does not
     /// vote before a configuration names its disk (fault M10).
     ///
-    /// A node records `false` in its empty storage, so later starts may use either value. A [`Replica`](crate::Replica) does not
-    /// start with `true` and an empty storage whose initial members lack this server.
+    /// A node records `false` in its empty storage, so later starts may use either value. A storage without initial members
+    /// counts as `false`. A [`Replica`](crate::Replica) does not start with `true` and other initial members that lack this server.
     pub is_initial_member: bool,
     /// After a reset of its storage, a [`Replica`](crate::Replica) asks the cluster to remove it and to add it again as
     /// before. Set it at each start until [`is_rejoining`](crate::Replica::is_rejoining) has become `false`. Such a server
@@ -68,11 +68,10 @@ pub struct Config {
     pub panic: Option<MachinePanic>,
     /// An error of the database in this step counts as a panic, so that an operator can skip the step.
     pub skippable: Option<ApplyStep>,
-    /// The addresses of the initial members and of this server, in the transport's format. Addresses in the replicated
-    /// configuration take precedence. See [`Replica::peers`](crate::Replica::peers).
+    /// This server's list of addresses, in the transport's format. It includes its own, and may differ between servers and between
+    /// starts. A listed address is used unless a membership change has set another one since that entry of the list last changed. See
+    /// [`Replica::peers`](crate::Replica::peers).
     pub addresses: BTreeMap<NodeId, String>,
-    /// Addresses that take precedence over the replicated ones, for members that have moved (fault M11).
-    pub moved: BTreeMap<NodeId, String>,
     /// A server with an empty log takes part in elections only when all initial members have responded, or after this
     /// number of ticks. If one of them has data, it creates no cluster (fault M12). A candidate that has recorded
     /// this server's disk can have its vote earlier.
@@ -84,9 +83,9 @@ pub struct Config {
     pub shared_settings: SharedSettings,
     /// Leases, with which a leader serves reads without contacting the other servers. Off by default.
     pub lease: Option<LeaderLease>,
-    /// Makes this server the preferred leader: its [`Replica`](crate::Replica) asks for a transfer once it has been a ready voter for this
-    /// number of ticks, unless its disk is low. The wait doubles after a failure or a short leadership. Set it on one server only.
-    pub preferred_after_ticks: Option<u32>,
+    /// The [version](crate::StateMachine::versions) with which a new cluster begins, so that an older release can still run it.
+    /// Default: the newest one that its members support.
+    pub initial_version: Option<u32>,
 }
 
 /// Configuration of lease reads. Their safety depends on clocks: see [`drift_ticks`](Self::drift_ticks).
@@ -139,12 +138,11 @@ impl Config {
             panic: None,
             skippable: None,
             addresses: BTreeMap::new(),
-            moved: BTreeMap::new(),
             waits_for_all_members: false,
             discovery_ticks: 100,
             shared_settings: SharedSettings::default(),
             lease: None,
-            preferred_after_ticks: None,
+            initial_version: None,
         }
     }
 

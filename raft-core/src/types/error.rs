@@ -45,6 +45,14 @@ pub enum ConfigError {
     /// The range of [`StateMachine::versions`](crate::StateMachine::versions) is empty, or begins at 0.
     #[error("the oldest supported version must be at least 1, and at most the newest one")]
     Versions,
+    /// The state machine does not support [`Config::initial_version`](crate::Config::initial_version).
+    #[error("a new cluster cannot begin with version {version}: this program supports {supported}")]
+    InitialVersion {
+        /// The requested version.
+        version: u32,
+        /// The versions of this program.
+        supported: Versions,
+    },
 }
 
 /// Why a [`Node`](crate::Node) or [`Replica`](crate::Replica) cannot start.
@@ -76,8 +84,8 @@ pub enum StartError {
     Database(#[from] DatabaseError),
     /// The database of the state machine was written together with another log (fault S12).
     #[error(
-        "the database does not belong to this log. Both are unchanged: use the right paths, or delete both and let this \
-         server join the cluster"
+        "the database belongs to another log. Both are unchanged: give each server and each group a database of its own, \
+         or delete both and let this server join the cluster"
     )]
     ForeignDatabase,
     /// The database of the state machine lacks entries that the log no longer has (fault S12).
@@ -208,8 +216,11 @@ pub enum PeerFault {
     /// The indexes or terms in the message are impossible.
     #[error("the message contains an invalid sequence of entries")]
     Malformed,
-    /// The sender votes with another disk than the recorded one (fault M10).
-    #[error("the server has lost its disk: remove it from the cluster, then add it again")]
+    /// The sender has the id of a member, but not its disk (fault M10).
+    #[error(
+        "the sender has another disk than the member with that id. Stop it if it was replaced. To use its disk, remove the \
+         member, then add it again"
+    )]
     OtherIncarnation,
     /// The state machine rejects the received snapshot.
     #[error("the snapshot is not valid for this state machine")]
@@ -230,9 +241,9 @@ pub enum PeerFault {
 pub enum Mismatch {
     /// Their logs belong to different [lineages](LineageId) (faults M12, M13).
     #[error(
-        "it belongs to another lineage ({other}; this server: {own}), because the cluster was recovered, restored or \
-         created a second time. Both keep their files. Stop the servers of the lineage that you give up, and let them \
-         join the other with empty directories"
+        "it belongs to another lineage ({other}; this server: {own}). Both keep their files. If its address is right, the \
+         cluster was recovered, restored or created a second time: stop the servers of the lineage that you give up, and \
+         let them join the other with empty directories"
     )]
     Lineage {
         /// The lineage of this server.
@@ -250,6 +261,28 @@ pub enum Mismatch {
         /// That of the peer.
         other: String,
     },
+}
+
+/// Why a server that is being added does not get its vote. It stays a learner, and continues once the cause is removed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the messages describe the variants; `id` is the new server")]
+pub enum Obstacle {
+    #[error("server {id} is refused: {mismatch}")]
+    Refused { id: NodeId, mismatch: Mismatch },
+    #[error(
+        "server {id} at {address} does not respond: check the address, and start the server or open the group there"
+    )]
+    Silent { id: NodeId, address: String },
+    #[error("server {id} cannot restore the leader's snapshot: run the same release on both")]
+    SnapshotRejected { id: NodeId },
+    #[error("the log of server {id} differs from the leader's: start it with an empty directory")]
+    Diverged { id: NodeId },
+    #[error("the disk of server {id} is full: free some space")]
+    DiskFull { id: NodeId },
+    /// The leader has begun the change, but would refuse it now.
+    #[error(transparent)]
+    Other(Refusal),
 }
 
 /// Why a node has stopped.

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Buf;
 
 use crate::types::quorum::{Configuration, Member};
-use crate::types::{Incarnation, LineageId, NodeId, mix};
+use crate::types::{Incarnation, LineageId, LogIndex, NodeId, mix};
 
 impl Configuration {
     /// Details of this member, if there are any.
@@ -29,10 +29,21 @@ impl Configuration {
         self.member(id).map(|member| member.address.as_str()).filter(|address| !address.is_empty())
     }
 
+    /// The network address, and the entry that has set it.
+    pub(crate) fn added_address(&self, id: NodeId) -> Option<(&str, LogIndex)> {
+        Some((self.address(id)?, self.member(id)?.added_at))
+    }
+
     /// Sets the address of a member.
     #[must_use]
     pub fn with_address(mut self, id: NodeId, address: impl Into<String>) -> Self {
         self.edit(id, |member| member.address = address.into());
+        self
+    }
+
+    /// Records that the entry at `index` sets the address of a member.
+    pub(crate) fn with_added_at(mut self, id: NodeId, index: LogIndex) -> Self {
+        self.edit(id, |member| member.added_at = index);
         self
     }
 
@@ -57,8 +68,9 @@ impl Configuration {
                 if !member.incarnation.is_known() {
                     member.incarnation = details.incarnation;
                 }
-                if member.address.is_empty() {
+                if member.address.is_empty() || member.address == details.address {
                     member.address.clone_from(&details.address);
+                    member.added_at = details.added_at;
                 }
             });
         }
@@ -88,7 +100,7 @@ impl Configuration {
     /// ```text
     /// 3 lists (voters, outgoing voters, learners):  count u32, then ids u32
     /// only if any member has details:               count u32, then records:
-    ///                                               id u32, incarnation u64, address length u32, address (UTF-8)
+    ///                                               id u32, incarnation u64, added at u64, address length u32, address (UTF-8)
     /// ```
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
@@ -105,6 +117,7 @@ impl Configuration {
         for (id, member) in &self.details {
             bytes.extend(id.0.to_le_bytes());
             bytes.extend(member.incarnation.0.to_le_bytes());
+            bytes.extend(member.added_at.0.to_le_bytes());
             bytes.extend(count(member.address.len()));
             bytes.extend(member.address.as_bytes());
         }
@@ -125,10 +138,11 @@ impl Configuration {
         for _ in 0..records {
             let id = NodeId(rest.try_get_u32_le().ok()?);
             let incarnation = Incarnation(rest.try_get_u64_le().ok()?);
+            let added_at = LogIndex(rest.try_get_u64_le().ok()?);
             let length = usize::try_from(rest.try_get_u32_le().ok()?).ok()?;
             let (address, after) = rest.split_at_checked(length)?;
             let address = String::from(core::str::from_utf8(address).ok()?);
-            configuration.edit(id, |member| *member = Member { incarnation, address });
+            configuration.edit(id, |member| *member = Member { incarnation, address, added_at });
             rest = after;
         }
         // Rejects unsorted lists, duplicates, empty details, details of non-members and trailing bytes.
@@ -199,6 +213,7 @@ mod tests {
         let record = |id: u32, incarnation: u64, address: &[u8]| {
             let mut bytes = id.to_le_bytes().to_vec();
             bytes.extend(incarnation.to_le_bytes());
+            bytes.extend(0_u64.to_le_bytes());
             bytes.extend((address.len() as u32).to_le_bytes());
             bytes.extend(address);
             bytes
@@ -233,7 +248,7 @@ mod tests {
             .with_address(A, "old")
             .with_address(C, "removed");
         let next = Configuration::joint([A], [], [B]).with_address(A, "new").inheriting(&previous);
-        assert_eq!(next.member(A), Some(&Member { incarnation: Incarnation(1), address: String::from("new") }));
+        assert_eq!((next.incarnation(A), next.address(A)), (Incarnation(1), Some("new")));
         assert_eq!((next.member(B), next.member(C)), (None, None));
     }
 }

@@ -1,11 +1,12 @@
 //! Messages between servers: the remote procedure calls of Figure 2 and the dissertation, and their responses.
 //!
-//! Messages may be lost, repeated, delayed or reordered. Every receiver first compares lineages and settings
-//! (`greeting.rs`), and applies the term rule of §5.1 (`term.rs`). A node releases a message only when everything that
+//! Messages may be lost, repeated, delayed or reordered. Every receiver first compares lineages, settings
+//! and disks (`greeting.rs`), and applies the term rule of §5.1 (`term.rs`). A node releases a message only when everything that
 //! it promises is durable (`state/write_gate.rs`).
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -39,42 +40,55 @@ pub struct Message {
     pub lineage: LineageId,
     /// Digest of the sender's [`SharedSettings`].
     pub settings: u64,
+    /// The sender's disk.
+    pub from_incarnation: Incarnation,
+    /// The disk for which the message is meant, if the sender knows it. A process with the receiver's id but another disk ignores it.
+    pub to_incarnation: Incarnation,
     /// The content.
     pub body: Body,
 }
 
 impl Message {
-    /// A message from a server without a lineage and without shared settings.
+    /// A message from a server without a lineage, an incarnation and shared settings.
     #[must_use]
     pub const fn new(from: NodeId, to: NodeId, term: Term, body: Body) -> Self {
-        Self { from, to, term, lineage: LineageId::UNKNOWN, settings: 0, body }
+        let unknown = Incarnation::UNKNOWN;
+        let lineage = LineageId::UNKNOWN;
+        Self { from, to, term, lineage, settings: 0, from_incarnation: unknown, to_incarnation: unknown, body }
+    }
+
+    /// Whether a leader sends this to a new member, and will record the disk that responds first. If several processes use the
+    /// receiver's id, only the one at the member's address may get it.
+    #[must_use]
+    pub const fn introduces_member(&self) -> bool {
+        self.body.is_from_leader() && self.from_incarnation.is_known() && !self.to_incarnation.is_known()
     }
 }
 
-/// The requests and responses. A response carries its sender's [`Incarnation`] if it can count towards a quorum.
+/// The requests and responses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
     /// Asks for a vote without changing any term (dissertation §9.6).
     PreVote(PreVote),
     /// The response, which promises nothing.
-    PreVoteResponse(Incarnation, PreVoteResponse),
+    PreVoteResponse(PreVoteResponse),
     /// `RequestVote` (§5.2, §5.4.1).
     RequestVote(RequestVote),
     /// The response. A granted vote is durable.
-    RequestVoteResponse(Incarnation, RequestVoteResponse),
+    RequestVoteResponse(RequestVoteResponse),
     /// `AppendEntries` (§5.3).
     AppendEntries(AppendEntries),
     /// The response. Accepted entries are durable.
-    AppendEntriesResponse(Incarnation, AppendEntriesResponse),
+    AppendEntriesResponse(AppendEntriesResponse),
     /// Heartbeat (§5.2), which also confirms the leadership for reads (§8).
     Heartbeat(Heartbeat),
     /// The response.
-    HeartbeatResponse(Incarnation, HeartbeatResponse),
+    HeartbeatResponse(HeartbeatResponse),
     /// `InstallSnapshot` (§7).
     InstallSnapshot(Box<SnapshotChunk>),
     /// Response to all chunks except the last. An [`AppendEntriesResponse`](Self::AppendEntriesResponse) reports the
     /// installation.
-    InstallSnapshotResponse(Incarnation, InstallSnapshotResponse),
+    InstallSnapshotResponse(InstallSnapshotResponse),
     /// Tells the target of a leadership transfer to start an election at once (dissertation §3.10).
     TimeoutNow,
     /// A follower asks for the commit index, to serve its reads (dissertation §6.4).
@@ -94,37 +108,10 @@ pub enum Body {
     /// Membership requests and addresses (`replica/members.rs`). A [`Node`](crate::Node) ignores it.
     Cluster(Box<ClusterMessage>),
     /// Large data from the receiver is making progress (`slow_link.rs`).
-    Receiving(Incarnation),
+    Receiving,
 }
 
 impl Body {
-    /// The sender's incarnation, if the message has one.
-    #[must_use]
-    pub const fn incarnation(&self) -> Option<Incarnation> {
-        match self {
-            Self::PreVoteResponse(incarnation, _)
-            | Self::RequestVoteResponse(incarnation, _)
-            | Self::AppendEntriesResponse(incarnation, _)
-            | Self::InstallSnapshotResponse(incarnation, _)
-            | Self::HeartbeatResponse(incarnation, _)
-            | Self::Receiving(incarnation) => Some(*incarnation),
-            Self::PreVote(_)
-            | Self::RequestVote(_)
-            | Self::AppendEntries(_)
-            | Self::InstallSnapshot(_)
-            | Self::Heartbeat(_)
-            | Self::TimeoutNow
-            | Self::ReadIndex(_)
-            | Self::ReadIndexResponse(_)
-            | Self::StateDigest(_)
-            | Self::Recovery(_)
-            | Self::Greeting(_)
-            | Self::Cluster(_)
-            | Self::Forward(_)
-            | Self::ForwardResponse(_) => None,
-        }
-    }
-
     /// Whether this kind of message can be large. A transport should keep such messages in order, and let all others overtake
     /// them: heartbeats and votes must not wait behind data (fault N12).
     #[must_use]
@@ -144,8 +131,10 @@ impl Body {
 pub struct Greeting {
     /// Whether this answers a greeting. Otherwise the receiver responds with its own.
     pub is_response: bool,
-    /// The sender's initial configuration if its log is empty; `None` if it has data.
-    pub initial: Option<Configuration>,
+    /// Whether the sender has neither an entry nor a snapshot.
+    pub is_empty: bool,
+    /// The servers with which the sender would create a cluster. Empty if it joins one, or has the data of one.
+    pub initial_members: Vec<NodeId>,
     /// The receiver's recorded incarnation; `None` if it is not a member.
     pub receiver: Option<Incarnation>,
     /// The sender's settings.
@@ -161,8 +150,6 @@ pub struct PreVote {
     pub last_log_index: LogIndex,
     /// Term of that entry.
     pub last_log_term: Term,
-    /// The receiver's recorded incarnation.
-    pub voter: Incarnation,
 }
 
 /// Response to [`PreVote`].
@@ -183,8 +170,6 @@ pub struct RequestVote {
     pub last_log_term: Term,
     /// The current leader requested this election, so a voter need not protect it.
     pub leadership_transfer: bool,
-    /// The receiver's recorded incarnation.
-    pub voter: Incarnation,
 }
 
 /// Response to [`RequestVote`].
@@ -333,7 +318,7 @@ pub struct SnapshotMeta {
 }
 
 impl SnapshotMeta {
-    /// The initial state of a cluster.
+    /// The initial state of a cluster. A server that joins one passes a configuration without members.
     #[must_use]
     pub const fn genesis(configuration: Configuration) -> Self {
         Self {

@@ -94,8 +94,8 @@ pub enum Notice {
         /// The peer.
         peer: NodeId,
     },
-    /// A member responds with another disk than the recorded one (fault M10). It does not count towards a quorum until
-    /// it is removed and added again.
+    /// An empty disk responds in place of a member (fault M10). It does not count towards a quorum until it is removed and added
+    /// again.
     DiskReplaced {
         /// The member.
         id: NodeId,
@@ -148,6 +148,11 @@ pub enum Notice {
     /// A leader has confirmed that this server is no longer a member: see
     /// [`Replica::is_removed`](crate::Replica::is_removed).
     Removed,
+    /// This server has no leader, and cannot ask a voter for its vote.
+    AddressMissing {
+        /// The voter.
+        peer: NodeId,
+    },
     /// The leader refuses a step of this server's [rejoin](crate::Config::rejoin). The server repeats it.
     RejoinDelayed(Refusal),
     /// This server has begun to refuse the commands that may grow the state (fault D17).
@@ -217,6 +222,7 @@ impl Notice {
             | Self::PeerRefused { .. } => Severity::Error,
             Self::GrowthRefused(_)
             | Self::Removed
+            | Self::AddressMissing { .. }
             | Self::TimerStaysDue
             | Self::Skipped(_)
             | Self::MemberAwaited { .. }
@@ -286,8 +292,8 @@ impl fmt::Display for Notice {
             Self::PeerRefused { peer, mismatch } => write!(f, "server {peer} is refused: {mismatch}"),
             Self::MemberAwaited { peer } => write!(
                 f,
-                "waiting for server {peer}: a new cluster needs all its initial members. To add a member to an existing \
-                 cluster, keep the original list, start the new server with `join`, and add it"
+                "waiting for server {peer}: a new cluster needs all its initial members. If the cluster exists, start this \
+                 server with `join`, and add it"
             ),
             Self::PeerRepairing { peer } => {
                 write!(f, "waiting for server {peer}, which may have data: the server is repairing its files")
@@ -304,6 +310,9 @@ impl fmt::Display for Notice {
                 write!(f, "server {peer} runs in a cluster without this server, which therefore creates no cluster")
             }
             Self::Removed => f.write_str("was removed from the cluster, and stops soon unless it is added again"),
+            Self::AddressMissing { peer } => {
+                write!(f, "server {peer} is a member, but has no address: add it to the list of servers")
+            }
             Self::RejoinDelayed(reason) => write!(f, "waiting to rejoin the cluster: {reason}"),
             Self::GrowthRefused(reason) => write!(f, "refusing writes that add data: {reason}"),
             Self::GrowthAccepted => f.write_str("accepting all writes again"),

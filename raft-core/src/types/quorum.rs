@@ -10,7 +10,7 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Incarnation, NodeId};
+use crate::types::{Incarnation, LogIndex, NodeId};
 
 /// The members of the cluster. All lists are sorted and without duplicates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +28,8 @@ pub struct Member {
     pub incarnation: Incarnation,
     /// The network address, in the transport's format.
     pub address: String,
+    /// The entry in which a membership change has set the address. 0 if the cluster began with it.
+    pub added_at: LogIndex,
 }
 
 /// State of an election.
@@ -188,7 +190,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::types::LogIndex;
 
     /// The definition: sort the values of each set of voters and take the one in the middle.
     fn naive_committed(sets: [&[NodeId]; 2], reached: &[u64]) -> u64 {

@@ -2,7 +2,7 @@
 //!
 //! | setting | if it differed |
 //! |---|---|
-//! | initial members | two majorities could each create a cluster |
+//! | initial members, until the cluster exists | two majorities could each create a cluster |
 //! | leases | a voter could elect another leader during a lease |
 //! | incarnations | a log could have commands before it has a lineage (`lineage.rs`) |
 //! | hash chain | a server would refuse the snapshots of the others |
@@ -32,8 +32,7 @@ pub(crate) struct OwnSettings {
 }
 
 impl SharedSettings {
-    /// Name of the setting that lists the initial members. Empty servers always compare them. Set it if servers
-    /// with data must agree too, for example because the hash chain begins with them.
+    /// The name under which servers report different initial members. Only servers that create a cluster compare them.
     pub const INITIAL_MEMBERS: &str = "initial members";
 
     /// Name of the setting that describes [`Config::lease`](crate::Config::lease).

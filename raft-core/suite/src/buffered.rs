@@ -119,6 +119,15 @@ impl Storage for BufferedStorage {
         self.current.incarnation()
     }
 
+    fn address_book(&self) -> Bytes {
+        self.current.address_book()
+    }
+
+    fn store_address_book(&mut self, bytes: Bytes) {
+        self.current.store_address_book(bytes.clone());
+        self.durable.store_address_book(bytes);
+    }
+
     fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError> {
         self.current.snapshot_meta()
     }

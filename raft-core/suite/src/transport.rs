@@ -85,17 +85,16 @@ pub fn check_transport(harness: impl TransportHarness) -> Result<(), Violation> 
 /// Small responses, and `AppendEntries` of up to 20 kB.
 #[must_use]
 fn sample_message(from: NodeId, to: NodeId, number: u64) -> Message {
-    let run = Incarnation(number);
     let index = LogIndex(number);
     let term = Term(number % 7 + 1);
     let body = match number % 4 {
-        0 => Body::HeartbeatResponse(run, HeartbeatResponse { round: number, is_watched: true }),
-        1 => Body::PreVoteResponse(run, PreVoteResponse { next_term: Term(number), vote_granted: number % 8 == 1 }),
+        0 => Body::HeartbeatResponse(HeartbeatResponse { round: number, is_watched: true }),
+        1 => Body::PreVoteResponse(PreVoteResponse { next_term: Term(number), vote_granted: number % 8 == 1 }),
         2 => {
             let prev_log_index = index;
             let hint_index = LogIndex(u64::MAX);
             let hint_term = Term(3);
-            Body::AppendEntriesResponse(run, AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term })
+            Body::AppendEntriesResponse(AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term })
         }
         _ => {
             let len = usize::try_from(number.wrapping_mul(797) % 20_000).unwrap_or_default();
@@ -111,7 +110,9 @@ fn sample_message(from: NodeId, to: NodeId, number: u64) -> Message {
             })
         }
     };
-    Message { from, to, term, lineage: LineageId(!number), settings: number, body }
+    let from_incarnation = Incarnation(number);
+    let to_incarnation = Incarnation(!number);
+    Message { from, to, term, lineage: LineageId(!number), settings: number, from_incarnation, to_incarnation, body }
 }
 
 struct Traffic<H> {

@@ -275,12 +275,15 @@ impl SimulatedDisk for SimDisk {
             created.remove(SEAL);
         }
         device.files = MemDisk::at(device.files.place()).reserving();
-        // The segment comes before the seal, and reserves space only after it is durable.
-        for (file, bytes) in created.iter().rev() {
-            let len = usize::try_from(device.unreserved_len).ok().filter(|_| file != SEAL);
+        // The segment comes before the seal. It gets its name when it is complete, and reserves space only after that.
+        for (name, bytes) in created.iter().rev() {
+            let is_segment = name != SEAL;
+            let len = usize::try_from(device.unreserved_len).ok().filter(|_| is_segment);
             let bytes = len.and_then(|len| bytes.get(..len)).unwrap_or(bytes);
-            let again = [FileOperation::Create { file }, FileOperation::Write { file, offset: 0, bytes }];
-            again.into_iter().for_each(|change| drop(device.files.submit(change)));
+            let file = if is_segment { "partial-first-segment" } else { name };
+            let write = [FileOperation::Create { file }, FileOperation::Write { file, offset: 0, bytes }];
+            let rename = is_segment.then_some(FileOperation::Rename { from: file, to: name });
+            write.into_iter().chain(rename).for_each(|change| drop(device.files.submit(change)));
         }
         device.coverage = Coverage::default();
         drop(device);

@@ -10,11 +10,9 @@ use crate::disk::DiskError;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The log has another cluster or initial configuration (fault N3).
+    /// The log belongs to another cluster (fault N3).
     #[error(
-        "{place} was created for {found}, but this server was started for {expected}: \
-         use the cluster name and the members of the first start. To add a member, keep the original list on \
-         all servers, start the new one with `join`, and add it with `add_member` or the client's `add`"
+        "{place} was created for {found}, but this server was started for {expected}: use the cluster name of the first start"
     )]
     OtherGenesis {
         /// The directory.

@@ -5,7 +5,7 @@
 //! frame header    magic 4 | body length 4 | synced 8 | body xxh3 4 | header crc32c 4 (of the frame's position, 8 bytes,
 //!                 and the 20 bytes before)
 //! frame body      0 checkpoint  incarnation 8 | hard state 13 | last block: height 8 | term 8 | hash 32 |
-//!                               genesis length 4 | genesis: the payload of block 0 |
+//!                               genesis length 4 | genesis: the payload of block 0, then the initial members if there are any |
 //!                               has a snapshot 1 | its description | membership blocks 4 |
 //!                               for each: height 8 | length 4 | configuration
 //!                 1 hard state  term 8 | flags 1 (1: has voted, 2: has joined) | vote 4
@@ -39,7 +39,7 @@ pub(super) const SEGMENT_HEADER_LEN: usize = 32;
 pub(super) const FRAME_HEADER_LEN: usize = 24;
 pub(super) const BLOCK_HEADER_LEN: usize = 61;
 
-pub(super) const VERSION: u32 = 13;
+pub(super) const VERSION: u32 = 14;
 
 /// Longer writes are refused.
 pub(super) const MAX_BODY_LEN: usize = 1 << 30;
@@ -163,8 +163,6 @@ pub(super) struct Checkpoint {
 
 /// No other body is as short as that of a hard state.
 pub(super) const HARD_STATE_LEN: usize = 22;
-
-pub(super) const INCARNATION_AT: usize = 1;
 
 pub(super) fn encode_checkpoint(checkpoint: &Checkpoint, out: &mut Vec<u8>) {
     let Checkpoint { incarnation, genesis, hard_state, last, snapshot, configurations } = checkpoint;

@@ -7,19 +7,18 @@
 //! all of a large log would take half of the time of a restart (fault S13). [`scrub`](super::scrub) hashes the rest.
 
 use raft_core::error::StorageError;
-use raft_core::storage::Incarnation;
+use raft_core::storage::{HardState, Incarnation};
 
 use super::contents::{Contents, initial_checkpoint};
 use super::error::OpenError;
 use super::frame::{
-    Checkpoint, FRAME_HEADER_LEN, INCARNATION_AT, SEGMENT_HEADER_LEN, SegmentHeader, VERSION, encode_checkpoint,
-    encode_frame,
+    Checkpoint, FRAME_HEADER_LEN, SEGMENT_HEADER_LEN, SegmentHeader, VERSION, encode_checkpoint, encode_frame,
 };
 use super::frame_replay::{FrameReplay, FrameReplayError};
 use super::repair::REPAIRING;
 use super::seal::{SEAL, Seal};
 use super::segments::{
-    RECEIVING, SPARE, Segment, Segments, is_snapshot, segment_name, segment_number, segment_numbers,
+    PARTIAL, RECEIVING, SPARE, Segment, Segments, is_snapshot, segment_name, segment_number, segment_numbers,
 };
 use crate::block::Genesis;
 use crate::block_log::segments::reader::{SegmentReader, TailScan};
@@ -35,6 +34,7 @@ const ADVICE: &str = "nothing was changed: restore an up-to-date copy of this di
 
 #[derive(Debug)]
 pub(super) struct RecoveredLog {
+    pub genesis: Genesis,
     pub incarnation: Incarnation,
     pub contents: Contents,
     pub segments: Segments,
@@ -65,44 +65,20 @@ pub(super) fn begin_segment(
     encode_frame(start, synced, out, |out| encode_checkpoint(checkpoint, out))
 }
 
-/// Whether a crash interrupted the creation of this log, and left a part of the first segment.
-///
-/// The incarnation of a torn checkpoint is unknown, so any bytes are accepted for it and for the checksums that cover
-/// it. Nothing is lost: the creation is durable before anything else is written, even the seal.
-pub(super) fn is_torn_creation(disk: &impl Disk, genesis: &Genesis) -> Result<bool, OpenError> {
-    let first = segment_name(1);
-    let files = disk.files();
-    let is_later = |name: &String| name == SEAL || is_snapshot(name) || segment_number(name) > Some(1);
-    if !files.contains(&first) || files.iter().any(is_later) {
-        return Ok(false);
+/// The incarnation of a log that was created for other initial members, and has stored nothing since. If the files cannot be read,
+/// [`recover`] reports that.
+pub(super) fn unused_with_other_members(disk: &impl Disk, expected: &Genesis) -> Option<Incarnation> {
+    if expected.configuration.voters().is_empty() || segment_numbers(&disk.files()) != [1] {
+        return None;
     }
-    let whole = first_segment_bytes(genesis, Incarnation::UNKNOWN).unwrap_or_default();
-    let Some(len) = usize::try_from(disk.len(&first)?).ok().filter(|len| *len <= whole.len()) else {
-        return Ok(false);
-    };
-    let mut found = vec![0; len];
-    disk.read_at(&first, 0, &mut found)?;
-    let checksums = SEGMENT_HEADER_LEN.saturating_add(FRAME_HEADER_LEN.saturating_sub(8));
-    let incarnation = SEGMENT_HEADER_LEN.saturating_add(FRAME_HEADER_LEN).saturating_add(INCARNATION_AT);
-    let is_drawn = |at: usize| {
-        (checksums..checksums.saturating_add(8)).contains(&at)
-            || (incarnation..incarnation.saturating_add(8)).contains(&at)
-    };
-    let mut bytes = found.iter().zip(&whole).enumerate();
-    let torn = bytes.all(|(at, (found, whole))| found == whole || *found == 0 || is_drawn(at));
-    Ok(torn && !(len == whole.len() && SegmentReader::open(disk, 1)?.checkpoint(0)?.is_some()))
-}
-
-/// Whether the server was started with a wrong list of members before, and has stored nothing since (fault N10). If the
-/// files cannot be read, [`recover`] reports that.
-pub(super) fn is_unused_with_other_members(disk: &impl Disk, expected: &Genesis) -> bool {
-    if segment_numbers(&disk.files()) != [1] {
-        return false;
+    // A log without initial members was created to join a cluster, for example by a reset. It must never create one.
+    let stored = LogRecovery::begin(disk, 1, expected).ok()?.genesis;
+    if stored == *expected || stored.configuration.voters().is_empty() {
+        return None;
     }
-    let Err(OpenError::OtherGenesis { found, .. }) = LogRecovery::begin(disk, 1, expected) else { return false };
-    let is_unused =
-        |log: RecoveredLog| log.contents.hard_state.current_term.0 == 0 && log.contents.last().height.0 == 0;
-    found.cluster == expected.cluster && recover(disk, &found).is_ok_and(|log| log.is_some_and(is_unused))
+    let log = recover(disk, expected).ok()??;
+    let is_unused = log.contents.hard_state == HardState::default() && log.contents.last().height.0 == 0;
+    is_unused.then_some(log.incarnation)
 }
 
 pub(super) fn recover<D: Disk>(disk: &D, expected: &Genesis) -> Result<Option<RecoveredLog>, OpenError> {
@@ -160,6 +136,7 @@ struct LogRecovery<'a, D> {
     reader: SegmentReader<'a, D>,
     segments: Segments,
     replay: FrameReplay<'a, D>,
+    genesis: Genesis,
     incarnation: Incarnation,
     known_durable: u64,
     /// Whether log compaction may have reused a file.
@@ -182,9 +159,10 @@ impl<'a, D: Disk> LogRecovery<'a, D> {
             let place = format!("{} at byte {SEGMENT_HEADER_LEN}", place());
             return Err(damaged(place, "invalid checkpoint").into());
         };
-        if checkpoint.genesis != *expected {
+        if !checkpoint.genesis.has_same_chain(expected) {
             return Err(OpenError::other_genesis(disk.place(), &checkpoint.genesis, expected));
         }
+        let genesis = checkpoint.genesis.clone();
         let incarnation = checkpoint.incarnation;
         let segments = Segments::new(Segment { number, start, checkpoint_end: first });
         let replay = FrameReplay::new(disk, checkpoint);
@@ -193,6 +171,7 @@ impl<'a, D: Disk> LogRecovery<'a, D> {
             reader,
             segments,
             replay,
+            genesis,
             incarnation,
             known_durable: first,
             is_compacted: number > 1,
@@ -303,12 +282,13 @@ impl<'a, D: Disk> LogRecovery<'a, D> {
         let is_needed = |name: &str| match segment_number(name) {
             Some(number) => number <= last,
             None if is_snapshot(name) => Some(name) == installed,
-            None => ![SPARE, REPAIRING].contains(&name) && !name.starts_with(RECEIVING),
+            None => ![SPARE, REPAIRING].contains(&name) && !name.starts_with(RECEIVING) && !name.starts_with(PARTIAL),
         };
         let unneeded_files = files.iter().filter(|name| !is_needed(name)).cloned().collect();
-        let Self { incarnation, segments, known_durable, removed_tail_bytes, .. } = self;
+        let Self { genesis, incarnation, segments, known_durable, removed_tail_bytes, .. } = self;
         let used_len = tail.used_len;
         Ok(RecoveredLog {
+            genesis,
             incarnation,
             contents,
             segments,

@@ -22,7 +22,7 @@
 
 use std::path::Path;
 
-use raft_core::storage::{LineageId, SnapshotMeta};
+use raft_core::storage::{Incarnation, LineageId, SnapshotMeta};
 use raft_core::{Entry, LogIndex};
 
 use super::OpenError;
@@ -37,7 +37,7 @@ use crate::disk::{Disk as _, DiskError, FileDisk, FileOperation};
 mod reset;
 mod rewrite;
 
-pub(crate) use reset::belongs_to_log;
+pub(crate) use reset::{belongs_to_log, has_log};
 pub use reset::{former_membership, is_reset_pending, rejoined, reset, reset_times};
 use rewrite::LogRewrite;
 
@@ -109,7 +109,7 @@ impl Diagnosis {
             }
             Err(error) => return Err(error),
         };
-        if let Some(other) = found.genesis().filter(|genesis| *genesis != expected) {
+        if let Some(other) = found.genesis().filter(|genesis| !genesis.has_same_chain(expected)) {
             return Err(OpenError::other_genesis(disk.place(), other, expected));
         }
         // Files that could not be read for lack of file descriptors or memory may be intact.
@@ -139,7 +139,7 @@ impl Diagnosis {
             };
             return Ok(Self::Unrepairable { what: format!("damage may hide {what}"), disk });
         };
-        let new = initial_checkpoint(expected, incarnation);
+        let new = initial_checkpoint(found.genesis().unwrap_or(expected), incarnation);
         let snapshot = newest_snapshot(&found, last.height);
         let before = snapshot.as_ref().map_or(new.last, BlockRef::last_in);
         let checkpoint = Checkpoint { hard_state, last: before, snapshot, ..new };
@@ -166,6 +166,13 @@ pub fn intact_blocks(dir: &Path) -> Result<Inspection, OpenError> {
 pub fn lineage(dir: &Path) -> LineageId {
     let Ok(Inspection { salvage, .. }) = Inspection::locked(dir) else { return LineageId::UNKNOWN };
     salvage.hard_state.or(salvage.seal.map(|seal| seal.end.hard_state)).unwrap_or_default().lineage
+}
+
+/// The incarnation of a stopped server, as far as its files still show it (fault M10).
+#[must_use]
+pub fn incarnation(dir: &Path) -> Incarnation {
+    let Ok(Inspection { salvage, .. }) = Inspection::locked(dir) else { return Incarnation::UNKNOWN };
+    salvage.incarnation.or(salvage.seal.map(|seal| seal.incarnation)).unwrap_or(Incarnation::UNKNOWN)
 }
 
 impl Repair {

@@ -5,11 +5,12 @@
 
 use std::io::ErrorKind;
 use std::path::Path;
+use std::sync::Arc;
 
 use raft_core::storage::Incarnation;
 
 use super::seal::SEAL;
-use super::segments::{RECEIVING, SPARE, is_snapshot, segment_number};
+use super::segments::{PARTIAL, RECEIVING, SPARE, is_snapshot, segment_number};
 use super::{BlockLog, LogOptions, OpenError};
 use crate::block::Genesis;
 use crate::disk::{DELETED, Disk, DiskError, FileDisk, FileOperation, GROUPS, HostDirectory, LOCK_NAME};
@@ -18,12 +19,14 @@ pub(super) const RESTORING: &str = "restoring";
 
 impl BlockLog<FileDisk> {
     /// Creates a log that cannot be opened again before [`finish_restore`](Self::finish_restore). `root` is the directory of
-    /// a stopped host. That of the group must be missing or empty, or contain an interrupted restore.
+    /// the host, and `running` is `Some` if this process has it open. The directory of the group must be missing or empty, or contain an
+    /// interrupted restore.
     ///
     /// # Errors
     /// The directory has other files, or cannot be written.
     pub fn begin_restore(
         root: &Path,
+        running: Option<Arc<HostDirectory>>,
         genesis: Genesis,
         incarnation: Incarnation,
         options: LogOptions,
@@ -31,7 +34,7 @@ impl BlockLog<FileDisk> {
         let dir = &HostDirectory::group_dir(root, genesis.group);
         // Opening the disk already changes the directory, and a server may use it until the lock is taken.
         check_empty(dir)?;
-        let mut disk = HostDirectory::open(root)?.disk(genesis.group, || ())?;
+        let mut disk = running.map_or_else(|| HostDirectory::open(root), Ok)?.disk(genesis.group, || ())?;
         check_empty(dir)?;
         if !disk.holds(RESTORING) {
             disk.settle(&[FileOperation::Create { file: RESTORING }])?;
@@ -75,7 +78,7 @@ fn check_empty(dir: &Path) -> Result<(), OpenError> {
 }
 
 pub(super) fn is_part_of_log(name: &str) -> bool {
-    let is_temporary = name.starts_with(RECEIVING) || name.starts_with(SPARE);
+    let is_temporary = [PARTIAL, RECEIVING, SPARE].iter().any(|prefix| name.starts_with(prefix));
     segment_number(name).is_some() || is_snapshot(name) || name == SEAL || is_temporary
 }
 
@@ -94,7 +97,7 @@ mod tests {
     }
 
     fn begin(dir: &Path, incarnation: u64) -> Result<BlockLog<FileDisk>, OpenError> {
-        BlockLog::begin_restore(dir, genesis(), Incarnation(incarnation), OPTIONS)
+        BlockLog::begin_restore(dir, None, genesis(), Incarnation(incarnation), OPTIONS)
     }
 
     fn start(dir: &Path) -> Result<Incarnation, OpenError> {

@@ -15,6 +15,9 @@ pub(super) const SPARE: &str = "spare";
 
 pub(crate) const RECEIVING: &str = "receiving-";
 
+/// Begins the name of a small file until it is complete.
+pub(super) const PARTIAL: &str = "partial-";
+
 pub(super) const ARCHIVE: &str = "archive";
 
 pub(crate) const SEGMENT: &str = "segment-";

@@ -6,7 +6,7 @@ use raft_core::message::Entries;
 use raft_core::storage::{SnapshotChunk, WriteOp};
 use raft_core::{NodeId, Payload};
 
-use super::frame::{BLOCK_HEADER_LEN, BlockRef, FRAME_HEADER_LEN, INCARNATION_AT};
+use super::frame::{BLOCK_HEADER_LEN, BlockRef, FRAME_HEADER_LEN};
 use super::*;
 use crate::block::ClusterId;
 use crate::disk::MemDisk;
@@ -111,18 +111,15 @@ fn a_new_log_contains_only_the_genesis() {
 }
 
 #[test]
-fn n3_a_log_of_another_cluster_or_initial_configuration_is_refused() {
+fn n3_a_log_of_another_cluster_is_refused_but_not_one_with_other_initial_members() {
     let disk = create(LONG).into_disk();
     let error = Log::open_or_create(disk.clone(), Genesis::new(ClusterId::from_name("other"), servers()), DISK, LONG)
         .unwrap_err();
     let text = error.to_string();
     assert!(matches!(error, OpenError::OtherGenesis { .. }) && text.starts_with("memory was created for"), "{text}");
-    assert!(text.contains(&genesis().cluster.to_string()) && text.contains("with servers 1,2,3"), "{text}");
+    assert!(text.contains(&genesis().cluster.to_string()), "{text}");
     let two = Configuration::new([1, 2].map(NodeId));
-    assert!(matches!(
-        Log::open(disk.clone(), Genesis::new(genesis().cluster, two), LONG),
-        Err(OpenError::OtherGenesis { .. })
-    ));
+    assert_eq!(Log::open(disk.clone(), Genesis::new(genesis().cluster, two), LONG).unwrap().genesis(), &genesis());
     assert_eq!(open(disk, LONG).unwrap().last_index(), LogIndex(0));
 }
 
@@ -370,15 +367,10 @@ fn d1_a_truncated_file_opens_with_all_complete_writes() {
 #[test]
 fn d1_an_interrupted_creation_is_repeated() {
     let first_segment = first(&create(LONG));
-    for len in 0..=first_segment.len() {
-        for zeros_from in (0..=len).rev().step_by(raft_suite::stride()) {
-            let mut bytes = first_segment[..len].to_vec();
-            bytes[zeros_from..].fill(0);
-            let is_whole = bytes == first_segment;
-            let new = if is_whole { Incarnation(9) } else { DISK };
-            let log = open_or_create(disk_with(&bytes), new, LONG).unwrap();
-            assert_eq!((log.disk().bytes(FIRST), log.incarnation()), (&first_segment[..], DISK), "{len}, {zeros_from}");
-        }
+    for len in [0, 40, first_segment.len()] {
+        let disk = MemDisk::from_files([(String::from("partial-first-segment"), vec![7; len])]);
+        let log = open_or_create(disk, DISK, LONG).unwrap();
+        assert_eq!(log.disk().bytes(FIRST), first_segment, "{len}");
     }
 }
 
@@ -397,18 +389,26 @@ fn m10_a_log_keeps_its_incarnation_and_the_chain_does_not_depend_on_it() {
 }
 
 #[test]
-fn m10_an_unreadable_incarnation_is_replaced_only_in_an_empty_log() {
+fn m10_a_damaged_first_checkpoint_is_never_taken_for_an_interrupted_creation() {
     let first_segment = first(&create(LONG));
-    let incarnation = SEGMENT_HEADER_LEN + FRAME_HEADER_LEN + INCARNATION_AT;
-    for at in incarnation..incarnation + 8 {
+    for at in SEGMENT_HEADER_LEN..first_segment.len() {
         let mut bytes = first_segment.clone();
         bytes[at] ^= 0x10;
-        assert!(is_damaged(&open(disk_with(&bytes), LONG)), "byte {at}");
-        let log = open_or_create(disk_with(&bytes), Incarnation(9), LONG).unwrap();
-        assert_eq!((log.incarnation(), first(&log).len()), (Incarnation(9), first_segment.len()), "byte {at}");
-        bytes.push(0);
         assert!(is_damaged(&open_or_create(disk_with(&bytes), Incarnation(9), LONG)), "byte {at}");
     }
+}
+
+#[test]
+fn m11_the_address_book_survives_a_restart_and_a_damaged_one_is_empty() {
+    let mut log = create(LONG);
+    for book in ["first", "second"] {
+        log.store_address_book(book.into());
+    }
+    let mut disk = log.into_disk();
+    disk.sync();
+    assert_eq!(open(disk.clone(), LONG).unwrap().address_book(), "second");
+    disk.corrupt("addresses", |bytes| bytes[5] ^= 1);
+    assert_eq!(open(disk, LONG).unwrap().address_book(), "");
 }
 
 #[test]

@@ -13,7 +13,7 @@ use raft_kv::log::{ClusterId, FileDisk, Genesis, LogOptions, OpenError};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
 
-const CURRENT: &str = "v13";
+const CURRENT: &str = "v14";
 
 fn open(dir: &Path) -> Result<BlockLog<FileDisk>, OpenError> {
     let disk = FileDisk::open(dir, || ()).unwrap();
@@ -99,8 +99,7 @@ fn check(dir: &Path) {
     assert_eq!((log.first_index(), log.last_index()), (LogIndex(5), LogIndex(12)));
     assert_eq!(log.commit_index(), LogIndex(11));
     let hash = |index| log.digest(LogIndex(index)).unwrap().unwrap().to_string();
-    assert_eq!(hash(4), HASHES[0]);
-    assert_eq!(hash(12), HASHES[1]);
+    assert_eq!([hash(4), hash(12)], HASHES);
     let blocks: Vec<_> = log.blocks(LogIndex(5)).map(Result::unwrap).collect();
     assert!(blocks.iter().all(raft_kv::log::Block::is_intact) && blocks.len() == 8);
     let terms: Vec<u64> = blocks.iter().map(|block| block.term.0).collect();
@@ -116,16 +115,16 @@ fn check(dir: &Path) {
 
 /// Hashes of blocks 4 and 12.
 const HASHES: [&str; 2] = [
-    "fabc27862f6c0351b9fcd56aee0d04e932110cd769daaf965e1b2e7cc6430601",
-    "86f5da3a6312dbb3b2acea0f574eef27c1fd09cdb9c3533e942b5ac462138979",
+    "e14379725a7fad6a96bc5d7200110454cb3c34817d5ad3a7bddfaf1ba57fcc98",
+    "8d02ed59727aeefba2494063932a25e21155ba2fad9444f788045715858c40ad",
 ];
 
 #[test]
 fn the_previous_version_is_refused_and_not_changed() {
-    let dir = copy_of("v12");
+    let dir = copy_of("v13");
     let before = files_in(dir.path());
     let error = open(dir.path()).unwrap_err().to_string();
-    assert!(error.contains("has format version 12, but this program supports version 13"), "{error}");
+    assert!(error.contains("has format version 13, but this program supports version 14"), "{error}");
     assert_eq!(files_in(dir.path()), before);
 }
 

@@ -83,7 +83,7 @@ impl Client {
         if server == Self::ANY_SERVER {
             let response = connection.request(RequestBody::Status, Instant::now(), timeout, &mut deadline).await;
             if let ResponseBody::Status(status) = response.ok_or_else(&mut no_response)? {
-                self.discover_servers(&status.members);
+                self.discover_from(&status);
             }
         }
         self.connections.insert(server, connection);

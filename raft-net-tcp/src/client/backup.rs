@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use raft_core::storage::SnapshotChunk;
-use raft_core::{Digest, Entry, LogIndex, NodeId};
+use raft_core::{Digest, Entry, GroupId, LogIndex, NodeId};
 use raft_runtime::{BackupError, BackupSource};
 
 use super::{Client, ClientError, ClientResponse};
@@ -27,6 +27,10 @@ impl Client {
 }
 
 impl BackupSource for RemoteSource {
+    fn group(&self) -> GroupId {
+        self.client.options.group
+    }
+
     async fn begin(&mut self) -> Result<(LogIndex, Option<Digest>), BackupError> {
         // The answer does not matter. The server that gives it has applied all acknowledged writes.
         let ClientResponse { server, index, hash, .. } = self.client.query(&[]).await.map_err(failed)?;

@@ -1,6 +1,6 @@
 //! Errors of a client.
 
-use raft_core::error::Refusal;
+use raft_core::error::{Obstacle, Refusal};
 use raft_core::{LogIndex, NodeId};
 use raft_typed::session::SessionError;
 
@@ -37,14 +37,18 @@ pub enum ClientError {
         message: String,
     },
     /// A new server is still catching up.
-    #[error("{}", waiting_text(*.id, .address.as_deref(), *.is_connected))]
+    #[error("server {id} is still catching up, it votes after that: watch it with status, or cancel with remove {id}")]
     Waiting {
         /// The server to be added.
         id: NodeId,
-        /// Its address.
-        address: Option<String>,
-        /// Whether the leader is connected to it.
-        is_connected: bool,
+    },
+    /// A new server cannot catch up. It remains a learner, and gets its vote once the obstacle is removed.
+    #[error("{obstacle}. Server {id} remains a learner; to cancel, run remove {id}")]
+    Blocked {
+        /// The server to be added.
+        id: NodeId,
+        /// What the leader knows about it.
+        obstacle: Box<Obstacle>,
     },
     /// The server does not respond at the address that it is to get.
     #[error("nothing was changed: server {id} does not respond at {address} ({reason}). Start it there first")]
@@ -124,7 +128,11 @@ impl ClientError {
     pub const fn is_unknown(&self) -> bool {
         matches!(
             self,
-            Self::Timeout { unknown: true } | Self::Waiting { .. } | Self::UnexpectedReply | Self::ReplyLost { .. }
+            Self::Timeout { unknown: true }
+                | Self::Waiting { .. }
+                | Self::Blocked { .. }
+                | Self::UnexpectedReply
+                | Self::ReplyLost { .. }
         )
     }
 }
@@ -149,20 +157,5 @@ const fn timeout_text(unknown: bool) -> &'static str {
         "no response in time, the outcome is unknown: check whether the command was applied before you repeat it"
     } else {
         "no response in time, nothing was done: try again"
-    }
-}
-
-fn waiting_text(id: NodeId, address: Option<&str>, is_connected: bool) -> String {
-    let location = address.map(|address| format!(" at {address}")).unwrap_or_default();
-    if is_connected {
-        format!(
-            "server {id}{location} is still catching up, it votes after that: watch it with status, or cancel with \
-             remove {id}"
-        )
-    } else {
-        format!(
-            "the leader cannot reach server {id}{location}: start it, or cancel with remove {id}; it votes once it has \
-             caught up"
-        )
     }
 }

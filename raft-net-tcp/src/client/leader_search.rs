@@ -72,6 +72,7 @@ impl Client {
                     | ResponseBody::Changed(_)
                     | ResponseBody::ChangeTimedOut(_)
                     | ResponseBody::ChangeInterrupted
+                    | ResponseBody::Blocked(_)
                     | ResponseBody::Done),
                 ) => {
                     if !search.failed.contains(&Self::ANY_SERVER) {
@@ -158,6 +159,10 @@ impl Client {
                 if leader.is_some_and(|leader| leader != server && self.follow_hint(leader, search)) {
                     return Ok(());
                 }
+                self.turn_from(server, search);
+            }
+            // A server that has lost its disk says nothing about the others.
+            Refusal::Unavailable(Readiness::NoMember) if search.last_error == ClientError::NoLeader => {
                 self.turn_from(server, search);
             }
             Refusal::Unavailable(Readiness::CatchingUp | Readiness::NoMember) => {

@@ -197,9 +197,21 @@ impl Client {
         statuses
     }
 
+    /// A refused member may belong to another cluster with the same name, which this client must not use.
+    pub(super) fn discover_from(&mut self, status: &ServerStatus) {
+        let mut members = status.members.clone();
+        // Only the leader talks to a new member, and knows whether it is refused.
+        let is_trusted = |member: &MemberStatus| match member.role {
+            MemberRole::Voter => true,
+            _ => status.role == RoleName::Leader && status.refused.iter().all(|(id, _)| *id != member.id),
+        };
+        members.retain(is_trusted);
+        self.discover_servers(&members);
+    }
+
     /// Behind a load balancer or a forwarded port, the client may be in another network. The addresses of the members could lead to
     /// another cluster there.
-    pub(super) fn discover_servers(&mut self, members: &[MemberStatus]) {
+    fn discover_servers(&mut self, members: &[MemberStatus]) {
         let stored = || members.iter().filter_map(|member| Some((member.id, member.address.as_ref()?)));
         let is_inside =
             !self.has_address_without_id() || stored().any(|(_, address)| self.addresses_without_id.contains(address));
@@ -214,8 +226,9 @@ fn newest_leader(statuses: &[ServerStatus]) -> Option<&ServerStatus> {
 }
 
 fn members_without_leader(responses: &BTreeMap<NodeId, ServerStatus>) -> Option<ServerStatus> {
-    let has_lost_disk =
-        |id| responses.get(&id).is_some_and(|status| status.member_role(id) == Some(MemberRole::Replaced));
+    // A member that was started to join has an empty list.
+    let is_lost = |its: &ServerStatus| its.members.is_empty() || its.member_role(its.id) == Some(MemberRole::Replaced);
+    let has_lost_disk = |id| responses.get(&id).is_some_and(is_lost);
     let source =
         responses.values().max_by_key(|status| (status.commit_index, status.last_index, !has_lost_disk(status.id)))?;
     let merged = |member: &MemberStatus| {
@@ -233,6 +246,9 @@ fn unfinished_error(request: &ClusterRequest, response: &ResponseBody) -> Client
             waiting_error(status, *id).unwrap_or(timeout)
         }
         (ResponseBody::ChangeTimedOut(_), _) => timeout,
+        (ResponseBody::Blocked(obstacle), ClusterRequest::AddVoter { id, .. }) => {
+            ClientError::Blocked { id: *id, obstacle: obstacle.clone() }
+        }
         (ResponseBody::ChangeInterrupted, ClusterRequest::TransferLeadership { target: Some(id) }) => {
             ClientError::NotTakenOver { id: *id }
         }
@@ -242,8 +258,7 @@ fn unfinished_error(request: &ClusterRequest, response: &ResponseBody) -> Client
 }
 
 fn waiting_error(leader: &ServerStatus, id: NodeId) -> Option<ClientError> {
-    let member = leader.members.iter().find(|member| member.id == id && member.role == MemberRole::CatchingUp)?;
-    Some(ClientError::Waiting { id, address: member.address.clone(), is_connected: leader.connected.contains(&id) })
+    (leader.member_role(id) == Some(MemberRole::CatchingUp)).then_some(ClientError::Waiting { id })
 }
 
 fn is_already_done(request: &ClusterRequest, error: &ClientError) -> bool {

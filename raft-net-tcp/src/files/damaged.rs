@@ -7,10 +7,10 @@ use std::time::{Duration, SystemTime};
 use raft_core::error::StorageError;
 use raft_core::recovery::{Damage, DamagedStorage, FormerMembership, GapState};
 use raft_core::storage::{Incarnation, LineageId};
-use raft_core::{Entry, LogIndex};
+use raft_core::{Bytes, Configuration, Entry, LogIndex};
 use raft_kv::log::inspect::Inspection;
 use raft_kv::log::repair::{self, AddBlocksError, Diagnosis, Repair};
-use raft_kv::log::{FileDisk, Genesis, HostDirectory, LogOptions, OpenError};
+use raft_kv::log::{FileDisk, Genesis, HostDirectory, LogOptions, OpenError, read_address_book};
 
 /// Either `disk` or `repair` has the open directory of the group. After an error, it is opened again.
 pub(super) struct DamagedFiles {
@@ -21,6 +21,7 @@ pub(super) struct DamagedFiles {
     incarnation: Incarnation,
     options: LogOptions,
     former: Option<FormerMembership>,
+    address_book: Bytes,
     disk: Option<FileDisk>,
     repair: Option<Box<Repair>>,
     /// Read at the first request of another damaged server.
@@ -37,7 +38,19 @@ impl DamagedFiles {
         let disk = host.disk(genesis.group, || ()).map_err(OpenError::Disk)?;
         let former = repair::former_membership(&disk);
         let dir = disk.dir().into();
-        Ok(Self { host, dir, genesis, incarnation, options, former, disk: Some(disk), repair: None, intact: None })
+        let address_book = read_address_book(&disk).map_err(OpenError::Disk)?;
+        Ok(Self {
+            host,
+            dir,
+            genesis,
+            incarnation,
+            options,
+            former,
+            address_book,
+            disk: Some(disk),
+            repair: None,
+            intact: None,
+        })
     }
 
     fn take_disk(&mut self) -> Result<FileDisk, StorageError> {
@@ -58,7 +71,9 @@ impl DamagedStorage for DamagedFiles {
     }
 
     fn reset(&mut self, former: FormerMembership) -> Result<String, StorageError> {
-        let old_files = repair::reset(self.take_disk()?, &self.genesis, self.incarnation, self.options, former);
+        // The server joins its cluster again, and must never create one.
+        let genesis = Genesis { configuration: Configuration::new([]), ..self.genesis.clone() };
+        let old_files = repair::reset(self.take_disk()?, &genesis, self.incarnation, self.options, former);
         Ok(old_files.map_err(storage_error)?.display().to_string())
     }
 
@@ -72,6 +87,14 @@ impl DamagedStorage for DamagedFiles {
 
     fn lineage(&self) -> LineageId {
         repair::lineage(&self.dir)
+    }
+
+    fn incarnation(&self) -> Incarnation {
+        repair::incarnation(&self.dir)
+    }
+
+    fn address_book(&self) -> Bytes {
+        self.address_book.clone()
     }
 
     fn diagnose(&mut self) -> Result<Damage, StorageError> {

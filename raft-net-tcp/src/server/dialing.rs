@@ -2,11 +2,14 @@
 //!
 //! Two servers share their connections (`peers.rs`). The server with the higher id dials. The other one dials only if that takes too
 //! long, because the first may not know its address yet.
+//!
+//! A connection that the other side has dialed may come from an old machine with the same id. So the receiver *probes* the address: it
+//! makes a handshake only to learn which process is there. If that is another one, it connects to it too (fault M10).
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
+use raft_core::config::PeerAddress;
 use raft_core::message::Body;
 use raft_core::{GroupId, NodeId};
 use raft_runtime::Inbox;
@@ -19,7 +22,7 @@ use tracing::info;
 use super::backlog::Backlog;
 use super::connection::OpenConnection;
 use super::output::SendQueue;
-use super::peers::PeerConnection;
+use super::peers::{PeerConnection, ProcessId};
 use super::{Endpoint, discard, malformed};
 use crate::link::Link;
 use crate::sync::lock;
@@ -27,61 +30,53 @@ use crate::time::Backoff;
 use crate::tls::Socket;
 use crate::wire::frame::{FrameKind, FrameReader, PEER_FRAME_BYTES_MAX};
 use crate::wire::handshake::{
-    self, HandshakeError, HandshakeRefusal, Hello, Lane, PROTOCOL_VERSION, Role, ServerConnection,
+    self, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, Lane, PROTOCOL_VERSION, Role, ServerConnection,
 };
 use crate::wire::message;
 use crate::wire::protocol::CloseReason;
 
 impl Endpoint {
-    /// Groups may have different addresses of a server, so each failure leads to the next one. In a race, two handshakes could
-    /// succeed, and each side could keep another connection.
-    pub(super) async fn dial(self, peer: NodeId, lane: Lane, addresses: BTreeSet<String>) {
-        let this = self.policy.this;
-        let options = &self.tcp.options;
-        let sender = u64::from(this.0);
-        let receiver = Some(u64::from(peer.0));
-        let role = if lane == Lane::Main { Role::Server } else { Role::Control };
-        let hello = Hello {
-            version: PROTOCOL_VERSION,
-            cluster: self.policy.cluster,
-            sender,
-            receiver,
-            role,
-            group: GroupId(0),
-        };
-        let is_needed = || lock(&self.tcp.peers).lacks(peer, lane);
+    /// Keeps a connection to the process at one address.
+    pub(super) async fn dial(self, peer: NodeId, lane: Lane, address: PeerAddress) {
+        let HandshakePolicy { cluster, this, process } = self.policy;
+        let needed_role = || lock(&self.tcp.peers).role_to_dial(peer, &address.address, lane);
         let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
-        let mut reported = BTreeMap::new();
-        let mut addresses = addresses.iter().cycle().peekable();
-        while let Some(&address) = addresses.peek() {
-            if is_needed() && peer > this {
+        let mut reported = None;
+        loop {
+            if peer > this && needed_role().is_some_and(|role| role != Role::Probe) {
                 sleep(REDIAL_MAX.saturating_mul(2)).await;
             }
-            if !is_needed() {
+            let Some(role) = needed_role() else {
                 sleep(REDIAL_MAX).await;
                 continue;
-            }
-            let connecting = handshake::connect(address, Some(peer), options.tls.as_ref(), hello);
+            };
+            let sender = u64::from(this.0);
+            let receiver = Some(u64::from(peer.0));
+            let hello =
+                Hello { version: PROTOCOL_VERSION, cluster, sender, receiver, role, group: GroupId(0), process };
+            let connecting = handshake::connect(&address.address, Some(peer), self.tcp.options.tls.as_ref(), hello);
             // If both servers completed slow handshakes, each could keep the connection that the other one closes (fault N13).
             let superseded = async {
-                while peer < this || is_needed() {
+                while peer < this || needed_role() == Some(role) {
                     sleep(REDIAL_MIN).await;
                 }
             };
-            let connected = tokio::select! { connected = connecting => connected, () = superseded => continue };
-            addresses.next_if(|_| connected.is_err());
-            match connected {
+            match tokio::select! { connected = connecting => connected, () = superseded => continue } {
                 Ok(connection) => {
-                    reported.clear();
+                    reported = None;
                     backoff.reset();
-                    drop(self.serve_peer(peer, lane, connection).await);
+                    let found = ProcessId { server: peer, number: connection.process };
+                    lock(&self.tcp.peers).set_process_at(&address.address, found);
+                    if role != Role::Probe {
+                        drop(self.serve_peer(lane, connection).await);
+                    }
                 }
                 // The main connection reports the reason, and carries all messages meanwhile.
                 Err(_) if lane == Lane::Control => {}
                 Err(error) => {
                     let reason = error.to_string();
-                    if reported.insert(address, reason.clone()) != Some(reason) {
-                        info!("cannot connect to server {peer}: {error}");
+                    if reported.replace(reason.clone()) != Some(reason) {
+                        info!("cannot connect to server {peer} at {address}: {error}");
                     }
                     if matches!(error, HandshakeError::Refused(HandshakeRefusal::WrongVersion { .. })) {
                         self.host.groups().iter().for_each(Inbox::peer_cannot_greet);
@@ -93,8 +88,9 @@ impl Endpoint {
     }
 
     /// Returns the task that reads from the connection.
-    pub(super) fn serve_peer(&self, peer: NodeId, lane: Lane, connection: ServerConnection) -> JoinHandle<()> {
-        let ServerConnection { socket, mut frames, .. } = connection;
+    pub(super) fn serve_peer(&self, lane: Lane, connection: ServerConnection) -> JoinHandle<()> {
+        let ServerConnection { socket, mut frames, server, process, .. } = connection;
+        let peer = ProcessId { server, number: process };
         frames.set_length_max(PEER_FRAME_BYTES_MAX);
         let (reading, writing) = split(socket);
         let options = &self.tcp.options;
@@ -110,8 +106,8 @@ impl Endpoint {
         reader
     }
 
-    /// A new connection to the same server aborts this task.
-    async fn read(self, peer: NodeId, lane: Lane, mut socket: ReadHalf<Socket>, mut frames: FrameReader) {
+    /// A new connection to the same process aborts this task.
+    async fn read(self, peer: ProcessId, lane: Lane, mut socket: ReadHalf<Socket>, mut frames: FrameReader) {
         let what = loop {
             // Handle frames before the first read: the handshake may have read more than the hello.
             if let Err(reason) = self.receive_frames(peer, lane, &mut frames) {
@@ -129,11 +125,11 @@ impl Endpoint {
         lock(&self.tcp.peers).disconnect(peer, lane, &CloseReason::Closed { what });
     }
 
-    fn receive_frames(&self, peer: NodeId, lane: Lane, frames: &mut FrameReader) -> Result<(), CloseReason> {
+    fn receive_frames(&self, peer: ProcessId, lane: Lane, frames: &mut FrameReader) -> Result<(), CloseReason> {
         let is_cut = {
             let mut peers = lock(&self.tcp.peers);
             peers.mark_received(peer, lane, Instant::now());
-            peers.cut_links.contains(&Link::Server(peer))
+            peers.cut_links.contains(&Link::Server(peer.server))
         };
         while let Some(frame) = frames.next_frame().map_err(malformed)? {
             match frame.kind {
@@ -141,8 +137,8 @@ impl Endpoint {
                     let group = frame.group;
                     let mut message = message::read(frame).map_err(malformed)?;
                     // The sender is the server that the handshake has identified, whatever the message contains.
-                    message.from = peer;
-                    if matches!(message.body, Body::Receiving(_)) {
+                    message.from = peer.server;
+                    if matches!(message.body, Body::Receiving) {
                         lock(&self.tcp.peers).mark_arriving(peer, Instant::now());
                     }
                     self.host.receive(group, message);
@@ -156,7 +152,7 @@ impl Endpoint {
             }
         }
         if !is_cut && let Some(group) = frames.arriving_data() {
-            self.host.receiving(group, peer);
+            self.host.receiving(group, peer.server);
         }
         Ok(())
     }

@@ -48,7 +48,8 @@ pub struct ConnectionLimits {
     /// [Connections that are not authenticated yet](crate::AnonymousConnections). A further port has four times as many. Open
     /// files are left for twice this number on ports of your own.
     pub handshakes_max: usize,
-    /// Connections of clients; 0 refuses all. Beyond this number, the client with the most connections loses an idle one.
+    /// Connections of clients; 0 refuses all. A client needs one per group. Beyond this number, the client with the most connections
+    /// loses an idle one.
     pub clients_max: usize,
     /// Connections on a [further port](crate::Tcp::listen), such as that for Redis clients. Its server enforces this, with [`OpenConnections`](crate::OpenConnections).
     pub port_clients_max: usize,
@@ -88,7 +89,7 @@ impl TcpOptions {
         if raft.limits.max_command_bytes.max(raft.limits.max_batch_bytes) > ENTRY_BYTES_MAX {
             return Err(TcpError::EntriesTooLarge { limit: ENTRY_BYTES_MAX });
         }
-        for address in raft.members.iter().map(|(_, address)| address).chain(raft.moved.values()).chain(&raft.address) {
+        for address in raft.members.iter().map(|(_, address)| address).chain(&raft.address) {
             port_of(address)?;
         }
         let address = match (self.listen, raft.own_address()) {
@@ -170,7 +171,7 @@ impl Default for ConnectionLimits {
     fn default() -> Self {
         Self {
             handshakes_max: 256,
-            clients_max: 256,
+            clients_max: 10_000,
             port_clients_max: 512,
             admins_max: 8,
             requests_max: 1024,
@@ -210,7 +211,7 @@ mod tests {
     #[test]
     fn n11_connections_stay_below_the_limit_of_open_files() {
         let default = ConnectionLimits::default();
-        assert_eq!(default.within_open_files(8192), default);
+        assert_eq!(default.within_open_files(16_384), default);
         let many = ConnectionLimits { clients_max: 10_000, port_clients_max: 10_000, ..default };
         for (files_max, expected) in
             [(256, (18, 18)), (1024, (234, 234)), (13_000, (1016, 10_000)), (usize::MAX, (10_000, 10_000))]

@@ -6,7 +6,11 @@
 //!
 //! A priority queue on one connection would not do, because it cannot reorder the bytes in the operating system.
 //!
-//! A new connection replaces the old one: if the old one still worked, the other server would not have dialed. A few servers
+//! Connections belong to a *process*, because the old machine of a replaced server may run beside the new one. Which of them is the member
+//! differs from group to group, so each process gets all messages for its id, and the replicas ignore what is not theirs. The exception is
+//! a message that [introduces a member](Message::introduces_member): it goes to the process at the member's address (fault M10).
+//!
+//! A new connection replaces the old one of its process: if that still worked, the process would not have dialed. A few servers
 //! that are not members may connect too, because this server's configuration may be outdated. The replica decides what
 //! their messages may cause (fault N6).
 //!
@@ -18,6 +22,7 @@ use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
 use metrics::{Counter, counter, histogram};
+use raft_core::config::{AddressSource, PeerAddress};
 use raft_core::message::MessageKind;
 use raft_core::{GroupId, Message, NodeId};
 use serde::{Deserialize, Serialize};
@@ -29,7 +34,7 @@ use super::connection::{AfterFlush, OpenConnection};
 use super::options::ConnectionLimits;
 use crate::link::Link;
 use crate::wire::frame::FrameKind;
-use crate::wire::handshake::Lane;
+use crate::wire::handshake::{Lane, Role};
 use crate::wire::protocol::CloseReason;
 
 #[derive(Debug)]
@@ -40,6 +45,8 @@ pub(super) struct Peers {
     /// The wanted servers, and others while they are connected.
     peers: BTreeMap<NodeId, Peer>,
     wanted: BTreeSet<NodeId>,
+    /// Where each open group expects its peers.
+    addresses: BTreeMap<GroupId, BTreeMap<NodeId, PeerAddress>>,
     limits: ConnectionLimits,
     start: Instant,
     last_check: Instant,
@@ -53,16 +60,32 @@ pub(super) enum Ping {
     Response(Duration),
 }
 
-/// Invariant: there is no control connection without a main one.
+/// One run of a server's program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ProcessId {
+    pub(super) server: NodeId,
+    /// From its [hello](crate::wire::handshake::Hello::process).
+    pub(super) number: u64,
+}
+
 #[derive(Debug, Default)]
 struct Peer {
-    main: Option<PeerConnection>,
+    /// The connected processes with this id, the oldest first. There is usually one.
+    processes: Vec<Process>,
+    /// The process that the last handshake has found at each address, until it disconnects.
+    process_at: BTreeMap<String, u64>,
+    lost: BTreeSet<Loss>,
+    sent: BTreeMap<MessageKind, u64>,
+}
+
+#[derive(Debug)]
+struct Process {
+    number: u64,
+    main: PeerConnection,
     control: Option<PeerConnection>,
     /// The main connection may have a backlog for this number of calls to `keep_alive`. Most of a backlog is in the operating
     /// system and in the network, where it cannot be seen.
     busy_checks: u8,
-    lost: BTreeSet<Loss>,
-    sent: BTreeMap<MessageKind, u64>,
 }
 
 /// The groups whose messages to a server were lost.
@@ -82,13 +105,13 @@ pub(super) struct PeerConnection {
 
 impl Peers {
     pub(super) fn new(limits: ConnectionLimits) -> Self {
-        let (cut_links, peers, wanted) = Default::default();
         let start = Instant::now();
         Self {
-            cut_links,
+            cut_links: BTreeSet::new(),
             waker: Waker::noop().clone(),
-            peers,
-            wanted,
+            peers: BTreeMap::new(),
+            wanted: BTreeSet::new(),
+            addresses: BTreeMap::new(),
             limits,
             start,
             last_check: start,
@@ -101,85 +124,126 @@ impl Peers {
         let Some(peer) = self.peers.get_mut(&to) else { return };
         let sent = peer.sent.entry(message.body.kind()).or_default();
         *sent = sent.saturating_add(1);
-        if !self.cut_links.contains(&Link::Server(to)) && !peer.send(group, message) {
+        if self.cut_links.contains(&Link::Server(to)) {
+            return;
+        }
+        let address = message.introduces_member().then(|| self.addresses.get(&group)?.get(&to)).flatten();
+        let is_queued = match address {
+            Some(address) => peer.send_to_address(address, group, message),
+            None => peer.send_to_all(group, message),
+        };
+        if !is_queued {
             peer.lost.insert(Loss::Group(group));
             sent_failures(to).increment(1);
         }
     }
 
+    pub(super) fn set_addresses(&mut self, group: GroupId, addresses: &BTreeMap<NodeId, PeerAddress>) {
+        if addresses.is_empty() {
+            self.addresses.remove(&group);
+        } else {
+            self.addresses.insert(group, addresses.clone());
+        }
+    }
+
     pub(super) fn set_wanted(&mut self, wanted: BTreeSet<NodeId>) {
-        for id in &wanted {
+        for id in wanted.difference(&self.wanted) {
             self.peers.entry(*id).or_default();
             sent_failures(*id).increment(0);
         }
         self.wanted = wanted;
     }
 
-    pub(super) fn has_room_for(&self, id: NodeId, lane: Lane) -> bool {
+    pub(super) fn has_room_for(&mut self, id: ProcessId, lane: Lane) -> bool {
         if lane == Lane::Control {
-            return self.connected().any(|connected| connected == id);
+            return self.process(id).is_some();
         }
-        self.wanted.contains(&id) || self.connected().filter(|id| !self.wanted.contains(id)).count() < NON_MEMBERS_MAX
+        self.wanted.contains(&id.server)
+            || self.connected().filter(|id| !self.wanted.contains(id)).count() < NON_MEMBERS_MAX
     }
 
     pub(super) fn connected(&self) -> impl Iterator<Item = NodeId> {
-        self.peers.iter().filter(|(_, peer)| peer.main.is_some()).map(|(id, _)| *id)
+        self.peers.iter().filter(|(_, peer)| !peer.processes.is_empty()).map(|(id, _)| *id)
     }
 
-    /// Whether this connection should be dialed.
-    pub(super) fn lacks(&self, id: NodeId, lane: Lane) -> bool {
-        match (lane, self.peers.get(&id)) {
-            (Lane::Main, peer) => peer.is_none_or(|peer| peer.main.is_none()),
-            (Lane::Control, peer) => peer.is_some_and(|peer| peer.main.is_some() && peer.control.is_none()),
+    /// The role in which this address should be dialed now; `None` if the lane needs no connection.
+    pub(super) fn role_to_dial(&self, server: NodeId, address: &str, lane: Lane) -> Option<Role> {
+        let peer = self.peers.get(&server)?;
+        let found = peer.process_at.get(address);
+        let connected = peer.processes.iter().find(|process| Some(&process.number) == found);
+        match (lane, connected) {
+            (Lane::Control, connected) => connected?.control.is_none().then_some(Role::Control),
+            (Lane::Main, Some(_)) => None,
+            // The process there may be the one that has dialed this server. A second connection would replace the first.
+            (Lane::Main, None) if found.is_none() && !peer.processes.is_empty() => Some(Role::Probe),
+            (Lane::Main, None) => Some(Role::Server),
         }
+    }
+
+    /// Records the result of a handshake that this server has dialed.
+    pub(super) fn set_process_at(&mut self, address: &str, id: ProcessId) {
+        self.peers.entry(id.server).or_default().process_at.insert(address.into(), id.number);
     }
 
     pub(super) fn sent(&self) -> impl Iterator<Item = ((NodeId, MessageKind), u64)> {
         self.peers.iter().flat_map(|(id, peer)| peer.sent.iter().map(|(kind, count)| ((*id, *kind), *count)))
     }
 
-    pub(super) fn connect(&mut self, id: NodeId, lane: Lane, connection: PeerConnection) {
-        let peer = self.peers.entry(id).or_default();
+    pub(super) fn connect(&mut self, id: ProcessId, lane: Lane, connection: PeerConnection) {
         if lane == Lane::Main {
-            peer.remove(lane);
-            peer.main = Some(connection);
-            info!("server {id} is connected");
-        } else if peer.main.is_some() {
-            peer.control = Some(connection);
+            let peer = self.peers.entry(id.server).or_default();
+            peer.connect(id.number, connection);
+            match peer.processes.len() {
+                1 => info!("server {} is connected", id.server),
+                count => info!("server {} is connected: {count} processes have this id", id.server),
+            }
+        } else if let Some(process) = self.process(id) {
+            process.control = Some(connection);
         }
     }
 
-    pub(super) fn disconnect(&mut self, id: NodeId, lane: Lane, reason: &CloseReason) {
-        if let Some(peer) = self.peers.get_mut(&id) {
-            peer.disconnect(id, lane, reason);
+    pub(super) fn disconnect(&mut self, id: ProcessId, lane: Lane, reason: &CloseReason) {
+        if lane == Lane::Control {
+            // Raft repeats the messages of a control connection by itself.
+            self.process(id).and_then(|process| process.control.take());
+        } else if let Some(peer) = self.peers.get_mut(&id.server)
+            && peer.remove(id.number)
+        {
+            peer.process_at.retain(|_, number| *number != id.number);
+            match reason {
+                _ if !peer.processes.is_empty() => info!("one of the processes with id {} is disconnected", id.server),
+                CloseReason::ShuttingDown => info!("server {} is disconnected: one side shuts down", id.server),
+                reason => info!("server {} is disconnected: {reason}", id.server),
+            }
         }
     }
 
-    pub(super) fn mark_received(&mut self, id: NodeId, lane: Lane, now: Instant) {
-        if let Some(connection) = self.peers.get_mut(&id).and_then(|peer| peer.open(lane)) {
-            connection.mark_received(now);
+    pub(super) fn mark_received(&mut self, id: ProcessId, lane: Lane, now: Instant) {
+        if let Some(connection) = self.connection(id, lane) {
+            connection.open.mark_received(now);
         }
     }
 
     /// The server has reported that it receives parts of a message.
-    pub(super) fn mark_arriving(&mut self, id: NodeId, now: Instant) {
-        if let Some(Peer { main: Some(main), busy_checks, .. }) = self.peers.get_mut(&id) {
-            main.open.mark_arriving(now);
-            *busy_checks = BUSY_CHECKS;
+    pub(super) fn mark_arriving(&mut self, id: ProcessId, now: Instant) {
+        if let Some(process) = self.process(id) {
+            process.main.open.mark_arriving(now);
+            process.busy_checks = BUSY_CHECKS;
         }
     }
 
-    pub(super) fn receive_ping(&mut self, id: NodeId, lane: Lane, ping: Ping) {
-        let Some(connection) = self.peers.get_mut(&id).and_then(|peer| peer.open(lane)) else { return };
+    pub(super) fn receive_ping(&mut self, id: ProcessId, lane: Lane, ping: Ping) {
+        let Some(connection) = self.connection(id, lane) else { return };
         match ping {
             Ping::Request(sent) => {
-                connection.push(FrameKind::Ping, &Ping::Response(sent));
+                connection.open.push(FrameKind::Ping, &Ping::Response(sent));
                 self.waker.wake_by_ref();
             }
             // On the main connection, the time would include the backlog.
-            Ping::Response(sent) if lane == Lane::Control && self.wanted.contains(&id) => {
+            Ping::Response(sent) if lane == Lane::Control && self.wanted.contains(&id.server) => {
                 let round_trip = self.start.elapsed().saturating_sub(sent);
-                histogram!("raft_network_peer_round_trip_time_seconds", "peer" => id.to_string()).record(round_trip);
+                let peer = id.server.to_string();
+                histogram!("raft_network_peer_round_trip_time_seconds", "peer" => peer).record(round_trip);
             }
             Ping::Response(_) => {}
         }
@@ -201,22 +265,22 @@ impl Peers {
 
     /// Only while the control connection is in use does the main one have no other recent messages.
     pub(super) fn discard_data(&mut self, group: GroupId) {
-        let busy = self.peers.values_mut().filter(|peer| peer.busy_checks > 0 && peer.control.is_some());
-        busy.filter_map(|peer| peer.main.as_mut()).for_each(|main| main.discard(|its| its == group));
+        let processes = self.peers.values_mut().flat_map(|peer| &mut peer.processes);
+        let busy = processes.filter(|process| process.busy_checks > 0 && process.control.is_some());
+        busy.for_each(|process| process.main.discard(|its| its == group));
     }
 
     /// Returns the time at which a delayed message is due.
     pub(super) fn flush(&mut self, context: &mut Context<'_>, now: Instant) -> Option<Instant> {
         let mut due = None;
-        for (id, peer) in &mut self.peers {
-            for lane in LANES {
-                match peer.flush(lane, context, now) {
-                    None | Some(AfterFlush::Done) => {}
-                    Some(AfterFlush::Continue(next)) => due = [due, next].into_iter().flatten().min(),
-                    Some(AfterFlush::Remove(reason)) => peer.disconnect(*id, lane, &reason),
-                }
+        self.visit_connections(|connection, lost| match connection.flush(lost, context, now) {
+            AfterFlush::Done => None,
+            AfterFlush::Continue(next) => {
+                due = [due, next].into_iter().flatten().min();
+                None
             }
-        }
+            AfterFlush::Remove(reason) => Some(reason),
+        });
         due
     }
 
@@ -227,26 +291,27 @@ impl Peers {
         if is_ping_due {
             self.last_ping = now;
         }
-        for (id, peer) in &mut self.peers {
-            peer.busy_checks = peer.busy_checks.saturating_sub(1);
-            for lane in LANES {
-                let Some(connection) = peer.open(lane) else { continue };
-                if was_stopped {
-                    connection.mark_received(now);
-                }
-                if let Some(reason) = connection.timed_out(now, self.limits.peer_idle_max, self.limits.stall_max) {
-                    peer.disconnect(*id, lane, &reason);
-                } else if is_ping_due {
-                    connection.push(FrameKind::Ping, &Ping::Request(now.saturating_duration_since(self.start)));
-                }
+        let ping = Ping::Request(now.saturating_duration_since(self.start));
+        let ConnectionLimits { peer_idle_max, stall_max, .. } = self.limits;
+        self.visit_connections(|PeerConnection { open, .. }, _| {
+            if was_stopped {
+                open.mark_received(now);
             }
+            let timed_out = open.timed_out(now, peer_idle_max, stall_max);
+            if timed_out.is_none() && is_ping_due {
+                open.push(FrameKind::Ping, &ping);
+            }
+            timed_out
+        });
+        for process in self.peers.values_mut().flat_map(|peer| &mut peer.processes) {
+            process.busy_checks = process.busy_checks.saturating_sub(1);
         }
-        self.peers.retain(|id, peer| self.wanted.contains(id) || peer.main.is_some());
+        self.peers.retain(|id, peer| self.wanted.contains(id) || !peer.processes.is_empty());
     }
 
     /// The reading task calls this, and then continues until the other side has received the reason.
-    pub(super) fn close_one(&mut self, id: NodeId, lane: Lane, reason: &CloseReason) {
-        if let Some(connection) = self.peers.get_mut(&id).and_then(|peer| peer.slot(lane).as_mut()) {
+    pub(super) fn close_one(&mut self, id: ProcessId, lane: Lane, reason: &CloseReason) {
+        if let Some(connection) = self.connection(id, lane) {
             connection.open.close(reason);
             connection.reader = None;
             self.waker.wake_by_ref();
@@ -256,19 +321,93 @@ impl Peers {
     pub(super) fn close(&mut self, reason: &CloseReason) {
         self.peers.values_mut().flat_map(Peer::connections).for_each(|connection| connection.open.close(reason));
     }
+
+    /// Disconnects each connection for which `visit` returns a reason. It also gets the losses of that server.
+    fn visit_connections(
+        &mut self,
+        mut visit: impl FnMut(&mut PeerConnection, &mut BTreeSet<Loss>) -> Option<CloseReason>,
+    ) {
+        let mut ended = Vec::new();
+        for (server, Peer { processes, lost, .. }) in &mut self.peers {
+            for process in processes {
+                let id = ProcessId { server: *server, number: process.number };
+                for lane in LANES {
+                    let reason = process.connection(lane).and_then(|connection| visit(connection, lost));
+                    ended.extend(reason.map(|reason| (id, lane, reason)));
+                }
+            }
+        }
+        for (id, lane, reason) in ended {
+            self.disconnect(id, lane, &reason);
+        }
+    }
+
+    fn process(&mut self, id: ProcessId) -> Option<&mut Process> {
+        self.peers.get_mut(&id.server)?.processes.iter_mut().find(|process| process.number == id.number)
+    }
+
+    fn connection(&mut self, id: ProcessId, lane: Lane) -> Option<&mut PeerConnection> {
+        self.process(id)?.connection(lane)
+    }
 }
 
 impl Peer {
     /// Returns `false` if the message is lost.
+    fn send_to_all(&mut self, group: GroupId, message: Message) -> bool {
+        let Some((newest, others)) = self.processes.split_last_mut() else { return false };
+        let mut is_queued = false;
+        for process in others {
+            is_queued |= process.send(group, message.clone());
+        }
+        newest.send(group, message) || is_queued
+    }
+
+    fn send_to_address(&mut self, address: &PeerAddress, group: GroupId, message: Message) -> bool {
+        let found = self.process_at.get(&address.address);
+        match self.processes.iter_mut().find(|process| Some(&process.number) == found) {
+            Some(process) => process.send(group, message),
+            // An operator has named the machine. No other one may become the member, even while that one is down.
+            None if matches!(address.source, AddressSource::Log(_)) => false,
+            // A cluster can begin even if only one of two servers can dial the other.
+            None => self.send_to_all(group, message),
+        }
+    }
+
+    fn connect(&mut self, number: u64, main: PeerConnection) {
+        self.remove(number);
+        if self.processes.len() >= PROCESSES_MAX {
+            // The process at a known address is the most likely member.
+            let is_at_address = |number: &u64| self.process_at.values().any(|found| found == number);
+            let evicted = self.processes.iter().map(|process| process.number).min_by_key(is_at_address);
+            evicted.inspect(|evicted| self.processes.retain(|process| process.number != *evicted));
+        }
+        self.processes.push(Process { number, main, control: None, busy_checks: 0 });
+    }
+
+    /// Returns whether the process was connected.
+    fn remove(&mut self, number: u64) -> bool {
+        let was_connected = self.processes.extract_if(.., |process| process.number == number).count() > 0;
+        // An old machine that comes and goes must not make the member look unreachable.
+        let may_be_member = self.processes.is_empty() || self.process_at.values().any(|found| *found == number);
+        self.lost.extend((was_connected && may_be_member).then_some(Loss::AllGroups));
+        was_connected
+    }
+
+    fn connections(&mut self) -> impl Iterator<Item = &mut PeerConnection> {
+        self.processes.iter_mut().flat_map(|process| process.control.iter_mut().chain([&mut process.main]))
+    }
+}
+
+impl Process {
+    /// Returns `false` if the message is lost.
     fn send(&mut self, group: GroupId, message: Message) -> bool {
-        let Some(main) = &mut self.main else { return false };
         let carries_data = message.body.carries_data();
         match &mut self.control {
             Some(control) if self.busy_checks > 0 && !carries_data => control.push(group, message),
             _ => {
-                let is_queued = main.push(group, message);
+                let is_queued = self.main.push(group, message);
                 // The heartbeats of many groups alone are no backlog, so they share one write.
-                if (carries_data || main.open.is_stalled()) && main.open.queued_bytes() > BUSY_BYTES_MIN {
+                if (carries_data || self.main.open.is_stalled()) && self.main.open.queued_bytes() > BUSY_BYTES_MIN {
                     self.busy_checks = BUSY_CHECKS;
                 }
                 is_queued
@@ -276,54 +415,10 @@ impl Peer {
         }
     }
 
-    /// Sends until the socket is full or the backlog is empty.
-    fn flush(&mut self, lane: Lane, context: &mut Context<'_>, now: Instant) -> Option<AfterFlush> {
-        let connection = if lane == Lane::Main { &mut self.main } else { &mut self.control };
-        let PeerConnection { open, backlog, .. } = connection.as_mut()?;
-        loop {
-            let after = open.flush(context, now);
-            if backlog.is_empty() || open.is_stalled() || matches!(after, AfterFlush::Remove(_)) {
-                return Some(after);
-            }
-            while open.ready_bytes() < TURN_BYTES
-                && let Some((group, message)) = backlog.pop()
-            {
-                if !open.push_message(group, &message) {
-                    self.lost.insert(Loss::Group(group));
-                    sent_failures(message.to).increment(1);
-                }
-            }
-        }
-    }
-
-    const fn slot(&mut self, lane: Lane) -> &mut Option<PeerConnection> {
+    const fn connection(&mut self, lane: Lane) -> Option<&mut PeerConnection> {
         match lane {
-            Lane::Main => &mut self.main,
-            Lane::Control => &mut self.control,
-        }
-    }
-
-    fn open(&mut self, lane: Lane) -> Option<&mut OpenConnection> {
-        self.slot(lane).as_mut().map(|connection| &mut connection.open)
-    }
-
-    fn connections(&mut self) -> impl Iterator<Item = &mut PeerConnection> {
-        self.main.iter_mut().chain(&mut self.control)
-    }
-
-    /// Returns whether a main connection was removed. Raft repeats the messages of a control connection by itself.
-    fn remove(&mut self, lane: Lane) -> bool {
-        self.control = None;
-        let was_connected = self.main.take_if(|_| lane == Lane::Main).is_some();
-        self.lost.extend(was_connected.then_some(Loss::AllGroups));
-        was_connected
-    }
-
-    fn disconnect(&mut self, id: NodeId, lane: Lane, reason: &CloseReason) {
-        match reason {
-            _ if !self.remove(lane) => {}
-            CloseReason::ShuttingDown => info!("server {id} is disconnected: one side shuts down"),
-            reason => info!("server {id} is disconnected: {reason}"),
+            Lane::Main => Some(&mut self.main),
+            Lane::Control => self.control.as_mut(),
         }
     }
 }
@@ -334,6 +429,25 @@ impl PeerConnection {
             self.open.push_message(group, &message)
         } else {
             self.backlog.push(group, message)
+        }
+    }
+
+    /// Sends until the socket is full or the backlog is empty.
+    fn flush(&mut self, lost: &mut BTreeSet<Loss>, context: &mut Context<'_>, now: Instant) -> AfterFlush {
+        let Self { open, backlog, .. } = self;
+        loop {
+            let after = open.flush(context, now);
+            if backlog.is_empty() || open.is_stalled() || matches!(after, AfterFlush::Remove(_)) {
+                return after;
+            }
+            while open.ready_bytes() < TURN_BYTES
+                && let Some((group, message)) = backlog.pop()
+            {
+                if !open.push_message(group, &message) {
+                    lost.insert(Loss::Group(group));
+                    sent_failures(message.to).increment(1);
+                }
+            }
         }
     }
 
@@ -366,6 +480,9 @@ const PING_INTERVAL: Duration = Duration::from_millis(500);
 
 const NON_MEMBERS_MAX: usize = 16;
 
+/// Per id: the member, its last run before the connection times out, and old machines.
+const PROCESSES_MAX: usize = 4;
+
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
@@ -382,6 +499,7 @@ mod tests {
     use crate::wire::frame::{FrameReader, PEER_FRAME_BYTES_MAX};
 
     const PEER: NodeId = NodeId(2);
+    const PROCESS: ProcessId = ProcessId { server: PEER, number: 1 };
     const GROUP: GroupId = GroupId(7);
     const OTHER: GroupId = GroupId(8);
     const BUDGET: usize = 1 << 20;
@@ -409,6 +527,15 @@ mod tests {
     }
 
     async fn connect(peers: &mut Peers, lane: Lane) -> TcpStream {
+        peers.set_process_at("here", PROCESS);
+        connect_process(peers, PROCESS, lane).await
+    }
+
+    fn lacks(peers: &Peers, lane: Lane) -> bool {
+        peers.role_to_dial(PEER, "here", lane).is_some()
+    }
+
+    async fn connect_process(peers: &mut Peers, id: ProcessId, lane: Lane) -> TcpStream {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (far, _) = listener.accept().await.unwrap();
@@ -416,7 +543,7 @@ mod tests {
         std::mem::forget(reading);
         let queue = SendQueue::new(Duration::ZERO, PEER_FRAME_BYTES_MAX, BUDGET);
         let open = OpenConnection::new(writing, queue, Instant::now());
-        peers.connect(PEER, lane, PeerConnection { open, backlog: Backlog::new(2 * BUDGET), reader: None });
+        peers.connect(id, lane, PeerConnection { open, backlog: Backlog::new(2 * BUDGET), reader: None });
         far
     }
 
@@ -427,7 +554,7 @@ mod tests {
     }
 
     fn queued_bytes(peers: &mut Peers) -> usize {
-        peers.peers.get_mut(&PEER).unwrap().open(Lane::Main).unwrap().queued_bytes()
+        peers.process(PROCESS).unwrap().main.open.queued_bytes()
     }
 
     async fn flush(peers: &mut Peers, now: Instant) {
@@ -437,8 +564,8 @@ mod tests {
     /// Sends all messages, and returns their groups in the order of arrival.
     async fn deliver(mut peers: Peers, mut far: TcpStream) -> Vec<GroupId> {
         tokio::spawn(poll_fn(move |context| {
-            let peer = peers.peers.get_mut(&PEER).unwrap();
-            if matches!(peer.flush(Lane::Main, context, Instant::now()), Some(AfterFlush::Done)) {
+            let flushed = peers.process(PROCESS).map(|it| it.main.flush(&mut BTreeSet::new(), context, Instant::now()));
+            if matches!(flushed, Some(AfterFlush::Done)) {
                 peers.close(&CloseReason::ShuttingDown);
                 peers.flush(context, Instant::now());
             }
@@ -495,24 +622,24 @@ mod tests {
         while peers.next_lost().is_none() {
             peers.send(GROUP, message(100_000));
             flush(&mut peers, now).await;
-            assert!(!peers.lacks(PEER, Lane::Main));
+            assert!(!lacks(&peers, Lane::Main));
             rounds += 1;
             assert!(rounds < 1000, "the socket and the budget have no limit");
         }
-        let backlog = &mut peers.peers.get_mut(&PEER).unwrap().main.as_mut().unwrap().backlog;
+        let backlog = &mut peers.process(PROCESS).unwrap().main.backlog;
         let queued = std::iter::from_fn(|| backlog.pop()).count() * 100_000;
         assert!(queued_bytes(&mut peers) < 2 * TURN_BYTES);
         assert!((BUDGET / 2..=BUDGET).contains(&queued), "{queued}");
         let later = now + ConnectionLimits::default().stall_max + Duration::from_secs(1);
         peers.keep_alive(later);
-        assert!(peers.lacks(PEER, Lane::Main));
+        assert!(lacks(&peers, Lane::Main));
         assert_eq!((peers.next_lost(), peers.next_lost()), (Some((PEER, Loss::AllGroups)), None));
     }
 
     #[tokio::test]
     async fn n12_small_messages_overtake_data_while_there_may_be_a_backlog() {
         let (mut peers, _main) = connected().await;
-        assert!(peers.lacks(PEER, Lane::Control));
+        assert!(lacks(&peers, Lane::Control));
         let _control = connect(&mut peers, Lane::Control).await;
         let small = Message { body: Body::TimeoutNow, ..message(0) };
         let overtakes = |peers: &mut Peers, message: &Message| {
@@ -526,9 +653,9 @@ mod tests {
         assert_eq!(queued_bytes(&mut peers), 0);
         (0..BUSY_CHECKS).for_each(|_| peers.keep_alive(Instant::now()));
         assert!(!overtakes(&mut peers, &small));
-        peers.mark_arriving(PEER, Instant::now());
+        peers.mark_arriving(PROCESS, Instant::now());
         assert!(overtakes(&mut peers, &small));
-        peers.disconnect(PEER, Lane::Control, &CloseReason::Idle);
+        peers.disconnect(PROCESS, Lane::Control, &CloseReason::Idle);
         assert!(!overtakes(&mut peers, &small) && peers.next_lost().is_none());
     }
 
@@ -540,6 +667,36 @@ mod tests {
         peers.send(GROUP, message(10));
         assert_eq!(queued_bytes(&mut peers), 0);
         assert_eq!(peers.next_lost(), None, "the Raft node must not notice a cut link");
+    }
+
+    #[tokio::test]
+    async fn m10_only_the_process_at_its_address_becomes_a_new_member() {
+        let mut peers = peers();
+        let added = PeerAddress { address: "here".into(), source: AddressSource::Log(LogIndex(5)) };
+        peers.set_addresses(GROUP, &[(PEER, added)].into());
+        let old = ProcessId { server: PEER, number: 2 };
+        let _old = connect_process(&mut peers, old, Lane::Main).await;
+        let queued_for_old = |peers: &mut Peers| peers.process(old).unwrap().main.open.queued_bytes();
+        let introduction = Message { from_incarnation: raft_core::storage::Incarnation(1), ..message(10) };
+        peers.send(GROUP, introduction.clone());
+        assert_eq!((queued_for_old(&mut peers), peers.next_lost()), (0, Some((PEER, Loss::Group(GROUP)))));
+        assert_eq!(peers.role_to_dial(PEER, "here", Lane::Main), Some(Role::Probe));
+        peers.set_process_at("here", PROCESS);
+        assert_eq!(peers.role_to_dial(PEER, "here", Lane::Main), Some(Role::Server));
+        let _new = connect(&mut peers, Lane::Main).await;
+        peers.send(GROUP, introduction);
+        assert!(queued_bytes(&mut peers) > 0 && queued_for_old(&mut peers) == 0);
+        peers.send(OTHER, message(10));
+        assert!(queued_for_old(&mut peers) > 0, "it may still be the member of another group");
+    }
+
+    #[tokio::test]
+    async fn m10_further_processes_do_not_displace_the_one_at_the_address() {
+        let (mut peers, _far) = connected().await;
+        for number in 2..10 {
+            connect_process(&mut peers, ProcessId { server: PEER, number }, Lane::Main).await;
+        }
+        assert_eq!(peers.peers[&PEER].processes.iter().map(|it| it.number).collect::<Vec<_>>(), [1, 7, 8, 9]);
     }
 
     #[test]
@@ -555,7 +712,7 @@ mod tests {
         peers.set_wanted([NodeId(3)].into());
         peers.keep_alive(Instant::now());
         assert_eq!(peers.connected().collect::<Vec<_>>(), [PEER]);
-        peers.disconnect(PEER, Lane::Main, &CloseReason::Idle);
+        peers.disconnect(PROCESS, Lane::Main, &CloseReason::Idle);
         peers.keep_alive(Instant::now());
         peers.send(GROUP, message(10));
         assert_eq!(peers.next_lost(), None, "messages to non-members are not reported");

@@ -261,6 +261,7 @@ fn failure(error: Error) -> ResponseBody {
     ResponseBody::Refused(match error {
         // The session of a client has the lost reply, so a retry gets it.
         Error::OutcomeUnknown | Error::ReplyLost => return ResponseBody::Unknown,
+        Error::Blocked(obstacle) => return ResponseBody::Blocked(obstacle),
         Error::NotApplied(Rejection::Panicked { message }) => return ResponseBody::Panicked(message),
         Error::NotApplied(Rejection::Refused(refusal)) => refusal,
         Error::NotApplied(Rejection::Timeout) => Refusal::NotLeader { leader: None },

@@ -48,7 +48,7 @@ impl GroupEndpoint {
         let Ok((far, _)) = connect_tcp(&address, &[]).await else {
             return handshake::refuse(&mut socket, unreachable).await;
         };
-        handshake::send(&mut socket, FrameKind::Hello, &hello.response(self.policy.this)).await?;
+        handshake::send(&mut socket, FrameKind::Hello, &hello.response(self.policy.this, self.policy.process)).await?;
         let endpoint = self.clone();
         self.inbox.spawn(async move || endpoint.copy_both_ways(socket, Box::new(far), &places).await);
         Ok(())

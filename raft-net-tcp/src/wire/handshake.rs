@@ -24,11 +24,11 @@ use crate::tls::{self, PeerCertificate, Socket, Stream, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
-pub const PROTOCOL_VERSION: u32 = 23;
+pub const PROTOCOL_VERSION: u32 = 24;
 
 /// The oldest version that this program speaks too, so that a cluster can be upgraded server by server. A connection has the
 /// version of its dialer, which dials again with that of an older acceptor.
-pub const OLDEST_PROTOCOL_VERSION: u32 = 23;
+pub const OLDEST_PROTOCOL_VERSION: u32 = 24;
 
 /// The first frame in each direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +45,8 @@ pub struct Hello {
     pub role: Role,
     /// The group of all requests of a client. Servers send 0, because all groups share their connections.
     pub group: GroupId,
+    /// A random number that a server draws at its start. It tells two processes with the same id apart. Clients send 0.
+    pub process: u64,
 }
 
 /// Determines which frames a connection may send, and which budget it uses.
@@ -60,6 +62,8 @@ pub enum Role {
     Control,
     /// A client that asks for a tunnel to this server. After the handshake, the connection carries that server's bytes.
     Tunnel(NodeId),
+    /// A server that only asks which process listens at this address. The connection ends after the handshake.
+    Probe,
 }
 
 /// Reasons to refuse a connection.
@@ -165,11 +169,14 @@ fn io_message(error: &io::Error) -> String {
 pub(crate) struct HandshakePolicy {
     pub(crate) cluster: [u8; 16],
     pub(crate) this: NodeId,
+    /// See [`Hello::process`].
+    pub(crate) process: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PeerIdentity {
     Server(NodeId, Lane),
+    Probe,
     Client(ClientIdentity),
 }
 
@@ -203,7 +210,7 @@ impl HandshakePolicy {
             return Err(HandshakeRefusal::WrongCluster);
         }
         let is_receiver = match hello.role {
-            Role::Server | Role::Control => hello.receiver == Some(this),
+            Role::Server | Role::Control | Role::Probe => hello.receiver == Some(this),
             Role::Client | Role::Admin | Role::Tunnel(_) => hello.receiver.is_none_or(|receiver| receiver == this),
         };
         if !is_receiver {
@@ -216,6 +223,7 @@ impl HandshakePolicy {
                 owner: certificate.map(|it| it.owner),
                 fingerprint: certificate.map(|it| it.fingerprint),
             })),
+            Role::Probe => Ok(PeerIdentity::Probe),
             Role::Server | Role::Control => u32::try_from(hello.sender)
                 .ok()
                 .map(NodeId)
@@ -232,7 +240,7 @@ impl CertificateOwner {
     /// Whether this owner may open a connection with the id and the role in `hello`.
     pub(crate) fn permits(self, hello: &Hello) -> bool {
         match (self, hello.role) {
-            (Self::Server(id), Role::Server | Role::Control) => hello.sender == u64::from(id.0),
+            (Self::Server(id), Role::Server | Role::Control | Role::Probe) => hello.sender == u64::from(id.0),
             (Self::Client(id), Role::Client | Role::Tunnel(_)) => hello.sender == id,
             (Self::Server(_) | Self::Operator, Role::Client | Role::Admin | Role::Tunnel(_)) => true,
             (Self::Operator | Self::Client(_), _) => false,
@@ -241,8 +249,8 @@ impl CertificateOwner {
 }
 
 impl Hello {
-    pub(crate) fn response(&self, this: NodeId) -> Self {
-        Self { sender: u64::from(this.0), receiver: Some(self.sender), role: Role::Server, ..*self }
+    pub(crate) fn response(&self, this: NodeId, process: u64) -> Self {
+        Self { sender: u64::from(this.0), receiver: Some(self.sender), role: Role::Server, process, ..*self }
     }
 
     /// Takes the version of an older acceptor from its refusal. Returns whether to dial again.
@@ -282,6 +290,8 @@ pub(crate) struct ServerConnection {
     pub(crate) frames: FrameReader,
     /// The id in the server's hello.
     pub(crate) server: NodeId,
+    /// The process in that hello.
+    pub(crate) process: u64,
     /// The time between the two hellos. Only the dialer measures it.
     pub(crate) round_trip: Duration,
 }
@@ -322,9 +332,9 @@ pub(crate) async fn establish(
     let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
     let sent = Instant::now();
     let response = timeout(STEP_TIME_MAX, dial(&mut socket, &mut frames, &hello)).await;
-    let id = response.map_err(|_| HandshakeError::Deadline)??.sender;
+    let Hello { sender: id, process, .. } = response.map_err(|_| HandshakeError::Deadline)??;
     let server = u32::try_from(id).map_err(|_| HandshakeError::Refusing(HandshakeRefusal::UnknownServer { id }))?;
-    Ok(ServerConnection { socket, frames, server: NodeId(server), round_trip: sent.elapsed() })
+    Ok(ServerConnection { socket, frames, server: NodeId(server), process, round_trip: sent.elapsed() })
 }
 
 pub(crate) async fn dial(
@@ -400,11 +410,19 @@ mod tests {
     use super::*;
 
     fn hello(role: Role) -> Hello {
-        Hello { version: PROTOCOL_VERSION, cluster: [7; 16], sender: 2, receiver: Some(1), role, group: GroupId(0) }
+        Hello {
+            version: PROTOCOL_VERSION,
+            cluster: [7; 16],
+            sender: 2,
+            receiver: Some(1),
+            role,
+            group: GroupId(0),
+            process: 2,
+        }
     }
 
     fn admit(hello: &Hello) -> Result<PeerIdentity, HandshakeRefusal> {
-        HandshakePolicy { cluster: [7; 16], this: NodeId(1) }.admit(hello, None)
+        HandshakePolicy { cluster: [7; 16], this: NodeId(1), process: 1 }.admit(hello, None)
     }
 
     #[test]
@@ -455,7 +473,7 @@ mod tests {
     async fn the_dialer_refuses_another_server_at_the_address() {
         let (mut near, mut far) = tokio::io::duplex(4096);
         let sent = hello(Role::Client);
-        send(&mut far, FrameKind::Hello, &sent.response(NodeId(3))).await.unwrap();
+        send(&mut far, FrameKind::Hello, &sent.response(NodeId(3), 1)).await.unwrap();
         let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
         let error = dial(&mut near, &mut frames, &sent).await.unwrap_err();
         let expected = HandshakeRefusal::UnknownServer { id: 3 };

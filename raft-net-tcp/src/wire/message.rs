@@ -12,11 +12,12 @@
 //! With serde, a single short write on three servers would need about 7 % more than the sum of its paths in `benches/instructions`.
 //!
 //! ```text
-//!   every message    from u32 | to u32 | term u64 | lineage u64 | settings u64 | type u32 | ...
+//!   every message    from u32 | to u32 | term u64 | lineage u64 | settings u64
+//!                    | from_incarnation u64 | to_incarnation u64 | type u32 | ...
 //!   AppendEntries    prev_log_index u64 | prev_log_term u64 | 0 u8, or 1 u8 and prev_log_hash [32]
 //!                    | leader_commit u64 | count u64 | entries
 //!   an entry         index u64 | term u64 | kind u32 | unless it is a no-op: length u64 | bytes
-//!   Accepted         incarnation u64 | 0 u32 | match_index u64
+//!   Accepted         0 u32 | match_index u64
 //! ```
 //!
 //! # Memory of payloads
@@ -42,9 +43,8 @@ pub(crate) fn write(message: &Message, buffer: &mut Vec<u8>) -> bool {
             write_head(message, APPEND_ENTRIES, buffer);
             write_append(request, buffer);
         }
-        Body::AppendEntriesResponse(incarnation, AppendEntriesResponse::Accepted { match_index }) => {
+        Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }) => {
             write_head(message, APPEND_ENTRIES_RESPONSE, buffer);
-            buffer.extend_from_slice(&incarnation.0.to_le_bytes());
             buffer.extend_from_slice(&ACCEPTED.to_le_bytes());
             buffer.extend_from_slice(&match_index.0.to_le_bytes());
         }
@@ -60,21 +60,22 @@ pub(crate) fn read(mut frame: WireFrame<'_>) -> Result<Message, CodecError> {
     let term = Term(rest.try_get_u64_le()?);
     let lineage = LineageId(rest.try_get_u64_le()?);
     let settings = rest.try_get_u64_le()?;
+    let from_incarnation = Incarnation(rest.try_get_u64_le()?);
+    let to_incarnation = Incarnation(rest.try_get_u64_le()?);
     let message_type = rest.try_get_u32_le()?;
     let body = match message_type {
         APPEND_ENTRIES => Body::AppendEntries(read_append(&mut rest, &mut frame.memory)?),
         APPEND_ENTRIES_RESPONSE => {
-            let incarnation = Incarnation(rest.try_get_u64_le()?);
             if rest.try_get_u32_le()? != ACCEPTED {
                 return codec::decode(frame.body);
             }
             let match_index = LogIndex(rest.try_get_u64_le()?);
-            Body::AppendEntriesResponse(incarnation, AppendEntriesResponse::Accepted { match_index })
+            Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index })
         }
         _ => return codec::decode(frame.body),
     };
     match rest.len() {
-        0 => Ok(Message { from, to, term, lineage, settings, body }),
+        0 => Ok(Message { from, to, term, lineage, settings, from_incarnation, to_incarnation, body }),
         bytes => Err(CodecError::Trailing { bytes }),
     }
 }
@@ -85,6 +86,8 @@ fn write_head(message: &Message, message_type: u32, buffer: &mut Vec<u8>) {
     buffer.extend_from_slice(&message.term.0.to_le_bytes());
     buffer.extend_from_slice(&message.lineage.0.to_le_bytes());
     buffer.extend_from_slice(&message.settings.to_le_bytes());
+    buffer.extend_from_slice(&message.from_incarnation.0.to_le_bytes());
+    buffer.extend_from_slice(&message.to_incarnation.0.to_le_bytes());
     buffer.extend_from_slice(&message_type.to_le_bytes());
 }
 
@@ -244,7 +247,8 @@ mod tests {
             let lineage = LineageId(!term);
             let settings = term / 3;
             let body = Body::AppendEntries(request);
-            Message { from: NodeId(from), to: NodeId(to), term: Term(term), lineage, settings, body }
+            let to_incarnation = Incarnation(term / 5);
+            Message { lineage, settings, to_incarnation, ..Message::new(NodeId(from), NodeId(to), Term(term), body) }
         })
     }
 
@@ -258,8 +262,9 @@ mod tests {
                 1 => AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term },
                 _ => AppendEntriesResponse::Diverged { prev_log_index },
             };
-            let body = Body::AppendEntriesResponse(Incarnation(own), response);
-            Message { from: NodeId(from), to: NodeId(to), term: Term(term), lineage: LineageId(b), settings: c, body }
+            let body = Body::AppendEntriesResponse(response);
+            let plain = Message::new(NodeId(from), NodeId(to), Term(term), body);
+            Message { lineage: LineageId(b), settings: c, from_incarnation: Incarnation(own), ..plain }
         })
     }
 

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::error::Refusal;
+use raft_core::error::{Obstacle, Refusal};
 use raft_core::replica::ClusterRequest;
 use raft_core::status::MemberStatus;
 use raft_core::storage::SnapshotChunk;
@@ -160,6 +160,9 @@ pub enum ResponseBody {
     ChangeInterrupted,
     /// The client may not send the request, for this reason.
     Denied(String),
+    /// The change has begun, but a new server does not get its vote.
+    #[serde(serialize_with = "rare")]
+    Blocked(Box<Obstacle>),
 }
 
 /// Encodes as usual, but lets the compiler optimize for the other responses (`benches/instructions`).

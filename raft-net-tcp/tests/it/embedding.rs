@@ -256,21 +256,17 @@ async fn a8_a_snapshot_returns_when_its_file_is_in_place() {
 }
 
 #[tokio::test]
-async fn a7_a_longer_list_creates_no_cluster_and_the_advice_of_the_error_works() {
+async fn a7_a_longer_list_changes_no_members_and_creates_no_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let original = options(47, &[1], &dir).remove(0);
     start(&original).await.with_timeout(PATIENCE).write(CounterCommand::Add(100)).await.unwrap();
     let longer = options(47, &[1, 2, 3], &dir);
-    let error = raft_net_tcp::start(longer[0].clone(), Counter::default()).await.unwrap_err();
-    assert!(error.to_string().contains("add_member"), "{error}");
     let (two, _three) = tokio::join!(start(&longer[1]), start(&longer[2]));
     let written = two.with_timeout(Duration::from_secs(3)).write(CounterCommand::Add(1)).await;
     assert!(matches!(written, Err(Error::NotApplied(_))), "{written:?}");
-    two.shutdown().await.unwrap();
-
-    let address = two.address().unwrap();
-    let joining = Options::new(2, original.raft.members.clone(), &longer[1].files.dir).join(address);
-    let (one, two) = tokio::join!(start(&original), start(&joining));
-    one.add_member(2, address).await.unwrap();
+    let one = start(&longer[0]).await.with_timeout(PATIENCE);
+    assert_eq!(one.write(CounterCommand::Add(0)).await.unwrap(), 100);
+    assert_eq!(one.status().borrow().as_ref().unwrap().members.len(), 1);
+    one.add_member(2, two.address().unwrap()).await.unwrap();
     assert_eq!(two.with_timeout(PATIENCE).write(CounterCommand::Add(1)).await.unwrap(), 101);
 }

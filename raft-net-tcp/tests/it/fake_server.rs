@@ -90,6 +90,7 @@ pub(crate) fn hello(sender: u64, receiver: u64, role: Role) -> Vec<u8> {
         receiver: Some(receiver),
         role,
         group: GroupId(0),
+        process: 1,
     };
     framed(FrameKind::Hello, &hello)
 }

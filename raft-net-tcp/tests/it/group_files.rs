@@ -10,9 +10,14 @@ use crate::embedding::CounterCommand::Add;
 use crate::embedding::{Counter, options};
 use crate::unreadable::files;
 
-/// Opens a group of one server, adds 1, checks the sum, and closes the group.
+/// Creates a group of one server if `sum` is 1, or else opens it. Then it adds 1, checks the sum, and closes the group.
 async fn count(host: &Host<BlockFiles>, group: u64, sum: u64) -> Result<(), ServerError> {
-    let raft = host.open(Group::new(group, [1]), Counter::default()).await?.with_timeout(PATIENCE);
+    let raft = if sum == 1 {
+        host.create(group, [(1, host.address().unwrap())], Counter::default()).await?
+    } else {
+        host.open(group, Counter::default()).await?
+    };
+    let raft = raft.with_timeout(PATIENCE);
     assert_eq!(raft.write(Add(1)).await.unwrap(), sum);
     raft.shutdown().await
 }
@@ -42,7 +47,7 @@ async fn one_group_is_restored_from_its_backup_and_the_others_stay_as_they_are()
     let before = host(options.clone()).await.unwrap();
     tokio::try_join!(count(&before, 0, 1), count(&before, 1, 1), count(&before, 2, 1)).unwrap();
     before.force_delete(2).await.unwrap();
-    let raft = before.open(Group::new(1, [1]), Counter::default()).await.unwrap().with_timeout(PATIENCE);
+    let raft = before.open(1, Counter::default()).await.unwrap().with_timeout(PATIENCE);
     raft.backup(&backup).await.unwrap();
     raft.write(Add(10)).await.unwrap();
     before.shutdown().await.unwrap();
@@ -56,7 +61,7 @@ async fn one_group_is_restored_from_its_backup_and_the_others_stay_as_they_are()
     let after = host(options).await.unwrap();
     assert_eq!(after.groups(), [0, 1].map(GroupId));
     tokio::try_join!(count(&after, 0, 2), count(&after, 1, 2)).unwrap();
-    assert!(matches!(count(&after, 2, 0).await, Err(ServerError::Group(_))), "it stays deleted");
+    assert!(matches!(count(&after, 2, 1).await, Err(ServerError::Group(_))), "it stays deleted");
 }
 
 #[tokio::test]
@@ -71,7 +76,7 @@ async fn an_empty_group_refuses_another_type_until_it_is_named_or_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let options = options(92, &[1], &dir).remove(0);
     let group_dir = options.files.dir.join("groups/1");
-    let group = || Group::new(1, [1]);
+    let group = || Group::new(1);
     let first = host(options.clone()).await.unwrap();
     first.open(group(), Counter::default()).await.unwrap();
     first.shutdown().await.unwrap();
@@ -83,7 +88,7 @@ async fn an_empty_group_refuses_another_type_until_it_is_named_or_deleted() {
     assert!(files(&group_dir) == before, "the files have changed");
     host.open(group().type_name("Counter"), Other).await.unwrap();
     host.force_delete(1).await.unwrap();
-    host.open(group().join(), Other).await.unwrap();
+    host.open(group(), Other).await.unwrap();
     host.shutdown().await.unwrap();
 }
 

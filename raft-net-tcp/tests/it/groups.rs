@@ -5,7 +5,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raft_core::NodeId;
 use raft_net_tcp::{
-    BlockFiles, Client, ClientError, ClientOptions, Group, GroupId, HandshakeRefusal, Host, Options, Raft, RaftClient,
+    BlockFiles, Client, ClientError, ClientOptions, GroupError, GroupId, HandshakeRefusal, Host, Options, Raft,
+    RaftClient, ServerError,
 };
 
 use crate::cluster::{PATIENCE, within};
@@ -16,8 +17,14 @@ async fn start_hosts(options: &[Options]) -> Vec<Host<BlockFiles>> {
     join_all(options.iter().map(async |options| raft_net_tcp::host(options.clone()).await.unwrap())).await
 }
 
+/// Creates the group on these members, or continues it.
 async fn open(hosts: &[Host<BlockFiles>], group: u64, members: &[u32]) -> Vec<Raft<Counter>> {
-    let open = |id: &u32| hosts[*id as usize - 1].open(Group::new(group, members.to_vec()), Counter::default());
+    let host = |id: &u32| &hosts[*id as usize - 1];
+    let addresses = || members.iter().map(|id| (*id, host(id).address().unwrap()));
+    let open = async |id| match host(id).create(group, addresses(), Counter::default()).await {
+        Err(ServerError::Group(GroupError::Exists { .. })) => host(id).open(group, Counter::default()).await,
+        created => created,
+    };
     join_all(members.iter().map(open)).await.into_iter().map(|raft| raft.unwrap().with_timeout(PATIENCE)).collect()
 }
 
@@ -107,7 +114,7 @@ async fn m11_a_host_returns_at_a_new_address_in_all_its_groups() {
     options[0].raft.address = Some(options[0].raft.members[0].1.replace(":7000", ":7001"));
     hosts[0] = raft_net_tcp::host(options[0].clone()).await.unwrap();
     let write = async |group| {
-        let raft = hosts[0].open(Group::new(group, [1, 2]), Counter::default()).await.unwrap();
+        let raft = hosts[0].open(group, Counter::default()).await.unwrap();
         raft.with_timeout(PATIENCE).write(Add(1)).await.unwrap()
     };
     assert_eq!(tokio::join!(write(1), write(2)), (2, 2));

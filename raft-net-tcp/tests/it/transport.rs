@@ -12,7 +12,6 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, Entries, Heartbeat, HeartbeatResponse};
-use raft_core::storage::Incarnation;
 use raft_core::{LogIndex, Message, NodeId, Term};
 use raft_net_tcp::Options;
 use raft_net_tcp::internals::frame::{self, FrameKind, FrameReader};
@@ -148,10 +147,9 @@ impl TcpHarness {
 
 fn response_to(body: &Body) -> Option<Body> {
     match body {
-        Body::Heartbeat(request) => Some(Body::HeartbeatResponse(
-            Incarnation::UNKNOWN,
-            HeartbeatResponse { round: request.round, is_watched: true },
-        )),
+        Body::Heartbeat(request) => {
+            Some(Body::HeartbeatResponse(HeartbeatResponse { round: request.round, is_watched: true }))
+        }
         Body::AppendEntries(request) => Some(rejection(request.prev_log_index)),
         _ => None,
     }
@@ -159,15 +157,15 @@ fn response_to(body: &Body) -> Option<Body> {
 
 fn rejection(prev_log_index: LogIndex) -> Body {
     let rejected = AppendEntriesResponse::Rejected { prev_log_index, hint_index: LogIndex(0), hint_term: Term(0) };
-    Body::AppendEntriesResponse(Incarnation::UNKNOWN, rejected)
+    Body::AppendEntriesResponse(rejected)
 }
 
 fn request_for(body: &Body) -> Body {
     match body {
-        Body::HeartbeatResponse(_, HeartbeatResponse { round, .. }) => {
+        Body::HeartbeatResponse(HeartbeatResponse { round, .. }) => {
             Body::Heartbeat(Heartbeat { leader_commit: LogIndex(0), round: *round })
         }
-        Body::AppendEntriesResponse(_, AppendEntriesResponse::Rejected { prev_log_index, .. }) => {
+        Body::AppendEntriesResponse(AppendEntriesResponse::Rejected { prev_log_index, .. }) => {
             let prev_log_index = *prev_log_index;
             let prev_log_term = TERM;
             let prev_log_hash = None;
@@ -188,7 +186,7 @@ impl TransportHarness for TcpHarness {
     fn message(&mut self, from: NodeId, to: NodeId, number: u64) -> Message {
         // The response to a heartbeat of an old term does not repeat its round.
         let response = if number.is_multiple_of(2) && ![from, to].contains(&OTHER) {
-            Body::HeartbeatResponse(Incarnation::UNKNOWN, HeartbeatResponse { round: number, is_watched: true })
+            Body::HeartbeatResponse(HeartbeatResponse { round: number, is_watched: true })
         } else {
             rejection(LogIndex(number))
         };

@@ -11,8 +11,8 @@ use crate::support::{Process, free_ports, random_below, wait_until, wait_within}
 fn each_acknowledged_deposit_exists_once_after_kills_while_groups_move() {
     let dir = tempfile::tempdir().unwrap();
     let base_port = free_ports(4);
-    let start = |argument: &str| Process::start(accounts(dir.path(), base_port).arg(argument));
-    let mut servers = ["1", "2", "3", "4"].map(start);
+    let start = |arguments: &str| Process::start(accounts(dir.path(), base_port).args(arguments.split(' ')));
+    let mut servers = ["1 create", "2 create", "3 create", "4"].map(start);
     let mut client = start("client");
     // The first move shows that the groups run. Then the old member dies, the new one, and all servers.
     for (group, victims) in [(4, &[][..]), (8, &[3]), (12, &[4]), (16, &[1, 2, 3, 4])] {

@@ -21,7 +21,7 @@ use std::io::{BufReader, Read, Write};
 use raft_core::error::RestoreError;
 use raft_core::machine::SnapshotReader;
 use raft_core::storage::SnapshotChunk;
-use raft_core::{Bytes, Digest, Entry, LogIndex, Payload, Storage, Term};
+use raft_core::{Bytes, Configuration, Digest, Entry, GroupId, LogIndex, Payload, Storage, Term};
 use raft_typed::codec;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -44,6 +44,7 @@ pub(crate) enum BackupRecord {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EndMark {
+    pub(crate) group: GroupId,
     pub(crate) last: LogIndex,
     /// Hash of the last block, if the blocks form a chain by [`link`].
     pub(crate) hash: Option<Digest>,
@@ -78,6 +79,21 @@ enum ReadPosition {
     AfterBlock { height: LogIndex, hash: Option<Digest> },
 }
 
+impl BackupRecord {
+    /// The last configuration in this record.
+    pub(crate) fn newest_members(&self) -> Option<Configuration> {
+        let members = |entry: &Entry| match &entry.payload {
+            Payload::Configuration(bytes) => Configuration::from_bytes(bytes),
+            _ => None,
+        };
+        match self {
+            Self::Snapshot(chunk) => Some(chunk.meta.configuration.clone()),
+            Self::Entries { entries, .. } => entries.iter().rev().find_map(members),
+            Self::Begin { .. } | Self::End(_) => None,
+        }
+    }
+}
+
 impl<W: Write> BackupWriter<W> {
     pub(crate) fn begin(out: W) -> Result<Self, BackupError> {
         let mut writer = Self { out, checksum: Checksum::default() };
@@ -94,9 +110,9 @@ impl<W: Write> BackupWriter<W> {
         Ok(self.out.write_all(&body)?)
     }
 
-    pub(crate) fn finish(mut self, last: LogIndex, hash: Option<Digest>) -> Result<(), BackupError> {
+    pub(crate) fn finish(mut self, group: GroupId, last: LogIndex, hash: Option<Digest>) -> Result<(), BackupError> {
         let checksum = self.checksum.digest();
-        self.write(&BackupRecord::End(EndMark { last, hash, checksum }))?;
+        self.write(&BackupRecord::End(EndMark { group, last, hash, checksum }))?;
         Ok(self.out.flush()?)
     }
 }
@@ -114,8 +130,14 @@ impl StreamEncoder {
     }
 
     /// Returns the end mark with the zeros of the trailer, and the checksum that follows them.
-    pub(crate) fn finish(mut self, last: LogIndex, hash: Option<Digest>) -> Result<(Vec<u8>, Digest), BackupError> {
-        let end = self.encode(&BackupRecord::End(EndMark { last, hash, checksum: self.writer.checksum.digest() }))?;
+    pub(crate) fn finish(
+        mut self,
+        group: GroupId,
+        last: LogIndex,
+        hash: Option<Digest>,
+    ) -> Result<(Vec<u8>, Digest), BackupError> {
+        let end =
+            self.encode(&BackupRecord::End(EndMark { group, last, hash, checksum: self.writer.checksum.digest() }))?;
         let (zeros, checksum) = self.writer.checksum.trailer();
         Ok(([end, zeros].concat(), checksum))
     }
@@ -271,7 +293,7 @@ pub(crate) fn damaged(what: impl Into<String>) -> BackupError {
     BackupError::Damaged { what: what.into() }
 }
 
-const FORMAT: u32 = 9;
+const FORMAT: u32 = 10;
 
 const TRAILER_ALIGNMENT: usize = 512;
 
@@ -306,7 +328,7 @@ mod tests {
         let mut bytes = Vec::new();
         let mut writer = BackupWriter::begin(&mut bytes).unwrap();
         records.iter().for_each(|record| writer.write(record).unwrap());
-        writer.finish(last, hash).unwrap();
+        writer.finish(GroupId(0), last, hash).unwrap();
         let mut rest = &bytes[..];
         std::iter::from_fn(|| Some(rest.split_off(..8 + u32::from_le_bytes(*rest.first_chunk()?) as usize)?.to_vec()))
             .collect()
@@ -369,7 +391,7 @@ mod tests {
         let encode = |records: &[BackupRecord]| {
             let mut encoder = StreamEncoder::new().unwrap();
             let bytes: Vec<u8> = records.iter().flat_map(|record| encoder.encode(record).unwrap()).collect();
-            encoder.finish(last, hash).map(|(end, checksum)| [[bytes, end].concat(), checksum.0.into()])
+            encoder.finish(GroupId(0), last, hash).map(|(end, checksum)| [[bytes, end].concat(), checksum.0.into()])
         };
         assert!(encode(&records[..5]).is_err());
         let parts = encode(&records).unwrap();

@@ -7,9 +7,10 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use raft_core::config::PeerAddress;
 use raft_core::error::{Fault, MachinePanic, StorageError};
 use raft_core::recovery::{DamagedStorage, FormerMembership, Recovery, RecoveryOutcome, RecoveryPolicy, RecoveryStep};
-use raft_core::status::Status;
+use raft_core::storage::LineageId;
 use raft_core::{Config, NodeId, Replica, StateMachine, Transport as _};
 use raft_typed::Replicated;
 use tracing::{info, warn};
@@ -34,8 +35,9 @@ pub(crate) struct RecoveryDriver<S> {
     rejoined: Option<PoolCall>,
     /// The panic that has ended the last run.
     panic: Option<MachinePanic>,
-    /// The status at the end of the last run that had one.
-    last_status: Option<Status>,
+    /// The lineage and the other members at the end of the last run; unknown and empty before the first one.
+    lineage: LineageId,
+    peers: BTreeMap<NodeId, PeerAddress>,
     remarks: VecDeque<String>,
 }
 
@@ -47,7 +49,18 @@ impl<S: OpenStorage> RecoveryDriver<S> {
     pub(crate) fn new(shared: Arc<Shared>, context: Rc<LoopContext>, opener: Arc<Mutex<S>>) -> Self {
         let policy = RecoveryPolicy::default();
         let remarks = VecDeque::new();
-        Self { shared, context, opener, policy, former: None, rejoined: None, panic: None, last_status: None, remarks }
+        Self {
+            shared,
+            context,
+            opener,
+            policy,
+            former: None,
+            rejoined: None,
+            panic: None,
+            lineage: LineageId::UNKNOWN,
+            peers: BTreeMap::new(),
+            remarks,
+        }
     }
 
     /// Returns the configuration of the next run.
@@ -83,7 +96,11 @@ impl<S: OpenStorage> RecoveryDriver<S> {
     }
 
     /// Call this before the storage is closed.
-    pub(crate) async fn end_run(&mut self) {
+    pub(crate) async fn end_run(&mut self, run: &Run<impl Replicated, S::Storage>) {
+        let node = run.replica.node();
+        self.lineage = node.lineage();
+        self.peers = run.replica.peers();
+        self.peers.retain(|id, _| node.configuration().is_member(*id));
         if let Some(rejoined) = self.rejoined.take() {
             drop(rejoined.await);
         }
@@ -108,8 +125,7 @@ impl<S: OpenStorage> RecoveryDriver<S> {
 
     /// Prepares the next run. Fails with `cause` if the storage does not support the step.
     pub(crate) async fn perform(&mut self, step: RecoveryStep, cause: ServerError) -> Result<(), ServerError> {
-        self.last_status =
-            Arc::unwrap_or_clone(self.shared.status.send_replace(Arc::new(None))).or(self.last_status.take());
+        self.shared.status.send_replace(Arc::new(None));
         let remark = match step {
             RecoveryStep::Retry(line) => return self.pause(&line).await,
             RecoveryStep::RebuildState(line) => line,
@@ -144,11 +160,10 @@ impl<S: OpenStorage> RecoveryDriver<S> {
                 },
             }
         };
-        let lineage = self.last_status.as_ref().map(|status| status.lineage).unwrap_or_default();
         let config = self.node_config();
         let tick = self.shared.options.tick();
-        let peers = self.peers();
-        Ok(storage.map(|storage| Recovery::new(config, tick, peers, storage).with_lineage(lineage)))
+        let peers = self.peers.clone();
+        Ok(storage.map(|storage| Recovery::new(config, tick, peers, storage).with_lineage(self.lineage)))
     }
 
     /// Each step runs on the pool, because it may read or write the whole storage.
@@ -192,19 +207,6 @@ impl<S: OpenStorage> RecoveryDriver<S> {
             }
         }
         Ok(())
-    }
-
-    /// The members of the last run, or else the initial ones.
-    fn peers(&self) -> BTreeMap<NodeId, String> {
-        let options = &self.shared.options;
-        let listed: BTreeMap<NodeId, String> = options.members.iter().cloned().collect();
-        let initial = options.initial_configuration();
-        let configuration = self.last_status.as_ref().map_or(&initial, |status| &status.configuration);
-        let address = |id: NodeId| {
-            let moved = options.moved.get(&id).map(String::as_str);
-            moved.or(configuration.address(id)).or(listed.get(&id).map(String::as_str)).unwrap_or_default().into()
-        };
-        configuration.members().into_iter().map(|id| (id, address(id))).collect()
     }
 
     fn node_config(&self) -> Config {

@@ -24,6 +24,7 @@ use crate::error::ServerError;
 use crate::inbox::Shared;
 use crate::inbox::loop_context::LoopContext;
 use crate::inbox::machine::{MachineLock, SharedMachine};
+use crate::options::PREFERRED_AFTER;
 use crate::policy::open_batch::OpenBatch;
 use crate::transport::Outbox;
 
@@ -92,7 +93,11 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         let is_database = machine.is_durable;
         let former = config.rejoin;
         let activity = Activity::new(&config);
+        // Two new groups could otherwise both find a shared database empty, and both claim it (fault S12).
+        let is_new_database = is_database && storage.last_index() == LogIndex(0);
+        let claim = is_new_database.then(|| crate::threads::lock(&shared.host.database_claim));
         let replica = Replica::new(config, options.limits, storage, Outbox::default(), machine)?;
+        drop(claim);
         Ok(Self {
             state: State { readable: lock.for_reads(A::reader)?, machine: lock.clone(), is_database },
             inputs: Inputs::new(initial_command),
@@ -138,6 +143,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         }
         let reason = |this: &Self| match &this.fault {
             _ if this.shared.is_stopping() => Some(ServerError::ShutDown),
+            _ if this.replica.is_removed() && this.replica.is_replaced() => Some(ServerError::Replaced),
             _ if this.replica.is_removed() => Some(ServerError::Removed),
             fault => {
                 check(&this.replica).or_else(|| fault.clone().filter(|it| this.has_remedy(it))).map(ServerError::Halted)
@@ -210,6 +216,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         };
         receiving.into_iter().for_each(|peer| self.replica.receiving(peer));
         self.replica.set_watched(self.shared.has_watchers());
+        self.update_preference();
         for _ in 0..self.clocks.lease_ticks().unwrap_or(1) {
             self.replica.tick();
         }
@@ -230,6 +237,12 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         self.activity.tick(&self.replica);
         self.tick_status();
         self.report_availability();
+    }
+
+    /// A server that stops must not ask for the leadership.
+    fn update_preference(&mut self) {
+        let is_preferred = self.shared.is_preferred.load(Relaxed) && !self.shared.is_stopping();
+        self.replica.prefer_as_leader(is_preferred.then(|| self.shared.options.ticks(PREFERRED_AFTER)));
     }
 
     /// Call this before all other events, so that a lease ends in time.

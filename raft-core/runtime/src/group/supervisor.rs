@@ -20,8 +20,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
-use raft_core::host::cannot_greet;
-use raft_core::{Config, LogIndex, StateMachine};
+use raft_core::host::{OpenMode, cannot_greet};
+use raft_core::{Config, LogIndex};
 use raft_typed::Replicated;
 
 use crate::error::ServerError;
@@ -55,15 +55,16 @@ struct Supervisor<A, S> {
 pub(crate) fn open<A: Replicated, S: OpenStorage>(
     host: &Arc<HostShared>,
     options: RaftOptions,
+    mode: OpenMode,
     parts: Parts<A, S>,
 ) -> Result<Inbox, ServerError> {
-    let shared = Shared::new(host.clone(), options, A::Machine::check_command);
+    let shared = Shared::new::<A>(host.clone(), options);
     let inbox = Inbox::new(shared.clone());
     let supervisor = move |context: Rc<LoopContext>| {
         let recovery = RecoveryDriver::new(shared.clone(), context.clone(), parts.opener.clone());
         Supervisor { shared, context, parts: Arc::new(parts), recovery, applied: LogIndex(0) }
     };
-    host.open_group(&inbox.shared, Box::new(|context| Box::pin(catch_panic(supervisor(context).supervise()))))?;
+    host.open_group(&inbox.shared, mode, Box::new(|context| Box::pin(catch_panic(supervisor(context).supervise()))))?;
     let shared = inbox.shared.clone();
     inbox.spawn(|| collect_requests(shared));
     Ok(inbox)
@@ -117,7 +118,7 @@ impl<A: Replicated, S: OpenStorage> Supervisor<A, S> {
         let mut run = without_replica(shared, context, move || opened.open(group, config)).await??;
         let policy = recovery.run_started(&run);
         let end = catch_panic(run.drive(context, applied, policy, |replica| recovery.check(replica))).await;
-        recovery.end_run().await;
+        recovery.end_run(&run).await;
         let has_database = run.has_database();
         let closed = parts.clone();
         tokio::select! {

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use raft_core::error::StorageError;
 use raft_core::storage::SnapshotChunk;
-use raft_core::{Digest, Entry, LogIndex};
+use raft_core::{Digest, Entry, GroupId, LogIndex};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -54,7 +54,7 @@ impl LocalSource {
         let mut encoder = StreamEncoder::new()?;
         let (last, hash) =
             copy_state(&mut self, index, hash, async |record| send(encoder.encode(&record)?).await).await?;
-        let (end, checksum) = encoder.finish(last, hash)?;
+        let (end, checksum) = encoder.finish(self.group(), last, hash)?;
         send(end).await.map(|()| checksum)
     }
 
@@ -75,6 +75,10 @@ impl LocalSource {
 }
 
 impl BackupSource for LocalSource {
+    fn group(&self) -> GroupId {
+        self.0.options().group
+    }
+
     async fn begin(&mut self) -> Result<(LogIndex, Option<Digest>), BackupError> {
         let state = self.0.confirm().await.map_err(failed)?;
         let is_verifiable = self.read(|server| Ok(has_known_chain(server.storage()))).await?;

@@ -3,6 +3,7 @@
 use std::marker::PhantomData;
 
 use raft_core::Transport;
+use raft_core::host::OpenMode;
 use raft_typed::Replicated;
 
 use crate::error::{Cause, ServerError};
@@ -74,7 +75,7 @@ where
         options.check()?;
         let parts = Parts::new(initial, storage)?;
         let (host, tasks) = HostShared::new(options.clone(), HostKind::OneGroup);
-        let inbox = supervisor::open(&host, options, parts)?;
+        let inbox = supervisor::open(&host, options, OpenMode::Open, parts)?;
         let receiver = inbox.clone();
         let running = thread::spawn(host, tasks, |_| transport(receiver).map(WithoutGroup), |_| Ok(()))?;
         Ok(Raft::new(inbox, running))

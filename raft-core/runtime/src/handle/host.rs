@@ -1,12 +1,13 @@
 //! Many groups in one process. `event_loop/thread.rs` starts a host, and `event_loop.rs` runs its groups.
 
+use std::any::TypeId;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, Weak};
 
-use raft_core::GroupId;
-use raft_core::error::Fault;
-use raft_core::host::Groups;
+use raft_core::error::{Fault, StartError};
+use raft_core::host::{GroupError, Groups, OpenMode};
+use raft_core::{Configuration, GroupId, NodeId};
 use raft_typed::Replicated;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -15,9 +16,9 @@ use crate::error::{Cause, ServerError};
 use crate::event_loop::thread::{self, RunningHost};
 use crate::group::supervisor::{self, Parts};
 use crate::handle::raft::Raft;
-use crate::inbox::ServerState;
 use crate::inbox::host::{HostInbox, HostKind, HostShared};
 use crate::inbox::host_status::HostStatus;
+use crate::inbox::{ServerState, Shared};
 use crate::options::RaftOptions;
 use crate::storage::{HostStorage, StoredGroups};
 use crate::threads::lock;
@@ -26,6 +27,7 @@ use crate::transport::HostTransport;
 mod delete;
 pub(crate) mod group;
 mod group_type;
+mod restore;
 
 use delete::{Deletion, LastOpen};
 use group::Group;
@@ -38,16 +40,22 @@ use group::Group;
 pub struct Host<S> {
     inbox: HostInbox,
     running: Arc<RunningHost>,
+    stored: Arc<StoredState<S>>,
+}
+
+/// What a host knows about the storages of its groups. Unlike a [`Host`], it does not keep them running.
+struct StoredState<S> {
+    host: Arc<HostShared>,
     /// The thread of the host owns the storage, so that a shutdown releases it.
     storage: Weak<S>,
-    types: Arc<Mutex<BTreeMap<GroupId, String>>>,
-    last_opens: Arc<Mutex<BTreeMap<GroupId, LastOpen>>>,
-    deletions: Arc<Mutex<BTreeMap<GroupId, Deletion>>>,
+    types: Mutex<BTreeMap<GroupId, String>>,
+    last_opens: Mutex<BTreeMap<GroupId, LastOpen>>,
+    deletions: Mutex<BTreeMap<GroupId, Deletion>>,
 }
 
 impl<S: HostStorage> Host<S> {
-    /// Starts a host without open groups. The [members](RaftOptions::members) in `options` give the addresses of the servers. With
-    /// [`join`](RaftOptions::join), every group [joins](Group::join).
+    /// Starts a host without open groups. The [list](RaftOptions::members) in `options` needs only its own address: each group knows
+    /// those of its members. List a server to say that it has moved.
     ///
     /// `transport` runs once, as for [`Builder::transport`](crate::Builder::transport).
     ///
@@ -65,57 +73,120 @@ impl<S: HostStorage> Host<S> {
             let StoredGroups { stored, deleted, types } = storage.open()?;
             *host.groups() = Groups::new(stored, deleted);
             let storage = Arc::new(storage);
-            drop(sender.send((Arc::downgrade(&storage), Arc::new(Mutex::new(types)))));
+            drop(sender.send((Arc::downgrade(&storage), Mutex::new(types))));
             Ok(storage)
         };
         let running = thread::spawn(host.clone(), tasks, transport, open_storage)?;
         let Ok((storage, types)) = opened.await else { return Err(host.stopped().await) };
-        Ok(Self {
-            inbox: HostInbox(host),
-            running,
+        let stored = StoredState {
+            host: host.clone(),
             storage,
             types,
-            last_opens: Arc::default(),
-            deletions: Arc::default(),
-        })
+            last_opens: Mutex::default(),
+            deletions: Mutex::default(),
+        };
+        Ok(Self { inbox: HostInbox(host), running, stored: Arc::new(stored) })
     }
 
-    /// Creates a group or continues it, and waits until it has restored its state. `initial` is as for
-    /// [`Builder::start`](crate::Builder::start). Many calls can run at once.
+    /// Creates a group with these initial members and their addresses. Each of them calls this once, with the same members. It does not
+    /// wait for the others, but the group serves only after all have done so. `initial` is as for
+    /// [`Builder::start`](crate::Builder::start).
     ///
-    /// The group stays open until it is [shut down](Raft::shutdown), or its last handle is dropped.
+    /// After a restart, and above all after the loss of a disk, call [`open`](Self::open) instead.
     ///
     /// # Errors
-    /// The group is [open or deleted](ServerError::Group), its [storage](ServerError::Storage) belongs to another group, or `A`
-    /// is not its type: it has [another name](Group::type_name), [cannot decode](ServerError::Start) the log, or computes
-    /// [other results](Fault::ReplayDiffers) from it.
-    pub async fn open<A: Replicated>(&self, group: Group, initial: A) -> Result<Raft<A>, ServerError> {
-        let type_name = group.type_name.clone().unwrap_or_else(group_type::default_name::<A>);
-        let options = group.options(&self.inbox.0)?;
-        let id = options.group;
-        // A group whose handles were dropped stops in the background.
-        if let Some(previous) = self.inbox.group(id).filter(|inbox| inbox.shared.is_stopping())
-            && !lock(&self.deletions).contains_key(&id)
-        {
-            drop(previous.shared.shutdown().await);
+    /// This host [stores or has deleted](ServerError::Group) a group with this id, or is not among the members. Also those of `open`.
+    pub async fn create<A: Replicated>(
+        &self,
+        group: impl Into<Group>,
+        members: impl IntoIterator<Item = (impl Into<NodeId>, impl ToString)>,
+        initial: A,
+    ) -> Result<Raft<A>, ServerError> {
+        let id = self.inbox.options().id;
+        let listed = RaftOptions::new(id, members);
+        listed.check()?;
+        let with_address =
+            |members: Configuration, (id, address): &(NodeId, String)| members.with_address(*id, address);
+        let members = listed.members.iter().fold(listed.initial_configuration(), with_address);
+        if !members.is_member(id) {
+            return Err(StartError::NoMember { id }.into());
         }
-        self.check_type(id, &type_name)?;
-        let parts = Parts::new(initial, self.storage.upgrade().ok_or(ServerError::ShutDown)?.group(id))?;
+        self.run(group.into(), OpenMode::Create, members, initial).await
+    }
+
+    /// Continues a stored group, and waits until it has restored its state. If this host does not store the group, it begins with an empty
+    /// replica, which a member can [add](Raft::add_member). It never creates a group. Many calls can run at once.
+    ///
+    /// The group runs until it is [shut down](Raft::shutdown) or removed, also without a handle.
+    ///
+    /// # Errors
+    /// The group is [open](ServerError::Group), its [storage](ServerError::Storage) or its [database](StartError::ForeignDatabase) belongs
+    /// to another group, or `A` is not its type: it has [another name](Group::type_name), [cannot decode](ServerError::Start) the log, or
+    /// computes [other results](Fault::ReplayDiffers) from it.
+    pub async fn open<A: Replicated>(&self, group: impl Into<Group>, initial: A) -> Result<Raft<A>, ServerError> {
+        self.run(group.into(), OpenMode::Open, Configuration::new([]), initial).await
+    }
+
+    /// Returns another handle of an open group.
+    ///
+    /// # Errors
+    /// The group is [not open](GroupError::NotOpen), or was opened with [another type](ServerError::NotOfType).
+    pub fn get<A: Replicated>(&self, group: impl Into<GroupId>) -> Result<Raft<A>, ServerError> {
+        let group = group.into();
+        let inbox = self.inbox.group(group).ok_or(GroupError::NotOpen { group })?;
+        if inbox.shared.state_type != TypeId::of::<A>() {
+            return Err(ServerError::NotOfType { group, given: group_type::default_name::<A>() });
+        }
+        Ok(Raft::new(inbox, self.running.clone()))
+    }
+
+    async fn run<A: Replicated>(
+        &self,
+        group: Group,
+        mode: OpenMode,
+        members: Configuration,
+        initial: A,
+    ) -> Result<Raft<A>, ServerError> {
+        let options = group.options(&self.inbox.0, members);
+        let type_name = group.type_name.unwrap_or_else(group_type::default_name::<A>);
+        self.stored.check_type(group.id, &type_name)?;
+        let parts = Parts::new(initial, self.stored.opener(group.id)?)?;
         let initial = parts.initial.clone();
-        let raft = Raft::new(supervisor::open(&self.inbox.0, options, parts)?, self.running.clone());
-        raft.started().await?;
-        let differs = match &*raft.inbox.shared.state.borrow() {
+        let inbox = supervisor::open(&self.inbox.0, options, mode, parts)?;
+        let stored = self.stored.clone();
+        let replica = inbox.shared.clone();
+        let (sender, result) = oneshot::channel();
+        // The group keeps running if the caller gives up, so the rest must not depend on the caller.
+        self.inbox.spawn(async move || drop(sender.send(stored.finish_open(replica, type_name, initial).await)));
+        result.await.unwrap_or(Err(ServerError::ShutDown))?;
+        Ok(Raft::new(inbox, self.running.clone()))
+    }
+}
+
+impl<S: HostStorage> StoredState<S> {
+    fn opener(&self, group: GroupId) -> Result<S::Group, ServerError> {
+        Ok(self.storage.upgrade().ok_or(ServerError::ShutDown)?.group(group))
+    }
+
+    async fn finish_open(
+        self: Arc<Self>,
+        replica: Arc<Shared>,
+        type_name: String,
+        initial: Arc<Mutex<impl Replicated>>,
+    ) -> Result<(), ServerError> {
+        replica.started().await?;
+        let differs = match &*replica.state.borrow() {
             ServerState::Halted(error @ ServerError::Halted(Fault::ReplayDiffers { .. })) => Some(error.clone()),
             _ => None,
         };
         if let Some(error) = differs {
-            drop(raft.shutdown().await);
+            drop(replica.shutdown().await);
             return Err(error);
         }
         // Only now is the database in `initial` known to belong to this group, so that a delete may clear it.
-        lock(&self.last_opens).insert(id, LastOpen::new(&raft, initial.clone()));
-        self.store_type(raft.inbox.shared.clone(), type_name, initial).await;
-        Ok(raft)
+        lock(&self.last_opens).insert(replica.options.group, LastOpen::new(replica.clone(), initial.clone()));
+        self.store_type(replica, type_name, initial).await;
+        Ok(())
     }
 
     /// Runs work that may block. A shutdown waits for it if it has begun, and cancels it otherwise.
@@ -124,10 +195,10 @@ impl<S: HostStorage> Host<S> {
         group: GroupId,
         work: impl FnOnce(&S) -> Result<(), ServerError> + Send + 'static,
     ) -> Result<(), ServerError> {
-        let host = self.inbox.0.clone();
+        let host = self.host.clone();
         let storage = self.storage.clone();
         let run = move || work(&*storage.upgrade().filter(|_| !host.is_stopping()).ok_or(ServerError::ShutDown)?);
-        self.inbox.0.pools.storage.call(group, run).await?
+        self.host.pools.storage.call(group, run).await?
     }
 }
 
@@ -138,7 +209,7 @@ impl<S> Host<S> {
         self.inbox.0.groups().stored().collect()
     }
 
-    /// A summary of the open groups. [`Raft::status`] has the details of one.
+    /// A summary of the groups. [`Raft::status`] has the details of one.
     #[must_use]
     pub fn status(&self) -> HostStatus {
         self.inbox.0.status()
@@ -193,14 +264,7 @@ impl<S> Host<S> {
 
 impl<S> Clone for Host<S> {
     fn clone(&self) -> Self {
-        Self {
-            inbox: self.inbox.clone(),
-            running: self.running.clone(),
-            storage: self.storage.clone(),
-            types: self.types.clone(),
-            last_opens: self.last_opens.clone(),
-            deletions: self.deletions.clone(),
-        }
+        Self { inbox: self.inbox.clone(), running: self.running.clone(), stored: self.stored.clone() }
     }
 }
 

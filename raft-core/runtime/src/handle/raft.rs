@@ -3,6 +3,7 @@
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use raft_core::error::Refusal;
@@ -17,7 +18,7 @@ use crate::event_loop::thread::RunningHost;
 use crate::handle::builder::Builder;
 use crate::inbox::machine::MachineLock;
 use crate::inbox::status::StatusWatch;
-use crate::inbox::{Inbox, Job, ServerState, Shared};
+use crate::inbox::{Inbox, Job};
 use crate::options::RaftOptions;
 
 /// A server in this process that replicates an [`Application`](crate::Application) or a [`Database`](crate::Database).
@@ -27,7 +28,8 @@ use crate::options::RaftOptions;
 /// Clones refer to the same server. It has threads of its own, so that other work of the application does not delay it. It
 /// stops when the last clone is dropped.
 ///
-/// A handle from a [`Host`](crate::Host) refers to one group. Stopping it leaves the transport and the other groups running.
+/// A handle from a [`Host`](crate::Host) refers to one group. That runs as long as its host, also without a handle, until it is
+/// [shut down](Self::shutdown). The transport and the other groups then keep running.
 ///
 /// # Timeouts
 ///
@@ -35,14 +37,8 @@ use crate::options::RaftOptions;
 /// fail. A change of the members fails after 60 s. [`with_timeout`](Self::with_timeout) sets a fixed limit instead.
 pub struct Raft<A> {
     pub(crate) inbox: Inbox,
-    running: Arc<StopOnDrop>,
+    running: Arc<RunningHost>,
     application: PhantomData<fn() -> A>,
-}
-
-/// Shared by all handles of a group.
-struct StopOnDrop {
-    group: Arc<Shared>,
-    _host: Arc<RunningHost>,
 }
 
 impl<A: Replicated> Raft<A> {
@@ -104,8 +100,7 @@ impl<A> Raft<A> {
         Builder::new(options)
     }
 
-    pub(crate) fn new(inbox: Inbox, host: Arc<RunningHost>) -> Self {
-        let running = Arc::new(StopOnDrop { group: inbox.shared.clone(), _host: host });
+    pub(crate) const fn new(inbox: Inbox, running: Arc<RunningHost>) -> Self {
         Self { running, inbox, application: PhantomData }
     }
 
@@ -149,10 +144,12 @@ impl<A> Raft<A> {
         self.inbox.shared.host.address()
     }
 
-    /// Adds a server that was started with [`RaftOptions::join`], and waits until it has caught up and votes. For a
-    /// member, this changes its address. It is safe to repeat the call.
+    /// Adds a server that was started with [`RaftOptions::join`], or has [opened](crate::Host::open) the group, and waits until it has
+    /// caught up and votes. For a member, this changes its address. It is safe to repeat the call.
     ///
-    /// After a timeout, the server may remain a learner, and get its vote later. [`remove_member`](Self::remove_member) cancels that.
+    /// # Errors
+    /// [`Error::Blocked`] names the reason for which the server does not catch up: at once if it is refused, and otherwise at the timeout.
+    /// It then remains a learner, and may get its vote later. [`remove_member`](Self::remove_member) cancels that.
     pub async fn add_member(&self, id: impl Into<NodeId>, address: &str) -> Result<(), Error> {
         self.change(ClusterRequest::AddVoter { id: id.into(), address: address.into() }).await
     }
@@ -175,6 +172,12 @@ impl<A> Raft<A> {
     /// Makes this voter the leader. With `None`, the leader chooses its successor.
     pub async fn transfer_leadership(&self, target: Option<NodeId>) -> Result<(), Error> {
         self.change(ClusterRequest::TransferLeadership { target }).await
+    }
+
+    /// Changes this server's [preferred leader](RaftOptions::preferred_leader), until its next start. Call it on the old and on the new
+    /// preferred server.
+    pub fn set_preferred_leader(&self, server: Option<NodeId>) {
+        self.inbox.shared.is_preferred.store(server == Some(self.id()), Relaxed);
     }
 
     /// Activates a [version](crate::Application::VERSION) after all members were upgraded. From then on, its commands are accepted,
@@ -223,12 +226,7 @@ impl<A> Raft<A> {
 
     /// Waits until the server has opened or repaired its storage, and has restored its state.
     pub async fn started(&self) -> Result<(), ServerError> {
-        let mut state = self.inbox.shared.state.subscribe();
-        match state.wait_for(|state| !matches!(state, ServerState::Starting | ServerState::Recovering)).await.as_deref()
-        {
-            Ok(ServerState::Stopped(error)) => Err(error.clone()),
-            _ => Ok(()),
-        }
+        self.inbox.shared.started().await
     }
 
     /// Waits until the server has stopped or halted, and returns the cause. A halted server keeps its storage and its transport
@@ -259,12 +257,6 @@ impl<A> Clone for Raft<A> {
 impl<A> fmt::Debug for Raft<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Raft").field("id", &self.inbox.options().id).finish_non_exhaustive()
-    }
-}
-
-impl Drop for StopOnDrop {
-    fn drop(&mut self) {
-        self.group.stop();
     }
 }
 

@@ -14,7 +14,7 @@ use raft_core::error::{RestoreError, SnapshotError, StorageError};
 use raft_core::recovery::force_new_cluster;
 use raft_core::replica::{ApplyState, check_entry};
 use raft_core::storage::{HardState, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
-use raft_core::{Bytes, Configuration, Entry, LogIndex, Payload, StateMachine, Storage, Term};
+use raft_core::{Bytes, Configuration, Entry, GroupId, LogIndex, Payload, StateMachine, Storage, Term};
 use raft_typed::Replicated;
 
 use crate::backup::file::{BackupRecord, EndMark, damaged, has_known_chain, read, read_snapshot};
@@ -33,19 +33,17 @@ impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {
     /// needed for a trial restore of the snapshot.
     ///
     /// # Errors
-    /// The storage is not empty, the backup is incomplete or of another state machine, or another initial member has a lower
-    /// id. Nothing was changed then. If a write fails, no server starts with the storage.
+    /// The storage is not empty, the backup is incomplete or of another group or state machine, or another listed server
+    /// has a lower id. Nothing was changed then. If a write fails, no server starts with the storage.
     pub async fn restore(self, path: impl AsRef<Path>, initial: A) -> Result<LogIndex, BackupError> {
         let Self { options, mut storage, .. } = self;
         let path = path.as_ref().to_owned();
         check_first(&options)?;
         wait_for_dropped(options.id, None).await;
         on_thread(move || async move {
-            let mut file = File::open(path)?;
-            let end = verify(&file, initial.machine())?;
-            file.rewind()?;
-            create_storage(&mut storage, &options, |opened| write_backup(opened, &file, end))?;
-            Ok(end.last)
+            let backup = VerifiedBackup::open(&path, initial.machine())?;
+            backup.check_group(options.group)?;
+            backup.write(&mut storage, &options)
         })
         .await
     }
@@ -80,27 +78,79 @@ impl<A, S: OpenStorage, T> Builder<A, S, T> {
         let Self { options, mut storage, .. } = self;
         options.check()?;
         wait_for_dropped(options.id, None).await;
-        on_thread(move || async move {
-            let context = StorageContext::new(&options, Waker::noop().clone());
-            let mut opened = storage.open(&context).map_err(storage_error)?;
-            check_not_restoring(&opened)?;
-            if opened.last_index() == LogIndex(0) {
-                return Err(ServerError::NoData);
-            }
-            let last = begin_lineage(&mut opened, &options).map_err(storage_error)?;
-            storage.close(&mut opened);
-            Ok(last)
-        })
-        .await
+        on_thread(move || async move { force_storage(&mut storage, &options) }).await
     }
 }
 
+/// A backup that this program can restore.
+pub(crate) struct VerifiedBackup {
+    file: File,
+    end: EndMark,
+    /// The newest members in it.
+    pub(crate) members: Configuration,
+}
+
+impl VerifiedBackup {
+    pub(crate) fn open(path: &Path, machine: impl StateMachine) -> Result<Self, BackupError> {
+        let file = File::open(path)?;
+        let (end, members) = verify(&file, machine)?;
+        Ok(Self { file, end, members })
+    }
+
+    pub(crate) fn check_group(&self, expected: GroupId) -> Result<(), BackupError> {
+        let found = self.end.group;
+        if found == expected { Ok(()) } else { Err(BackupError::OtherGroup { found, expected }) }
+    }
+
+    /// Creates the storage, and returns the last entry of the backup.
+    pub(crate) fn write(mut self, open: &mut impl OpenStorage, options: &RaftOptions) -> Result<LogIndex, BackupError> {
+        self.file.rewind()?;
+        create_storage(open, options, |storage| write_backup(storage, &self.file, self.end))?;
+        Ok(self.end.last)
+    }
+}
+
+/// Makes this server the only member of the storage's log.
+pub(crate) fn force_storage(
+    open: &mut impl OpenStorage,
+    options: &RaftOptions,
+) -> Result<Option<LogIndex>, ServerError> {
+    with_data(open, options, |storage| begin_lineage(storage, options))
+}
+
+pub(crate) fn newest_members(open: &mut impl OpenStorage, options: &RaftOptions) -> Result<Configuration, ServerError> {
+    with_data(open, options, |storage| match storage.configurations()?.pop() {
+        Some((_, newest)) => Ok(newest),
+        None => Ok(storage.snapshot_meta()?.configuration),
+    })
+}
+
+/// Opens a storage that must have a log, and closes it after `work`.
+fn with_data<S: OpenStorage, R>(
+    open: &mut S,
+    options: &RaftOptions,
+    work: impl FnOnce(&mut S::Storage) -> Result<R, StorageError>,
+) -> Result<R, ServerError> {
+    let mut storage = open.open(&StorageContext::new(options, Waker::noop().clone())).map_err(storage_error)?;
+    check_not_restoring(&storage)?;
+    if storage.last_index() == LogIndex(0) {
+        return Err(ServerError::NoData);
+    }
+    let result = work(&mut storage).map_err(storage_error)?;
+    open.close(&mut storage);
+    Ok(result)
+}
+
 /// Checks the file, decodes its entries and restores its snapshot, as a server does when it starts. A database gets the snapshot
-/// only at that start, because a trial would change it.
-fn verify<M: StateMachine>(mut file: &File, mut machine: M) -> Result<EndMark, BackupError> {
+/// only at that start, because a trial would change it. Also returns the newest members.
+fn verify<M: StateMachine>(mut file: &File, mut machine: M) -> Result<(EndMark, Configuration), BackupError> {
     let mut meta = None;
+    let mut members = Configuration::new([]);
     let versions = machine.versions();
     let end = read(file, |record| {
+        if let Some(newer) = record.newest_members() {
+            members = newer;
+        }
         match record {
             BackupRecord::Snapshot(chunk) => meta = Some(chunk.meta),
             BackupRecord::Entries { entries, .. } => {
@@ -111,7 +161,7 @@ fn verify<M: StateMachine>(mut file: &File, mut machine: M) -> Result<EndMark, B
         }
         Ok(())
     })?;
-    let Some(meta) = meta else { return Ok(end) };
+    let Some(meta) = meta else { return Ok((end, members)) };
     let version = meta.apply_state.version().max(1);
     if !versions.contains(version) {
         return Err(
@@ -125,7 +175,7 @@ fn verify<M: StateMachine>(mut file: &File, mut machine: M) -> Result<EndMark, B
             return Err(RestoreError { what: "the restored state has another digest".into() }.into());
         }
     }
-    Ok(end)
+    Ok((end, members))
 }
 
 fn check_first(options: &RaftOptions) -> Result<(), BackupError> {

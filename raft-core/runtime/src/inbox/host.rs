@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use raft_core::host::{Groups, Route, share};
+use raft_core::host::{Groups, OpenMode, Route, share};
 use raft_core::{GroupId, Message, NodeId};
 use tokio::sync::{Notify, SetOnce, mpsc, watch};
 use tokio::task::spawn_local;
@@ -35,6 +35,8 @@ pub(crate) struct HostShared {
     pub(crate) work: Mutex<Work>,
     pub(crate) woken: Notify,
     pub(crate) pools: Pools,
+    /// Held while a new group claims its database.
+    pub(crate) database_claim: Mutex<()>,
     /// Whether the clients are asked to leave. Each receiver is a [`StopGuard`](crate::StopGuard).
     pub(crate) draining: watch::Sender<bool>,
     client_tasks: mpsc::UnboundedSender<StartTask>,
@@ -123,6 +125,7 @@ impl HostShared {
             is_stopping: false.into(),
             work: Mutex::default(),
             woken: Notify::new(),
+            database_claim: Mutex::default(),
             draining: watch::Sender::new(false),
             client_tasks,
             end: SetOnce::new(),
@@ -147,12 +150,17 @@ impl HostShared {
         share(budget, self.open_groups())
     }
 
-    pub(crate) fn open_group(&self, shared: &Arc<Shared>, start: StartGroup) -> Result<(), ServerError> {
+    pub(crate) fn open_group(
+        &self,
+        shared: &Arc<Shared>,
+        mode: OpenMode,
+        start: StartGroup,
+    ) -> Result<(), ServerError> {
         let mut groups = self.groups();
         if self.is_stopping() {
             return Err(ServerError::ShutDown);
         }
-        groups.open(shared.options.group, shared.options.join, shared.clone())?;
+        groups.open(shared.options.group, mode, shared.clone())?;
         self.open_groups.fetch_add(1, Relaxed);
         self.push(|work| work.opened.push((shared.clone(), start)));
         Ok(())

@@ -9,7 +9,7 @@ use tracing::info;
 
 use crate::inbox::host::HostShared;
 
-/// A summary of the open groups of a [`Host`](crate::Host).
+/// A summary of the groups of a [`Host`](crate::Host).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HostStatus {
@@ -17,14 +17,19 @@ pub struct HostStatus {
     pub open: usize,
     /// The number of groups that this server leads.
     pub leading: usize,
-    /// The open groups that are not [ready](Readiness) on this server.
+    /// The stored groups that do not serve: they are closed, or not [ready](Readiness) on this server. In the order of their ids.
     pub not_ready: Vec<GroupId>,
 }
 
 impl HostShared {
     pub(crate) fn status(&self) -> HostStatus {
         let mut sum = HostStatus::default();
-        for (group, shared) in self.groups().iter_mut() {
+        let groups = self.groups();
+        for group in groups.stored() {
+            let Some(shared) = groups.get(group) else {
+                sum.not_ready.push(group);
+                continue;
+            };
             let published = shared.status.borrow();
             let status = Option::as_ref(&published);
             sum.open += 1;

@@ -1,5 +1,6 @@
 //! The state that the threads share for one group: the queues of its inbox, and the values that its run publishes.
 
+use std::any::TypeId;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -9,7 +10,8 @@ use std::time::Duration;
 
 use raft_core::error::Refusal;
 use raft_core::status::Status;
-use raft_core::{Message, NodeId};
+use raft_core::{Message, NodeId, StateMachine};
+use raft_typed::Replicated;
 use tokio::sync::{Notify, watch};
 
 use super::{CheckCommand, ConfirmedState, Inspection, Job, MESSAGES_MAX, Waiting, Write};
@@ -34,6 +36,8 @@ pub(crate) struct Shared {
     pub(crate) has_storage: AtomicBool,
     /// See [`Replica::may_be_deleted`](raft_core::Replica::may_be_deleted).
     pub(crate) may_be_deleted: AtomicBool,
+    /// Whether this server is the preferred leader.
+    pub(crate) is_preferred: AtomicBool,
     /// Whether a caller has ever asked for `status`.
     pub(crate) was_status_read: AtomicBool,
     /// Notified when the client thread begins to collect requests: see [`Handover`].
@@ -50,6 +54,8 @@ pub(crate) struct Shared {
     /// See `unread_reply.rs`.
     pub(crate) unread_reply_bytes: AtomicUsize,
     pub(super) check_command: CheckCommand,
+    /// The type with which the group was opened.
+    pub(crate) state_type: TypeId,
 }
 
 #[derive(Clone)]
@@ -93,8 +99,9 @@ pub(crate) struct Queues {
 }
 
 impl Shared {
-    pub(crate) fn new(host: Arc<HostShared>, options: RaftOptions, check_command: CheckCommand) -> Arc<Self> {
+    pub(crate) fn new<A: Replicated>(host: Arc<HostShared>, options: RaftOptions) -> Arc<Self> {
         Arc::new(Self {
+            is_preferred: (options.preferred_leader == Some(options.id)).into(),
             options,
             host,
             queues: Mutex::default(),
@@ -111,7 +118,8 @@ impl Shared {
             workers: watch::Sender::new(()),
             remarks: Mutex::default(),
             unread_reply_bytes: 0.into(),
-            check_command,
+            check_command: A::Machine::check_command,
+            state_type: TypeId::of::<A>(),
         })
     }
 
@@ -222,6 +230,15 @@ impl Shared {
             if let Job::Change(_, caller) | Job::CheckStoppable(_, caller) | Job::Snapshot(caller) = job {
                 caller.finish(Err(error.clone()));
             }
+        }
+    }
+
+    /// Waits until the first run has restored the state, or has halted.
+    pub(crate) async fn started(&self) -> Result<(), ServerError> {
+        let has_started = |state: &ServerState| !matches!(state, ServerState::Starting | ServerState::Recovering);
+        match self.state.subscribe().wait_for(has_started).await.as_deref() {
+            Ok(ServerState::Stopped(error)) => Err(error.clone()),
+            _ => Ok(()),
         }
     }
 

@@ -59,6 +59,16 @@ mod tests {
     use crate::options::RaftOptions;
     use crate::threads::lock;
 
+    #[derive(Clone, serde::Serialize, serde::Deserialize)]
+    struct Nothing;
+
+    impl raft_typed::Application for Nothing {
+        type Command = ();
+        type Reply = ();
+
+        fn apply(&mut self, (): ()) {}
+    }
+
     proptest! {
         /// Each step adds a reply of some size, or drops one: its connection has sent it, or its caller has left.
         #[test]
@@ -67,7 +77,7 @@ mod tests {
         ) {
             let options = RaftOptions::new(1, [(1, "a")]);
             let (host, _) = HostShared::new(options.clone(), HostKind::OneGroup);
-            let shared = Shared::new(host.clone(), options, |_| Ok(CommandNeeds::default()));
+            let shared = Shared::new::<Nothing>(host.clone(), options);
             let zeros = Bytes::from(vec![0; LARGEST]);
             let mut replies: Vec<Bytes> = Vec::new();
             for (dropped, length) in steps {

@@ -66,6 +66,7 @@ pub enum BackendChange {
 pub struct BlockingStorage<B> {
     /// Includes the writes that are not durable yet.
     layout: Layout,
+    address_book: Bytes,
     writer: Writer<B>,
 }
 
@@ -79,7 +80,12 @@ impl<B: BlockingBackend> BlockingStorage<B> {
         let mut layout = stored.map_or_else(|| Ok(Layout::new(context)), |bytes| Layout::decode(&bytes, context))?;
         let changes = [layout.discard_snapshot(), layout.to_change()];
         backend.commit(&changes).map_err(writer::io_error)?;
-        Ok(Self { layout, writer: Writer::new(backend, context) })
+        let address_book = match writer::get(&backend, Key::AddressBook) {
+            // The server then relies on its list.
+            Err(StorageError::Damaged { .. }) => Bytes::new(),
+            stored => stored?.unwrap_or_default(),
+        };
+        Ok(Self { layout, address_book, writer: Writer::new(backend, context) })
     }
 
     fn value(&self, key: Key) -> Result<Bytes, StorageError> {
@@ -151,6 +157,15 @@ impl<B: BlockingBackend> Storage for BlockingStorage<B> {
             }
         }
         Ok(entries)
+    }
+
+    fn address_book(&self) -> Bytes {
+        self.address_book.clone()
+    }
+
+    fn store_address_book(&mut self, bytes: Bytes) {
+        self.writer.commit(vec![Key::AddressBook.put(bytes.to_vec())], self.layout.to_change());
+        self.address_book = bytes;
     }
 
     fn write(&mut self, write: Write) -> Result<(), StorageError> {

@@ -5,12 +5,12 @@ use std::io::{Read, Write};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use raft_core::error::{Fault, Refusal};
+use raft_core::error::{Fault, Refusal, StartError};
 use raft_core::machine::ApplyStep;
 use raft_core::{MemStorage, NodeId};
 use raft_runtime::{
-    Cause, Database, Error, Group, OnDisk, OpenStorage, Raft, RaftOptions, Record, Rejection, ServerError,
-    StorageContext, TestCluster,
+    Cause, Database, Error, OnDisk, OpenStorage, Raft, RaftOptions, Record, Rejection, ServerError, StorageContext,
+    TestCluster,
 };
 use raft_typed::codec;
 
@@ -339,7 +339,7 @@ async fn a_delete_clears_the_database_of_an_open_or_a_closed_group() {
     let host = Network::default().start(1, &Disks::default(), Duration::from_millis(300)).await;
     for (id, is_closed) in [(1, false), (2, true)] {
         let file = SharedFile::default();
-        let raft = host.open(Group::new(id, [1]), Table::on_disk(file.clone())).await.unwrap();
+        let raft = host.create(id, [(1, 1)], Table::on_disk(file.clone())).await.unwrap();
         raft.with_timeout(PATIENCE).write(7).await.unwrap();
         if is_closed {
             raft.shutdown().await.unwrap();
@@ -355,17 +355,31 @@ async fn a_delete_keeps_the_foreign_database_of_a_cancelled_open() {
     let host = Network::default().start(1, &Disks::default(), Duration::from_millis(300)).await;
     let [own, foreign]: [SharedFile; 2] = Default::default();
     for (id, file) in [(1, &own), (2, &foreign)] {
-        let raft = host.open(Group::new(id, [1]), Table::on_disk(file.clone())).await.unwrap();
+        let raft = host.create(id, [(1, 1)], Table::on_disk(file.clone())).await.unwrap();
         raft.with_timeout(PATIENCE).write(7).await.unwrap();
         raft.shutdown().await.unwrap();
     }
     tokio::select! {
         biased;
-        opened = host.open(Group::new(1, [1]), Table::on_disk(foreign.clone())) => assert!(opened.is_err()),
+        opened = host.open(1, Table::on_disk(foreign.clone())) => assert!(opened.is_err()),
         () = async {} => {}
     }
     host.force_delete(1).await.unwrap();
     assert_eq!([own, foreign].map(|file| file.lock().unwrap().rows.len()), [0, 1]);
+}
+
+#[tokio::test]
+async fn s12_only_one_of_two_groups_gets_a_shared_database() {
+    let host = Network::default().start(1, &Disks::default(), Duration::from_millis(300)).await;
+    let file = SharedFile::default();
+    let create = |id: u64| host.create(id, [(1, 1)], Table::on_disk(file.clone()));
+    // This database allows only one connection at a time.
+    create(1).await.unwrap().shutdown().await.unwrap();
+    let error = create(2).await.unwrap_err();
+    assert!(matches!(error, ServerError::Start(StartError::ForeignDatabase)), "{error}");
+    host.open(1, Table::on_disk(file.clone())).await.unwrap().with_timeout(PATIENCE).write(7).await.unwrap();
+    host.force_delete(2).await.unwrap();
+    assert_eq!(file.lock().unwrap().rows.len(), 1);
 }
 
 #[tokio::test]
@@ -375,13 +389,13 @@ async fn a_delete_after_a_restart_leaves_a_database_only_on_request() {
     let host = start().await;
     let [cleared, kept]: [SharedFile; 2] = Default::default();
     for (id, file) in [(1, &cleared), (2, &kept)] {
-        let raft = host.open(Group::new(id, [1]), Table::on_disk(file.clone())).await.unwrap();
+        let raft = host.create(id, [(1, 1)], Table::on_disk(file.clone())).await.unwrap();
         raft.with_timeout(PATIENCE).write(7).await.unwrap();
     }
     host.shutdown().await.unwrap();
     let host = start().await;
     assert!(matches!(host.force_delete(1).await, Err(ServerError::DatabaseUnknown { .. })));
-    host.open(Group::new(1, [1]), Table::on_disk(cleared.clone())).await.unwrap();
+    host.open(1, Table::on_disk(cleared.clone())).await.unwrap();
     tokio::try_join!(host.force_delete(1), host.force_delete_storage(2)).unwrap();
     assert_eq!([cleared, kept].map(|file| file.lock().unwrap().rows.len()), [0, 1]);
     assert_eq!(host.groups(), []);

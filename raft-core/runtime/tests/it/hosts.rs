@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use raft_core::config::PeerAddress;
 use raft_core::{Bytes, Message, NodeId};
 use raft_runtime::{
     BackendChange, BlockingBackend, BlockingStorage, Cause, GroupId, Host, HostInbox, HostStorage, HostTransport,
@@ -18,8 +19,8 @@ pub(crate) struct Network(Arc<Mutex<BTreeMap<String, HostInbox>>>);
 /// Sends only to the reported addresses, and only at a flush.
 struct Link {
     network: Network,
-    peers: BTreeMap<NodeId, BTreeSet<String>>,
-    queued: Vec<(GroupId, Message)>,
+    peers: BTreeMap<GroupId, BTreeMap<NodeId, PeerAddress>>,
+    queued: Vec<(HostInbox, GroupId, Message)>,
 }
 
 #[derive(Clone, Default)]
@@ -48,20 +49,17 @@ impl Network {
 
 impl HostTransport for Link {
     fn send(&mut self, group: GroupId, message: Message) {
-        self.queued.push((group, message));
+        let peer = self.peers.get(&group).and_then(|peers| peers.get(&message.to));
+        let inbox = peer.and_then(|peer| self.network.0.lock().unwrap().get(&peer.address).cloned());
+        self.queued.extend(inbox.map(|inbox| (inbox, group, message)));
     }
 
     fn flush(&mut self) {
-        let hosts = self.network.0.lock().unwrap();
-        for (group, message) in self.queued.drain(..) {
-            if let Some(inbox) = self.peers.get(&message.to).into_iter().flatten().find_map(|at| hosts.get(at)) {
-                inbox.receive(group, message);
-            }
-        }
+        self.queued.drain(..).for_each(|(inbox, group, message)| inbox.receive(group, message));
     }
 
-    fn set_peers(&mut self, peers: &BTreeMap<NodeId, BTreeSet<String>>) {
-        self.peers.clone_from(peers);
+    fn set_peers(&mut self, group: GroupId, peers: &BTreeMap<NodeId, PeerAddress>) {
+        self.peers.insert(group, peers.clone());
     }
 }
 

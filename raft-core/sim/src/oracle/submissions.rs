@@ -77,7 +77,7 @@ impl Submissions {
             Outcome::ReplyLost => command.applied_at.is_some(),
             Outcome::Refused(_) => command.applied_at.is_none(),
             Outcome::Unknown => true,
-            Outcome::Readable { .. } | Outcome::Done => false,
+            Outcome::Readable { .. } | Outcome::Done | Outcome::Blocked(_) => false,
         };
         let server = command.process.0;
         let applied_at = command.applied_at;

@@ -273,6 +273,8 @@ impl Tap {
         };
         if let Some((at, before)) = self.configurations.back()
             && !self.recoveries.contains(&index)
+            // A server that joins does not know the initial members.
+            && !before.voters().is_empty()
             && let Err(rule) = check_transition(before, &next, at.0 == 0)
         {
             self.fail("configurations", format!("has {before} at {at}, and appends {next} at {index}: {rule}"));
@@ -324,9 +326,9 @@ impl Tap {
             self.fail("nothing is sent too early", what);
         }
         let promised = match body {
-            Body::RequestVoteResponse(_, response) if response.vote_granted => Some(*to),
+            Body::RequestVoteResponse(response) if response.vote_granted => Some(*to),
             Body::RequestVote(_) => Some(self.server),
-            Body::AppendEntriesResponse(_, AppendEntriesResponse::Accepted { match_index }) => {
+            Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }) => {
                 if let Err(what) = self.check_durable(*match_index) {
                     let what = format!("acknowledges {match_index} to {to} in term {term}: {what}");
                     self.fail("acknowledged is durable", what);

@@ -80,6 +80,8 @@ impl<S: Storage> Storage for WatchedStorage<S> {
             fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, StorageError>;
             fn configurations(&self) -> Result<Vec<(LogIndex, Configuration)>, StorageError>;
             fn link(&self, prev: &Digest, entry: &Entry) -> Option<Digest>;
+            fn address_book(&self) -> Bytes;
+            fn store_address_book(&mut self, bytes: Bytes);
             fn seal(&mut self, commit_index: LogIndex);
             fn commit_index(&self) -> LogIndex;
             fn has_free_space(&self) -> bool;

@@ -53,6 +53,7 @@ impl RunPlan {
             hang_ups: None,
             steady: None,
             hosting: None,
+            has_moves: false,
         };
         Self { seed, shape, faults: Vec::new() }
     }

@@ -41,6 +41,7 @@ impl RunPlan {
         plan.add_groups(&mut stream("groups"));
         plan.hang_machines(&mut stream("hung machines"));
         plan.narrow_links(&mut stream("narrow links"));
+        plan.shape.has_moves = chance(&mut stream("moves"), 500);
         plan.faults.sort_by_key(|timed| timed.at);
         plan
     }
@@ -175,6 +176,7 @@ fn shape(rng: &mut Rng) -> ClusterShape {
         hang_ups: None,
         steady: None,
         hosting: None,
+        has_moves: false,
     }
 }
 

@@ -13,19 +13,13 @@ pub(crate) fn is_routine(kind: &str) -> bool {
 mod tests {
     use super::*;
     use raft_core::message::{Body, RequestVote};
-    use raft_core::storage::Incarnation;
     use raft_core::{LogIndex, Term};
 
     #[test]
     fn the_description_of_a_message_begins_with_its_kind() {
         let last_log_index = LogIndex(9);
         let last_log_term = Term(3);
-        let vote = Body::RequestVote(RequestVote {
-            last_log_index,
-            last_log_term,
-            leadership_transfer: true,
-            voter: Incarnation::UNKNOWN,
-        });
+        let vote = Body::RequestVote(RequestVote { last_log_index, last_log_term, leadership_transfer: true });
         assert_eq!(vote.to_string(), "RequestVote last 9/3, for a leadership transfer");
         assert_eq!(kind(&vote.to_string()), "RequestVote");
         assert!(!is_routine(kind(&vote.to_string())));

@@ -2,14 +2,16 @@
 //!
 //! Simulated storages cannot be repaired, so each recovery ends with a reset.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft_core::error::StorageError;
 use raft_core::recovery::{DamagedStorage, FormerMembership, Recovery, RecoveryPolicy, RecoveryStep};
-use raft_core::{Message, NodeId, StateMachine, Storage};
+use raft_core::{Config, Message, NodeId, StateMachine, Storage};
 
 use super::server::config;
 use super::{World, WorldEvent};
+use crate::network::address;
 use crate::report::Failure;
 use crate::trace::TraceEvent;
 use crate::workload::Workload;
@@ -53,9 +55,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             return Err(Failure::new("recovery", format!("server {id} finds damage, and its next step is {step:?}")));
         }
         let shape = &self.plan.shape;
-        let config = config(shape, id, self.plan.seed, boot_id);
+        let addresses = shape.servers().map(|peer| (peer, address(peer))).collect();
+        let config = Config { addresses, ..config(shape, id, self.plan.seed, boot_id) };
         let tick = shape.tick.as_secs_f64();
-        let peers = shape.servers().map(|peer| (peer, String::new())).collect();
+        let peers = BTreeMap::new();
         let recovery: Recovery = Recovery::new(config, Duration::from_secs_f64(tick), peers, Box::new(DamagedDisk));
         self.damaged = Some(DamagedServer { id, boot_id, recovery, has_seen_leader: false });
         self.tick_repair(id, boot_id)

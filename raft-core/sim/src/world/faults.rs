@@ -181,6 +181,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             InjectedFault::LostFiles { down, torn, .. } if may_lose_disk => {
                 server.crashes_at_creation = *torn;
                 self.crash(id);
+                self.keep_old_machine(id);
                 self.replace_disk(id);
                 (now + *down, WorldEvent::Start(id))
             }

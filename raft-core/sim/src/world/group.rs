@@ -1,6 +1,6 @@
 //! One group on its hosts: opening, routing, deleting and the preferred leader (invariants 25 to 27).
 
-use raft_core::host::Route;
+use raft_core::host::{OpenMode, Route};
 use raft_core::message::Body;
 use raft_core::{Message, NodeId, StateMachine, Storage};
 
@@ -18,13 +18,13 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let Some(server) = self.servers.get_mut(id) else { return Ok(()) };
         let mut host = self.hosts.host(id);
         if host.deleted.contains(&self.group) {
-            check(host.groups.open(self.group, false, self.group).is_err(), "deleting", || {
+            check(host.groups.open(self.group, OpenMode::Create, self.group).is_err(), "deleting", || {
                 format!("server {id} creates the group again after it was deleted")
             })?;
             server.is_initial_member = false;
         }
         host.stored.insert(self.group);
-        let opened = host.groups.open(self.group, !server.is_initial_member, self.group);
+        let opened = host.groups.open(self.group, OpenMode::Open, self.group);
         opened.map_err(|error| Failure::new("starts", format!("server {id} does not start: {error}")))
     }
 
@@ -55,6 +55,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         match response {
             Some(response) => self.send(response),
             None if self.is_repairing(to) => self.receive_in_repair(*message)?,
+            None if self.is_from_old_machine(&message) => self.receive_from_old_machine(message)?,
             None => self.give(to, ServerInput::Message(message))?,
         }
         Ok(())

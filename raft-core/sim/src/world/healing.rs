@@ -235,6 +235,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         if current.is_joint() {
             return Err(Failure::new("settled", format!("the change to {current} has not ended")));
         }
+        self.check_old_machine_has_stopped()?;
         let works = |server: &&SimServer<S, M>| !server.is_lost && !server.is_broken;
         let members = self.servers.iter().filter(|server| current.is_member(server.id)).filter(works);
         for (id, process) in members.clone().filter_map(|server| Some((server.id, server.process.as_ref()?))) {

@@ -8,7 +8,7 @@ use super::machine::SimMachine;
 use super::releases::{Release, last_recorded};
 use super::server::{Caller, ServerInput, ServerProcess, SimServer, config};
 use super::{ProcessEvent, World, WorldEvent};
-use crate::network::{Outbox, address};
+use crate::network::Outbox;
 use crate::oracle::WatchedStorage;
 use crate::plan::ClusterShape;
 use crate::report::Failure;
@@ -23,6 +23,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         }
         self.open_group(id)?;
         let preferred_after_ticks = self.preference().filter(|(preferred, _)| *preferred == id).map(|(_, ticks)| ticks);
+        let addresses = self.list_for_start(id);
         let now = self.now;
         let shape = &self.plan.shape;
         let seed = self.plan.seed;
@@ -31,10 +32,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let boot_id = server.boot_id;
         let is_initial_member = server.is_initial_member;
         let rejoin = server.rejoins;
-        // The initial members may all be gone, so a server that rejoins needs the addresses of the others.
-        let addresses = shape.servers().filter(|_| rejoin.is_some()).map(|id| (id, address(id))).collect();
-        let config =
-            Config { is_initial_member, rejoin, addresses, preferred_after_ticks, ..config(shape, id, seed, boot_id) };
+        let config = Config { is_initial_member, rejoin, addresses, ..config(shape, id, seed, boot_id) };
         let activity = Activity::new(&config);
         let storage = server.open_storage(shape);
         if std::mem::take(&mut server.crashes_at_creation) {
@@ -57,6 +55,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             let mut replica = replica.with_step_observer(WatchedStorage::observe_event, WatchedStorage::check_actions);
             // Followers with and without watchers occur in one cluster.
             replica.set_watched(id.0 % 2 == 1);
+            replica.prefer_as_leader(preferred_after_ticks);
             if self.operator.damaged == Some(id) {
                 scrub(replica.node().storage()).map_err(|error| error.to_string())?;
             }
@@ -73,6 +72,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 if self.operator.damaged.take_if(|damaged| *damaged == id).is_some() {
                     server.is_lost = false;
                 }
+                self.check_addresses_after_start(id)?;
                 self.schedule_tick(id);
                 self.record(|| TraceEvent::Started { server: id, boot_id });
                 self.after_input(id)
@@ -108,6 +108,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     pub(super) fn crash(&mut self, id: NodeId) {
         self.close_group(id);
         self.damaged.take_if(|damaged| damaged.id == id);
+        self.remember_addresses(id);
         let Some(server) = self.servers.get_mut(id) else { return };
         if server.process.take().is_some() {
             server.device.disk.crash(&mut self.disk_rng);
@@ -130,6 +131,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             return Ok(());
         }
         self.give(id, ServerInput::Tick)?;
+        self.record_catch_up(id);
         self.try_delete(id)
     }
 
@@ -187,6 +189,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 .servers
                 .process_mut(message.from)
                 .is_some_and(|sender| sender.replica.node().lineage() == message.lineage)
+            && !self.is_from_old_machine(message)
         {
             self.oracle.delivered(message.from, id);
         }
@@ -223,7 +226,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             ServerInput::Receiving(from) => process.replica.receiving(from),
             ServerInput::Unreachable(peer) => process.replica.unreachable(peer),
             ServerInput::Resign => {
-                process.replica.stop_seeking_leadership();
+                process.replica.prefer_as_leader(None);
                 process.replica.record_state();
                 process.replica.resign_leadership();
             }

@@ -69,6 +69,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let voters = replica.node().configuration().voters().to_vec();
         let is_survivor_outsider = is_wipe && !replica.node().lineage().is_known();
         self.disaster = Some(Disaster { survivor, voters, is_recovered: false, is_survivor_outsider });
+        self.old_machine = None;
         if is_survivor_outsider {
             self.oracle.excluded(survivor);
         }

@@ -151,10 +151,17 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     }
 
     /// A removed server stops. It is started again later, because the plan may add it again.
-    pub(super) fn stop_if_removed(&mut self, id: NodeId) {
-        if self.phase.has_faults() && self.servers.process_mut(id).is_some_and(|process| process.replica.is_removed()) {
+    pub(super) fn stop_if_removed(&mut self, id: NodeId) -> Result<(), Failure> {
+        let Some(process) = self.servers.process_mut(id).filter(|process| process.replica.is_removed()) else {
+            return Ok(());
+        };
+        if process.replica.is_replaced() {
+            return Err(Failure::new("old machine", format!("server {id} stops as replaced, but it is the new one")));
+        }
+        if self.phase.has_faults() {
             *self.faults.entry("stop after removal").or_default() += 1;
             self.restart(id, Time::secs(2));
         }
+        Ok(())
     }
 }

@@ -10,6 +10,7 @@ use raft_core::storage::Incarnation;
 use raft_core::{Bytes, Config, Configuration, LogIndex, Message, NodeId, Replica, StateMachine, Storage, Term};
 
 use super::clocks::Clocks;
+use super::lists::AddressList;
 use super::machine::{Journal, SimMachine};
 use super::maintenance::PartialBackup;
 use super::releases::Release;
@@ -35,6 +36,7 @@ pub(super) struct SimServer<S, M> {
     pub(super) release: Release,
     pub(super) incarnation: Incarnation,
     pub(super) is_initial_member: bool,
+    pub(super) list: AddressList,
     /// The server asks the cluster itself to remove it and to add it again.
     pub(super) rejoins: Option<FormerMembership>,
     /// Events for an earlier process are ignored.
@@ -152,6 +154,7 @@ impl<S, M> SimServer<S, M> {
             release: if simulation.old_machine.is_some() { Release::Old } else { Release::New },
             incarnation: Incarnation(u64::from(id.0)),
             is_initial_member,
+            list: AddressList::default(),
             rejoins: None,
             boot_id: 0,
             process: None,
@@ -170,9 +173,11 @@ impl<S, M> SimServer<S, M> {
     }
 
     pub(super) fn open_storage(&self, shape: &ClusterShape) -> Result<S, String> {
+        // A server that joins does not know the initial members.
+        let initial = (1..=shape.voters).filter(|_| self.is_initial_member);
         (self.device.open)(&StorageConfig {
             server: self.id,
-            configuration: Configuration::new((1..=shape.voters).map(NodeId)),
+            configuration: Configuration::new(initial.map(NodeId)),
             incarnation: self.incarnation,
             segment_bytes: shape.limits.segment_bytes,
         })
@@ -183,6 +188,7 @@ impl<S, M> SimServer<S, M> {
         self.database = Rc::default();
         self.incarnation = Incarnation(self.incarnation.0.saturating_add(1_000));
         self.is_initial_member = false;
+        self.list.forget_history();
         self.is_lost = true;
     }
 

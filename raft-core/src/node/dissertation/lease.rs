@@ -48,7 +48,7 @@ impl<S: Storage> Node<S> {
             return None;
         }
         let lease_start = |voter| {
-            if voter == self.config.id { Some(self.now) } else { leader.recognized(voter)?.lease_start }
+            if voter == self.config.id { Some(self.now) } else { leader.follower(voter)?.lease_start }
         };
         let start = self.configurations.current().quorum_value(None, lease_start)?;
         let duration = self.config.election_timeout_ticks.saturating_sub(lease.drift_ticks);

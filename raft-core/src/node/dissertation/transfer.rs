@@ -28,7 +28,7 @@ impl<S: Storage> Node<S> {
         if target == self.config.id {
             return Some(Refusal::Unchanged);
         }
-        if !self.configurations.current().is_voter(target) || leader.recognized(target).is_none() {
+        if !self.configurations.current().is_voter(target) || leader.intact_follower(target).is_none() {
             return Some(Refusal::NotVoter { id: target });
         }
         let current = leader.transfer.map(|transfer| transfer.target).filter(|current| *current != target);
@@ -50,7 +50,7 @@ impl<S: Storage> Node<S> {
             current.voters().contains(&id) && self.now.saturating_sub(progress.last_active) < timeout
         };
         let voters =
-            leader.followers().iter().filter(|(id, progress)| progress.is_recognized() && current.is_voter(*id));
+            leader.followers().iter().filter(|(id, progress)| !progress.has_lost_disk() && current.is_voter(*id));
         let best = voters
             .max_by_key(|(id, progress)| (is_preferred(*id, progress), progress.match_index(), progress.last_active));
         best.map(|(id, _)| *id)
@@ -67,7 +67,7 @@ impl<S: Storage> Node<S> {
         let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return };
         let is_target = leader.transfer.is_some_and(|transfer| transfer.target == follower);
-        if is_target && leader.recognized(follower).is_some_and(|progress| progress.match_index() == last) {
+        if is_target && leader.follower(follower).is_some_and(|progress| progress.match_index() == last) {
             mark!(TimeoutNowSent);
             leader.timeout_now_sent = true;
             self.send(follower, Body::TimeoutNow);

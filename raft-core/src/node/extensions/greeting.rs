@@ -9,37 +9,62 @@
 //! empty server adopts its lineage, and therefore never creates a second cluster (`lineage.rs`). A candidate that has
 //! recorded this very disk can have its vote without the wait.
 //!
-//! A member with data may be down, or refuse to start because the list of members was extended. So with
+//! Until they have a lineage, servers also compare their initial members: two lists could each have a majority. Afterwards the log
+//! decides who is a member, and those lists no longer matter.
+//!
+//! A member with data may be down. So with
 //! [`waits_for_all_members`](crate::Config::waits_for_all_members), the time limit applies only after a cluster was found (fault A7).
 
 use alloc::boxed::Box;
 use alloc::string::ToString;
 
 use crate::node::Node;
+use crate::node::state::known_peers::RefusedPeer;
 use crate::node::state::role::Role;
 use crate::traits::storage::Storage;
 use crate::types::action::Action;
-use crate::types::error::Mismatch;
+use crate::types::error::{Mismatch, PeerFault};
 use crate::types::message::{Body, Greeting, Message};
 use crate::types::notice::Notice;
+use crate::types::quorum::Configuration;
 use crate::types::settings::SharedSettings;
-use crate::types::{LineageId, NodeId, Term};
+use crate::types::{NodeId, Term};
 
 impl<S: Storage> Node<S> {
     /// Whether the protocol may handle this message.
     pub(in crate::node) fn admit(&mut self, message: &Message) -> bool {
         if let Body::Greeting(greeting) = &message.body {
             self.answer_greeting(message);
-            self.on_greeting(message.from, message.lineage, greeting);
+            self.on_greeting(message, greeting);
             return false;
         }
-        let agrees = message.lineage == self.lineage && message.settings == self.settings.digest();
-        if agrees {
-            self.peers.accept(message.from);
-        } else {
+        let agrees = message.lineage == self.lineage && message.settings == self.settings_digest();
+        if !message.to_incarnation.matches(self.identity.incarnation) {
+            self.on_message_for_other_disk(message, agrees);
+            return false;
+        }
+        if !agrees {
+            self.greet(message.from, false);
+            return false;
+        }
+        self.peers.accept(message.from);
+        if message.body.is_from_leader() {
+            self.has_lost_disk = false;
+            // The leader reports on the members. No message of theirs would end a refusal here.
+            self.peers.forget_other_disks(self.configurations.current());
+        }
+        true
+    }
+
+    #[cold]
+    fn on_message_for_other_disk(&mut self, message: &Message, agrees: bool) {
+        if agrees && message.body.is_from_leader() && self.is_empty() {
+            self.on_own_disk_lost();
+        }
+        // A transport may copy all of the member's entries to this process. A greeting per heartbeat is enough.
+        if !message.body.carries_data() {
             self.greet(message.from, false);
         }
-        agrees
     }
 
     /// A halted server does this too, because it may have the only copy of the data.
@@ -72,47 +97,69 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    fn on_greeting(&mut self, from: NodeId, lineage: LineageId, greeting: &Greeting) {
-        let own = self.configurations.current();
-        if let Some(other) = greeting.initial.as_ref().filter(|other| self.is_empty() && other.voters() != own.voters())
-        {
-            let name = SharedSettings::INITIAL_MEMBERS.into();
-            let own = own.to_string();
-            let other = other.to_string();
+    fn on_greeting(&mut self, message: &Message, greeting: &Greeting) {
+        let Message { from, lineage, .. } = *message;
+        let is_other_disk = !self.incarnation_of(from).matches(message.from_incarnation);
+        if is_other_disk && self.may_be_running(from) {
+            // An empty disk is reported as lost once the member has been silent for long enough.
+            if !greeting.is_empty {
+                self.drop_message(from, PeerFault::OtherIncarnation);
+            }
+            return;
+        }
+        if let Some(mismatch) = self.other_initial_members(greeting) {
             // Each side could have a majority of its own list, and create a cluster.
             self.prolong_discovery();
-            return self.refuse(from, Mismatch::Setting { name, own, other });
+            return self.refuse(message, mismatch);
         }
         if let Some(mismatch) = self.settings.mismatch(&greeting.settings) {
-            return self.refuse(from, mismatch);
+            return self.refuse(message, mismatch);
         }
         self.peers.discovered(from);
         // A sender without data adopts this server's lineage when it is added.
-        let has_data = lineage.is_known() && greeting.initial.is_none();
+        let has_data = lineage.is_known() && !greeting.is_empty;
         if has_data && lineage != self.lineage && !self.may_change_lineage() {
             mark!(OtherLineageRefused);
-            return self.refuse(from, Mismatch::Lineage { own: self.lineage, other: lineage });
+            return self.refuse(message, Mismatch::Lineage { own: self.lineage, other: lineage });
         }
         self.peers.accept(from);
         if has_data && self.is_empty() {
             self.on_cluster_found(from, greeting);
         }
+        // Another disk with data is not the member's new one, but one that the member has replaced.
+        if is_other_disk && greeting.is_empty {
+            self.on_disk_lost(from);
+        }
+    }
+
+    /// Compares the initial members, if both servers might still create a cluster.
+    fn other_initial_members(&self, greeting: &Greeting) -> Option<Mismatch> {
+        let own = self.initial_members();
+        let other = &greeting.initial_members[..];
+        if self.lineage.is_known() || own.is_empty() || other.is_empty() || own == other {
+            return None;
+        }
+        let text = |ids: &[NodeId]| Configuration::new(ids.iter().copied()).to_string();
+        Some(Mismatch::Setting { name: SharedSettings::INITIAL_MEMBERS.into(), own: text(own), other: text(other) })
     }
 
     /// This server is empty, and the sender belongs to a cluster that exists.
     fn on_cluster_found(&mut self, from: NodeId, greeting: &Greeting) {
-        if greeting.receiver.is_some_and(|recorded| !recorded.matches(self.identity.incarnation)) {
-            // A candidate with an older log may not have recorded the lost disk (fault M10).
-            self.identity.is_initial_member = false;
-            self.must_check_replacement = true;
+        let records_other_disk = greeting.receiver.is_some_and(|recorded| !recorded.matches(self.identity.incarnation));
+        // A server that joins waits for the leader's word: the sender may not know yet that it was added.
+        if records_other_disk && self.identity.is_initial_member {
+            self.on_own_disk_lost();
         }
         if self.peers.is_first_cluster_found() {
             self.notify(Notice::ClusterFound { peer: from, is_member: greeting.receiver.is_some() });
         }
     }
 
-    fn refuse(&mut self, peer: NodeId, mismatch: Mismatch) {
-        if self.peers.refuse(peer, &mismatch, self.configurations.current().incarnation(peer)) {
+    fn refuse(&mut self, greeting: &Message, mismatch: Mismatch) {
+        let peer = greeting.from;
+        let refused =
+            RefusedPeer { mismatch: mismatch.clone(), incarnation: greeting.from_incarnation, seen_at: self.now };
+        if self.peers.refuse(peer, refused) {
             self.notify(Notice::PeerRefused { peer, mismatch: Box::new(mismatch) });
         }
     }
@@ -122,13 +169,12 @@ impl<S: Storage> Node<S> {
         let configuration = self.configurations.current();
         let greeting = Greeting {
             is_response,
-            initial: self.is_empty().then(|| configuration.clone()),
+            is_empty: self.is_empty(),
+            initial_members: self.initial_members().to_vec(),
             receiver: configuration.is_member(to).then(|| configuration.incarnation(to)),
             settings: self.settings.values().clone(),
         };
-        let lineage = self.lineage;
-        let settings = self.settings.digest();
-        let body = Body::Greeting(Box::new(greeting));
-        self.actions.push(Action::Send(Message { from: self.config.id, to, term: Term(0), lineage, settings, body }));
+        let message = self.message(to, Term(0), Body::Greeting(Box::new(greeting)));
+        self.actions.push(Action::Send(message));
     }
 }

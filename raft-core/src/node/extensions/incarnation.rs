@@ -1,11 +1,17 @@
-//! Servers that have lost their disk (fault M10).
+//! A member is an id *and* a disk (fault M10).
 //!
 //! Raft assumes that a server never forgets its vote or its log. A server that restarts with an empty disk breaks this
-//! assumption: it could vote twice in one term, or deny having an entry that it acknowledged.
+//! assumption: it could vote twice in one term, or deny having an entry that it acknowledged. And after a server was replaced, its old
+//! machine may boot again, so that two processes use one id.
 //!
-//! To detect this, every disk has a random identifier, its [incarnation](crate::storage::Incarnation). Responses carry it, and
-//! the configuration records the incarnation of each member. A response from another incarnation does not count towards
-//! a quorum. To use the new disk, an operator removes the member and adds it again.
+//! So every disk has a random identifier, its [incarnation](crate::storage::Incarnation), and the configuration records that of each
+//! member. A message names the disks of its sender and of its receiver:
+//!
+//! * A process with another disk than the named one does not handle the message. It responds with a greeting (`greeting.rs`).
+//! * A leader drops the messages of another disk than the member's, and a candidate drops its votes. Other servers drop nothing: their
+//!   configuration may be older than the replacement.
+//! * If a member is silent while an *empty* disk greets under its id, the leader reports that the disk is lost. To use the new disk, an
+//!   operator removes the member and adds it again.
 //!
 //! # Why this is sufficient
 //!
@@ -24,17 +30,17 @@
 //! * If a majority of the voters lose their disks, no quorum is left.
 
 use crate::node::Node;
+use crate::node::state::progress::Progress;
 use crate::node::state::role::Role;
 use crate::traits::storage::Storage;
-use crate::types::NodeId;
-use crate::types::action::Action;
 use crate::types::error::{Fault, PeerFault};
 use crate::types::message::Body;
 use crate::types::notice::Notice;
 use crate::types::quorum::Configuration;
+use crate::types::{Incarnation, NodeId};
 
 impl<S: Storage> Node<S> {
-    /// A server that joins a cluster must not act as an initial member after a restart. The first step writes this to the storage.
+    /// A server that joins a cluster must not act as an initial member after a restart. The next step writes this to the storage.
     pub(in crate::node) fn record_join(&mut self) {
         if self.is_empty() && !self.identity.is_initial_member && !self.has_joined {
             self.has_joined = true;
@@ -42,46 +48,86 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    /// Whether a vote comes from the recorded disk. Other messages are not checked here.
-    pub(in crate::node) fn is_vote_recognized(&mut self, from: NodeId, body: &Body) -> bool {
-        let (Body::PreVoteResponse(incarnation, _) | Body::RequestVoteResponse(incarnation, _)) = body else {
-            return true;
-        };
-        if self.configurations.current().incarnation(from).matches(*incarnation) {
-            return true;
-        }
-        mark!(OtherDiskVotes);
-        self.drop_message(from, PeerFault::OtherIncarnation);
-        false
+    /// The disk of a member, as far as this server knows. Until the log records it, a leader takes the first one that has responded.
+    pub(crate) fn incarnation_of(&self, member: NodeId) -> Incarnation {
+        let responded = self.as_leader().and_then(|leader| leader.follower(member)).map(Progress::incarnation);
+        responded.filter(|disk| disk.is_known()).unwrap_or_else(|| self.configurations.current().incarnation(member))
     }
 
-    /// Records which disk has responded to this candidate or leader. If it is not the recorded one, its
-    /// acknowledgements are tracked, but do not count.
-    pub(in crate::node) fn record_response(&mut self, from: NodeId, body: &Body) {
-        if let (Role::Candidate { disks, .. }, Body::RequestVoteResponse(disk, response)) = (&mut self.role, body)
-            && response.vote_granted
-            && self.configurations.current().is_voter(from)
-        {
-            disks.entry(from).or_insert(*disk);
+    /// The disk for which a message to this server is meant.
+    pub(in crate::node) fn receiving_incarnation(&self, to: NodeId, body: &Body) -> Incarnation {
+        if body.is_from_leader() || matches!(body, Body::PreVote(_) | Body::RequestVote(_)) {
+            return self.incarnation_of(to);
         }
-        let Role::Leader(leader) = &mut self.role else { return };
-        let (Body::AppendEntriesResponse(incarnation, _)
-        | Body::HeartbeatResponse(incarnation, _)
-        | Body::InstallSnapshotResponse(incarnation, _)
-        | Body::Receiving(incarnation)) = body
-        else {
-            return;
+        // A response is for the process that has asked. Another one with its id could take a vote for its own.
+        let request = self.handled.filter(|request| request.from == to);
+        request.map_or(Incarnation::UNKNOWN, |request| request.from_incarnation)
+    }
+
+    /// Whether the message may be handled. If so, a leader or a candidate records the disk that has responded.
+    pub(in crate::node) fn recognize_sender(&mut self, from: NodeId, disk: Incarnation, body: &Body) -> bool {
+        let is_vote = matches!(body, Body::PreVoteResponse(_) | Body::RequestVoteResponse(_));
+        if !is_vote && self.as_leader().is_none() {
+            return true;
+        }
+        let expected = self.incarnation_of(from);
+        if !expected.matches(disk) {
+            mark!(OtherDiskDropped);
+            self.drop_message(from, PeerFault::OtherIncarnation);
+            return false;
+        }
+        match (&mut self.role, body) {
+            (Role::Candidate { disks, .. }, Body::RequestVoteResponse(response))
+                if response.vote_granted && self.configurations.current().is_voter(from) =>
+            {
+                disks.entry(from).or_insert(disk);
+            }
+            (
+                Role::Leader(leader),
+                Body::AppendEntriesResponse(_)
+                | Body::HeartbeatResponse(_)
+                | Body::InstallSnapshotResponse(_)
+                | Body::Receiving,
+            ) => {
+                if let Some(progress) = leader.follower_mut(from) {
+                    progress.record_response(disk, self.now);
+                    leader.has_unrecorded_incarnation |= disk.is_known() && !expected.is_known();
+                }
+            }
+            _ => {}
+        }
+        true
+    }
+
+    /// Whether a member may be running, so that a process with its id and another disk says nothing about it. A follower leaves that
+    /// question to its leader, because followers do not talk to each other.
+    pub(crate) fn may_be_running(&self, member: NodeId) -> bool {
+        let Some(leader) = self.as_leader() else { return self.has_active_leader() };
+        let silence =
+            leader.follower(member).map_or(u64::MAX, |progress| self.now.saturating_sub(progress.last_active));
+        silence < self.config.election_timeout_ticks.into()
+    }
+
+    /// An empty disk has greeted in place of this member, which is silent.
+    pub(in crate::node) fn on_disk_lost(&mut self, member: NodeId) {
+        let next = self.log.last().index.next();
+        let Role::Leader(leader) = &mut self.role else {
+            return self.drop_message(member, PeerFault::OtherIncarnation);
         };
-        let recorded = self.configurations.current().incarnation(from);
-        let Some(progress) = leader.follower_mut(from) else { return };
-        let previous = progress.first_incarnation();
-        let was_recognized = progress.is_recognized();
-        progress.record_response(*incarnation, recorded, self.log.last().index.next(), self.now);
-        let is_new = previous != progress.first_incarnation() && incarnation.is_known();
-        if was_recognized && !progress.is_recognized() {
-            self.actions.push(Action::Notice(Notice::DiskReplaced { id: from }));
+        if let Some(progress) = leader.follower_mut(member).filter(|progress| !progress.has_lost_disk()) {
+            mark!(DiskReplaced);
+            progress.disk_lost(next);
+            self.notify(Notice::DiskReplaced { id: member });
         }
-        leader.has_unrecorded_incarnation |= is_new;
+    }
+
+    /// This server is empty, and a server with data has recorded another disk under its id.
+    pub(in crate::node) fn on_own_disk_lost(&mut self) {
+        // A candidate with an older log may not have recorded the lost disk, and must not get a vote either.
+        self.identity.is_initial_member = false;
+        self.record_join();
+        self.has_lost_disk = true;
+        self.must_check_replacement = true;
     }
 
     /// Appends a configuration with new incarnations, as soon as no other membership change is in progress.
@@ -103,7 +149,7 @@ impl<S: Storage> Node<S> {
     pub(in crate::node) fn with_incarnations(&mut self, mut configuration: Configuration) -> Configuration {
         let Role::Leader(leader) = &mut self.role else { return configuration };
         leader.has_unrecorded_incarnation = false;
-        let seen = leader.followers().iter().filter_map(|(id, progress)| Some((*id, progress.first_incarnation()?)));
+        let seen = leader.followers().iter().map(|(id, progress)| (*id, progress.incarnation()));
         for (id, incarnation) in seen.chain([(self.config.id, self.identity.incarnation)]) {
             if !configuration.incarnation(id).is_known() {
                 configuration = configuration.with_incarnation(id, incarnation);

@@ -83,14 +83,15 @@ impl<S: Storage> Node<S> {
             return Ok(());
         }
         // The data may be gone by now. Empty servers that passed the id on would never create a cluster.
-        if matches!(&message.body, Body::Greeting(greeting) if greeting.initial.is_some()) {
+        if matches!(&message.body, Body::Greeting(greeting) if greeting.is_empty) {
             return Ok(());
         }
         let provisional = self.configurations.current().lineage();
         if !self.awaits_lineage() {
             // An empty server may be added to another cluster, for example after a forced recovery.
             let may_change = self.may_change_lineage() && self.incoming_snapshot.is_none();
-            if !may_change || (self.lineage.is_known() && !message.body.is_from_leader()) {
+            let is_added = message.body.is_from_leader() && message.to_incarnation.matches(self.identity.incarnation);
+            if !may_change || (self.lineage.is_known() && !is_added) {
                 return Ok(());
             }
         } else if provisional.is_some_and(|provisional| provisional != message.lineage) {

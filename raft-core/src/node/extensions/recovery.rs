@@ -21,7 +21,9 @@ impl<S: Storage> Node<S> {
             Content::Fetch { first, last } => {
                 Some(Content::Entries { first, entries: self.fetched(message.lineage, first, last) })
             }
-            Content::WhoLeads => self.leader().map(|leader| self.describe_leader(leader, message.from)),
+            Content::WhoLeads => self.leader().map(|leader| self.describe_leader(leader, message)),
+            // An empty server may be waiting to join the new lineage.
+            Content::AskOpen => Some(if self.is_empty() { Content::GroupClosed } else { Content::Open }),
             // With a lineage, this server creates no cluster, and the existing one may need its vote.
             Content::GroupClosed if !self.lineage.is_known() => {
                 self.on_peer_closed(message.from, Notice::PeerClosed { peer: message.from });
@@ -29,6 +31,7 @@ impl<S: Storage> Node<S> {
             }
             Content::Closed
             | Content::GroupClosed
+            | Content::Open
             | Content::Entries { .. }
             | Content::Leading(_)
             | Content::Following { .. } => None,
@@ -67,12 +70,16 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    fn describe_leader(&self, leader: NodeId, to: NodeId) -> Content {
+    fn describe_leader(&self, leader: NodeId, question: &Message) -> Content {
         if leader == self.config.id {
+            let Message { from, from_incarnation: disk, .. } = *question;
+            let members = self.configuration();
+            // The old machine of a replaced server must not be reset: it would then try to take the member's place.
+            let is_replaced = disk.is_known() && !members.incarnation(from).matches(disk);
             return Content::Leading(Leading {
                 now: self.now,
                 election_timeout: self.config.election_timeout_ticks,
-                is_voter: self.configuration().is_member(to).then(|| self.configuration().is_voter(to)),
+                is_voter: (members.is_member(from) && !is_replaced).then(|| members.is_voter(from)),
             });
         }
         Content::Following { leader, address: self.configuration().address(leader).unwrap_or_default().into() }

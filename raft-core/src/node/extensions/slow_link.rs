@@ -94,7 +94,7 @@ impl<S: Storage> Node<S> {
         }
         while let Some(peer) = self.receiving_from.pop() {
             mark!(ReceivingReported);
-            self.send(peer, Body::Receiving(self.identity.incarnation));
+            self.send(peer, Body::Receiving);
         }
     }
 

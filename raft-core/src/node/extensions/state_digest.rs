@@ -61,7 +61,7 @@ impl<S: Storage> Node<S> {
         let Role::Leader(leader) = &mut self.role else { return Ok(()) };
         // A new leader may know a lower commit index than its followers. Ignoring those reports also limits their
         // number.
-        if index > self.log.commit_index() || leader.recognized(from).is_none() {
+        if index > self.log.commit_index() || leader.intact_follower(from).is_none() {
             return Ok(());
         }
         let is_new = leader.state_digests.add(from, report, self.now);
@@ -78,7 +78,7 @@ impl<S: Storage> Node<S> {
         let digests = &leader.state_digests;
         let Some(own) = digests.of(index, id).filter(|_| index > digests.last_decided) else { return Ok(()) };
         let members = self.configurations.current();
-        let counts = |voter| members.is_voter(voter) && (voter == id || leader.recognized(voter).is_some());
+        let counts = |voter| members.is_voter(voter) && (voter == id || leader.intact_follower(voter).is_some());
         let tally = Tally::new(members, digests.at(index), counts);
         let is_overdue = digests.age(index, self.now) >= u64::from(self.config.election_timeout_ticks);
         // A missing voter may be the other party of a dispute.

@@ -20,7 +20,7 @@ use crate::traits::storage::Storage;
 use crate::types::error::Fault;
 use crate::types::message::{Body, PreVote, PreVoteResponse, RequestVote, RequestVoteResponse};
 use crate::types::quorum::{Configuration, VoteResult};
-use crate::types::{Incarnation, LogIndex, NodeId, Term};
+use crate::types::{LogIndex, NodeId, Term};
 
 impl<S: Storage> Node<S> {
     /// Followers 2 and Candidates 4 (Figure 2): start an election when the election timeout elapses.
@@ -60,8 +60,8 @@ impl<S: Storage> Node<S> {
         self.become_pre_candidate();
         let last = self.log.last();
         let next_term = self.current_term.next();
-        let request = |voter| PreVote { next_term, last_log_index: last.index, last_log_term: last.term, voter };
-        self.send_to_voters(|voter| Body::PreVote(request(voter)));
+        let request = PreVote { next_term, last_log_index: last.index, last_log_term: last.term };
+        self.send_to_voters(&Body::PreVote(request));
         self.record_vote(self.config.id, true)
     }
 
@@ -70,14 +70,14 @@ impl<S: Storage> Node<S> {
         let vote_granted = request.next_term > self.current_term
             && !self.has_active_leader()
             && self.is_up_to_date(request.last_log_term, request.last_log_index)
-            && !self.must_withhold_pre_vote(&request);
+            && !self.must_withhold_pre_vote();
         let response = PreVoteResponse { next_term: request.next_term, vote_granted };
-        self.send(from, Body::PreVoteResponse(self.identity.incarnation, response));
+        self.send(from, Body::PreVoteResponse(response));
     }
 
     /// Our further reasons to refuse a pre-vote.
-    fn must_withhold_pre_vote(&self, request: &PreVote) -> bool {
-        self.has_lease_promise() || self.may_have_lost_votes(request.voter)
+    fn must_withhold_pre_vote(&self) -> bool {
+        self.has_lease_promise() || self.may_have_lost_votes()
     }
 
     /// Counts a pre-vote. Responses to an earlier round are ignored: that round has been won, lost or restarted (fault
@@ -112,7 +112,7 @@ impl<S: Storage> Node<S> {
             self.become_follower(self.current_term, self.leader());
         }
         // The write gate holds the response back until the vote is durable.
-        self.send(from, Body::RequestVoteResponse(self.identity.incarnation, RequestVoteResponse { vote_granted }));
+        self.send(from, Body::RequestVoteResponse(RequestVoteResponse { vote_granted }));
     }
 
     /// Our further reasons to refuse a vote. No new vote is cast against a known leader (§6), or against a lease unless its
@@ -120,14 +120,15 @@ impl<S: Storage> Node<S> {
     fn must_withhold_vote(&self, candidate: NodeId, request: &RequestVote) -> bool {
         let is_new_vote = self.voted_for != Some(candidate);
         let protects_leader = self.leader().is_some() || (self.has_lease_promise() && !request.leadership_transfer);
-        (is_new_vote && protects_leader) || self.may_have_lost_votes(request.voter)
+        (is_new_vote && protects_leader) || self.may_have_lost_votes()
     }
 
-    /// Whether this disk may be the replacement of one that has voted. The candidate expects the disk `recorded`.
-    fn may_have_lost_votes(&self, recorded: Incarnation) -> bool {
-        // A record settles the question. Discovery may never end: a damaged member responds only after an election.
-        let is_in_doubt = !recorded.is_known() && self.is_discovering();
-        is_in_doubt || !self.identity.may_vote(recorded, self.configurations.current())
+    /// Whether this disk may be the replacement of one that has voted.
+    fn may_have_lost_votes(&self) -> bool {
+        // A candidate that names this very disk settles the question. This server may lag, and not know yet that it was added again
+        // (fault M5). And discovery may never end: a damaged member responds only after an election.
+        let is_named = self.handled.is_some_and(|message| message.names_this_disk);
+        !is_named && (self.is_discovering() || !self.identity.is_recorded_in(self.configurations.current()))
     }
 
     pub(in crate::node) fn on_request_vote_response(
@@ -189,19 +190,15 @@ impl<S: Storage> Node<S> {
         let last = self.log.last();
         let last_log_index = last.index;
         let last_log_term = last.term;
-        let request = |voter| RequestVote { last_log_index, last_log_term, leadership_transfer, voter };
-        self.send_to_voters(|voter| Body::RequestVote(request(voter)));
+        self.send_to_voters(&Body::RequestVote(RequestVote { last_log_index, last_log_term, leadership_transfer }));
         self.count_own_vote()
     }
 
-    /// Sends a request to all other voters. It contains the incarnation that the configuration records for the
-    /// receiver.
-    fn send_to_voters(&mut self, request: impl Fn(Incarnation) -> Body) {
+    /// Sends a request to all other voters.
+    fn send_to_voters(&mut self, request: &Body) {
         for voter in self.configurations.current().members() {
-            let configuration = self.configurations.current();
-            if voter != self.config.id && configuration.is_voter(voter) {
-                let incarnation = configuration.incarnation(voter);
-                self.send(voter, request(incarnation));
+            if voter != self.config.id && self.configurations.current().is_voter(voter) {
+                self.send(voter, request.clone());
             }
         }
     }

@@ -72,7 +72,7 @@ impl<S: Storage> Node<S> {
         }
         self.report_lost_entries(from, &request);
         let response = HeartbeatResponse { round: request.round, is_watched: self.now < self.watched_until };
-        self.send(from, Body::HeartbeatResponse(self.identity.incarnation, response));
+        self.send(from, Body::HeartbeatResponse(response));
     }
 
     /// The commit index of a heartbeat is limited to the entries that this server has acknowledged. If its log is shorter,
@@ -81,7 +81,7 @@ impl<S: Storage> Node<S> {
         let last_log_index = self.log.last().index;
         if request.leader_commit > last_log_index {
             let response = AppendEntriesResponse::EntriesLost { last_log_index };
-            self.send(leader, Body::AppendEntriesResponse(self.identity.incarnation, response));
+            self.send(leader, Body::AppendEntriesResponse(response));
         }
     }
 
@@ -128,7 +128,7 @@ impl<S: Storage> Node<S> {
         let timeout = u64::from(self.config.election_timeout_ticks.saturating_add(self.extra_silence_ticks()));
         let is_active = |last_active: u64| self.now.saturating_sub(last_active) < timeout;
         self.configurations.current().is_quorum(|voter| {
-            voter == self.config.id || leader.recognized(voter).is_some_and(|progress| is_active(progress.last_active))
+            voter == self.config.id || leader.follower(voter).is_some_and(|progress| is_active(progress.last_active))
         })
     }
 }

@@ -130,7 +130,7 @@ impl<S: Storage> Node<S> {
         let offset = chunk.offset;
         let (next_offset, write) = self.receive_chunk(from, chunk);
         let response = InstallSnapshotResponse { last_included_index: index, offset, next_offset };
-        self.send_after(write, from, Body::InstallSnapshotResponse(self.identity.incarnation, response));
+        self.send_after(write, from, Body::InstallSnapshotResponse(response));
         Ok(())
     }
 
@@ -172,7 +172,7 @@ impl<S: Storage> Node<S> {
     fn accept_snapshot(&mut self, from: NodeId, index: LogIndex) {
         let response = AppendEntriesResponse::Accepted { match_index: index };
         let write = self.log.write_for(index);
-        self.send_after(write, from, Body::AppendEntriesResponse(self.identity.incarnation, response));
+        self.send_after(write, from, Body::AppendEntriesResponse(response));
     }
 
     /// Receiver 2 to 4 (Figure 13): Create new snapshot file if first chunk, write data into it at given offset, reply
@@ -302,7 +302,7 @@ impl<S: Storage> Node<S> {
         self.drop_message(incoming.from, PeerFault::InvalidSnapshot);
         if incoming.term == self.current_term {
             let response = AppendEntriesResponse::SnapshotRejected { last_included_index: index };
-            self.send(incoming.from, Body::AppendEntriesResponse(self.identity.incarnation, response));
+            self.send(incoming.from, Body::AppendEntriesResponse(response));
         }
     }
 }

@@ -19,16 +19,18 @@
 //! * At most one configuration is uncommitted, and none is appended before the leader has committed an entry of its own
 //!   term (faults M1, M4).
 //! * No change is started whose new voters could not commit it, because it would stop the cluster.
+//! * A removed follower learns that its removal is committed, if it keeps up. So it can answer all of its clients.
 //! * A leader that is no longer a voter transfers its leadership once its removal is committed (fault M7).
 
 use alloc::vec::Vec;
 
 use crate::node::Node;
-use crate::node::state::progress::Progress;
+use crate::node::state::progress::{Progress, ProgressState};
 use crate::node::state::role::{Leader, Promotion, Role};
 use crate::traits::storage::Storage;
 use crate::types::error::{Fault, Refusal};
 use crate::types::event::MembershipChange;
+use crate::types::message::{Body, Message};
 use crate::types::notice::Notice;
 use crate::types::quorum::Configuration;
 use crate::types::{LogIndex, NodeId};
@@ -49,6 +51,9 @@ impl<S: Storage> Node<S> {
             }
         };
         let index = self.log.last().index.next();
+        // Each server compares this index with the last change of its own list of addresses (`address_book.rs`).
+        let addressed = change.addresses.iter().filter(|(_, address)| !address.is_empty());
+        let configuration = addressed.fold(configuration, |members, (id, _)| members.with_added_at(*id, index));
         if let Role::Leader(leader) = &mut self.role {
             let promotion = Promotion { change, start: index, round_end: index, round_start: self.now, is_slow: false };
             leader.promotion = must_wait.then_some(promotion);
@@ -81,15 +86,16 @@ impl<S: Storage> Node<S> {
             return Err(Refusal::TooLarge { limit: MAX_ADDRESS_LEN as u64 });
         }
         let target = change.configuration().inheriting(current);
-        // While a change waits for its new voters, requesting the current members cancels it.
-        if target == *current && leader.promotion.is_none() {
+        // While a change waits for its new voters, requesting the current members cancels it. An address is recorded even if
+        // it stays the same, so that it overrides the lists of the servers again.
+        if target == *current && leader.promotion.is_none() && change.addresses.is_empty() {
             return Err(Refusal::Unchanged);
         }
         let is_new = |id| !current.is_voter(id);
         self.check_voters(leader, &target, is_new)?;
         // An acknowledgement from before the member was added may belong to a disk that is lost by now.
         let has_current_configuration = |progress: &Progress| progress.match_index() >= self.configurations.index();
-        let is_known = |id| id == self.config.id || leader.recognized(id).is_some_and(has_current_configuration);
+        let is_known = |id| id == self.config.id || leader.follower(id).is_some_and(has_current_configuration);
         let is_ready = |id| !self.identity.incarnation.is_known() || (self.is_responsive(leader, id) && is_known(id));
         let must_wait = target.voters().iter().any(|id| is_new(*id) && (change.catch_up || !is_ready(*id)));
         if !must_wait {
@@ -107,7 +113,7 @@ impl<S: Storage> Node<S> {
         target: &Configuration,
         may_be_silent: impl Fn(NodeId) -> bool,
     ) -> Result<(), Refusal> {
-        let has_lost_disk = |id| leader.follower(id).is_some_and(|progress| !progress.is_recognized());
+        let has_lost_disk = |id| leader.follower(id).is_some_and(Progress::has_lost_disk);
         // A silent server without an incarnation may be about to return.
         let may_respond =
             |id| may_be_silent(id) || !self.identity.incarnation.is_known() || self.is_responsive(leader, id);
@@ -125,7 +131,33 @@ impl<S: Storage> Node<S> {
     fn is_responsive(&self, leader: &Leader, id: NodeId) -> bool {
         let timeout = self.config.election_timeout_ticks;
         id == self.config.id
-            || leader.recognized(id).is_some_and(|progress| progress.has_responded_within(timeout, self.now))
+            || leader.follower(id).is_some_and(|progress| progress.has_responded_within(timeout, self.now))
+    }
+
+    /// Once their removal is committed, sends the removed followers the entries that they lack, and the commit index. Nothing is
+    /// repeated, so an unreachable server delays nothing.
+    pub(in crate::node) fn dismiss_departing(&mut self) -> Result<(), Fault> {
+        let removal = self.configurations.index();
+        let Role::Leader(leader) = &mut self.role else { return Ok(()) };
+        if leader.departing.is_empty() || removal > self.log.commit_index() {
+            return Ok(());
+        }
+        for (id, progress) in core::mem::take(&mut leader.departing) {
+            let mut next = progress.next_index();
+            let is_keeping_up = progress.state() == ProgressState::Replicate && next > self.log.compacted_index();
+            let appends = if is_keeping_up { self.config.max_inflight } else { 0 };
+            for _ in 0..appends {
+                mark!(RemovedFollowerInformed);
+                let (append, _) = self.log.append_entries(&self.storage, next, Some(self.config.max_append_bytes))?;
+                next = append.entries.last().map_or(removal, |last| last.index).next();
+                let message = self.message(id, self.current_term, Body::AppendEntries(append));
+                self.gate.send(Message { to_incarnation: progress.incarnation(), ..message }, None, &mut self.actions);
+                if next > removal {
+                    break;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Returns the next step of a membership change, once the current configuration and an entry of this leader are
@@ -166,7 +198,7 @@ impl<S: Storage> Node<S> {
         // Old voters need not catch up: they count already, even if they are down.
         let new_voters = target.voters().iter().filter(|id| !current.is_voter(**id));
         let new_voters = new_voters.filter(|id| leader.follower(**id).is_some());
-        let matched = new_voters.map(|id| leader.recognized(*id).map_or(LogIndex(0), Progress::match_index));
+        let matched = new_voters.map(|id| leader.follower(*id).map_or(LogIndex(0), Progress::match_index));
         let reached = matched.min().unwrap_or(commit_index).min(commit_index);
         let is_up_to_date = reached == commit_index || (reached >= promotion.round_end && is_short_round);
         // A server that has the entry which made it a learner has responded since, so its disk is known.
@@ -193,7 +225,7 @@ impl<S: Storage> Node<S> {
         if !promotion.is_slow || !current.voters().iter().all(|id| voters.contains(id)) {
             return None;
         }
-        let has_finished = |id| leader.recognized(id).is_some_and(|its| its.match_index() >= promotion.round_end);
+        let has_finished = |id| leader.follower(id).is_some_and(|its| its.match_index() >= promotion.round_end);
         let (ahead, behind): (Vec<NodeId>, Vec<NodeId>) = voters
             .iter()
             .partition(|id| current.is_voter(**id) || (has_finished(**id) && self.is_responsive(leader, **id)));

@@ -115,9 +115,8 @@ impl<S: Storage> Node<S> {
         let kind = ReadKind::Quorum;
         let configuration = self.configurations.current();
         let is_confirmed = |leader: &Leader, round: u64| {
-            let has_confirmed = |voter| {
-                voter == id || leader.recognized(voter).is_some_and(|progress| progress.confirmed_round >= round)
-            };
+            let has_confirmed =
+                |voter| voter == id || leader.follower(voter).is_some_and(|progress| progress.confirmed_round >= round);
             configuration.is_quorum(has_confirmed)
         };
         let Role::Leader(leader) = &mut self.role else { return };

@@ -194,7 +194,7 @@ impl<S: Storage> Node<S> {
                     self.actions.push(Action::Notice(Notice::PeerDiverged { peer: from, index: prev_log_index }));
                 }
                 // If a quorum reports this, the leader's own log is the damaged one.
-                let is_diverged = |id| leader.recognized(id).is_some_and(|follower| follower.diverged);
+                let is_diverged = |id| leader.follower(id).is_some_and(|follower| follower.diverged);
                 if self.configurations.current().is_quorum(is_diverged) {
                     return Err(Fault::Diverged { index: prev_log_index });
                 }
@@ -230,7 +230,7 @@ impl<S: Storage> Node<S> {
             if voter == id {
                 own_match_index
             } else {
-                leader.recognized(voter).map_or(LogIndex(0), |progress| progress.match_index())
+                leader.follower(voter).map_or(LogIndex(0), |progress| progress.match_index())
             }
         })
     }
@@ -259,7 +259,7 @@ impl<S: Storage> Node<S> {
                 let (hint_index, hint_term) =
                     self.log.last_of_term(&self.storage, prev_log_index, request.prev_log_term)?;
                 let response = AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term };
-                self.send(from, Body::AppendEntriesResponse(self.identity.incarnation, response));
+                self.send(from, Body::AppendEntriesResponse(response));
             }
             Comparison::Continues { verified, first_new, first_conflict } => {
                 // AppendEntries receiver 3: If an existing entry conflicts with a new one (same index but different
@@ -285,7 +285,7 @@ impl<S: Storage> Node<S> {
         self.diverged_leader = None;
         let response = AppendEntriesResponse::Accepted { match_index: verified };
         let write = self.log.write_for(verified);
-        self.send_after(write, leader, Body::AppendEntriesResponse(self.identity.incarnation, response));
+        self.send_after(write, leader, Body::AppendEntriesResponse(response));
     }
 
     /// Handles our further reasons to refuse an append.

@@ -45,41 +45,40 @@ impl<S: Storage> Node<S> {
     /// Rule 1 of each receiver (Figures 2 and 13): reply false if term < currentTerm. The response carries the current
     /// term, so that the sender steps down.
     fn reject_old_term(&mut self, from: NodeId, body: &Body) {
-        let own = self.identity.incarnation;
         let response = match body {
-            Body::RequestVote(_) => Body::RequestVoteResponse(own, RequestVoteResponse { vote_granted: false }),
+            Body::RequestVote(_) => Body::RequestVoteResponse(RequestVoteResponse { vote_granted: false }),
             Body::AppendEntries(request) => {
                 let prev_log_index = request.prev_log_index;
                 let hint_index = LogIndex(0);
                 let hint_term = Term(0);
                 let response = AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term };
-                Body::AppendEntriesResponse(own, response)
+                Body::AppendEntriesResponse(response)
             }
             Body::InstallSnapshot(chunk) => {
                 let last_included_index = chunk.meta.last_included_index;
                 let offset = chunk.offset;
                 let response = InstallSnapshotResponse { last_included_index, offset, next_offset: 0 };
-                Body::InstallSnapshotResponse(own, response)
+                Body::InstallSnapshotResponse(response)
             }
             // The sender may lead the current term as well. Its old round must not confirm reads of this term (fault
             // R2).
-            Body::Heartbeat(_) => Body::HeartbeatResponse(own, HeartbeatResponse { round: 0, is_watched: false }),
+            Body::Heartbeat(_) => Body::HeartbeatResponse(HeartbeatResponse { round: 0, is_watched: false }),
             Body::ReadIndex(request) => Body::ReadIndexResponse(request.refused()),
             // These need no response. A pre-vote and a greeting never get here, because their terms are not compared.
             Body::PreVote(_)
             | Body::Greeting(_)
             | Body::Cluster(_)
             | Body::Recovery(_)
-            | Body::PreVoteResponse(_, _)
-            | Body::RequestVoteResponse(_, _)
-            | Body::AppendEntriesResponse(_, _)
-            | Body::HeartbeatResponse(_, _)
-            | Body::InstallSnapshotResponse(_, _)
+            | Body::PreVoteResponse(_)
+            | Body::RequestVoteResponse(_)
+            | Body::AppendEntriesResponse(_)
+            | Body::HeartbeatResponse(_)
+            | Body::InstallSnapshotResponse(_)
             | Body::ReadIndexResponse(_)
             | Body::StateDigest(_)
             | Body::Forward(_)
             | Body::ForwardResponse(_)
-            | Body::Receiving(_)
+            | Body::Receiving
             | Body::TimeoutNow => return,
         };
         mark!(OldTermAnswered);
@@ -92,7 +91,7 @@ impl<S: Storage> Node<S> {
 fn is_exempt_from_terms(body: &Body) -> bool {
     match body {
         Body::PreVote(_) => true,
-        Body::PreVoteResponse(_, response) => response.vote_granted,
+        Body::PreVoteResponse(response) => response.vote_granted,
         _ => false,
     }
 }

@@ -16,6 +16,15 @@ pub(crate) struct DiskIdentity {
     pub(crate) is_initial_member: bool,
 }
 
+/// The disks in the message that the current step handles.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HandledMessage {
+    pub(crate) from: NodeId,
+    pub(crate) from_incarnation: Incarnation,
+    /// Whether the sender has meant this server's disk, and not just any disk with its id.
+    pub(crate) names_this_disk: bool,
+}
+
 impl DiskIdentity {
     /// Whether the configuration refers to this server's disk, and not to one that it has replaced.
     pub(crate) fn is_recorded_in(&self, configuration: &Configuration) -> bool {
@@ -39,15 +48,6 @@ impl DiskIdentity {
         let may_create = self.is_initial_member && self.incarnation.is_known() && configuration.is_voter(self.id);
         configuration.members().into_iter().filter(|member| may_create && *member != self.id).collect()
     }
-
-    /// Whether a candidate may have this server's vote. `requested` is the incarnation that the candidate's
-    /// configuration records for this server; `current` is this server's own configuration.
-    ///
-    /// The candidate's record takes precedence. This server may lag and not know yet that it was added again with its
-    /// new disk. Its vote may still be needed to elect the leader that can tell it (fault M5).
-    pub(crate) fn may_vote(&self, requested: Incarnation, current: &Configuration) -> bool {
-        if requested.is_known() { requested.matches(self.incarnation) } else { self.is_recorded_in(current) }
-    }
 }
 
 #[cfg(test)]
@@ -67,10 +67,7 @@ mod tests {
         for (disk, is_recorded) in [(OLD, true), (NEW, false)] {
             assert_eq!(server(disk, true).is_recorded_in(&recorded), is_recorded);
             assert_eq!(server(disk, true).is_replaced_in(&recorded), !is_recorded);
-            assert_eq!(server(disk, true).may_vote(Incarnation::UNKNOWN, &recorded), is_recorded);
         }
-        assert!(server(NEW, false).may_vote(NEW, &recorded), "the candidate knows the new disk");
-        assert!(!server(NEW, false).may_vote(OLD, &recorded));
     }
 
     #[test]

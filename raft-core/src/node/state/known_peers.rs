@@ -15,8 +15,15 @@ pub(crate) struct KnownPeers {
     discovery_end: u64,
     has_found_cluster: bool,
     has_found_closed_peer: bool,
-    /// Each with the disk that the configuration recorded for it at that time.
-    refused: BTreeMap<NodeId, (Mismatch, Incarnation)>,
+    refused: BTreeMap<NodeId, RefusedPeer>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct RefusedPeer {
+    pub(crate) mismatch: Mismatch,
+    pub(crate) incarnation: Incarnation,
+    /// The tick of its last greeting.
+    pub(crate) seen_at: u64,
 }
 
 impl KnownPeers {
@@ -59,11 +66,20 @@ impl KnownPeers {
         !core::mem::replace(&mut self.has_found_closed_peer, true)
     }
 
-    /// Omits a peer that a leader has added with a new disk since. Followers send each other nothing that would show this.
-    pub(crate) fn refused(&self, current: &Configuration) -> Vec<(NodeId, Mismatch)> {
-        let is_replaced = |peer, disk| current.incarnation(peer).is_known() && current.incarnation(peer) != disk;
-        let refused = self.refused.iter().filter(|(peer, (_, disk))| !is_replaced(**peer, *disk));
-        refused.map(|(peer, (mismatch, _))| (*peer, mismatch.clone())).collect()
+    pub(crate) fn refused(&self) -> Vec<(NodeId, Mismatch)> {
+        self.refused.iter().map(|(peer, refused)| (*peer, refused.mismatch.clone())).collect()
+    }
+
+    pub(crate) fn refusal_of(&self, peer: NodeId) -> Option<&RefusedPeer> {
+        self.refused.get(&peer)
+    }
+
+    /// Forgets the refused processes that have the id of a member, but not its disk.
+    #[inline]
+    pub(crate) fn forget_other_disks(&mut self, current: &Configuration) {
+        if !self.refused.is_empty() {
+            self.refused.retain(|peer, refused| current.incarnation(*peer).matches(refused.incarnation));
+        }
     }
 
     pub(crate) fn refuses_any(&self, is_meant: impl Fn(NodeId) -> bool) -> bool {
@@ -71,11 +87,12 @@ impl KnownPeers {
     }
 
     /// Returns `false` if the peer is already refused for this reason.
-    pub(crate) fn refuse(&mut self, peer: NodeId, mismatch: &Mismatch, disk: Incarnation) -> bool {
+    pub(crate) fn refuse(&mut self, peer: NodeId, refused: RefusedPeer) -> bool {
         if self.refused.len() >= Self::REFUSED_MAX {
             self.refused.clear();
         }
-        self.refused.insert(peer, (mismatch.clone(), disk)).is_none_or(|(before, _)| before != *mismatch)
+        let mismatch = refused.mismatch.clone();
+        self.refused.insert(peer, refused).is_none_or(|before| before.mismatch != mismatch)
     }
 
     #[inline]

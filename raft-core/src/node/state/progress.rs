@@ -17,8 +17,8 @@
 //! window would therefore waste bandwidth. As in TCP, a rejection limits the window to half of the appends in flight, and
 //! each acknowledgement adds one.
 //!
-//! Invariants: `match_index < next_index`. `match_index` never decreases, unless another disk responds under the
-//! follower's id, or the follower reports that it has lost entries. Appends in flight end after `match_index` and before `next_index`.
+//! Invariants: `match_index < next_index`. `match_index` never decreases, unless the follower has lost its
+//! disk, or reports that it has lost entries. Appends in flight end after `match_index` and before `next_index`.
 
 use alloc::collections::VecDeque;
 
@@ -78,10 +78,9 @@ pub struct Progress {
     pub(crate) pending_read: Option<PendingReadIndex>,
     /// The follower has reported that its log differs from the leader's where the terms agree.
     pub(crate) diverged: bool,
-    /// The first incarnation that has responded to this leader, if the configuration records none.
-    first_incarnation: Option<Incarnation>,
-    /// Another incarnation that responds in place of the expected one (fault M10).
-    replaced_by: Option<Incarnation>,
+    /// The disk that responds as this follower; unknown before its first response.
+    incarnation: Incarnation,
+    has_lost_disk: bool,
 }
 
 /// How the leader sends entries to a follower.
@@ -126,8 +125,8 @@ impl Progress {
             lease_start: None,
             pending_read: None,
             diverged: false,
-            first_incarnation: None,
-            replaced_by: None,
+            incarnation: Incarnation::UNKNOWN,
+            has_lost_disk: false,
         }
     }
 
@@ -180,16 +179,20 @@ impl Progress {
             && (self.in_flight.len() >= window || self.in_flight_bytes >= config.max_inflight_bytes)
     }
 
-    /// Whether the responses come from the recorded disk, and not from one that replaced it (fault M10). Other
-    /// responses do not count towards a quorum.
+    /// Whether the follower's disk is silent, and an empty one responds under its id (fault M10).
     #[must_use]
-    pub const fn is_recognized(&self) -> bool {
-        self.replaced_by.is_none()
+    pub const fn has_lost_disk(&self) -> bool {
+        self.has_lost_disk
     }
 
-    /// The first incarnation that has responded, if the configuration records none.
-    pub(crate) const fn first_incarnation(&self) -> Option<Incarnation> {
-        self.first_incarnation
+    /// The disk that responds as this follower; unknown before its first response.
+    pub(crate) const fn incarnation(&self) -> Incarnation {
+        self.incarnation
+    }
+
+    /// Whether the follower has rejected the last snapshot that was sent to it.
+    pub(crate) const fn rejects_snapshots(&self) -> bool {
+        self.snapshot_retry > 0 && matches!(self.state, ProgressState::Snapshot { .. })
     }
 
     /// Whether the follower has responded within the last `ticks`.
@@ -197,28 +200,17 @@ impl Progress {
         self.last_response.is_some_and(|at| now.saturating_sub(at) < u64::from(ticks))
     }
 
-    /// Records a response from `incarnation`, where the configuration records `expected`.
-    ///
-    /// An acknowledgement from one disk says nothing about another one. If another disk responds, its progress
-    /// therefore starts from the beginning, at the entry `next`.
-    pub(crate) fn record_response(
-        &mut self,
-        incarnation: Incarnation,
-        expected: Incarnation,
-        next: LogIndex,
-        now: u64,
-    ) {
-        if !expected.is_known() && !self.first_incarnation.is_some_and(Incarnation::is_known) {
-            self.first_incarnation = Some(incarnation);
-        }
-        let expected = self.first_incarnation.filter(|_| !expected.is_known()).unwrap_or(expected);
-        let replaced_by = if expected.matches(incarnation) { None } else { Some(incarnation) };
-        if replaced_by != self.replaced_by {
-            mark!(DiskReplaced);
-            *self = Self { first_incarnation: self.first_incarnation, replaced_by, ..Self::new(next, now) };
-        }
+    /// Records a response from the follower's own disk, which is `incarnation`.
+    pub(crate) const fn record_response(&mut self, incarnation: Incarnation, now: u64) {
+        self.incarnation = incarnation;
+        self.has_lost_disk = false;
         self.last_active = now;
         self.last_response = Some(now);
+    }
+
+    /// Forgets the acknowledgements of a disk that is lost. Should it return after all, the leader probes it from the entry `next`.
+    pub(crate) fn disk_lost(&mut self, next: LogIndex) {
+        *self = Self { incarnation: self.incarnation, has_lost_disk: true, ..Self::new(next, self.last_active) };
     }
 
     /// Records that the follower has lost the entries after `last`, although it had acknowledged them. Returns `false`
@@ -227,9 +219,7 @@ impl Progress {
         if last >= self.match_index {
             return false;
         }
-        let first_incarnation = self.first_incarnation;
-        let replaced_by = self.replaced_by;
-        *self = Self { first_incarnation, replaced_by, last_response: Some(now), ..Self::new(last.next(), now) };
+        *self = Self { incarnation: self.incarnation, last_response: Some(now), ..Self::new(last.next(), now) };
         true
     }
 
@@ -714,19 +704,14 @@ mod tests {
     }
 
     #[test]
-    fn m10_another_disk_stays_unrecognized() {
-        let unrecorded = Incarnation::UNKNOWN;
-        let first = Incarnation(1);
-        let other = Incarnation(2);
+    fn m10_the_acknowledgements_of_a_lost_disk_do_not_count() {
         let mut progress = replicating(4);
-        progress.record_response(first, unrecorded, LogIndex(9), 20);
-        assert!(progress.is_recognized());
-        for now in 21..24 {
-            progress.record_response(other, unrecorded, LogIndex(9), now);
-            assert!(!progress.is_recognized(), "{progress:?}");
-        }
-        progress.record_response(first, unrecorded, LogIndex(9), 24);
-        assert!(progress.is_recognized());
+        progress.record_response(Incarnation(1), 20);
+        progress.disk_lost(LogIndex(9));
+        assert!(progress.has_lost_disk() && !progress.has_responded_within(15, 21));
+        assert_eq!((progress.match_index(), progress.incarnation()), (LogIndex(0), Incarnation(1)));
+        progress.record_response(Incarnation(1), 24);
+        assert!(!progress.has_lost_disk());
     }
 
     #[cfg(debug_assertions)]

@@ -50,6 +50,8 @@ pub(crate) struct Votes(Vec<(NodeId, bool)>);
 pub(crate) struct Leader {
     /// All other members, sorted by id.
     followers: Vec<(NodeId, Progress)>,
+    /// The followers that the current configuration has removed, until it is committed.
+    pub(crate) departing: Vec<(NodeId, Progress)>,
     /// Ticks since the last heartbeats.
     pub(crate) heartbeat_elapsed: u32,
     /// Index of this leader's first entry, usually a no-op. Entries from here on belong to its term.
@@ -131,6 +133,7 @@ impl Leader {
     pub(crate) fn new(followers: impl Iterator<Item = NodeId>, last: LogIndex, now: u64) -> Self {
         Self {
             followers: followers.map(|id| (id, Progress::new(last.next(), now))).collect(),
+            departing: Vec::new(),
             heartbeat_elapsed: 0,
             first_index: last.next(),
             reads: ReadRounds::default(),
@@ -152,6 +155,7 @@ impl Leader {
             Some(previous.swap_remove(at))
         };
         self.followers = followers.map(|id| keep(id).unwrap_or_else(|| (id, Progress::new(next, now)))).collect();
+        self.departing = previous;
     }
 
     pub(crate) fn followers(&self) -> &[(NodeId, Progress)] {
@@ -171,9 +175,9 @@ impl Leader {
         self.followers.get_mut(at).map(|(_, progress)| progress)
     }
 
-    /// The follower, if its responses count towards a quorum ([`Progress::is_recognized`]).
-    pub(crate) fn recognized(&self, id: NodeId) -> Option<&Progress> {
-        self.follower(id).filter(|progress| progress.is_recognized())
+    /// The follower, unless it [has lost its disk](Progress::has_lost_disk).
+    pub(crate) fn intact_follower(&self, id: NodeId) -> Option<&Progress> {
+        self.follower(id).filter(|progress| !progress.has_lost_disk())
     }
 
     /// Position of a follower in the list. Ids are usually consecutive, except for the leader's own, so the search

@@ -120,7 +120,7 @@ impl WriteGate {
 /// Index that a message acknowledges; `None` if it is not a positive `AppendEntriesResponse`.
 const fn acknowledged_index(message: &Message) -> Option<LogIndex> {
     match message.body {
-        Body::AppendEntriesResponse(_, AppendEntriesResponse::Accepted { match_index }) => Some(match_index),
+        Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }) => Some(match_index),
         _ => None,
     }
 }
@@ -135,7 +135,7 @@ mod tests {
 
     use super::*;
     use crate::types::message::HeartbeatResponse;
-    use crate::types::{Incarnation, NodeId, Term};
+    use crate::types::{NodeId, Term};
 
     fn to(peer: u32, body: Body) -> Message {
         Message::new(NodeId(1), NodeId(peer), Term(1), body)
@@ -143,7 +143,7 @@ mod tests {
 
     fn accepted(peer: u32, index: u64) -> Message {
         let match_index = LogIndex(index);
-        to(peer, Body::AppendEntriesResponse(Incarnation::UNKNOWN, AppendEntriesResponse::Accepted { match_index }))
+        to(peer, Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }))
     }
 
     fn rejected(peer: u32, index: u64) -> Message {
@@ -151,11 +151,11 @@ mod tests {
         let hint_term = Term(0);
         let prev_log_index = LogIndex(index);
         let response = AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term };
-        to(peer, Body::AppendEntriesResponse(Incarnation::UNKNOWN, response))
+        to(peer, Body::AppendEntriesResponse(response))
     }
 
     fn heartbeat_response(peer: u32, round: u64) -> Message {
-        to(peer, Body::HeartbeatResponse(Incarnation::UNKNOWN, HeartbeatResponse { round, is_watched: true }))
+        to(peer, Body::HeartbeatResponse(HeartbeatResponse { round, is_watched: true }))
     }
 
     /// A gate with this number of writes in progress. The first one contains the hard state.

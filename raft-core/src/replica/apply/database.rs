@@ -9,7 +9,8 @@
 //! | before the snapshot | a crash has undone a restore | restores the snapshot |
 //! | before the compacted entries | flushed data is lost | does not start |
 //! | of another log | the server was reset | clears the database |
-//! | | an operator has mixed up the files | does not start |
+//! | | an operator has mixed up the files, or two groups share a database | does not start |
+//! | missing | the database is new | stores position 0, so that no other log can use the database |
 
 use alloc::vec::Vec;
 
@@ -129,17 +130,23 @@ pub(crate) fn load_state<S: Storage, M: StateMachine>(
 /// A state in memory, and an empty database, are at position 0.
 fn open_database<S: Storage>(node: &Node<S>, machine: &mut impl StateMachine) -> Result<StoredPosition, StartError> {
     let Some(database) = machine.durable() else { return Ok(StoredPosition::default()) };
-    let Some(bytes) = database.open()? else { return Ok(StoredPosition::default()) };
-    match StoredPosition::from_bytes(&bytes) {
-        Some(position) if position.belongs_to(node) => Ok(position),
-        Some(position) if node.config().rejoin.is_some() && position.incarnation != node.incarnation() => {
-            database.clear()?;
-            // Once the server has rejoined, it would refuse the old content that a power failure brings back.
-            database.flush()?;
-            Ok(StoredPosition::default())
+    if let Some(bytes) = database.open()? {
+        match StoredPosition::from_bytes(&bytes) {
+            Some(position) if position.belongs_to(node) => return Ok(position),
+            Some(position) if node.config().rejoin.is_some() && position.incarnation != node.incarnation() => {
+                database.clear()?;
+                // Once the server has rejoined, it would refuse the old content that a power failure brings back.
+                database.flush()?;
+            }
+            _ => return Err(StartError::ForeignDatabase),
         }
-        _ => Err(StartError::ForeignDatabase),
     }
+    let position = StoredPosition::new(node, LogIndex(0), Term(0), &ApplyState::new());
+    // With a snapshot, either its restore stores a position, or the start fails and must change nothing.
+    if node.storage().snapshot_meta()?.last_included_index == LogIndex(0) {
+        database.commit(&position.to_bytes())?;
+    }
+    Ok(position)
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
@@ -166,9 +173,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Whether a database is ahead of the last applied entry, or the replay is not checked yet. Neither allows a snapshot.
+    /// Whether a database is ahead of the last applied entry, the replay is not checked yet, or a server that joins has not applied
+    /// a configuration yet. None of these allows a snapshot.
     pub(crate) fn is_starting(&self) -> bool {
-        self.node.last_applied() < self.stored.0.max(self.recorded_at_start.0)
+        let applied = self.node.last_applied();
+        let lacks_members = applied > LogIndex(0) && self.node.applied_configuration().voters().is_empty();
+        lacks_members || applied < self.stored.0.max(self.recorded_at_start.0)
     }
 
     /// Returns the first of the committed entries from `first` to `last` that the database lacks; `None` if it has all.

@@ -28,7 +28,7 @@ use crate::traits::transport::Transport;
 use crate::types::error::{Fault, StorageError};
 use crate::types::event::Event;
 use crate::types::message::{SnapshotMeta, StateDigest, StateReport};
-use crate::types::{Digest, LogIndex, Term};
+use crate::types::{Digest, LogIndex, Payload, Term};
 
 /// Work of a state machine, from [`Replica::take_task`]. Call [`run`](Self::run) on any thread, then
 /// [`Replica::finish_task`].
@@ -254,6 +254,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 let skipped =
                     self.panics.admit(entry, &mut self.apply_state.skipped).map_err(|step| self.skip_missed(step))?;
                 let (batch, requests) = self.own_writes.admit(&mut self.apply_state, entry);
+                if matches!(entry.payload, Payload::Configuration(_)) {
+                    self.own_writes.refuse_if_removed(entry.index, &self.apply_state.origins, &mut self.replies);
+                }
                 // A snapshot follows an upgrade, so that a later release need not support the previous version.
                 let cost = if batch.is_some_and(|batch| batch.is_upgrade()) { usize::MAX } else { entry.cost() };
                 self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(cost);

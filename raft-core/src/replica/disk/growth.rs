@@ -264,7 +264,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         let timeout = self.node.config().election_timeout_ticks;
         let now = self.node.now();
-        let progress = self.node.as_leader().and_then(|leader| leader.recognized(id));
+        let progress = self.node.as_leader().and_then(|leader| leader.follower(id));
         !self.growth.is_reported_low(id) && progress.is_some_and(|progress| progress.has_responded_within(timeout, now))
     }
 }

@@ -1,4 +1,4 @@
-//! The addresses of the other servers.
+//! The addresses of the other servers. The [`AddressBook`] chooses between this server's list and the log.
 //!
 //! A transport such as HTTP can only send to an address that it was given, also to respond. But a new or lagging server
 //! may not have the leader or a candidate in its configuration, and the leader does not have a removed server in its own.
@@ -6,64 +6,134 @@
 //! keeps such a *contact* for a while.
 
 use alloc::collections::BTreeMap;
-use alloc::string::String;
 use alloc::vec::Vec;
 
+use bytes::Bytes;
+
+use crate::node::Node;
 use crate::node::paper::membership::MAX_ADDRESS_LEN;
 use crate::replica::Replica;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::action::RoleName;
+use crate::types::address_book::{AddressBook, AddressSource, PeerAddress};
 use crate::types::message::cluster_request::{Contact, Content};
+use crate::types::notice::Notice;
+use crate::types::readiness::Readiness;
 use crate::types::{LogIndex, NodeId};
+
+#[derive(Debug)]
+pub(super) struct Addresses {
+    book: AddressBook,
+    /// The configuration with which the book was last updated.
+    updated_with: Option<LogIndex>,
+    /// The book, until the storage has accepted it.
+    unstored: Option<Bytes>,
+    pub(super) contacts: Contacts,
+    has_reported_missing: bool,
+}
+
+impl Addresses {
+    pub(super) fn new<S: Storage>(node: &Node<S>) -> Self {
+        let list = &node.config().addresses;
+        let stored = node.storage().address_book();
+        let mut book = AddressBook::open(&stored, list);
+        let initial = node.configuration();
+        let mut unstored = None;
+        if !node.is_empty() {
+            book.drop_unlisted(list, node.configuration());
+        } else if stored.is_empty() && initial.voters().iter().any(|id| initial.address(*id).is_some()) {
+            book.prefer_initial(initial);
+            // So the next start notices a changed list, even if the creation is not complete by then.
+            unstored = Some(book.to_bytes());
+        }
+        Self { book, updated_with: None, unstored, contacts: Contacts::default(), has_reported_missing: false }
+    }
+}
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The addresses of all other servers to which this one may send: the members, the leader, and up to 16 servers that
     /// have recently contacted it. Pass them to the transport whenever they have changed after a tick or a notice.
     #[must_use]
-    pub fn peers(&self) -> BTreeMap<NodeId, String> {
-        self.peer_ids().into_iter().filter_map(|id| Some((id, self.address_of(id)?.into()))).collect()
+    pub fn peers(&self) -> BTreeMap<NodeId, PeerAddress> {
+        self.peer_ids().into_iter().filter_map(|id| Some((id, self.address_of(id)?))).collect()
     }
 
     pub(super) fn peer_ids(&self) -> Vec<NodeId> {
-        let config = self.node.config();
         let mut ids = self.node.configuration().members();
         ids.extend(self.node.leader());
-        ids.extend(self.members.contacts.known.keys());
+        ids.extend(self.node.as_leader().iter().flat_map(|leader| &leader.departing).map(|(id, _)| *id));
+        ids.extend(self.members.addresses.contacts.known.keys());
         if self.is_rejoining() {
-            // The configuration of an empty log only has the initial members, which may be gone.
-            ids.extend(config.addresses.keys().chain(config.moved.keys()));
+            // An empty log names no members.
+            ids.extend(self.members.addresses.book.ids());
         }
-        ids.retain(|id| *id != config.id);
+        ids.retain(|id| *id != self.node.id());
         ids.sort_unstable();
         ids.dedup();
         ids
     }
 
-    pub(super) fn address_of(&self, id: NodeId) -> Option<&str> {
-        let config = self.node.config();
-        let contact = self.members.contacts.known.get(&id).map(|(contact, _)| contact);
-        let newer = contact.filter(|contact| contact.recorded_at > self.node.configuration_index());
-        let preferred = config.moved.get(&id).or(newer.map(|contact| &contact.address));
-        let fallback = config.addresses.get(&id).or(contact.map(|contact| &contact.address));
-        let recorded = self.node.configuration().address(id);
-        preferred.map(String::as_str).or(recorded).or(fallback.map(String::as_str)).filter(|found| !found.is_empty())
+    pub(super) fn address_of(&self, id: NodeId) -> Option<PeerAddress> {
+        let Addresses { book, contacts, .. } = &self.members.addresses;
+        let contact = contacts.known.get(&id).map(|(contact, _)| contact);
+        // A contact may report an add that this server's log does not have yet.
+        let reported = contact.filter(|it| it.added_at > LogIndex(0)).map(|it| (it.address.as_str(), it.added_at));
+        let added = reported.into_iter().chain(self.node.configuration().added_address(id)).max_by_key(|(_, at)| *at);
+        let sent = || Some(PeerAddress { address: contact?.address.clone(), source: AddressSource::Peer });
+        book.address(id, added).or_else(sent).filter(|found| !found.address.is_empty())
     }
 
     pub(super) fn contact(&self, id: NodeId) -> Option<Contact> {
-        let address = self.address_of(id)?;
-        let is_recorded = self.node.configuration().address(id) == Some(address);
-        let recorded_at = if is_recorded { self.node.configuration_index() } else { LogIndex(0) };
-        Some(Contact { id, address: address.into(), recorded_at })
+        let PeerAddress { address, source } = self.address_of(id)?;
+        let added_at = if let AddressSource::Log(index) = source { index } else { LogIndex(0) };
+        Some(Contact { id, address, added_at })
+    }
+
+    /// Updates the book after a start and after each membership change, once this server has caught up.
+    pub(super) fn update_address_book(&mut self) {
+        let index = self.node.configuration_index();
+        let commit_index = self.node.commit_index();
+        let is_due = self.members.addresses.updated_with != Some(index) && index <= commit_index;
+        if is_due && (self.node.has_committed_in_term() || self.readiness() == Readiness::Ready) {
+            let own = &mut self.members.addresses;
+            own.book.update(self.node.configuration(), commit_index);
+            own.updated_with = Some(index);
+            own.unstored = Some(own.book.to_bytes());
+        }
+        if let Some(bytes) = self.members.addresses.unstored.take()
+            && self.node.storage().address_book() != bytes
+        {
+            self.node.storage_mut().store_address_book(bytes.clone());
+            self.members.addresses.unstored = Some(bytes);
+        }
+    }
+
+    /// A server that has no leader names the voters that it cannot reach for lack of an address, once per start.
+    fn report_missing_addresses(&mut self) {
+        let is_stuck = self.node.role() == RoleName::PreCandidate && self.node.now() > self.election_timeouts(4);
+        let has_list = !self.node.config().addresses.is_empty();
+        if !is_stuck || !has_list || self.members.addresses.has_reported_missing {
+            return;
+        }
+        self.members.addresses.has_reported_missing = true;
+        for peer in self.node.configuration().voters().to_vec() {
+            if peer != self.node.id() && self.address_of(peer).is_none() {
+                self.notice(Notice::AddressMissing { peer });
+            }
+        }
     }
 
     pub(super) fn tick_addresses(&mut self) {
         let id = self.node.id();
         let now = self.node.now();
         let timeout = self.node.config().election_timeout_ticks;
-        self.members.contacts.tick(self.node.leader(), now, self.election_timeouts(CONTACT_TIMEOUTS));
-        if !self.is_heartbeat_due() || self.address_of(id).is_none() {
+        let lifetime = self.election_timeouts(CONTACT_TIMEOUTS);
+        self.members.addresses.contacts.tick(self.node.leader(), now, lifetime);
+        self.update_address_book();
+        self.report_missing_addresses();
+        if !self.is_heartbeat_due() {
             return;
         }
         let awaited: Vec<NodeId> = match self.node.as_leader() {
@@ -76,7 +146,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             None => return,
         };
         for to in awaited.into_iter().filter(|to| *to != id) {
-            self.send_cluster_message(to, self.contact(id), Content::Address);
+            let Some(own) = self.contact(id) else { return };
+            self.send_cluster_message(to, Some(own), Content::Address);
         }
     }
 }
@@ -92,15 +163,15 @@ pub(super) struct Contacts {
 impl Contacts {
     /// Only a server of this lineage can override its own recorded address: then the contact `is_firsthand`.
     pub(super) fn insert(&mut self, contact: &Contact, is_firsthand: bool, now: u64) {
-        let recorded_at = if is_firsthand { contact.recorded_at } else { LogIndex(0) };
+        let added_at = if is_firsthand { contact.added_at } else { LogIndex(0) };
         let is_outdated = self.known.get(&contact.id).is_some_and(|(known, _)| match is_firsthand {
-            true => known.recorded_at > recorded_at,
-            false => known.recorded_at > recorded_at || self.leader == Some(contact.id),
+            true => known.added_at > added_at,
+            false => known.added_at > added_at || self.leader == Some(contact.id),
         });
         if is_outdated || contact.address.len() > MAX_ADDRESS_LEN {
             return;
         }
-        self.known.insert(contact.id, (Contact { recorded_at, ..contact.clone() }, now));
+        self.known.insert(contact.id, (Contact { added_at, ..contact.clone() }, now));
         if self.known.len() > CONTACTS_MAX {
             let others = self.known.iter().filter(|(id, _)| Some(**id) != self.leader);
             if let Some(oldest) = others.min_by_key(|(_, (_, confirmed))| *confirmed).map(|(id, _)| *id) {
@@ -133,8 +204,8 @@ const CONTACT_TIMEOUTS: u64 = 16;
 mod tests {
     use super::*;
 
-    fn contact(id: u32, address: &str, recorded_at: u64) -> Contact {
-        Contact { id: NodeId(id), address: address.into(), recorded_at: LogIndex(recorded_at) }
+    fn contact(id: u32, address: &str, added_at: u64) -> Contact {
+        Contact { id: NodeId(id), address: address.into(), added_at: LogIndex(added_at) }
     }
 
     #[test]

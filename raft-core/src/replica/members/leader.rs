@@ -8,6 +8,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 
+use crate::node::state::progress::Progress;
 use crate::node::status::{MemberRole, MemberStatus};
 use crate::replica::Replica;
 use crate::traits::state_machine::StateMachine;
@@ -16,7 +17,7 @@ use crate::traits::transport::Transport;
 use crate::types::NodeId;
 use crate::types::action::RoleName;
 use crate::types::entry::skip::SkipDecision;
-use crate::types::error::{Refusal, StorageError};
+use crate::types::error::{Obstacle, Refusal, StorageError};
 use crate::types::event::{Event, MembershipChange};
 use crate::types::message::cluster_request::{Attempt, ClusterRequest, Response, Verdict, Version};
 use crate::types::quorum::Configuration;
@@ -29,11 +30,70 @@ enum Plan {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    pub(super) fn respond(&mut self, from: NodeId, attempt: &Attempt) -> Response {
-        let verdict = self.judge(from, attempt).unwrap_or_else(Verdict::Refused);
-        let commit_index = self.node.commit_index();
-        let is_member = self.node.configuration().is_member(from);
-        Response { token: attempt.token, verdict, version: self.version(), commit_index, is_member }
+    /// `is_other_disk` says whether the sender has the id of a member, but not its disk.
+    pub(super) fn respond(&mut self, from: NodeId, is_other_disk: bool, attempt: &Attempt) -> Response {
+        // An address in this request must be newer than this server's list.
+        self.update_address_book();
+        let permitted = if is_other_disk { self.check_other_disk(from, &attempt.change) } else { Ok(()) };
+        let verdict = permitted.and_then(|()| self.judge(from, attempt)).unwrap_or_else(Verdict::Refused);
+        Response {
+            token: attempt.token,
+            verdict,
+            version: self.version(),
+            commit_index: self.node.commit_index(),
+            is_member: self.node.configuration().is_member(from) && !is_other_disk,
+            obstacle: self.obstacle(&attempt.change),
+        }
+    }
+
+    /// A process with the id of a member but another disk may only ask to remove that member, and only while the member is silent.
+    /// A server does so after a reset.
+    fn check_other_disk(&self, id: NodeId, change: &ClusterRequest) -> Result<(), Refusal> {
+        match change {
+            // `Replaced` stops the sender, so it must describe the final, committed configuration.
+            _ if !self.node.has_committed_in_term() => Err(Refusal::NoCommitInTerm),
+            _ if !self.is_settled() => Err(Refusal::ChangeInProgress),
+            ClusterRequest::Remove { id: removed } if *removed == id && !self.node.may_be_running(id) => Ok(()),
+            _ if self.has_responded(id) => Err(Refusal::Replaced { id }),
+            // The sender may be all that is left of this member, so it must not stop.
+            _ => Err(Refusal::DiskLost { id }),
+        }
+    }
+
+    /// Whether this member is the leader itself, or has responded to it within an election timeout.
+    fn has_responded(&self, id: NodeId) -> bool {
+        let timeout = self.node.config().election_timeout_ticks;
+        let progress = self.node.as_leader().and_then(|leader| leader.follower(id));
+        id == self.node.id() || progress.is_some_and(|progress| progress.has_responded_within(timeout, self.node.now()))
+    }
+
+    /// The first reason for which a new voter of this change does not catch up.
+    fn obstacle(&self, change: &ClusterRequest) -> Option<Obstacle> {
+        let mut waiting = self.pending_change()?.voters.iter().copied().filter(|id| {
+            !self.node.configuration().is_voter(*id) && change.member().is_none_or(|member| member == *id)
+        });
+        waiting.find_map(|id| self.obstacle_of(id))
+    }
+
+    fn obstacle_of(&self, id: NodeId) -> Option<Obstacle> {
+        let progress = self.node.as_leader()?.follower(id)?;
+        let has_passed =
+            |timeouts, since: u64| self.node.now().saturating_sub(since) >= self.election_timeouts(timeouts);
+        if let Some(refused) = self.node.refusal_of(id).filter(|refused| !has_passed(1, refused.seen_at)) {
+            // The refused process may be the old machine, while the connection to the new one is still being made.
+            let is_certain = has_passed(REFUSED_TIMEOUTS, progress.last_active);
+            return is_certain.then(|| Obstacle::Refused { id, mismatch: refused.mismatch.clone() });
+        }
+        match () {
+            () if !self.has_responded(id) => {
+                let address = self.address_of(id).map_or_else(|| "no address".into(), |found| found.address);
+                Some(Obstacle::Silent { id, address })
+            }
+            () if progress.diverged => Some(Obstacle::Diverged { id }),
+            () if progress.rejects_snapshots() => Some(Obstacle::SnapshotRejected { id }),
+            () if self.growth.is_reported_low(id) => Some(Obstacle::DiskFull { id }),
+            () => None,
+        }
     }
 
     fn judge(&mut self, from: NodeId, Attempt { change, version, .. }: &Attempt) -> Result<Verdict, Refusal> {
@@ -122,6 +182,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.deferred_change().is_some() {
             return Err(Refusal::ChangeInProgress);
         }
+        if change.addresses.iter().all(|(id, address)| self.uses_address(*id, address)) {
+            // The node never takes a change with addresses for `Unchanged`.
+            self.node.plan_change(&MembershipChange { addresses: Vec::new(), ..change.clone() })?;
+        }
         self.node.plan_change(change)?;
         change.addresses.iter().try_for_each(|(id, address)| self.check_address_is_free(*id, address))?;
         let members = change.voters.iter().chain(&change.learners);
@@ -137,7 +201,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return Err(Refusal::DiskLost { id });
         }
         self.check_address_is_free(id, address)?;
-        if self.member_role(id) == Some(role) && is_at(current, id, address) {
+        if self.member_role(id) == Some(role) && self.uses_address(id, address) {
             return Err(Refusal::Unchanged);
         }
         if !current.is_member(id) {
@@ -156,8 +220,15 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         Ok(Plan::Change { change: with_member(&base), deferred: None })
     }
 
+    /// Whether the log has this address, and this server's list has not replaced it since.
+    fn uses_address(&self, id: NodeId, address: &str) -> bool {
+        let is_in_use = address.is_empty() || self.address_of(id).is_some_and(|used| used.address == address);
+        is_in_use && is_at(self.node.configuration(), id, address)
+    }
+
     fn check_address_is_free(&self, id: NodeId, address: &str) -> Result<(), Refusal> {
-        let has_address = |other: &NodeId| self.address_of(*other).is_some_and(|its| is_same_address(its, address));
+        let has_address =
+            |other: &NodeId| self.address_of(*other).is_some_and(|its| is_same_address(&its.address, address));
         let holder = self.node.configuration().members().into_iter().filter(|other| *other != id).find(has_address);
         holder.map_or(Ok(()), |holder| Err(Refusal::AddressTaken { holder }))
     }
@@ -220,7 +291,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(in crate::replica) fn member_statuses(&self) -> Vec<MemberStatus> {
-        let address = |id| self.address_of(id).map(String::from);
+        let address = |id| self.address_of(id).map(|found| found.address);
         let status = |id| Some(MemberStatus { id, role: self.member_role(id)?, address: address(id) });
         self.node.configuration().members().into_iter().filter_map(status).collect()
     }
@@ -234,9 +305,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let current = self.node.configuration();
         let is_replaced = match id == self.node.id() {
             true => self.node.is_replaced(),
-            false => {
-                self.node.as_leader().and_then(|leader| leader.follower(id)).is_some_and(|its| !its.is_recognized())
-            }
+            false => self.node.as_leader().and_then(|leader| leader.follower(id)).is_some_and(Progress::has_lost_disk),
         };
         current.is_member(id).then(|| match () {
             () if is_replaced => MemberRole::Replaced,
@@ -281,6 +350,9 @@ fn is_same_address(one: &str, other: &str) -> bool {
         _ => one.eq_ignore_ascii_case(other),
     }
 }
+
+/// A new voter counts as refused after this number of election timeouts without a response: 1.5 s by default.
+const REFUSED_TIMEOUTS: u64 = 5;
 
 #[cfg(test)]
 mod tests {

@@ -1,7 +1,9 @@
 //! One request on its origin.
 
+use alloc::boxed::Box;
+
 use crate::replica::request::{Outcome, RequestId};
-use crate::types::error::Refusal;
+use crate::types::error::{Obstacle, Refusal};
 use crate::types::message::cluster_request::{Attempt, ClusterRequest, Response, Token, Verdict};
 use crate::types::{LogIndex, NodeId, Term};
 
@@ -16,6 +18,8 @@ pub(super) struct OpenRequest {
     begun_in: Option<Term>,
     /// Why the request is waiting.
     reason: Refusal,
+    /// Why the change makes no progress, by the last response.
+    obstacle: Option<Obstacle>,
     confirmed: Option<Confirmed>,
 }
 
@@ -44,7 +48,7 @@ struct Confirmed {
 impl OpenRequest {
     pub(super) const fn new(owner: Owner, attempt: Attempt) -> Self {
         let reason = Refusal::NotLeader { leader: None };
-        Self { owner, attempt, leader: None, begun_in: None, reason, confirmed: None }
+        Self { owner, attempt, leader: None, begun_in: None, reason, obstacle: None, confirmed: None }
     }
 
     /// The attempt to repeat; `None` once the change is complete.
@@ -70,6 +74,7 @@ impl OpenRequest {
             self.confirmed = Some(Confirmed { term, index: index.min(response.commit_index), deadline });
             return Next::Wait;
         }
+        self.obstacle = self.obstacle_in(response);
         match response.verdict {
             // The leader that began the change has dropped it: another change cancelled it, or the transfer timed out.
             Verdict::Ready if self.begun_in == Some(term) => Next::End(Outcome::Unknown),
@@ -78,6 +83,10 @@ impl OpenRequest {
                 self.attempt.version = Some(response.version);
                 self.leader = Some(from);
                 Next::Send(self.attempt.clone())
+            }
+            // Only an operator can end this, so the caller need not wait for its timeout.
+            Verdict::Begun if matches!(self.obstacle, Some(Obstacle::Refused { .. })) => {
+                Next::End(self.cancelled(None))
             }
             Verdict::Begun => {
                 self.begun_in = Some(term);
@@ -104,8 +113,21 @@ impl OpenRequest {
     pub(super) fn cancelled(&self, reason: Option<Refusal>) -> Outcome {
         match (self.confirmed, self.attempt.version) {
             (Some(_), _) => Outcome::Done,
-            (None, Some(_)) => Outcome::Unknown,
+            (None, Some(_)) => self.obstacle.clone().map_or(Outcome::Unknown, |it| Outcome::Blocked(Box::new(it))),
             (None, None) => Outcome::Refused(reason.unwrap_or(self.reason)),
+        }
+    }
+
+    fn obstacle_in(&self, response: &Response) -> Option<Obstacle> {
+        match response.verdict {
+            Verdict::Begun => response.obstacle.clone(),
+            // The new voter is a learner by now, so these no longer mean that nothing was done.
+            Verdict::Refused(reason @ (Refusal::DiskLost { .. } | Refusal::VoterUnreachable { .. }))
+                if self.begun_in.is_some() && matches!(self.attempt.change, ClusterRequest::AddVoter { .. }) =>
+            {
+                Some(Obstacle::Other(reason))
+            }
+            _ => None,
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::origin::Owner;
 use super::rejoin::RejoinStep;
+use super::removal::RemovalKind;
 use crate::node::status::MemberRole;
 use crate::replica::Replica;
 use crate::replica::request::Outcome;
@@ -11,13 +12,20 @@ use crate::traits::transport::Transport;
 use crate::types::error::Refusal;
 use crate::types::message::cluster_request::{Attempt, ClusterRequest, Response, Verdict};
 use crate::types::notice::Notice;
+use crate::types::readiness::Readiness;
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Whether this server was removed from the cluster, and was not added again within 33 election timeouts after
-    /// [`Notice::Removed`]. Stop it then. A server with an empty log waits to be added instead.
+    /// Whether this server was removed from the cluster or [replaced](Self::is_replaced), and leaders have confirmed that for 33
+    /// election timeouts. Stop it then. A server with an empty log waits to be added instead.
     #[must_use]
     pub const fn is_removed(&self) -> bool {
         self.members.removal.is_removed()
+    }
+
+    /// Whether the last response of a leader of this server's lineage says that another disk responds as the member with its id.
+    #[must_use]
+    pub const fn is_replaced(&self) -> bool {
+        self.members.removal.is_replaced()
     }
 
     /// Whether a leader has confirmed that this server is no longer a member. Unlike [`is_removed`](Self::is_removed), this leaves an
@@ -33,7 +41,20 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.members.rejoin.is_some()
     }
 
+    /// Whether this server has served as a member, and has applied the entry that removes it.
+    pub(in crate::replica) fn has_left(&self) -> bool {
+        self.members.has_served
+            && self.node.configuration_index() <= self.node.last_applied()
+            && !self.node.configuration().is_member(self.node.id())
+    }
+
     pub(super) fn tick_removal(&mut self) {
+        self.members.has_served = self.members.has_served || self.readiness() == Readiness::Ready;
+        // A server that rejoins replaces its disk by itself.
+        if self.node.has_lost_disk() && !self.is_rejoining() && !self.members.has_reported_lost_disk {
+            self.members.has_reported_lost_disk = true;
+            self.notice(Notice::DiskReplaced { id: self.node.id() });
+        }
         if self.members.removal.tick(self.is_membership_in_doubt(), self.node.now()) {
             let token = self.members.next_token();
             self.members.removal.begin_check(token);
@@ -46,7 +67,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn is_membership_in_doubt(&self) -> bool {
         let role = self.member_role(self.node.id());
         let is_active = self.node.leader().is_some() && role.is_some_and(|role| role != MemberRole::Replaced);
-        !is_active && !self.node.is_empty() && !self.is_rejoining()
+        // An empty server waits to be added. But one that was reset may have been replaced while it was down.
+        !is_active && (!self.node.is_empty() || self.is_rejoining())
     }
 
     pub(super) fn on_removal_response(&mut self, response: &Response) {
@@ -57,30 +79,23 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if !self.members.removal.awaits(response.token) || !is_current || !self.is_membership_in_doubt() {
             return;
         }
-        if response.is_member {
-            self.members.removal.on_member();
-        }
+        let now = node.now();
         match response.verdict {
-            Verdict::Refused(Refusal::NoMember { .. }) if self.members.removal.on_removed(self.node.now()) => {
-                self.notice(Notice::Removed);
+            // No notice yet: late responses from a disk that this server has lost also cause this verdict, for a short time.
+            Verdict::Refused(Refusal::Replaced { .. }) => {
+                self.members.removal.on_removed(RemovalKind::Replaced, now);
             }
-            Verdict::Refused(Refusal::DiskLost { .. }) if self.node.is_replaced() => self.report_lost_disk(),
+            // A server that rejoins has asked for its removal.
+            Verdict::Refused(Refusal::NoMember { .. }) if !self.is_rejoining() => {
+                let is_first = self.members.removal.on_removed(RemovalKind::Removed, now);
+                if is_first {
+                    self.notice(Notice::Removed);
+                }
+            }
+            // A server that has lost its disk waits until it is removed and added again.
+            Verdict::Refused(Refusal::NoMember { .. } | Refusal::DiskLost { .. }) => self.members.removal.on_member(),
+            _ if response.is_member => self.members.removal.on_member(),
             _ => {}
-        }
-    }
-
-    /// The node has found another disk for this server in its configuration. A new member receives old configurations
-    /// while it catches up, so the report waits for the leader's confirmation. An empty initial member reports it at once,
-    /// because a peer has told it so, and there may never be a leader again.
-    pub(in crate::replica) fn on_own_disk_replaced(&mut self) {
-        if self.node.is_empty() && !self.node.hard_state().has_joined {
-            self.report_lost_disk();
-        }
-    }
-
-    fn report_lost_disk(&mut self) {
-        if !core::mem::replace(&mut self.members.has_reported_lost_disk, true) {
-            self.notice(Notice::DiskReplaced { id: self.node.id() });
         }
     }
 
@@ -97,7 +112,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         match step {
             RejoinStep::Remove => self.open_request(Owner::Rejoin, ClusterRequest::Remove { id }),
             RejoinStep::Add => {
-                let address = self.node.config().addresses.get(&id).cloned().unwrap_or_default();
+                let address = self.address_of(id).map(|own| own.address).unwrap_or_default();
                 let add = if former.was_voter {
                     ClusterRequest::AddVoter { id, address }
                 } else {

@@ -19,14 +19,20 @@ pub(super) struct Preference {
     leading_ticks: u64,
     /// The requests since the last long leadership.
     requests: u32,
-    is_stopping: bool,
+    /// `None` unless this server is preferred.
+    first_wait: Option<u32>,
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// A [preferred leader](crate::Config::preferred_after_ticks) asks for no more transfers. Call it when a shutdown begins.
-    pub fn stop_seeking_leadership(&mut self) {
-        self.members.preference.is_stopping = true;
-        self.withdraw_transfer_request();
+    /// With `Some`, this server is the preferred leader: it asks for a transfer once it has been a ready voter for that number of
+    /// ticks, unless its disk is low. The wait doubles after a failure or a short leadership.
+    ///
+    /// Prefer one server only. Pass `None` when a shutdown begins.
+    pub fn prefer_as_leader(&mut self, after_ticks: Option<u32>) {
+        if self.members.preference.first_wait != after_ticks {
+            self.members.preference = Preference { first_wait: after_ticks, ..Preference::default() };
+            self.withdraw_transfer_request();
+        }
     }
 
     pub(crate) fn is_seeking_leadership(&self) -> bool {
@@ -34,7 +40,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn tick_preference(&mut self) {
-        let Some(first_wait) = self.node.config().preferred_after_ticks.map(u64::from) else { return };
+        let Some(first_wait) = self.members.preference.first_wait.map(u64::from) else { return };
         let is_leader = self.node.as_leader().is_some();
         let is_fit = !is_leader && self.is_fit_to_lead();
         let own = &mut self.members.preference;
@@ -64,7 +70,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             && self.has_free_space()
             && !self.growth.is_low()
             && !self.is_stalled()
-            && !self.members.preference.is_stopping
     }
 
     fn withdraw_transfer_request(&mut self) {

@@ -84,7 +84,9 @@ impl Rejoin {
                 *is_confirmed = true;
             }
             // The leader has recorded the old disk again, from a delayed response.
-            (Phase::Adding { .. }, Outcome::Refused(Refusal::DiskLost { .. })) => self.phase = Phase::Removing,
+            (Phase::Adding { .. }, Outcome::Refused(Refusal::DiskLost { .. } | Refusal::Replaced { .. })) => {
+                self.phase = Phase::Removing;
+            }
             (_, Outcome::Refused(reason)) if self.reported != Some(*reason) => {
                 return Some(*self.reported.insert(*reason));
             }

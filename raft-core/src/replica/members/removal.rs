@@ -1,6 +1,6 @@
-//! Finds out that this server was removed from the cluster, because it would otherwise ask for votes forever.
+//! Finds out that this server was removed from the cluster or replaced, because it would otherwise ask for votes forever.
 //!
-//! A removed server does not receive the entry that removes it. So a server without a leader regularly asks the others
+//! A removed server may not receive the entry that removes it. So a server without a leader regularly asks the others
 //! whether it is a member. It counts as removed once leaders have denied this for a while, so that an operator has time
 //! to add it again.
 
@@ -16,7 +16,17 @@ pub(super) struct Removal {
     check: Option<Token>,
     /// The tick at which a leader first confirmed the removal.
     since: Option<u64>,
+    /// By the last confirmation.
+    kind: RemovalKind,
     is_removed: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RemovalKind {
+    /// No member has this server's id.
+    Removed,
+    /// The member with its id has another disk.
+    Replaced,
 }
 
 impl Removal {
@@ -26,6 +36,7 @@ impl Removal {
             next_check: None,
             check: None,
             since: None,
+            kind: RemovalKind::Removed,
             is_removed: false,
         }
     }
@@ -34,8 +45,13 @@ impl Removal {
         self.is_removed
     }
 
+    pub(super) const fn is_replaced(&self) -> bool {
+        self.since.is_some() && matches!(self.kind, RemovalKind::Replaced)
+    }
+
+    /// One response is no proof of a replacement.
     pub(super) const fn is_confirmed(&self) -> bool {
-        self.since.is_some()
+        self.since.is_some() && (self.is_removed || !self.is_replaced())
     }
 
     /// Returns whether a check is due.
@@ -64,9 +80,10 @@ impl Removal {
         self.since = None;
     }
 
-    /// Returns `true` for the first confirmation.
-    pub(super) fn on_removed(&mut self, now: u64) -> bool {
-        let is_first = self.since.is_none();
+    /// Returns `true` for the first confirmation of this kind.
+    pub(super) fn on_removed(&mut self, kind: RemovalKind, now: u64) -> bool {
+        let is_first = self.since.is_none() || self.kind != kind;
+        self.kind = kind;
         let duration = now.saturating_sub(*self.since.get_or_insert(now));
         self.is_removed |= duration >= self.election_timeout.saturating_mul(REMOVED_TIMEOUTS);
         self.check = None;

@@ -37,7 +37,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.apply_state.version().max(1)
     }
 
-    /// The version with which a new cluster begins: the newest one, unless a member is known to lack it.
+    /// The version with which a new cluster begins: the configured or else the newest one, unless a member is known to lack it.
     pub(in crate::replica) fn version_for_stamp(&self) -> u32 {
         if self.apply_state.version() > 0 {
             return self.apply_state.version();
@@ -45,7 +45,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let is_member = |id: &NodeId| self.node.configuration().is_member(*id);
         let others = self.members.versions.reports.iter().filter(|(id, _)| is_member(id));
         let own = self.facts.versions;
-        others.map(|(_, (versions, _))| versions.newest).fold(own.newest, u32::min).max(own.oldest)
+        let wanted = self.node.config().initial_version.unwrap_or(own.newest);
+        others.map(|(_, (versions, _))| versions.newest).fold(wanted.min(own.newest), u32::min).max(own.oldest)
+    }
+
+    /// Whether a configured [initial version](crate::Config::initial_version) is not in the log yet. The leader does not wait for
+    /// a command to put it there, because a later start may lack the setting.
+    pub(in crate::replica) fn lacks_initial_version(&self) -> bool {
+        self.apply_state.version() == 0 && self.node.config().initial_version.is_some()
     }
 
     pub(in crate::replica) fn pending_upgrade(&self) -> Option<PendingUpgrade> {
@@ -165,8 +172,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             }
             Refusal::UnknownVersions { id } => {
                 if let Some(address) = request.address_of_added(id) {
-                    let contact = Contact { id, address, recorded_at: LogIndex(0) };
-                    self.members.contacts.insert(&contact, false, self.node.now());
+                    let contact = Contact { id, address, added_at: LogIndex(0) };
+                    self.members.addresses.contacts.insert(&contact, false, self.node.now());
                     if self.members.versions.asked.len() < REPORTS_MAX {
                         self.members.versions.asked.entry(id).or_insert(self.node.now());
                     }

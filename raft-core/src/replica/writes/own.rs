@@ -21,6 +21,7 @@ use crate::types::entry::batch::{Batch, BatchHeader, Commands, Condition, Stamp}
 use crate::types::entry::origins::Origins;
 use crate::types::error::Refusal;
 use crate::types::message::ForwardResponse;
+use crate::types::readiness::Readiness;
 use crate::types::{Entry, LogIndex, NodeId};
 
 /// The requests of a batch, in the order of its commands. A cancelled request is `None`: it has had its reply.
@@ -227,12 +228,25 @@ impl OwnWrites {
         (admitted, Vec::new())
     }
 
+    /// Call this after a configuration was admitted. If it has removed this server, no sent batch can apply any more (`origins.rs`).
+    pub(crate) fn refuse_if_removed(&mut self, index: LogIndex, origins: &Origins, replies: &mut VecDeque<Reply>) {
+        let is_removed = origins.record(self.id).is_some_and(|record| record.opened == index);
+        if is_removed && self.supersede_other_start(origins) {
+            while let Some((_, requests, cost)) = self.pop_sent() {
+                mark!(WriteEndedByRemoval);
+                self.load.remove(cost.load);
+                let refused = |request| Reply { request, outcome: Outcome::Refused(REMOVED) };
+                replies.extend(requests.into_iter().flatten().map(refused));
+            }
+        }
+    }
+
     /// A snapshot with these origins has replaced entries that this server has not applied.
     pub(crate) fn restored(&mut self, origins: &Origins, replies: &mut VecDeque<Reply>) {
         if self.supersede_other_start(origins) {
             // If two processes run with this id, the record no longer shows which of these batches have applied.
             self.end_sent(u64::MAX, &Outcome::Unknown, replies);
-        } else if let Some(record) = origins.record(self.id).filter(|record| record.boot_id == self.boot_id) {
+        } else if let Some(record) = origins.record(self.id).filter(|record| record.is_of(self.boot_id)) {
             if record.last >= self.floor {
                 mark!(ReplyLost);
             }
@@ -244,7 +258,7 @@ impl OwnWrites {
     /// have a later `since`. Returns whether it was raised.
     fn supersede_other_start(&mut self, origins: &Origins) -> bool {
         let (Some(since), Some(record)) = (&mut self.since, origins.record(self.id)) else { return false };
-        let is_raised = record.boot_id != self.boot_id && record.opened > *since;
+        let is_raised = !record.is_of(self.boot_id) && record.opened > *since;
         if is_raised {
             *since = record.opened;
         }
@@ -338,6 +352,9 @@ impl OwnWrites {
         usize::try_from(number.saturating_sub(self.floor)).unwrap_or(usize::MAX)
     }
 }
+
+/// The refusal for the clients of a server that was removed.
+pub(crate) const REMOVED: Refusal = Refusal::Unavailable(Readiness::NoMember);
 
 /// An entry is applied without a pause (fault P6).
 const BATCH_WORK_MAX: usize = 2 * CommandNeeds::WORK_MAX;

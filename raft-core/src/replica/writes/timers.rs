@@ -93,6 +93,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.clock.has_ticked
             && (self.timer_lag().is_some()
                 || self.has_time_of_earlier_term()
+                || self.lacks_initial_version()
                 || self.facts.next_deadline.is_some() && self.clock.has_jumped_ahead())
             && self.has_applied_as_leader(self.clock.last_entry)
     }

@@ -27,6 +27,7 @@ pub struct MemStorage {
     receiving: Option<(SnapshotMeta, Vec<u8>, bool)>,
     persisted: WriteId,
     incarnation: Incarnation,
+    address_book: Bytes,
     link: Option<fn(&Digest, &Entry) -> Digest>,
 }
 
@@ -62,6 +63,7 @@ impl MemStorage {
             receiving: None,
             persisted: WriteId(0),
             incarnation: Incarnation::UNKNOWN,
+            address_book: Bytes::new(),
             link: None,
         }
     }
@@ -290,6 +292,14 @@ impl Storage for MemStorage {
 
     fn link(&self, prev: &Digest, entry: &Entry) -> Option<Digest> {
         self.link.map(|link| link(prev, entry))
+    }
+
+    fn address_book(&self) -> Bytes {
+        self.address_book.clone()
+    }
+
+    fn store_address_book(&mut self, bytes: Bytes) {
+        self.address_book = bytes;
     }
 
     fn write(&mut self, write: Write) -> Result<(), StorageError> {

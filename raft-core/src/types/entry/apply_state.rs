@@ -29,6 +29,7 @@ use crate::types::entry::skip::{SkipDecision, Skipped};
 use crate::types::error::Refusal;
 use crate::types::log_time::{LogTime, TimeGap};
 use crate::types::message::StateDigest;
+use crate::types::quorum::Configuration;
 use crate::types::{Entry, LogIndex, Payload, Term};
 
 /// The replicated state outside of the state machine. It is part of each [snapshot](crate::storage::SnapshotMeta).
@@ -94,6 +95,11 @@ impl ApplyState {
         if let Some(record) = StateDigest::of_entry(entry) {
             self.disputed = record.dispute_after(self.disputed);
         }
+        if let Payload::Configuration(bytes) = &entry.payload
+            && let Some(members) = Configuration::from_bytes(bytes)
+        {
+            self.origins.set_members(entry.index, &members);
+        }
         let Payload::Command(payload) = &entry.payload else { return None };
         if SkipDecision::of(entry).is_some()
             || BatchHeader::of(payload).is_some_and(|batch| !self.origins.admit(entry.index, &batch))
@@ -132,7 +138,7 @@ impl ApplyState {
     }
 
     /// The version (4 bytes), and the term and the two times of the last stamp (8 bytes each). Then, for each *origin* (a server
-    /// that has accepted commands) by ascending id: the id (4 bytes), its boot id, the index of its first batch and the number of
+    /// that is or was a member) by ascending id: the id (4 bytes), its boot id, the index of its first batch and the number of
     /// its last one (8 bytes
     /// each). During a dispute, the index of its entry follows (8 bytes). All are little-endian. If steps were skipped, the
     /// highest bit of the term is set, and they precede the origins.

@@ -8,9 +8,11 @@
 //!   `floor`, which it has abandoned. An abandoned batch therefore never applies after a later one.
 //! * Numbers begin again at each start of the origin. Boot ids have no order, so the log orders the starts: `since` is an
 //!   index that was committed while the batch's process ran. A later start's first batch is always after that index.
+//! * A configuration without the origin ends its start, as a restart would. No batch that it has sent before applies afterwards, even
+//!   if the server is added again. So a removed server can tell its clients that those writes were not applied.
 //!
 //! A counter of starts on the disk would be simpler, but an old copy of the disk would repeat it. The record of an
-//! origin is never removed: it is small, and the leader drops the batches of non-members.
+//! origin is small, and is never removed.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -19,20 +21,28 @@ use bytes::Buf;
 use serde::{Deserialize, Serialize};
 
 use crate::types::entry::batch::BatchHeader;
+use crate::types::quorum::Configuration;
 use crate::types::{LogIndex, NodeId};
 
 /// The last applied batch of each server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Origins(BTreeMap<NodeId, OriginRecord>);
 
-/// The latest start of a server that has written anything.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The latest start of a server that is or was a member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OriginRecord {
     pub(crate) boot_id: u64,
-    /// The entry of the first batch of this start that applied.
+    /// The entry of the first batch of this start that applied, or of the configuration that has ended it.
     pub(crate) opened: LogIndex,
-    /// The number of its last batch that applied.
+    /// The number of its last batch that applied; 0 if there is no such start.
     pub(crate) last: u64,
+}
+
+impl OriginRecord {
+    /// Whether this records the start with this boot id.
+    pub(crate) const fn is_of(&self, boot_id: u64) -> bool {
+        self.last > 0 && self.boot_id == boot_id
+    }
 }
 
 impl Origins {
@@ -46,7 +56,7 @@ impl Origins {
     /// Records the batch in the entry at `index`. Returns `false` if its commands must be skipped.
     pub(crate) fn admit(&mut self, index: LogIndex, batch: &BatchHeader) -> bool {
         let (opened, next) = match self.record(batch.origin) {
-            Some(record) if record.boot_id == batch.boot_id => (record.opened, record.last.saturating_add(1)),
+            Some(record) if record.is_of(batch.boot_id) => (record.opened, record.last.saturating_add(1)),
             Some(record) if batch.since < record.opened => return false,
             Some(_) | None => (index, 1),
         };
@@ -55,6 +65,17 @@ impl Origins {
             self.0.insert(batch.origin, OriginRecord { boot_id: batch.boot_id, opened, last: batch.number });
         }
         applies
+    }
+
+    /// Records the configuration in the entry at `index`.
+    pub(crate) fn set_members(&mut self, index: LogIndex, members: &Configuration) {
+        for (_, record) in self.0.iter_mut().filter(|(origin, _)| !members.is_member(**origin)) {
+            *record = OriginRecord { opened: index, ..OriginRecord::default() };
+        }
+        // A member needs a record even before its first batch, which may still be on its way when it is removed.
+        for member in members.members() {
+            self.0.entry(member).or_default();
+        }
     }
 
     pub(crate) fn record(&self, origin: NodeId) -> Option<OriginRecord> {
@@ -109,6 +130,15 @@ mod tests {
     fn batches_of_an_earlier_start_are_skipped() {
         let batches = [(7, 0, 1, 1), (3, 1, 1, 1), (7, 0, 1, 1), (7, 1, 2, 2), (3, 1, 2, 1)];
         assert_eq!(admitted(&mut Origins::new(), batches), [true, true, false, false, true]);
+    }
+
+    #[test]
+    fn m7_a_batch_from_before_a_removal_never_applies_afterwards() {
+        let mut origins = Origins::new();
+        for (index, members) in [(1, [0, 1]), (2, [1, 2]), (3, [0, 1])] {
+            origins.set_members(LogIndex(index), &Configuration::new(members.map(NodeId)));
+        }
+        assert_eq!(admitted(&mut origins, [(0, 1, 1, 1), (0, 2, 2, 2)]), [false, true]);
     }
 
     #[test]

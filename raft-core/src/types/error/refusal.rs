@@ -195,6 +195,12 @@ pub enum Refusal {
     /// This server has not been ready for some seconds, and has applied nothing in that time (fault K3).
     #[error("{0}: use another server")]
     Unavailable(Readiness),
+    /// The request comes from a process that has the id of a member, but not its disk (fault M10).
+    #[error("another process, with another disk, is server {id} now: stop this one, or remove that member first")]
+    Replaced {
+        /// The member.
+        id: NodeId,
+    },
 }
 
 fn missing_hint(missing: Option<NodeId>) -> String {

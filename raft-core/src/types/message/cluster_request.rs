@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::types::entry::skip::ApplyStep;
-use crate::types::error::Refusal;
+use crate::types::error::{Obstacle, Refusal};
 use crate::types::event::MembershipChange;
 use crate::types::quorum::Configuration;
 use crate::types::version::Versions;
@@ -76,8 +76,8 @@ pub struct ClusterMessage {
 pub(crate) struct Contact {
     pub(crate) id: NodeId,
     pub(crate) address: String,
-    /// Index of the configuration that records this address; 0 if none does.
-    pub(crate) recorded_at: LogIndex,
+    /// The entry that has set this address; 0 if none has.
+    pub(crate) added_at: LogIndex,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,7 +142,7 @@ pub(crate) struct Version {
 }
 
 /// The leader's response to an [`Attempt`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Response {
     pub(crate) token: Token,
     pub(crate) verdict: Verdict,
@@ -150,6 +150,8 @@ pub(crate) struct Response {
     pub(crate) commit_index: LogIndex,
     /// Whether the receiver is a member.
     pub(crate) is_member: bool,
+    /// Why a change that has begun makes no progress.
+    pub(crate) obstacle: Option<Obstacle>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,20 +16,20 @@ impl fmt::Display for Body {
                     request.next_term, request.last_log_index, request.last_log_term
                 )
             }
-            Self::PreVoteResponse(_, response) => {
+            Self::PreVoteResponse(response) => {
                 write!(f, "PreVoteResponse for term {}: {}", response.next_term, yes_or_no(response.vote_granted))
             }
             Self::RequestVote(request) => {
                 let reason = if request.leadership_transfer { ", for a leadership transfer" } else { "" };
                 write!(f, "RequestVote last {}/{}{reason}", request.last_log_index, request.last_log_term)
             }
-            Self::RequestVoteResponse(_, response) => {
+            Self::RequestVoteResponse(response) => {
                 write!(f, "RequestVoteResponse {}", yes_or_no(response.vote_granted))
             }
             Self::AppendEntries(request) => write!(f, "AppendEntries {request}"),
-            Self::AppendEntriesResponse(_, response) => write!(f, "AppendEntriesResponse {response}"),
+            Self::AppendEntriesResponse(response) => write!(f, "AppendEntriesResponse {response}"),
             Self::Heartbeat(request) => write!(f, "Heartbeat {}, commit {}", request.round, request.leader_commit),
-            Self::HeartbeatResponse(_, response) => write!(f, "HeartbeatResponse {}", response.round),
+            Self::HeartbeatResponse(response) => write!(f, "HeartbeatResponse {}", response.round),
             Self::InstallSnapshot(chunk) => write!(
                 f,
                 "InstallSnapshot {}/{}, {} bytes at {}{}",
@@ -39,14 +39,14 @@ impl fmt::Display for Body {
                 chunk.offset,
                 if chunk.done { ", last chunk" } else { "" }
             ),
-            Self::InstallSnapshotResponse(_, response) => {
+            Self::InstallSnapshotResponse(response) => {
                 write!(
                     f,
                     "InstallSnapshotResponse {}, {} bytes received",
                     response.last_included_index, response.next_offset
                 )
             }
-            Self::Receiving(_) => f.write_str("Receiving"),
+            Self::Receiving => f.write_str("Receiving"),
             Self::TimeoutNow => f.write_str("TimeoutNow"),
             Self::ReadIndex(request) => write!(f, "ReadIndex request {}", request.token.sequence),
             Self::ReadIndexResponse(response) => {

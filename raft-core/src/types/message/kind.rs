@@ -63,13 +63,13 @@ impl Body {
     pub const fn kind(&self) -> MessageKind {
         match self {
             Self::PreVote(_) => MessageKind::PreVoteRequest,
-            Self::PreVoteResponse(_, response) if response.vote_granted => MessageKind::PreVote,
+            Self::PreVoteResponse(response) if response.vote_granted => MessageKind::PreVote,
             Self::PreVoteResponse(..) => MessageKind::PreVoteRefusal,
             Self::RequestVote(_) => MessageKind::VoteRequest,
-            Self::RequestVoteResponse(_, response) if response.vote_granted => MessageKind::Vote,
+            Self::RequestVoteResponse(response) if response.vote_granted => MessageKind::Vote,
             Self::RequestVoteResponse(..) => MessageKind::VoteRefusal,
             Self::AppendEntries(_) => MessageKind::Append,
-            Self::AppendEntriesResponse(_, AppendEntriesResponse::Accepted { .. }) => MessageKind::Acknowledgement,
+            Self::AppendEntriesResponse(AppendEntriesResponse::Accepted { .. }) => MessageKind::Acknowledgement,
             Self::AppendEntriesResponse(..) => MessageKind::Rejection,
             Self::Heartbeat(_) => MessageKind::Heartbeat,
             Self::HeartbeatResponse(..) => MessageKind::HeartbeatResponse,

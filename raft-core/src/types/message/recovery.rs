@@ -33,8 +33,12 @@ pub(crate) enum Content {
     Following { leader: NodeId, address: String },
     /// The response to a greeting: the sender may have data, but cannot show it.
     Closed,
-    /// The same for a group that its host has closed or deleted, which may last forever.
+    /// The same for a group that its host has closed or deleted, which may last forever. Also the negative response to `AskOpen`.
     GroupClosed,
+    /// Asks whether the receiver runs this group with data, before the sender begins a new lineage of it (`host/stop_probe.rs`).
+    AskOpen,
+    /// The positive response.
+    Open,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +89,8 @@ impl fmt::Display for RecoveryMessage {
             Content::Following { leader, .. } => write!(f, "following {leader}"),
             Content::Closed => f.write_str("the storage is closed"),
             Content::GroupClosed => f.write_str("the group is closed"),
+            Content::AskOpen => f.write_str("is the group open?"),
+            Content::Open => f.write_str("the group is open"),
         }
     }
 }

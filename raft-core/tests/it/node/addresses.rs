@@ -43,7 +43,6 @@ fn changing_only_an_address_needs_one_entry() {
     cluster.run(6);
     assert_eq!((cluster.log(1).len(), addresses(&cluster, 3)), (2, vec![(2, "b:1".into())]));
     let unchanged = [Action::Notice(Notice::MembershipRefused(Refusal::Unchanged))];
-    assert_eq!(cluster.step(1, change_addresses(&[1, 2, 3], &[(2, "b:1")])), unchanged);
     assert_eq!(cluster.step(1, change_addresses(&[1, 2, 3], &[])), unchanged);
     cluster.step(1, change_addresses(&[1, 2, 3], &[(2, "b:2")]));
     cluster.run(6);

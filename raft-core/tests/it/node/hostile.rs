@@ -128,38 +128,47 @@ fn state_report() -> impl Strategy<Value = StateReport> {
 
 fn body() -> impl Strategy<Value = Body> {
     prop_oneof![
-        1 => (term(), index(), term(), incarnation()).prop_map(|(next_term, last_log_index, last_log_term, voter)| {
-            Body::PreVote(PreVote { next_term, last_log_index, last_log_term, voter })
+        1 => (term(), index(), term()).prop_map(|(next_term, last_log_index, last_log_term)| {
+            Body::PreVote(PreVote { next_term, last_log_index, last_log_term })
         }),
-        1 => (incarnation(), term(), any::<bool>()).prop_map(|(incarnation, next_term, vote_granted)| {
-            Body::PreVoteResponse(incarnation, PreVoteResponse { next_term, vote_granted })
+        1 => (term(), any::<bool>()).prop_map(|(next_term, vote_granted)| {
+            Body::PreVoteResponse(PreVoteResponse { next_term, vote_granted })
         }),
-        1 => (index(), term(), any::<bool>(), incarnation()).prop_map(|(last_log_index, last_log_term, leadership_transfer, voter)| {
-            Body::RequestVote(RequestVote { last_log_index, last_log_term, leadership_transfer, voter })
+        1 => (index(), term(), any::<bool>()).prop_map(|(last_log_index, last_log_term, leadership_transfer)| {
+            Body::RequestVote(RequestVote { last_log_index, last_log_term, leadership_transfer })
         }),
-        1 => (incarnation(), any::<bool>()).prop_map(|(incarnation, vote_granted)| {
-            Body::RequestVoteResponse(incarnation, RequestVoteResponse { vote_granted })
+        1 => any::<bool>().prop_map(|vote_granted| {
+            Body::RequestVoteResponse(RequestVoteResponse { vote_granted })
         }),
         4 => append(),
-        4 => (incarnation(), append_response()).prop_map(|(incarnation, response)| {
-            Body::AppendEntriesResponse(incarnation, response)
-        }),
+        4 => append_response().prop_map(Body::AppendEntriesResponse),
         1 => (index(), any::<u64>()).prop_map(|(leader_commit, round)| Body::Heartbeat(Heartbeat { leader_commit, round })),
-        1 => (incarnation(), any::<u64>()).prop_map(|(incarnation, round)| {
-            Body::HeartbeatResponse(incarnation, HeartbeatResponse { round, is_watched: true })
+        1 => any::<u64>().prop_map(|round| {
+            Body::HeartbeatResponse(HeartbeatResponse { round, is_watched: true })
         }),
         3 => chunk(),
-        1 => (incarnation(), install_response()).prop_map(|(incarnation, response)| {
-            Body::InstallSnapshotResponse(incarnation, response)
-        }),
+        1 => install_response().prop_map(Body::InstallSnapshotResponse),
         1 => Just(Body::TimeoutNow),
         2 => state_report().prop_map(|report| Body::StateDigest(report.into())),
     ]
 }
 
 fn message() -> impl Strategy<Value = Event> {
-    (0_u32..5, prop_oneof![9 => Just(1_u32), 1 => 0_u32..5], term(), body())
-        .prop_map(|(from, to, term, body)| Event::Message(Message::new(NodeId(from), NodeId(to), term, body)))
+    (
+        0_u32..5,
+        prop_oneof![9 => Just(1_u32), 1 => 0_u32..5],
+        term(),
+        body(),
+        incarnation(),
+        prop_oneof![9 => Just(Incarnation::UNKNOWN), 1 => incarnation()],
+    )
+        .prop_map(|(from, to, term, body, from_incarnation, to_incarnation)| {
+            Event::Message(Message {
+                from_incarnation,
+                to_incarnation,
+                ..Message::new(NodeId(from), NodeId(to), term, body)
+            })
+        })
 }
 
 fn event() -> impl Strategy<Value = Event> {

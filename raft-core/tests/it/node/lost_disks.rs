@@ -2,10 +2,10 @@
 //! again.
 
 use raft_core::error::{PeerFault, Refusal};
-use raft_core::message::{Body, PreVote, ReadId, RequestVote};
+use raft_core::message::{Body, PreVote, ReadId};
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::Incarnation;
-use raft_core::{Action, Config, Configuration, Event, LogIndex, NodeId, Term};
+use raft_core::{Action, Config, Configuration, Event, LogIndex, Message, NodeId, Term};
 
 use crate::support::cluster::{Cluster, all_entries, change, configurations, elected, started, storage};
 use crate::support::messages::{
@@ -86,7 +86,7 @@ fn m10_a_leader_records_nothing_before_it_commits_an_entry_of_its_term() {
         cluster.settle();
     }
     assert_eq!(cluster.node(1).role(), RoleName::Leader);
-    cluster.step(1, message(2, 1, 1, from_disk(20, heartbeat_response(0))));
+    cluster.step(1, from_disk(20, message(2, 1, 1, heartbeat_response(0))));
     assert_eq!(kinds(&cluster, 1), [0]);
 }
 
@@ -131,12 +131,12 @@ fn m10_a_vote_of_another_disk_is_dropped() {
     let mut cluster = cluster_of_three();
     cluster.isolate(2);
     cluster.tick(2, 30);
-    let granted = |disk| message(3, 2, 1, from_disk(disk, pre_vote_response(2, true)));
+    let granted = |disk| from_disk(disk, message(3, 2, 1, pre_vote_response(2, true)));
     cluster.step(2, granted(31));
     assert_eq!(cluster.node(2).role(), RoleName::PreCandidate);
     cluster.step(2, granted(30));
     assert_eq!(cluster.node(2).role(), RoleName::Candidate);
-    let vote = |disk| message(3, 2, 2, from_disk(disk, vote(true)));
+    let vote = |disk| from_disk(disk, message(3, 2, 2, vote(true)));
     assert_eq!(cluster.step(2, vote(31)), [OTHER_DISK]);
     assert_eq!(cluster.step(2, vote(0)), [OTHER_DISK], "a response without an incarnation does not match either");
     assert_eq!(cluster.node(2).role(), RoleName::Candidate);
@@ -145,15 +145,16 @@ fn m10_a_vote_of_another_disk_is_dropped() {
 }
 
 #[test]
-fn m10_a_server_with_a_replaced_disk_replicates_but_does_not_vote() {
+fn m10_a_server_with_a_replaced_disk_gets_no_entries_and_does_not_vote() {
     let mut cluster = cluster_of_three();
     cluster.propose(1, "x");
     cluster.wipe(3, 31);
-    assert!(!cluster.node(3).status().is_replaced, "its log is still empty");
+    assert!(!cluster.node(3).status().is_replaced, "nobody has told it yet");
     cluster.run(9);
     let status = cluster.node(3).status();
-    assert!(status.is_replaced);
-    assert_eq!((status.incarnation, &cluster.applied[2]), (Incarnation(31), &cluster.applied[0]));
+    assert_eq!((status.is_replaced, status.incarnation, status.last_index), (true, Incarnation(31), LogIndex(0)));
+    assert_eq!(count_replaced(&cluster, 1, 3), 0, "the old disk may still run");
+    cluster.run(30);
     assert_eq!((count_replaced(&cluster, 3, 3), count_replaced(&cluster, 1, 3)), (1, 1), "each reports it once");
     // It neither votes, nor campaigns, nor accepts leadership.
     cluster.isolate(3);
@@ -161,13 +162,11 @@ fn m10_a_server_with_a_replaced_disk_replicates_but_does_not_vote() {
     assert_eq!((cluster.node(3).role(), cluster.network.len()), (RoleName::Follower, 0));
     let last_log_index = LogIndex(99);
     let last_log_term = Term(1);
-    let pre_vote =
-        Body::PreVote(PreVote { next_term: Term(2), last_log_index, last_log_term, voter: Incarnation::UNKNOWN });
+    let pre_vote = Body::PreVote(PreVote { next_term: Term(2), last_log_index, last_log_term });
     let answers = sent_to(&cluster.step(3, message(2, 3, 1, pre_vote)), 2);
-    assert!(matches!(answers[..], [Body::PreVoteResponse(Incarnation(31), answer)] if !answer.vote_granted));
+    assert!(matches!(answers[..], [Body::PreVoteResponse(answer)] if !answer.vote_granted));
     cluster.step(3, message(2, 3, 2, request_vote((1, 99))));
-    let answer = from_disk(31, vote(false));
-    assert_eq!(cluster.network.pop().map(|message| message.body), Some(answer));
+    assert_eq!(cluster.network.pop().map(|message| message.body), Some(vote(false)));
     assert_eq!(cluster.node(3).voted_for(), None);
     cluster.step(3, Event::Campaign);
     assert_eq!(cluster.node(3).role(), RoleName::Follower);
@@ -175,8 +174,8 @@ fn m10_a_server_with_a_replaced_disk_replicates_but_does_not_vote() {
     assert_eq!(cluster.node(3).role(), RoleName::Follower);
 }
 
-/// A server was removed and added again with its new disk. Its own log still records the old disk, and only a leader
-/// can update it. A quorum may need its vote, so the candidate names the disk that its configuration records.
+/// A server was removed and added again with its new disk. It does not know that yet, and only a leader can tell it. A quorum may need
+/// its vote, so the candidate names the disk that its configuration records.
 #[test]
 fn m5_m10_a_server_with_a_replaced_disk_votes_for_a_candidate_that_has_recorded_the_new_disk() {
     let mut cluster = cluster_of_three();
@@ -187,28 +186,22 @@ fn m5_m10_a_server_with_a_replaced_disk_votes_for_a_candidate_that_has_recorded_
     cluster.tick(3, 200);
     let last_log_index = LogIndex(99);
     let last_log_term = Term(1);
-    for (voter, term, granted) in [(30, 2, false), (31, 3, true)] {
-        let voter = Incarnation(voter);
-        let pre_vote = Body::PreVote(PreVote { next_term: Term(term), last_log_index, last_log_term, voter });
-        let answers = sent_to(&cluster.step(3, message(2, 3, term - 1, pre_vote)), 2);
-        assert!(matches!(answers[..], [Body::PreVoteResponse(_, answer)] if answer.vote_granted == granted));
-        let request = RequestVote { last_log_index, last_log_term, leadership_transfer: false, voter };
-        cluster.step(3, message(2, 3, term, Body::RequestVote(request)));
-        let answer = from_disk(31, vote(granted));
-        assert_eq!(cluster.network.pop().map(|message| message.body), Some(answer));
+    let for_disk = |disk, message| Message { to_incarnation: Incarnation(disk), ..message };
+    let pre_vote = message(2, 3, 1, Body::PreVote(PreVote { next_term: Term(2), last_log_index, last_log_term }));
+    let request = message(2, 3, 2, request_vote((1, 99)));
+    for message in [pre_vote.clone(), request.clone()] {
+        let answers = sent_to(&cluster.step(3, for_disk(30, message)), 2);
+        assert!(matches!(answers[..], [Body::Greeting(_)]), "{answers:?}");
     }
+    assert_eq!(sent_to(&cluster.step(3, for_disk(31, pre_vote)), 2), [pre_vote_response(2, true)]);
+    cluster.step(3, for_disk(31, request));
+    assert_eq!(cluster.network.pop().map(|message| message.body), Some(vote(true)));
     assert_eq!(cluster.node(3).voted_for(), Some(NodeId(2)));
     // The opposite case: the voter's own configuration records its disk, but that of the candidate does not.
-    let request = RequestVote { last_log_index, last_log_term, leadership_transfer: false, voter: Incarnation(21) };
     cluster.isolate(2);
     cluster.tick(2, 200);
-    cluster.network.clear();
-    cluster.step(2, message(1, 2, 9, Body::RequestVote(request)));
-    let answer = from_disk(20, vote(false));
-    assert_eq!(cluster.network.pop().map(|message| message.body), Some(answer));
-    cluster.crash(3, 0);
-    cluster.tick(3, 1);
-    assert_eq!(count_replaced(&cluster, 3, 3), 2, "reported again after a restart");
+    cluster.step(2, for_disk(21, message(1, 2, 9, request_vote((1, 99)))));
+    assert_eq!(cluster.term(2), 1);
 }
 
 #[test]
@@ -220,7 +213,6 @@ fn m10_responses_of_a_replaced_disk_do_not_count_for_commits_reads_or_leadership
     cluster.propose(1, "x");
     cluster.step(1, Event::Read(ReadId(1)));
     cluster.run(9);
-    assert_eq!(cluster.log(3), cluster.log(1), "server 3 has all entries");
     assert_eq!(cluster.commit(1), commit);
     assert_eq!(cluster.observer.unanswered_reads(), 1);
     cluster.run(15);
@@ -229,14 +221,13 @@ fn m10_responses_of_a_replaced_disk_do_not_count_for_commits_reads_or_leadership
     cluster.run(60);
     let leader = cluster.leaders()[0];
     assert_eq!(cluster.applied[leader as usize - 1], ["x"], "two of three are a quorum");
-    assert_eq!(cluster.applied[2], ["x"]);
 }
 
 #[test]
 fn m10_leadership_is_not_transferred_to_a_replaced_disk() {
     let mut cluster = cluster_of_three();
     cluster.wipe(3, 31);
-    cluster.run(9);
+    cluster.run(30);
     let target = NodeId(3);
     let reason = Refusal::NotVoter { id: NodeId(3) };
     assert_eq!(
@@ -249,7 +240,7 @@ fn m10_leadership_is_not_transferred_to_a_replaced_disk() {
     cluster.propose(1, "x");
     cluster.network.retain(|message| message.to != NodeId(2));
     cluster.settle();
-    assert_eq!(cluster.node(1).status().transfer, Some(NodeId(2)), "although server 3 has more entries");
+    assert_eq!(cluster.node(1).status().transfer, Some(NodeId(2)));
 }
 
 #[test]
@@ -282,7 +273,7 @@ fn m5_m10_a_new_voter_must_have_responded_first() {
     let mut cluster = cluster_of_three();
     cluster.wipe(3, 31);
     cluster.run(9);
-    assert!(cluster.node(3).status().is_replaced, "its log records the old disk");
+    assert!(cluster.node(3).status().is_replaced);
     cluster.isolate(3);
     cluster.step(1, change(&[1, 2], &[], false));
     cluster.run(9);
@@ -291,10 +282,10 @@ fn m5_m10_a_new_voter_must_have_responded_first() {
     let waiting = Configuration::joint([1, 2].map(NodeId), [], [NodeId(3)]);
     let held = cluster.node(1).status().configuration;
     assert_eq!((held.voters(), held.learners()), (waiting.voters(), waiting.learners()), "server 3 has not responded");
-    cluster.step(1, message(3, 1, 1, from_disk(31, heartbeat_response(0))));
+    cluster.step(1, from_disk(31, message(3, 1, 1, heartbeat_response(0))));
     cluster.run(9);
     assert!(!cluster.node(1).status().configuration.is_voter(NodeId(3)), "the response may come from the lost disk");
-    cluster.step(1, message(3, 1, 1, from_disk(31, accepted(cluster.commit(1)))));
+    cluster.step(1, from_disk(31, message(3, 1, 1, accepted(cluster.commit(1)))));
     cluster.run(9);
     let held = cluster.node(1).status().configuration;
     assert!(held.is_joint() && held.is_voter(NodeId(3)), "{held:?}");
@@ -339,7 +330,7 @@ fn m10_a_leader_that_lost_its_disk_neither_leads_nor_votes() {
     let leader = cluster.leaders()[0];
     assert_ne!(leader, 1);
     assert!(cluster.node(1).status().is_replaced);
-    assert_eq!(cluster.applied[0], ["x"]);
+    assert_eq!(cluster.applied[leader as usize - 1], ["x"]);
     cluster.isolate(leader);
     cluster.run(60);
     assert_eq!(cluster.leaders(), Vec::<u32>::new(), "server 1 votes for nobody");
@@ -367,24 +358,16 @@ fn m10_before_an_incarnation_is_recorded_the_first_disk_that_responds_counts() {
     }
     cluster.network.clear();
     cluster.isolate(1);
-    cluster.step(1, message(4, 1, 1, from_disk(40, heartbeat_response(0))));
-    let replaced = Action::Notice(Notice::DiskReplaced { id: NodeId(4) });
-    let progress = |cluster: &Cluster| cluster.node(1).status().followers[2].1.clone();
-    assert!(cluster.step(1, message(4, 1, 1, from_disk(41, accepted(1)))).contains(&replaced));
-    assert_eq!((progress(&cluster).is_recognized(), progress(&cluster).match_index()), (false, LogIndex(1)));
-    cluster.step(1, message(2, 1, 1, from_disk(20, accepted(1))));
-    assert_eq!(recorded(&cluster, 1), [0; 5], "no quorum: servers 1 and 2, but not the new disk of server 4");
-    cluster.step(1, message(4, 1, 1, from_disk(40, heartbeat_response(0))));
-    assert_eq!(
-        (progress(&cluster).is_recognized(), progress(&cluster).match_index()),
-        (true, LogIndex(0)),
-        "the replication progress is reset"
-    );
-    cluster.step(1, message(4, 1, 1, from_disk(40, accepted(1))));
+    cluster.step(1, from_disk(40, message(4, 1, 1, heartbeat_response(0))));
+    let dropped = Action::Notice(Notice::MessageDropped { from: NodeId(4), reason: PeerFault::OtherIncarnation });
+    assert_eq!(cluster.step(1, from_disk(41, message(4, 1, 1, accepted(1)))), [dropped]);
+    cluster.step(1, from_disk(20, message(2, 1, 1, accepted(1))));
+    assert_eq!(recorded(&cluster, 1), [0; 5], "no quorum: servers 1 and 2, but not the other disk of server 4");
+    cluster.step(1, from_disk(40, message(4, 1, 1, accepted(1))));
     assert_eq!(recorded(&cluster, 1), [10, 20, 0, 40, 0], "the disk that responded first is recorded");
-    cluster.step(1, message(2, 1, 1, from_disk(20, accepted(2))));
+    cluster.step(1, from_disk(20, message(2, 1, 1, accepted(2))));
     assert_eq!(cluster.commit(1), 0);
-    cluster.step(1, message(4, 1, 1, from_disk(40, accepted(2))));
+    cluster.step(1, from_disk(40, message(4, 1, 1, accepted(2))));
     assert_eq!(cluster.commit(1), 2);
 }
 
@@ -442,12 +425,11 @@ fn cluster_with_a_late_record() -> Cluster {
 fn m10_a_joining_disk_does_not_vote_even_if_no_incarnation_is_recorded_for_it() {
     let mut cluster = cluster_with_a_late_record();
     cluster.wipe_to_join(3, 31);
-    for _ in 0..10 {
-        cluster.tick(1, 1);
-        while !cluster.network.is_empty() && cluster.node(3).status().last_index.0 < 2 {
-            cluster.deliver(0);
-        }
-    }
+    // A leader that has not recorded the lost disk would send these.
+    let entries = all_entries(cluster.node(1))[..2].to_vec();
+    let append = message(1, 3, 1, append_entries((0, 0), entries, 0));
+    let lineage = cluster.node(1).lineage();
+    cluster.step(3, Message { lineage, settings: cluster.node(1).settings_digest(), ..append });
     let status = cluster.node(3).status();
     assert_eq!((status.last_index.0, status.configuration.incarnation(NodeId(3))), (2, Incarnation::UNKNOWN));
     assert!(status.is_replaced);
@@ -461,15 +443,13 @@ fn m10_a_joining_disk_does_not_vote_even_if_no_incarnation_is_recorded_for_it() 
     assert_eq!(cluster.leaders(), [0_u32; 0], "server 2 lacks an entry that servers 1 and 3 have committed");
 }
 
-/// Found on a running cluster: a server that had lost its disk, and one that was removed, kept redirecting clients to a
-/// crashed leader.
+/// Found on a running cluster: servers without a vote kept redirecting clients to a crashed leader.
 #[test]
 fn a_server_that_may_not_campaign_forgets_a_silent_leader() {
     let mut cluster = cluster_of_three();
-    cluster.wipe(3, 31);
+    cluster.step(1, change(&[1, 2], &[3], true));
     cluster.run(9);
-    let status = cluster.node(3).status();
-    assert!(status.is_replaced && status.leader == Some(NodeId(1)));
+    assert_eq!(cluster.node(3).status().leader, Some(NodeId(1)));
     cluster.tick(3, 60);
     let status = cluster.node(3).status();
     assert_eq!((status.role, status.leader), (RoleName::Follower, None));

@@ -50,7 +50,7 @@ fn d11_a_follower_reports_that_it_lacks_what_it_has_acknowledged() {
     assert_eq!(sent_to(&node.step(heartbeat(2)), 1).len(), 1);
     let lost = AppendEntriesResponse::EntriesLost { last_log_index: LogIndex(2) };
     let sent = sent_to(&node.step(heartbeat(3)), 1);
-    assert!(matches!(sent[0], Body::AppendEntriesResponse(_, answer) if answer == lost), "{sent:?}");
+    assert!(matches!(sent[0], Body::AppendEntriesResponse(answer) if answer == lost), "{sent:?}");
 }
 
 /// A cluster whose disks need this number of ticks for each sync. A sync covers the writes that have begun before.

@@ -737,7 +737,7 @@ fn a_learner_does_not_count_for_a_lease() {
 fn request_vote(cluster: &mut Cluster, id: u32, term: u64, leadership_transfer: bool) -> Vec<Body> {
     let last_log_index = LogIndex(9);
     let last_log_term = Term(1);
-    let request = RequestVote { last_log_index, last_log_term, leadership_transfer, voter: Incarnation::UNKNOWN };
+    let request = RequestVote { last_log_index, last_log_term, leadership_transfer };
     cluster.sync = true;
     let before = cluster.network.len();
     cluster.step(id, message(3, id, term, Body::RequestVote(request)));
@@ -746,8 +746,7 @@ fn request_vote(cluster: &mut Cluster, id: u32, term: u64, leadership_transfer: 
 
 fn pre_vote(cluster: &mut Cluster, id: u32, next_term: u64) -> bool {
     let next_term = Term(next_term);
-    let request =
-        PreVote { next_term, last_log_index: LogIndex(9), last_log_term: Term(1), voter: Incarnation::UNKNOWN };
+    let request = PreVote { next_term, last_log_index: LogIndex(9), last_log_term: Term(1) };
     sent_to(&cluster.step(id, message(3, id, 1, Body::PreVote(request))), 3) == [pre_vote_response(next_term.0, true)]
 }
 

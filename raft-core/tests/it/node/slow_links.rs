@@ -2,7 +2,6 @@
 
 use raft_core::message::{Body, ReadId};
 use raft_core::status::RoleName;
-use raft_core::storage::Incarnation;
 use raft_core::{Action, Event, NodeId};
 
 use crate::support::cluster::{Cluster, ELECTION_TIMEOUT, elected};
@@ -24,7 +23,7 @@ fn propose_large(cluster: &mut Cluster) {
 fn n12_only_bytes_from_its_leader_keep_a_follower_from_an_election() {
     let mut cluster = elected(3);
     let actions = receive_slowly(&mut cluster, 2, 1, 2 * ELECTION_TIMEOUT);
-    assert_eq!(sent_to(&actions, 1), vec![Body::Receiving(Incarnation::UNKNOWN); 2 * ELECTION_TIMEOUT as usize]);
+    assert_eq!(sent_to(&actions, 1), vec![Body::Receiving; 2 * ELECTION_TIMEOUT as usize]);
     assert_eq!(cluster.node(2).leader(), Some(NodeId(1)));
     receive_slowly(&mut cluster, 2, 3, 5 * ELECTION_TIMEOUT);
     assert_eq!(cluster.node(2).role(), RoleName::PreCandidate);
@@ -35,7 +34,7 @@ fn n12_bytes_from_a_follower_keep_a_leader_but_confirm_no_read() {
     let mut cluster = elected(3);
     cluster.step(1, Event::Read(ReadId(1)));
     let mut actions = receive_slowly(&mut cluster, 1, 2, 2 * ELECTION_TIMEOUT);
-    actions.extend(cluster.step(1, message(2, 1, 1, Body::Receiving(Incarnation::UNKNOWN))));
+    actions.extend(cluster.step(1, message(2, 1, 1, Body::Receiving)));
     assert!(actions.iter().all(|action| matches!(action, Action::Send(_))), "{actions:?}");
     assert!(cluster.node(1).is_transferring());
     cluster.tick(1, ELECTION_TIMEOUT);
@@ -79,7 +78,7 @@ fn n12_a_leadership_transfer_waits_for_a_limited_time_while_entries_reach_its_ta
     propose_large(&mut cluster);
     cluster.step(1, Event::TransferLeadership(NodeId(2)));
     let ticks = (1..=20 * ELECTION_TIMEOUT).find(|_| {
-        cluster.step(1, message(2, 1, 1, Body::Receiving(Incarnation::UNKNOWN)));
+        cluster.step(1, message(2, 1, 1, Body::Receiving));
         cluster.tick(1, 1);
         cluster.node(1).status().transfer.is_none()
     });
@@ -113,7 +112,7 @@ fn n12_a_follower_that_drops_entries_for_lack_of_space_reports_no_progress() {
         servers.run(ELECTION_TIMEOUT);
         servers[2].receiving(NodeId(1));
         servers[2].tick();
-        servers[2].transport_mut().iter().any(|message| matches!(message.body, Body::Receiving(_)))
+        servers[2].transport_mut().iter().any(|message| matches!(message.body, Body::Receiving))
     });
     assert_eq!(reports, [false, true]);
 }

@@ -22,7 +22,7 @@ use crate::support::single_node::{SingleNode, chunk, config, install, meta, noop
 /// The response to the chunk at `offset`.
 fn received(index: u64, offset: u64, next_offset: u64) -> Body {
     let response = InstallSnapshotResponse { last_included_index: LogIndex(index), offset, next_offset };
-    Body::InstallSnapshotResponse(Incarnation::UNKNOWN, response)
+    Body::InstallSnapshotResponse(response)
 }
 
 /// Short descriptions of the chunks and appends that are sent to a follower.
@@ -372,7 +372,7 @@ fn s5_a_snapshot_that_the_state_machine_rejects_changes_nothing() {
     assert_eq!(solo.step(Event::RestoreFailed(LogIndex(8))), [], "no such snapshot is being restored");
     let dropped = Action::Notice(Notice::MessageDropped { from: NodeId(2), reason: PeerFault::InvalidSnapshot });
     let rejected = AppendEntriesResponse::SnapshotRejected { last_included_index: LogIndex(9) };
-    let rejected = send(1, 2, 2, Body::AppendEntriesResponse(Incarnation::UNKNOWN, rejected));
+    let rejected = send(1, 2, 2, Body::AppendEntriesResponse(rejected));
     assert_eq!(solo.step(Event::RestoreFailed(LogIndex(9))), [dropped, rejected]);
     assert_eq!(solo.step(Event::Restored(LogIndex(9))), [], "the snapshot was discarded");
     assert_eq!((solo.node.status().receiving, solo.terms()), (None, vec![1, 1]));
@@ -436,8 +436,8 @@ fn m10_a_candidate_that_restores_a_snapshot_loses_its_votes() {
     solo.step(install(&recorded, 0, "s", true));
     solo.step(Event::Persisted(WriteId(1)));
     solo.step(Event::Campaign);
-    solo.step(message(3, 1, 2, from_disk(30, pre_vote_response(3, true))));
-    solo.step(message(2, 1, 3, from_disk(21, vote(true))));
+    solo.step(from_disk(30, message(3, 1, 2, pre_vote_response(3, true))));
+    solo.step(from_disk(21, message(2, 1, 3, vote(true))));
     assert_eq!(solo.node.role(), raft_core::status::RoleName::Candidate, "the vote for itself is not durable yet");
     solo.step(Event::Restored(LogIndex(9)));
     solo.step(Event::Persisted(WriteId(3)));

@@ -90,7 +90,7 @@ fn is_pre_vote(body: &Body) -> bool {
 }
 
 fn is_rejection(body: &Body) -> bool {
-    matches!(body, Body::AppendEntriesResponse(_, AppendEntriesResponse::Rejected { .. }))
+    matches!(body, Body::AppendEntriesResponse(AppendEntriesResponse::Rejected { .. }))
 }
 
 fn appends_in(bodies: Vec<Body>) -> Vec<AppendEntries> {

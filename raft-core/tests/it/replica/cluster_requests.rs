@@ -1,7 +1,7 @@
 //! Membership requests, removal and rejoin.
 
 use raft_core::config::MembershipChange;
-use raft_core::error::{PeerFault, Refusal, StartError};
+use raft_core::error::{Obstacle, PeerFault, Refusal, StartError};
 use raft_core::message::Body;
 use raft_core::recovery::FormerMembership;
 use raft_core::replica::{ClusterRequest, Limits, Outcome};
@@ -145,7 +145,7 @@ fn a_retry_does_not_undo_a_later_change() {
 }
 
 #[test]
-fn a_cancelled_request_is_unknown_only_if_it_may_have_begun() {
+fn a_cancelled_request_is_refused_only_if_it_has_not_begun() {
     let mut servers = Servers::new();
     let begun = servers.request(2, add(4));
     servers.run(5);
@@ -153,7 +153,8 @@ fn a_cancelled_request_is_unknown_only_if_it_may_have_begun() {
     let waiting = servers.request(2, remove(3));
     servers[2].cancel(|_| true);
     let no_leader = Outcome::Refused(Refusal::NotLeader { leader: None });
-    assert_eq!([begun, waiting].map(|request| servers.outcome(request)), [Outcome::Unknown, no_leader]);
+    let silent = Outcome::Blocked(Obstacle::Silent { id: NodeId(4), address: address(4) }.into());
+    assert_eq!([begun, waiting].map(|request| servers.outcome(request)), [silent, no_leader]);
 }
 
 #[test]
@@ -175,7 +176,8 @@ fn a_server_joins_after_all_initial_members_have_removed_themselves() {
     servers.join(7);
     assert_eq!((servers.call(4, add(7)), servers.members(7)), (Outcome::Done, "4,5,6,7".into()));
     servers.run(300);
-    assert_eq!(servers[7].peers(), [4, 5, 6].map(|id| (NodeId(id), address(id))).into());
+    let peers: Vec<_> = servers[7].peers().into_iter().map(|(id, peer)| (id.0, peer.address)).collect();
+    assert_eq!(peers, [4, 5, 6].map(|id| (id, address(id))));
 }
 
 #[test]
@@ -255,10 +257,25 @@ fn n10_a_server_whose_storage_has_another_hash_chain_is_refused() {
 }
 
 #[test]
+fn m10_an_old_machine_stops_only_while_its_replacement_responds() {
+    let mut servers = Servers::new();
+    let old_disk = servers.stop(3);
+    assert_eq!(servers.call(1, remove(3)), Outcome::Done);
+    servers.join(3);
+    assert_eq!(servers.call(1, add(3)), Outcome::Done);
+    servers.stop(3);
+    servers.start(3, Some(old_disk), |_| ());
+    servers.run(1000);
+    assert!(!servers[3].is_replaced() && !servers[3].is_removed());
+    assert_eq!(servers.role(1, 3), Some(MemberRole::Voter), "its greetings report no lost disk");
+}
+
+#[test]
 fn n10_a_follower_no_longer_reports_a_refused_server_after_it_was_added_again() {
     let mut servers = Servers::new();
-    servers.start(3, None, |config| config.shared_settings.set("colour", "red"));
-    servers.run(20);
+    let storage = servers.stop(3);
+    servers.start(3, Some(storage), |config| config.shared_settings.set("colour", "red"));
+    servers.run(40);
     assert_eq!(servers[2].status().refused.len(), 1);
     servers.stop(3);
     assert_eq!(servers.call(1, remove(3)), Outcome::Done);

@@ -1,7 +1,7 @@
 //! The decisions of a host with several groups.
 
 use raft_core::error::Refusal;
-use raft_core::host::{GroupError, Groups, Route, Scheduler};
+use raft_core::host::{GroupError, Groups, OpenMode, Route, Scheduler};
 use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::status::Notice;
 use raft_core::{Config, Event, GroupId, LogIndex, NodeId, StateMachine as _};
@@ -62,12 +62,14 @@ fn no_message_creates_a_group() {
 fn m12_a_deleted_group_can_only_be_joined() {
     let mut host = Groups::new([GROUP], []);
     assert_eq!(host.begin_delete(GROUP, true), Ok(()));
-    assert_eq!(host.open(GROUP, true, ()), Err(GroupError::Deleting { group: GROUP }));
+    assert_eq!(host.open(GROUP, OpenMode::Open, ()), Err(GroupError::Deleting { group: GROUP }));
     host.finish_delete(GROUP);
-    for mut host in [host, Groups::new([], [GROUP]), Groups::new([GROUP], [GROUP])] {
-        assert_eq!(host.open(GROUP, false, ()), Err(GroupError::Deleted { group: GROUP }));
-        assert_eq!(host.open(GROUP, true, ()), Ok(()));
-        assert_eq!(host.open(GROUP, true, ()), Err(GroupError::AlreadyOpen { group: GROUP }));
+    let deleted = GroupError::Deleted { group: GROUP };
+    let returned = (Groups::new([GROUP], [GROUP]), GroupError::Exists { group: GROUP });
+    for (mut host, refusal) in [(host, deleted), (Groups::new([], [GROUP]), deleted), returned] {
+        assert_eq!(host.open(GROUP, OpenMode::Create, ()), Err(refusal));
+        assert_eq!(host.open(GROUP, OpenMode::Open, ()), Ok(()));
+        assert_eq!(host.open(GROUP, OpenMode::Open, ()), Err(GroupError::AlreadyOpen { group: GROUP }));
     }
 }
 
@@ -166,7 +168,9 @@ fn d15_a_seal_waits_for_a_limited_time_while_several_other_groups_write() {
 fn sixteen_preferred_leaders_ask_at_once() {
     let scheduler = &mut Scheduler::default();
     let mut groups = [(); 20].map(|()| {
-        Servers::plain_with(2, |config, _| config.preferred_after_ticks = (config.id == NodeId(2)).then_some(5))
+        let mut servers = Servers::plain(2);
+        servers[2].prefer_as_leader(Some(5));
+        servers
     });
     let mut counts = Vec::new();
     for _ in 0..20 {

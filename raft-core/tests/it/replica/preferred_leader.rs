@@ -11,9 +11,9 @@ const WAIT: u32 = 50;
 
 /// Server 1 leads, and server 3 is preferred.
 fn servers() -> Servers {
-    let mut servers = Servers::stopped(|_| Sum { has_size: true.into(), ..Sum::default() });
-    servers.configure = Box::new(|config, _| config.preferred_after_ticks = (config.id == NodeId(3)).then_some(WAIT));
-    servers.started()
+    let mut servers = Servers::stopped(|_| Sum { has_size: true.into(), ..Sum::default() }).started();
+    servers[3].prefer_as_leader(Some(WAIT));
+    servers
 }
 
 /// The time until the condition holds, rounded to multiples of the first wait.
@@ -50,7 +50,7 @@ fn the_wait_doubles_after_a_failed_transfer() {
 #[test]
 fn a_server_that_is_stopping_or_lacks_space_does_not_ask() {
     let obstacles: [fn(&mut Server); 3] = [
-        Server::stop_seeking_leadership,
+        |server| server.prefer_as_leader(None),
         |server| server.storage_mut().is_full = true,
         |server| server.storage_mut().growth_bytes = 0,
     ];

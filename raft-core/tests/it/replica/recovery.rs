@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use raft_core::config::{AddressSource, PeerAddress};
 use raft_core::error::StorageError;
 use raft_core::message::Body;
 use raft_core::recovery::{Damage, DamagedStorage, FormerMembership, GapState, Recovery, RecoveryOutcome};
@@ -30,6 +31,7 @@ struct Files {
     shortages: u32,
     is_reset_interrupted: bool,
     former: Option<FormerMembership>,
+    incarnation: Incarnation,
 }
 
 struct Damaged(Rc<RefCell<Files>>);
@@ -44,6 +46,9 @@ impl DamagedStorage for Damaged {
     }
     fn former_membership(&self) -> Option<FormerMembership> {
         self.0.borrow().former
+    }
+    fn incarnation(&self) -> Incarnation {
+        self.0.borrow().incarnation
     }
     fn reset_ages(&self) -> Vec<Duration> {
         self.0.borrow().reset_ages.clone()
@@ -100,8 +105,12 @@ fn config(id: u32) -> Config {
     Config { max_append_bytes: 1, ..Config::new(NodeId(id)) }
 }
 
+fn peer(id: u32) -> (NodeId, PeerAddress) {
+    (NodeId(id), PeerAddress { address: String::new(), source: AddressSource::List })
+}
+
 fn recovery(id: u32, size: u32, files: Files) -> Recovery {
-    let peers = (1..=size).map(|id| (NodeId(id), String::new())).collect();
+    let peers = (1..=size).map(peer).collect();
     Recovery::new(config(id), Duration::from_millis(20), peers, Box::new(Damaged(Rc::new(files.into()))))
 }
 
@@ -252,8 +261,7 @@ fn d8_the_time_of_a_leader_counts_from_its_last_election() {
 #[test]
 fn d8_a_follower_names_a_leader_that_the_damaged_server_does_not_know() {
     let storage = Box::new(Damaged(Rc::default()));
-    let recovery: Recovery =
-        Recovery::new(config(3), Duration::from_millis(20), [(NodeId(2), String::new())].into(), storage);
+    let recovery: Recovery = Recovery::new(config(3), Duration::from_millis(20), [peer(2)].into(), storage);
     assert_eq!(
         Servers::with_leader(recovery.with_reset("a test".into())).recover(&[1, 2], 4 * T).as_deref(),
         Some(RESET)
@@ -277,6 +285,19 @@ fn d8_a_reset_keeps_the_role_and_does_not_undo_a_removal() {
     {
         let mut servers = Servers::with_leader(recovery(3, 3, Files::default()).with_reset("damage".into()));
         servers[1].request(RequestId(1), change);
+        let outcome = servers.recover(&[1, 2], 10 * T).unwrap();
+        assert!(outcome.contains(expected), "{outcome}");
+    }
+}
+
+#[test]
+fn m10_the_damaged_old_machine_of_a_replaced_server_keeps_its_files() {
+    for (is_member, expected) in [(true, "the attic"), (false, "no longer a member")] {
+        let mut servers = Servers::new();
+        let recorded = servers[3].status().incarnation;
+        servers.stop(3);
+        let files = Files { incarnation: if is_member { recorded } else { Incarnation(99) }, ..Files::default() };
+        servers.damaged.insert(3, recovery(3, 3, files).with_reset("damage".into()));
         let outcome = servers.recover(&[1, 2], 10 * T).unwrap();
         assert!(outcome.contains(expected), "{outcome}");
     }

@@ -263,7 +263,7 @@ fn d6_a_received_snapshot_is_discarded_when_the_disk_is_full() {
         receive(&mut servers[1], install(&meta, offset, data, done));
         poll_and_run(&mut servers[1]);
         let sent = servers[1].transport_mut().drain(..).next_back();
-        let Some(Body::InstallSnapshotResponse(_, answer)) = sent.map(|message| message.body) else { return None };
+        let Some(Body::InstallSnapshotResponse(answer)) = sent.map(|message| message.body) else { return None };
         Some(answer.next_offset)
     };
     assert_eq!(send(&mut servers, 0, "\u{7}\0\0\0", false, 8), Some(4));

@@ -107,7 +107,7 @@ fn sent(interpreter: &Interpreter, expected: &str) -> Result<(bool, String), Str
     let (from, to) = parse_link(link)?;
     let sent: Vec<(String, String)> = messages(interpreter)
         .filter(|message| (message.from.0, message.to.0) == (from, to))
-        .map(|message| (format!("t{}", message.term), notation::body(&message.body)))
+        .map(|message| (format!("t{}", message.term), notation::body_and_disk(message)))
         .collect();
     let holds = sent.iter().any(|(term, body)| {
         begins_with_words(body, expected) || begins_with_words(&format!("{term} {body}"), expected)

@@ -131,17 +131,17 @@ fn message(Message { from, to, term, body, .. }: &Message) -> Value {
         Body::PreVote(request) => {
             format!("for term {}; {}", request.next_term, log_end(request.last_log_index, request.last_log_term))
         }
-        Body::PreVoteResponse(_, response) => format!("for term {}", response.next_term),
+        Body::PreVoteResponse(response) => format!("for term {}", response.next_term),
         Body::RequestVote(request) => {
             format!("in term {term}; {}", log_end(request.last_log_index, request.last_log_term))
         }
         Body::AppendEntries(request) => {
             format!("in term {term}; {}; commit index {}", append(request), request.leader_commit)
         }
-        Body::AppendEntriesResponse(_, AppendEntriesResponse::Accepted { match_index }) => {
+        Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }) => {
             format!("in term {term}; the logs are equal up to entry {match_index}")
         }
-        Body::AppendEntriesResponse(_, AppendEntriesResponse::Rejected { hint_index, hint_term, .. }) => {
+        Body::AppendEntriesResponse(AppendEntriesResponse::Rejected { hint_index, hint_term, .. }) => {
             format!("in term {term}; hint: it has entry {hint_index} of term {hint_term}")
         }
         Body::Heartbeat(request) => format!("in term {term}; commit index {}", request.leader_commit),

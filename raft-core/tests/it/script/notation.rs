@@ -18,7 +18,7 @@ use crate::support::cluster::state_digest;
 
 /// `1->2 t3 Heartbeat commit=1 round=0`.
 pub fn message(message: &Message) -> String {
-    format!("{}->{} t{} {}", message.from, message.to, message.term, body(&message.body))
+    format!("{}->{} t{} {}", message.from, message.to, message.term, body_and_disk(message))
 }
 
 pub fn parse_message(text: &str) -> Result<Message, String> {
@@ -27,7 +27,9 @@ pub fn parse_message(text: &str) -> Result<Message, String> {
     let (term, rest) = rest.split_once(' ').ok_or_else(usage)?;
     let (from, to) = parse_link(link)?;
     let term = Term(number(term.strip_prefix('t').ok_or_else(usage)?)?);
-    Ok(Message::new(NodeId(from), NodeId(to), term, parse_body(rest)?))
+    let from_incarnation = Fields(rest).disk("disk")?;
+    let to_incarnation = Fields(rest).disk("voter-disk")?;
+    Ok(Message { from_incarnation, to_incarnation, ..Message::new(NodeId(from), NodeId(to), term, parse_body(rest)?) })
 }
 
 /// `1->2`.
@@ -39,16 +41,24 @@ pub fn parse_link(text: &str) -> Result<(u32, u32), String> {
 
 /// Returns the first word of the notation of a body.
 pub fn kind(body: &Body) -> String {
-    let text = self::body(body);
+    let text = content(body);
     text.split(' ').next().unwrap_or_default().to_owned()
 }
 
-/// A response ends with the incarnation of its sender's disk, if it has one: `disk=30`.
-pub fn body(body: &Body) -> String {
-    match body.incarnation() {
-        Some(incarnation) if incarnation.is_known() => format!("{} disk={}", content(body), incarnation.0),
-        _ => content(body),
-    }
+/// A response ends with its sender's disk: `disk=30`. A request for a vote ends with the disk that it is meant for: `voter-disk=30`. All
+/// messages carry both, but only these decide anything.
+pub fn body_and_disk(message: &Message) -> String {
+    let (name, disk) = match message.body {
+        Body::PreVote(_) | Body::RequestVote(_) => ("voter-disk", message.to_incarnation),
+        Body::PreVoteResponse(_)
+        | Body::RequestVoteResponse(_)
+        | Body::AppendEntriesResponse(_)
+        | Body::HeartbeatResponse(_)
+        | Body::InstallSnapshotResponse(_) => ("disk", message.from_incarnation),
+        _ => ("", Incarnation::UNKNOWN),
+    };
+    let content = content(&message.body);
+    if disk.is_known() { format!("{content} {name}={}", disk.0) } else { content }
 }
 
 fn content(body: &Body) -> String {
@@ -56,24 +66,24 @@ fn content(body: &Body) -> String {
     match body {
         Body::Cluster(_) => body.to_string(),
         Body::PreVote(request) => {
-            let PreVote { next_term, last_log_index, last_log_term, voter } = request;
-            format!("PreVote next={next_term} last={last_log_index}@{last_log_term}{}", voter_disk(*voter))
+            let PreVote { next_term, last_log_index, last_log_term } = request;
+            format!("PreVote next={next_term} last={last_log_index}@{last_log_term}")
         }
-        Body::PreVoteResponse(_, response) => {
+        Body::PreVoteResponse(response) => {
             format!("PreVoteResponse next={} {}", response.next_term, granted(response.vote_granted))
         }
         Body::RequestVote(request) => {
             let transfer = if request.leadership_transfer { " transfer" } else { "" };
-            let RequestVote { last_log_index, last_log_term, voter, .. } = request;
-            format!("RequestVote last={last_log_index}@{last_log_term}{transfer}{}", voter_disk(*voter))
+            let RequestVote { last_log_index, last_log_term, .. } = request;
+            format!("RequestVote last={last_log_index}@{last_log_term}{transfer}")
         }
-        Body::RequestVoteResponse(_, response) => format!("RequestVoteResponse {}", granted(response.vote_granted)),
+        Body::RequestVoteResponse(response) => format!("RequestVoteResponse {}", granted(response.vote_granted)),
         Body::AppendEntries(request) => {
             let (index, term) = (request.prev_log_index, request.prev_log_term);
             let entries = self::entries(&request.entries);
             format!("AppendEntries prev={index}@{term} commit={} {entries}", request.leader_commit)
         }
-        Body::AppendEntriesResponse(_, response) => match response {
+        Body::AppendEntriesResponse(response) => match response {
             Accepted { match_index } => format!("Accepted {match_index}"),
             Rejected { prev_log_index, hint_index, hint_term } => {
                 format!("Rejected prev={prev_log_index} hint={hint_index}@{hint_term}")
@@ -83,7 +93,7 @@ fn content(body: &Body) -> String {
             SnapshotRejected { last_included_index } => format!("SnapshotRejected {last_included_index}"),
         },
         Body::Heartbeat(request) => format!("Heartbeat commit={} round={}", request.leader_commit, request.round),
-        Body::HeartbeatResponse(_, response) => format!("HeartbeatResponse round={}", response.round),
+        Body::HeartbeatResponse(response) => format!("HeartbeatResponse round={}", response.round),
         Body::TimeoutNow => "TimeoutNow".to_owned(),
         Body::ReadIndex(ReadIndex { token }) => format!("ReadIndex {}", self::token(*token)),
         Body::ReadIndexResponse(ReadIndexResponse { token, index, lease }) => {
@@ -96,44 +106,35 @@ fn content(body: &Body) -> String {
             format!("StateDigest {}{of}", digest(&report.digest))
         }
         Body::Recovery(message) => format!("Recovery {message}"),
-        Body::Forward(_) | Body::ForwardResponse(_) | Body::Receiving(_) => body.to_string(),
+        Body::Forward(_) | Body::ForwardResponse(_) | Body::Receiving => body.to_string(),
         Body::Greeting(greeting) => format!("Greeting{}", if greeting.is_response { " response" } else { "" }),
         Body::InstallSnapshot(chunk) => format!("InstallSnapshot {}", self::chunk(chunk)),
-        Body::InstallSnapshotResponse(_, InstallSnapshotResponse { last_included_index, offset, next_offset }) => {
+        Body::InstallSnapshotResponse(InstallSnapshotResponse { last_included_index, offset, next_offset }) => {
             format!("InstallSnapshotResponse {last_included_index} offset={offset} next={next_offset}")
         }
     }
 }
 
-/// The incarnation of the disk from which a candidate requests a vote.
-fn voter_disk(voter: Incarnation) -> String {
-    if voter.is_known() { format!(" voter-disk={}", voter.0) } else { String::new() }
-}
-
 pub fn parse_body(text: &str) -> Result<Body, String> {
     let (kind, rest) = text.split_once(' ').unwrap_or((text, ""));
     let fields = Fields(rest);
-    let incarnation = fields.disk("disk")?;
-    let append_response = |response| Body::AppendEntriesResponse(incarnation, response);
+    let append_response = |response| Body::AppendEntriesResponse(response);
     Ok(match kind {
         "PreVote" => {
             let (last_log_index, last_log_term) = fields.position("last")?;
             let next_term = Term(fields.number("next")?);
-            Body::PreVote(PreVote { next_term, last_log_index, last_log_term, voter: fields.disk("voter-disk")? })
+            Body::PreVote(PreVote { next_term, last_log_index, last_log_term })
         }
         "PreVoteResponse" => {
             let next_term = Term(fields.number("next")?);
-            Body::PreVoteResponse(incarnation, PreVoteResponse { next_term, vote_granted: fields.granted()? })
+            Body::PreVoteResponse(PreVoteResponse { next_term, vote_granted: fields.granted()? })
         }
         "RequestVote" => {
             let (last_log_index, last_log_term) = fields.position("last")?;
             let leadership_transfer = fields.has("transfer");
-            let voter = fields.disk("voter-disk")?;
-            Body::RequestVote(RequestVote { last_log_index, last_log_term, leadership_transfer, voter })
+            Body::RequestVote(RequestVote { last_log_index, last_log_term, leadership_transfer })
         }
-        "RequestVoteResponse" => {
-            Body::RequestVoteResponse(incarnation, RequestVoteResponse { vote_granted: fields.granted()? })
-        }
+        "RequestVoteResponse" => Body::RequestVoteResponse(RequestVoteResponse { vote_granted: fields.granted()? }),
         "AppendEntries" => {
             let (prev_log_index, prev_log_term) = fields.position("prev")?;
             Body::AppendEntries(AppendEntries {
@@ -158,7 +159,7 @@ pub fn parse_body(text: &str) -> Result<Body, String> {
             Body::Heartbeat(Heartbeat { leader_commit, round: fields.number("round")? })
         }
         "HeartbeatResponse" => {
-            Body::HeartbeatResponse(incarnation, HeartbeatResponse { round: fields.number("round")?, is_watched: true })
+            Body::HeartbeatResponse(HeartbeatResponse { round: fields.number("round")?, is_watched: true })
         }
         "TimeoutNow" => Body::TimeoutNow,
         "ReadIndex" => Body::ReadIndex(ReadIndex { token: fields.token()? }),
@@ -170,7 +171,7 @@ pub fn parse_body(text: &str) -> Result<Body, String> {
             let offset = fields.number("offset")?;
             let next_offset = fields.number("next")?;
             let response = InstallSnapshotResponse { last_included_index, offset, next_offset };
-            Body::InstallSnapshotResponse(incarnation, response)
+            Body::InstallSnapshotResponse(response)
         }
         _ => return Err(format!("\"{kind}\" is no message")),
     })

@@ -1,4 +1,4 @@
-//! Short constructors for messages. Responses come from a disk without an incarnation, unless [`from_disk`] sets one.
+//! Short constructors for messages. They come from a disk without an incarnation, unless [`from_disk`] sets one.
 
 use raft_core::message::{
     AppendEntries, AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse, PreVoteResponse, RequestVote,
@@ -35,16 +35,15 @@ pub fn send(from: u32, to: u32, term: u64, body: Body) -> Action {
 pub fn request_vote((term, index): (u64, u64)) -> Body {
     let last_log_term = Term(term);
     let last_log_index = LogIndex(index);
-    let voter = Incarnation::UNKNOWN;
-    Body::RequestVote(RequestVote { last_log_index, last_log_term, leadership_transfer: false, voter })
+    Body::RequestVote(RequestVote { last_log_index, last_log_term, leadership_transfer: false })
 }
 
 pub fn vote(vote_granted: bool) -> Body {
-    Body::RequestVoteResponse(Incarnation::UNKNOWN, RequestVoteResponse { vote_granted })
+    Body::RequestVoteResponse(RequestVoteResponse { vote_granted })
 }
 
 pub fn pre_vote_response(next_term: u64, vote_granted: bool) -> Body {
-    Body::PreVoteResponse(Incarnation::UNKNOWN, PreVoteResponse { next_term: Term(next_term), vote_granted })
+    Body::PreVoteResponse(PreVoteResponse { next_term: Term(next_term), vote_granted })
 }
 
 /// Commands of these terms after the entry (term, index).
@@ -65,7 +64,7 @@ pub fn append_entries((term, index): (u64, u64), entries: Vec<Entry>, commit: u6
 }
 
 pub fn append_response(response: AppendEntriesResponse) -> Body {
-    Body::AppendEntriesResponse(Incarnation::UNKNOWN, response)
+    Body::AppendEntriesResponse(response)
 }
 
 pub fn accepted(match_index: u64) -> Body {
@@ -93,17 +92,10 @@ pub fn heartbeat_of_round(commit: u64, round: u64) -> Body {
 }
 
 pub fn heartbeat_response(round: u64) -> Body {
-    Body::HeartbeatResponse(Incarnation::UNKNOWN, HeartbeatResponse { round, is_watched: true })
+    Body::HeartbeatResponse(HeartbeatResponse { round, is_watched: true })
 }
 
-/// The same response from the disk with this incarnation.
-pub fn from_disk(incarnation: u64, mut response: Body) -> Body {
-    match &mut response {
-        Body::PreVoteResponse(disk, _)
-        | Body::RequestVoteResponse(disk, _)
-        | Body::AppendEntriesResponse(disk, _)
-        | Body::HeartbeatResponse(disk, _) => *disk = Incarnation(incarnation),
-        other => panic!("unexpected response: {other:?}"),
-    }
-    response
+/// The same message from the disk with this incarnation.
+pub fn from_disk(incarnation: u64, message: Message) -> Message {
+    Message { from_incarnation: Incarnation(incarnation), ..message }
 }

@@ -23,7 +23,7 @@ pub struct Safety {
     /// The first committed entry at each index.
     committed: BTreeMap<LogIndex, (Term, Digest)>,
     applied: BTreeMap<LogIndex, (Term, Digest)>,
-    votes: BTreeMap<(NodeId, Option<Incarnation>, Term), NodeId>,
+    votes: BTreeMap<(NodeId, Incarnation, Term), NodeId>,
     /// Disks that were replaced. Their acknowledgements were right when they were sent.
     lost: Vec<BufferedStorage>,
     /// Unanswered reads, with the commit index of the cluster when each began.
@@ -269,13 +269,13 @@ impl Safety {
         let hard_state = disk.durable().hard_state().unwrap();
         assert!(hard_state.current_term >= message.term, "a term is sent before it is durable: {message:?}");
         match &message.body {
-            Body::RequestVoteResponse(_, response) if response.vote_granted => {
+            Body::RequestVoteResponse(response) if response.vote_granted => {
                 assert_eq!(hard_state.voted_for, Some(message.to), "a vote is sent before it is durable (fault E2)");
-                let voter = (message.from, message.body.incarnation(), message.term);
+                let voter = (message.from, message.from_incarnation, message.term);
                 let first = *self.votes.entry(voter).or_insert(message.to);
                 assert_eq!(first, message.to, "node {} votes twice in term {}", message.from, message.term);
             }
-            Body::AppendEntriesResponse(_, AppendEntriesResponse::Accepted { match_index }) => {
+            Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }) => {
                 let last = disk.durable().last_index();
                 assert!(last >= *match_index, "an entry is acknowledged before it is durable (fault D5)");
                 if let Some(mine) = all_entries(node).iter().find(|entry| entry.index == *match_index) {

@@ -314,7 +314,10 @@ impl<M: StateMachine> Servers<M> {
     pub fn collect(&mut self) {
         for (id, server) in &mut self.running {
             let mut sent = std::mem::take(server.transport_mut());
-            sent.retain(|sent| !self.has_addresses || server.peers().get(&sent.to) == Some(&address(sent.to.0)));
+            sent.retain(|sent| {
+                !self.has_addresses
+                    || server.peers().get(&sent.to).is_some_and(|peer| peer.address == address(sent.to.0))
+            });
             self.in_flight.extend(sent);
             self.notices.extend(std::iter::from_fn(|| server.next_notice()).map(|notice| (*id, notice)));
             while let Some(reply) = server.next_reply() {

@@ -350,7 +350,7 @@ fn equal_seeds_give_equal_bytes() {
 }
 
 #[test]
-fn a_crash_during_creation_keeps_any_part_of_the_files() {
+fn a_crash_during_creation_keeps_a_whole_segment_or_none() {
     let left: BTreeSet<Option<usize>> = (0..200)
         .map(|seed| {
             let disk = with_file("a", &[7; 100]);
@@ -358,5 +358,5 @@ fn a_crash_during_creation_keeps_any_part_of_the_files() {
             disk.contents().get("a").map(Vec::len)
         })
         .collect();
-    assert!(left.contains(&None) && left.contains(&Some(100)) && left.len() > 10, "{left:?}");
+    assert_eq!(left, [None, Some(100)].into());
 }

@@ -171,7 +171,7 @@ fn d1_a_torn_write_is_harmless() {
 }
 
 #[test]
-fn interrupted_creations_of_segments_and_logs_are_harmless() {
+fn interrupted_creations_of_segments_and_snapshots_are_harmless() {
     let written = written(false);
     let last = (1..99).filter(|number| written.join(&segment_name(*number)).exists()).max().unwrap();
     std::fs::write(written.join(&segment_name(last + 1)), [0; 700]).unwrap();
@@ -182,10 +182,6 @@ fn interrupted_creations_of_segments_and_logs_are_harmless() {
         findings.len() == 3 && findings.iter().all(|found| found.severity == FindingSeverity::Harmless),
         "{findings:?}"
     );
-    let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join(segment_name(1)), [0; 60]).unwrap();
-    let found = Inspection::of(dir.path(), |_, _| ()).unwrap();
-    assert!(found.is_intact() && found.findings().len() == 1 && found.genesis().is_none(), "{:?}", found.findings());
 }
 
 #[test]

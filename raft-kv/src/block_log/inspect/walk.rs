@@ -204,17 +204,12 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         if !context.is_last || self.disk.is_below(&file) || self.sealed_in(context.number).is_some() {
             return Ok(false);
         }
-        let is_only = context.number == 1;
-        let has_frames = is_only && reader.next_frame(start, start)?.is_some();
-        if has_frames || reader.scan_tail(start, start)?.damage.is_some() {
+        // The first segment gets its name only when it is complete.
+        if context.number == 1 || reader.scan_tail(start, start)?.damage.is_some() {
             return Ok(false);
         }
-        let what = if is_only {
-            "a crash interrupted the creation of the log"
-        } else {
-            "a crash interrupted the creation of this segment"
-        };
-        self.report(FindingSeverity::Harmless, &file, None, format!("{what}; the next start creates it again"));
+        let what = "a crash interrupted the creation of this segment; the next start creates it again";
+        self.report(FindingSeverity::Harmless, &file, None, what.into());
         Ok(true)
     }
 

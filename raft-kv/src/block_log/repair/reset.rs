@@ -6,8 +6,9 @@ use std::time::SystemTime;
 use raft_core::recovery::FormerMembership;
 use raft_core::storage::{Incarnation, LineageId};
 
+use super::super::address_book::ADDRESSES;
 use super::super::restore::{RESTORING, is_part_of_log};
-use super::super::segments::ARCHIVE;
+use super::super::segments::{ARCHIVE, PARTIAL};
 use super::super::{BlockLog, LogOptions, OpenError};
 use super::{DAMAGED, REPAIRING};
 use crate::block::Genesis;
@@ -89,7 +90,7 @@ pub fn reset(
     let files = disk.files();
     let moved: Vec<(&String, String)> = files
         .iter()
-        .filter(|name| !marks.contains(&name.as_str()) && *name != TYPE)
+        .filter(|name| !marks.contains(&name.as_str()) && ![ADDRESSES, TYPE].contains(&name.as_str()))
         .map(|name| (name, format!("{aside}/{name}")))
         .collect();
     let moves: Vec<FileOperation<'_>> = moved.iter().map(|(from, to)| FileOperation::Rename { from, to }).collect();
@@ -113,6 +114,12 @@ pub fn reset(
 /// Whether a log, or its host, repair, reset or restore, creates a file or a directory with this name.
 pub(crate) fn belongs_to_log(name: &str) -> bool {
     is_part_of_log(name)
-        || [ARCHIVE, DAMAGED, REPAIRING, RESET_PENDING, RESTORING, TYPE].contains(&name)
+        || [ADDRESSES, ARCHIVE, DAMAGED, REPAIRING, RESET_PENDING, RESTORING, TYPE].contains(&name)
         || [REJOINING, ASIDE_PREFIX].iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// Whether the files with these names show that a log was created. An interrupted creation or restore can be repeated.
+pub(crate) fn has_log(names: &[String]) -> bool {
+    let is_proof = |name: &String| belongs_to_log(name) && !name.starts_with(PARTIAL) && name != TYPE;
+    names.iter().any(is_proof) && !names.iter().any(|name| name == RESTORING)
 }

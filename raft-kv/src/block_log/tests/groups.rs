@@ -46,7 +46,7 @@ fn n3_the_directory_of_another_group_is_refused_even_if_its_log_is_empty() {
 fn a_group_is_restored_and_inspected_beside_others_while_its_host_is_stopped() {
     let dir = tempfile::tempdir().unwrap();
     for group in [1, 0, 2] {
-        Log::begin_restore(dir.path(), genesis_of(group), DISK, LONG).unwrap().finish_restore().unwrap();
+        Log::begin_restore(dir.path(), None, genesis_of(group), DISK, LONG).unwrap().finish_restore().unwrap();
     }
     let inspect = || Inspection::of(dir.path().join("groups/2"), |_, _| ());
     assert!(inspect().is_ok_and(|found| found.is_intact() && found.genesis() == Some(&genesis_of(2))));

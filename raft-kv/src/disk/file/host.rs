@@ -22,7 +22,7 @@ use raft_runtime::Pool;
 use super::device::Device;
 use super::directory::{create_dir, free_gradually, parent, sync_dir};
 use super::{DiskError, FileDisk, entries, lock};
-use crate::block_log::belongs_to_log;
+use crate::block_log::{belongs_to_log, has_log};
 use crate::crc::crc32c;
 use crate::disk::lock::DirectoryLock;
 
@@ -82,9 +82,12 @@ impl HostDirectory {
         };
         let failure = |group| Some((group, host.finish_delete(group).err()?));
         host.failed_deletes = host.deleted_groups()?.into_iter().filter_map(failure).collect();
-        host.groups_in(GROUPS)?.into_iter().for_each(|group| host.set_stored(group, true));
-        let has_log = names_in(root)?.iter().any(|name| belongs_to_log(name));
-        host.set_stored(GroupId(0), has_log && !host.failed_deletes.contains_key(&GroupId(0)));
+        for group in host.groups_in(GROUPS)?.into_iter().chain([GroupId(0)]) {
+            // A directory that cannot be listed may have a log. Its group reports the error.
+            let is_stored = names_in(&Self::group_dir(root, group)).map_or(true, |names| has_log(&names));
+            // The files of group 0 stay in place until its delete is finished.
+            host.set_stored(group, is_stored && !host.failed_deletes.contains_key(&group));
+        }
         Ok(Arc::new(host))
     }
 
@@ -128,7 +131,7 @@ impl HostDirectory {
         FileDisk::new(dir, group_lock, Box::new(notify))
     }
 
-    /// The groups that have files.
+    /// The groups that have a log, or whose directory is or was open.
     #[must_use]
     pub fn stored_groups(&self) -> BTreeSet<GroupId> {
         lock(&self.groups).stored.clone()

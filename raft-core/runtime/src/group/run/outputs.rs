@@ -5,6 +5,7 @@ use std::mem::replace;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
+use raft_core::config::PeerAddress;
 use raft_core::error::{Fault, MachinePanic, Refusal};
 use raft_core::replica::{ClusterRequest, Outcome, Reply};
 use raft_core::status::{Notice, SnapshotProgress};
@@ -24,7 +25,7 @@ use crate::options::ELECTION_TICKS;
 #[derive(Default)]
 pub(super) struct Published {
     /// For the transport.
-    peers: BTreeMap<NodeId, String>,
+    peers: BTreeMap<NodeId, PeerAddress>,
     /// The last applied entry, for the watchers.
     applied: LogIndex,
     /// The last applied entry and the number of applied commands, for the availability.
@@ -209,6 +210,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
             (Outcome::Refused(Refusal::Cancelled), _, Some(end)) => end.clone(),
             (Outcome::Refused(refusal), ..) => (*refusal).into(),
             (Outcome::ReplyLost, ..) => Error::ReplyLost,
+            (Outcome::Blocked(obstacle), ..) => Error::Blocked(obstacle.clone()),
             _ => Error::OutcomeUnknown,
         }
     }

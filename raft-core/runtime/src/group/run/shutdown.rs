@@ -14,7 +14,6 @@ use crate::inbox::loop_context::LoopContext;
 impl<A: Replicated, S: Storage + 'static> Run<A, S> {
     /// Completes the accepted requests, and waits until the log has a digest of their result (fault A1).
     pub(super) async fn prepare_shutdown(&mut self, context: &LoopContext) -> Result<(), ServerError> {
-        self.replica.stop_seeking_leadership();
         self.drain_connections(context).await?;
         self.complete_requests(context).await?;
         if self.shared.queues().skips_record {

@@ -19,7 +19,7 @@ impl VoteLog {
         let Message { to, term, body, .. } = message;
         let line = match body {
             Body::RequestVote(_) => format!("voting for itself in term {term}"),
-            Body::RequestVoteResponse(_, response) if response.vote_granted => {
+            Body::RequestVoteResponse(response) if response.vote_granted => {
                 format!("voting for server {to} in term {term}")
             }
             Body::RequestVoteResponse(..) => match vote {

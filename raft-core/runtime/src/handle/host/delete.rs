@@ -12,6 +12,7 @@ use tracing::info;
 
 use super::Host;
 use crate::error::ServerError;
+#[cfg(doc)]
 use crate::handle::raft::Raft;
 use crate::inbox::Shared;
 use crate::storage::HostStorage;
@@ -29,7 +30,8 @@ pub(super) type Deletion = watch::Receiver<Option<Result<(), ServerError>>>;
 
 impl<S: HostStorage> Host<S> {
     /// Deletes a group on this server, after the server was [removed](Raft::remove_member) from it. This stops the replica, clears its
-    /// [`Database`](crate::Database), and deletes its storage. From then on, this server can only [join](crate::Group::join) the group.
+    /// [`Database`](crate::Database), and deletes its storage. From then on, this server cannot create the group, but may [open](Self::open) it to be
+    /// added again.
     ///
     /// Wait until [`Raft::stopped`] returns [`ServerError::Removed`]. After a restart, open the group first:
     /// only a running replica learns of its removal.
@@ -47,7 +49,7 @@ impl<S: HostStorage> Host<S> {
     /// Also fails if the group [has a database](ServerError::DatabaseUnknown), and was not open since the start of this host.
     pub async fn force_delete(&self, group: impl Into<GroupId>) -> Result<(), ServerError> {
         let group = group.into();
-        if !lock(&self.last_opens).contains_key(&group) && self.has_database(group) {
+        if !lock(&self.stored.last_opens).contains_key(&group) && self.stored.has_database(group) {
             return Err(ServerError::DatabaseUnknown { group });
         }
         self.force_delete_storage(group).await
@@ -75,11 +77,11 @@ impl<S: HostStorage> Host<S> {
     }
 
     fn begin_delete(&self, group: GroupId, is_forced: bool) -> Result<Deletion, ServerError> {
-        let mut deletions = lock(&self.deletions);
+        let mut deletions = lock(&self.stored.deletions);
         if let Some(deletion) = deletions.get(&group) {
             return Ok(deletion.clone());
         }
-        let last = lock(&self.last_opens).get(&group).map(|last| last.shared.clone());
+        let last = lock(&self.stored.last_opens).get(&group).map(|last| last.shared.clone());
         let mut groups = self.inbox.0.groups();
         let replica = groups.get(group).cloned().or(last);
         if replica.as_ref().is_some_and(|replica| replica.may_be_deleted.load(Relaxed)) {
@@ -91,7 +93,7 @@ impl<S: HostStorage> Host<S> {
         let host = self.clone();
         self.inbox.spawn(async move || {
             let result = host.stop_and_erase(group, replica).await;
-            lock(&host.deletions).remove(&group);
+            lock(&host.stored.deletions).remove(&group);
             drop(host);
             sender.send_replace(Some(result));
         });
@@ -105,15 +107,15 @@ impl<S: HostStorage> Host<S> {
             replica.stopped().await;
             replica.workers.closed().await;
         }
-        let last = lock(&self.last_opens).get(&group).cloned();
+        let last = lock(&self.stored.last_opens).get(&group).cloned();
         let erase = move |storage: &S| {
             // In this order, a crash leaves no database without its group.
             last.map_or(Ok(()), |last| (last.clear_database)()).map_err(StartError::from)?;
             storage.delete(group).map_err(ServerError::from_storage)
         };
-        self.with_storage(group, erase).await?;
-        lock(&self.types).remove(&group);
-        lock(&self.last_opens).remove(&group);
+        self.stored.with_storage(group, erase).await?;
+        lock(&self.stored.types).remove(&group);
+        lock(&self.stored.last_opens).remove(&group);
         self.inbox.0.groups().finish_delete(group);
         info!("deleted group {group}");
         Ok(())
@@ -121,7 +123,7 @@ impl<S: HostStorage> Host<S> {
 }
 
 impl LastOpen {
-    pub(super) fn new<A: Replicated>(raft: &Raft<A>, initial: Arc<Mutex<A>>) -> Self {
+    pub(super) fn new<A: Replicated>(shared: Arc<Shared>, initial: Arc<Mutex<A>>) -> Self {
         let clear_database = move || {
             let mut machine = lock(&initial).machine();
             let Some(database) = machine.durable() else { return Ok(()) };
@@ -129,6 +131,6 @@ impl LastOpen {
             database.clear()?;
             database.flush()
         };
-        Self { shared: raft.inbox.shared.clone(), clear_database: Arc::new(clear_database) }
+        Self { shared, clear_database: Arc::new(clear_database) }
     }
 }

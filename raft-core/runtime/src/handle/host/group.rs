@@ -1,26 +1,24 @@
 //! The description of a group.
 
-use raft_core::{GroupId, NodeId};
+use raft_core::{Configuration, GroupId, NodeId};
 
-use crate::error::ServerError;
 use crate::inbox::host::HostShared;
 use crate::options::RaftOptions;
 
-/// A group for [`Host::open`](crate::Host::open). Its other options are those of the host.
+/// The id of a group, with options. Where a [`Host`](crate::Host) takes a group, its id alone will do. The other options are those of the
+/// host.
 #[derive(Clone, Debug)]
 pub struct Group {
-    id: GroupId,
-    members: Vec<NodeId>,
+    pub(super) id: GroupId,
     preferred_leader: Option<NodeId>,
-    join: bool,
+    initial_version: Option<u32>,
     pub(super) type_name: Option<String>,
 }
 
 impl Group {
-    /// A group with these initial members. They must be the same on every server, also on those that join, and at every start.
-    pub fn new(id: impl Into<GroupId>, members: impl IntoIterator<Item = impl Into<NodeId>>) -> Self {
-        let members = members.into_iter().map(Into::into).collect();
-        Self { id: id.into(), members, preferred_leader: None, join: false, type_name: None }
+    /// The group with this id.
+    pub fn new(id: impl Into<GroupId>) -> Self {
+        Self { id: id.into(), preferred_leader: None, initial_version: None, type_name: None }
     }
 
     /// Sets the [preferred leader](RaftOptions::preferred_leader). Prefer different servers to balance the leaders.
@@ -29,10 +27,10 @@ impl Group {
         Self { preferred_leader: Some(server.into()), ..self }
     }
 
-    /// This server does not create the group, but waits until a member [adds](crate::Raft::add_member) it.
+    /// Sets the [version](RaftOptions::initial_version) with which a new group begins.
     #[must_use]
-    pub fn join(self) -> Self {
-        Self { join: true, ..self }
+    pub fn initial_version(self, version: u32) -> Self {
+        Self { initial_version: Some(version), ..self }
     }
 
     /// Names the type of the state. A host stores the name when it first opens the group, and [refuses](ServerError::OtherType)
@@ -44,20 +42,29 @@ impl Group {
         Self { type_name: Some(name.into()), ..self }
     }
 
-    pub(super) fn options(self, host: &HostShared) -> Result<RaftOptions, ServerError> {
-        let with_address = |id| {
-            let own = host.address().filter(|_| id == host.options.id);
-            let address = own.or(host.options.listed_address(id));
-            address.map(|address| (id, address.to_owned())).ok_or(ServerError::UnknownServer { id })
-        };
-        let options = RaftOptions {
+    /// `members` are those for a new storage.
+    pub(super) fn options(&self, host: &HostShared, members: Configuration) -> RaftOptions {
+        RaftOptions {
             group: self.id,
-            members: self.members.into_iter().map(with_address).collect::<Result<_, _>>()?,
+            group_members: Some(members),
             address: host.address().map(String::from),
-            join: self.join || host.options.join,
+            // The storage of each group records whether it has joined.
+            join: false,
             preferred_leader: self.preferred_leader.or(host.options.preferred_leader),
+            initial_version: self.initial_version.or(host.options.initial_version),
             ..host.options.clone()
-        };
-        options.check().map(|()| options)
+        }
+    }
+}
+
+impl From<GroupId> for Group {
+    fn from(id: GroupId) -> Self {
+        Self::new(id)
+    }
+}
+
+impl From<u64> for Group {
+    fn from(id: u64) -> Self {
+        Self::new(id)
     }
 }

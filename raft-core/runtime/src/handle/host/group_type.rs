@@ -8,13 +8,13 @@ use raft_core::{GroupId, StateMachine as _};
 use raft_typed::Replicated;
 use tracing::warn;
 
-use super::Host;
+use super::StoredState;
 use crate::error::ServerError;
 use crate::inbox::Shared;
 use crate::storage::HostStorage;
 use crate::threads::lock;
 
-impl<S: HostStorage> Host<S> {
+impl<S: HostStorage> StoredState<S> {
     pub(super) fn check_type(&self, group: GroupId, name: &str) -> Result<(), ServerError> {
         match lock(&self.types).get(&group).map(|text| text.strip_suffix(DATABASE_SUFFIX).unwrap_or(text)) {
             Some(stored) if stored != name => {
@@ -29,14 +29,19 @@ impl<S: HostStorage> Host<S> {
     }
 
     /// A failure is only logged, because a group must also open on a full disk (fault D6).
-    pub(super) async fn store_type(&self, replica: Arc<Shared>, name: String, initial: Arc<Mutex<impl Replicated>>) {
+    pub(super) async fn store_type(
+        self: &Arc<Self>,
+        replica: Arc<Shared>,
+        name: String,
+        initial: Arc<Mutex<impl Replicated>>,
+    ) {
         let group = replica.options.group;
-        let types = self.types.clone();
+        let stored = self.clone();
         let store = move |storage: &S| {
             // A delete stops the replica, and then waits for its workers.
             let _worker = replica.workers.subscribe();
             let text = name + lock(&initial).machine().durable().map_or("", |_| DATABASE_SUFFIX);
-            if replica.is_stopping() || lock(&types).insert(group, text.clone()).as_ref() == Some(&text) {
+            if replica.is_stopping() || lock(&stored.types).insert(group, text.clone()).as_ref() == Some(&text) {
                 return Ok(());
             }
             storage.store_type(group, &text).map_err(ServerError::from_storage)

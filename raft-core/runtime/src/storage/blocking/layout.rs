@@ -50,6 +50,7 @@ pub(super) enum Key {
     Entry(LogIndex),
     /// The last entry that a snapshot covers, and the number of a page of it.
     Page(LogIndex, u64),
+    AddressBook,
 }
 
 impl Layout {
@@ -218,6 +219,7 @@ impl Key {
             Self::Layout => vec![0],
             Self::Entry(index) => [&[1][..], &index.0.to_be_bytes()].concat(),
             Self::Page(index, number) => [&[2][..], &index.0.to_be_bytes(), &number.to_be_bytes()].concat(),
+            Self::AddressBook => vec![3],
         }
     }
 
@@ -234,11 +236,12 @@ impl Key {
             Self::Layout => "the description of the log".into(),
             Self::Entry(index) => format!("entry {index}"),
             Self::Page(index, number) => format!("page {number} of the snapshot of entry {index}"),
+            Self::AddressBook => "the address book".into(),
         };
         StorageError::Damaged { place, what: what.to_string() }
     }
 
-    fn put(self, mut data: Vec<u8>) -> BackendChange {
+    pub(super) fn put(self, mut data: Vec<u8>) -> BackendChange {
         let key = self.to_bytes();
         data.extend(checksum(&key, &data));
         BackendChange::Put { key, value: data.into() }
@@ -269,4 +272,4 @@ const FIRST_PAGE: Key = Key::Page(LogIndex(0), 0);
 
 const LAST_PAGE: Key = Key::Page(LogIndex(u64::MAX), u64::MAX);
 
-const FORMAT: u32 = 5;
+const FORMAT: u32 = 6;

@@ -85,6 +85,11 @@ impl<B: BlockingBackend> Writer<B> {
                 self.pending.insert(key.clone(), (self.submitted, value.clone()));
             }
         }
+        self.commit(changes, layout);
+    }
+
+    /// Commits changes together with the last write, or after it.
+    pub(super) fn commit(&self, changes: Vec<BackendChange>, layout: BackendChange) {
         if let Some(committer) = &self.committer {
             committer.push(QueuedWrite { id: self.submitted, changes, layout });
         }

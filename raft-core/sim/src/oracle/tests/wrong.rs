@@ -63,8 +63,7 @@ fn i1_a_second_leader_in_a_term() {
 fn i2_a_second_vote_and_a_vote_that_is_not_durable() {
     let (mut group, leader, follower) = settled();
     let now = term(&group, follower);
-    let incarnation = group.incarnations[&follower];
-    let grant = || Body::RequestVoteResponse(incarnation, RequestVoteResponse { vote_granted: true });
+    let grant = || Body::RequestVoteResponse(RequestVoteResponse { vote_granted: true });
     let other = 6 - leader - follower;
     assert_eq!(rule_broken_by(&mut group, follower, other, now, grant()), "a vote is durable");
     assert_eq!(rule_broken_by(&mut group, follower, other, now.next(), grant()), "nothing is sent too early");
@@ -168,12 +167,13 @@ fn i8_a_commit_without_a_quorum() {
     group.network.clear();
     let term = term(&group, leader);
     let match_index = group.servers[&leader].node().storage().last_index();
-    let body =
-        Body::AppendEntriesResponse(group.incarnations[&follower], AppendEntriesResponse::Accepted { match_index });
+    let body = Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index });
     let node = group.servers[&leader].node();
     let lineage = node.lineage();
     let settings = node.settings_digest();
-    let forged = Message { lineage, settings, ..Message::new(NodeId(follower), NodeId(leader), term, body) };
+    let from_incarnation = group.incarnations[&follower];
+    let forged =
+        Message { lineage, settings, from_incarnation, ..Message::new(NodeId(follower), NodeId(leader), term, body) };
     group.sync(leader);
     let rule = broken_rule(|| group.input(leader, |server| server.receive(forged)));
     assert_eq!(rule, "commit evidence");
@@ -290,8 +290,7 @@ fn i16_an_acknowledgement_is_sent_before_the_entries_are_durable() {
     let (mut group, leader, follower) = settled();
     let term = term(&group, leader);
     let match_index = group.oracle.committed().next();
-    let body =
-        Body::AppendEntriesResponse(group.incarnations[&follower], AppendEntriesResponse::Accepted { match_index });
+    let body = Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index });
     assert_eq!(rule_broken_by(&mut group, follower, leader, term, body), "acknowledged is durable");
 }
 

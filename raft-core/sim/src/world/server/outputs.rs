@@ -49,8 +49,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         self.handle_notices(id)?;
         self.begin_sync(id);
         self.crash_at_write(id, false);
-        self.stop_if_removed(id);
-        Ok(())
+        self.stop_if_removed(id)
     }
 
     /// Passes the batches and commands that a server has applied to the checks, in the order of the log.
@@ -130,6 +129,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             process.activity.record();
             match &notice {
                 Notice::Removed => self.check_removed(id)?,
+                Notice::MembershipChanged(_) => {
+                    self.record(|| TraceEvent::Server { server: id, words: format!("{notice:?}") });
+                    self.check_addresses(id)?;
+                }
                 Notice::Rejoined => self.end_rejoin(id)?,
                 Notice::Activating { version } => {
                     self.record(|| TraceEvent::Server { server: id, words: format!("activates version {version}") });
@@ -200,6 +203,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let to = message.to;
         let term = message.term;
         self.record(|| TraceEvent::Sent { message: number, from, to, term, words: message.body.to_string() });
+        self.copy_to_old_machine(&message);
         self.transmit(number, Box::new(message));
     }
 

@@ -89,7 +89,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("The term in a refused pre-vote is not adopted: a long log at a low term and a short log at a high term refuse each other forever.")
             .in_file("raft-core/src/node/paper/term.rs")
             .replace(
-                "Body::PreVoteResponse(_, response) => response.vote_granted,",
+                "Body::PreVoteResponse(response) => response.vote_granted,",
                 "Body::PreVoteResponse(..) => true,",
             )
             // The third server must stay down, right after its election. Fewer than one seed in a thousand has that.
@@ -269,7 +269,11 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("AnyRefusalRemoves", "M7")
             .effect("A server without a leader takes any refusal for its removal: a member stops.")
             .in_file("raft-core/src/replica/members/own.rs")
-            .replace("Verdict::Refused(Refusal::NoMember { .. }) if", "Verdict::Refused(_) if"),
+            .replace("Verdict::Refused(Refusal::NoMember { .. }) if !", "Verdict::Refused(_) if !"),
+        SeededBug::new("AnyChangeRefusesWrites", "M7")
+            .effect("A server refuses its sent writes at each change of the members, not only at its removal: a refused write is applied.")
+            .in_file("raft-core/src/replica/writes/own.rs")
+            .replace("if is_removed && self.supersede_other_start(origins) {", "if is_removed || !is_removed {"),
         SeededBug::new("NewVoterRefuses", "M5")
             .effect("A server that does not know yet that it is a voter refuses its vote: if most voters are new, no leader is elected.")
             .in_file("raft-core/src/node/paper/election.rs")
@@ -308,30 +312,48 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             ),
         SeededBug::new("WipedVoteCounts", "M10")
             .effect("The vote of a replaced disk counts: a leader without entries that the lost disk had acknowledged.")
-            .in_file("raft-core/src/node/state/disk_identity.rs")
+            .in_file("raft-core/src/node/extensions/greeting.rs")
             .replace(
-                "if recorded.is_known() {",
-                "if recorded.is_known() || !recorded.is_known() {\n            true\n        } else if recorded.is_known() {",
+                "if !message.to_incarnation.matches(self.identity.incarnation) {",
+                "if message.body.is_from_leader() && !message.to_incarnation.matches(self.identity.incarnation) {",
             )
-            .replace("requested.matches(self.incarnation)", "true")
             .in_file("raft-core/src/node/extensions/incarnation.rs")
-            .replace(
-                "if self.configurations.current().incarnation(from).matches(*incarnation) {",
-                "if incarnation.is_known() || !incarnation.is_known() {",
-            ),
+            .replace("if !expected.matches(disk) {", "if !is_vote && !expected.matches(disk) {"),
         SeededBug::new("WipedAcknowledgementCounts", "M10")
-            .effect("Acknowledgements of a lost disk count for its replacement: its log never becomes complete.")
-            .in_file("raft-core/src/node/state/progress.rs")
+            .effect("Another disk takes the messages for a member, and its acknowledgements count.")
+            .in_file("raft-core/src/node/extensions/greeting.rs")
             .replace(
-                "if expected.matches(incarnation) { None } else { Some(incarnation) }",
-                "Some(incarnation).filter(|_| false)",
-            ),
+                "if !message.to_incarnation.matches(self.identity.incarnation) {",
+                "if !message.body.is_from_leader() && !message.to_incarnation.matches(self.identity.incarnation) {",
+            )
+            .in_file("raft-core/src/node/extensions/incarnation.rs")
+            .replace("if !expected.matches(disk) {", "if is_vote && !expected.matches(disk) {"),
+        SeededBug::new("OldMachineCountsAsLostDisk", "I29")
+            .effect("While a member is silent, the greeting of its old machine makes the leader report a lost disk.")
+            .in_file("raft-core/src/node/extensions/greeting.rs")
+            .replace("if is_other_disk && greeting.is_empty {", "if is_other_disk {"),
+        SeededBug::new("OldMachineKeepsRunning", "I29")
+            .effect("A leader never confirms a replacement: the old machine asks for votes for ever.")
+            .in_file("raft-core/src/replica/members/leader.rs")
+            .replace("_ if self.has_responded(id) =>", "_ if self.has_responded(id) && id == self.node.id() =>"),
+        SeededBug::new("OldAddBeatsList", "I28")
+            .effect("An address in the log always wins: an edited list has no effect.")
+            .in_file("raft-core/src/types/address_book.rs")
+            .replace("entry.is_none_or(|entry| *index > entry.since)", "entry.is_none() || index.0 > 0"),
+        SeededBug::new("OldListBeatsAdd", "I28")
+            .effect("An entry of the list is never dated: a later `add` has no effect.")
+            .in_file("raft-core/src/types/address_book.rs")
+            .replace("entry.since = entry.since.min(commit_index);", "entry.since = entry.since.max(commit_index);"),
+        SeededBug::new("RestartCountsAsEdit", "I28")
+            .effect("Each start counts as a change of the whole list: an address that has lost returns.")
+            .in_file("raft-core/src/types/address_book.rs")
+            .replace("if known.is_none_or(|entry| entry.listed != *listed) {", "if known.is_none() || known.is_some() {"),
         SeededBug::new("WipedMajorityCampaigns", "M12")
             .effect("An empty server campaigns although it has reached a server with data: a second, empty cluster.")
             .in_file("raft-core/src/node/paper/election.rs")
             .replace("&& !lacks_beginning", "&& (!lacks_beginning || self.lineage.is_known())")
             .in_file("raft-core/src/node/extensions/greeting.rs")
-            .replace("self.identity.is_initial_member = false;", ""),
+            .replace("if records_other_disk && self.identity.is_initial_member {", "if records_other_disk && self.has_lost_disk {"),
         SeededBug::new("ForcedLineageKept", "M13")
             .effect("A forced recovery keeps the id of the lineage: the survivor follows the old servers.")
             .in_file("raft-core/src/recovery/new_cluster.rs")
@@ -696,7 +718,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("DeletedGroupCreatedAgain", "I26")
             .effect("A host forgets its deletes when it restarts: former members can create the group a second time.")
             .in_file("raft-core/src/host/groups.rs")
-            .replace("or_default().was_deleted = true;", "or_default().is_stored = true;"),
+            .replace("or_default().was_deleted = true;", "or_default().is_removed = false;"),
         SeededBug::new("PreferredLeaderGivesUp", "I27")
             .effect("After a failed transfer or a short leadership, the preferred leader never asks again.")
             .in_file("raft-core/src/replica/members/preferred.rs")

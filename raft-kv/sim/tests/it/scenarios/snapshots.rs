@@ -260,7 +260,7 @@ fn installs_snapshot_without_key(seed: u64) -> bool {
 fn s7_clients_that_wait_when_a_snapshot_is_installed_get_a_response() {
     let mut plan = compacting(world(3));
     plan.shape.limits.max_chunk_bytes = 256 << 10;
-    plan.shape.clients = 8;
+    plan.shape.clients = 16;
     plan.shape.think = Time::millis(5);
     plan.shape.duration = Time::secs(6);
     let observed =

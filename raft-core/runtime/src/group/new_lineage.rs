@@ -1,0 +1,144 @@
+//! Gives one group of a running host a new lineage, for a restore or a forced recovery.
+//!
+//! ```text
+//!   find the old members ──> ask whether they run the group ──> write the storage
+//! ```
+//!
+//! This takes the place of the group's replica on the event loop. So it gets the answers, and nobody opens the group meanwhile.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::mem::take;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use raft_core::config::{AddressSource, PeerAddress};
+use raft_core::host::{OpenMode, StopProbe, cannot_greet};
+use raft_core::{Configuration, NodeId, Transport as _};
+
+use crate::error::{Rejection, ServerError};
+use crate::inbox::Shared;
+use crate::inbox::loop_context::LoopContext;
+use crate::options::{ELECTION_TICKS, HEARTBEAT_TICKS, RaftOptions};
+use crate::transport::Outbox;
+
+/// Work that may block, on the opener of the storage.
+type Step<S, R> = Box<dyn FnOnce(&mut S) -> Result<R, ServerError> + Send>;
+
+pub(crate) struct NewLineage<S> {
+    pub(crate) storage: S,
+    /// Returns the newest members of the old lineage.
+    pub(crate) find_members: Step<S, Configuration>,
+    pub(crate) write: Step<S, ()>,
+    /// The servers that need not answer.
+    pub(crate) assume_stopped: Vec<NodeId>,
+}
+
+impl<S: Send + 'static> NewLineage<S> {
+    /// Runs in place of the group that `shared` describes. The group is closed when this returns.
+    pub(crate) async fn run(self, shared: Arc<Shared>, mode: OpenMode) -> Result<(), ServerError> {
+        shared.close(&Rejection::Recovering.into());
+        let group = shared.clone();
+        let (sender, result) = tokio::sync::oneshot::channel();
+        let perform = async move |context: Rc<LoopContext>| {
+            drop(sender.send(self.perform(&group, &context).await));
+            ServerError::ShutDown
+        };
+        shared.host.open_group(&shared, mode, Box::new(|context| Box::pin(perform(context))))?;
+        let reason = shared.stopped().await;
+        result.await.unwrap_or(Err(reason))
+    }
+
+    async fn perform(self, shared: &Shared, context: &LoopContext) -> Result<(), ServerError> {
+        let Self { mut storage, find_members, write, assume_stopped } = self;
+        let (members, mut storage) = shared.on_storage_pool(move || (find_members(&mut storage), storage)).await?;
+        let members = members?;
+        let RaftOptions { id: this, group, .. } = shared.options;
+        // The group may have moved since these members were recorded, so the listed servers are asked too.
+        let listed = shared.options.members.iter().map(|(id, _)| *id);
+        let mut probe = StopProbe::new(this, members.members().into_iter().chain(listed));
+        let listed = listed_addresses(&shared.options);
+        let recorded = recorded_addresses(&members);
+        // Either address may be the current one, and an old machine at the other may answer first. Then both get the full time.
+        let is_ambiguous = listed
+            .iter()
+            .any(|(id, one)| *id != this && recorded.get(id).is_some_and(|other| other.address != one.address));
+        let by_list = recorded.clone().into_iter().chain(listed.clone()).collect();
+        let by_log = listed.into_iter().chain(recorded).collect();
+        ask(&mut probe, by_list, is_ambiguous, shared, context).await;
+        if is_ambiguous {
+            ask(&mut probe, by_log, is_ambiguous, shared, context).await;
+        }
+        if shared.is_stopping() {
+            return Err(ServerError::ShutDown);
+        } else if let Some(id) = probe.running() {
+            return Err(ServerError::GroupRuns { group, id });
+        } else if let Some(id) = probe.silent().find(|id| !assume_stopped.contains(id)) {
+            return Err(ServerError::GroupMayRun { group, id });
+        }
+        // A write that fails may leave files, which only a delete removes.
+        shared.has_storage.store(true, Relaxed);
+        tokio::select! {
+            biased;
+            result = shared.on_storage_pool(move || write(&mut storage)) => result?,
+            never = keep_answering(&mut probe, shared, context) => match never {},
+        }
+    }
+}
+
+/// Asks until a server runs the group, the time is up, or all have answered.
+async fn ask(
+    probe: &mut StopProbe,
+    mut addresses: BTreeMap<NodeId, PeerAddress>,
+    takes_full_time: bool,
+    shared: &Shared,
+    context: &LoopContext,
+) {
+    addresses.remove(&shared.options.id);
+    let mut outbox = Outbox::default();
+    outbox.set_peers(&addresses);
+    for _ in 0..PROBE_TICKS / HEARTBEAT_TICKS {
+        let is_complete = probe.silent().next().is_none() && !takes_full_time;
+        if is_complete || probe.running().is_some() || shared.is_stopping() {
+            return;
+        }
+        probe.questions().for_each(|question| outbox.send(question));
+        context.send(shared.options.group, &mut outbox);
+        context.wait_ticks(HEARTBEAT_TICKS).await;
+        receive(probe, shared);
+    }
+}
+
+fn listed_addresses(options: &RaftOptions) -> BTreeMap<NodeId, PeerAddress> {
+    let listed = |address: &String| PeerAddress { address: address.clone(), source: AddressSource::List };
+    options.members.iter().map(|(id, address)| (*id, listed(address))).collect()
+}
+
+fn recorded_addresses(members: &Configuration) -> BTreeMap<NodeId, PeerAddress> {
+    let recorded = |id| {
+        let source = AddressSource::Log(members.member(id)?.added_at);
+        Some((id, PeerAddress { address: members.address(id)?.into(), source }))
+    };
+    members.members().into_iter().filter_map(recorded).collect()
+}
+
+fn receive(probe: &mut StopProbe, shared: &Shared) {
+    let messages = take(&mut shared.queues().messages);
+    for message in messages {
+        if let Some(response) = probe.receive(&message).or_else(|| cannot_greet(&message)) {
+            shared.host.respond(shared.options.group, response);
+        }
+    }
+}
+
+/// Another host that begins the same work must learn of this one.
+async fn keep_answering(probe: &mut StopProbe, shared: &Shared, context: &LoopContext) -> Infallible {
+    loop {
+        context.wait_ticks(1).await;
+        receive(probe, shared);
+    }
+}
+
+/// Long enough to connect: 3 s by default.
+const PROBE_TICKS: u32 = 10 * ELECTION_TICKS;

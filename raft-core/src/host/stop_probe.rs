@@ -1,0 +1,65 @@
+//! Checks that no other host runs a group, before a restore or a forced recovery begins a new lineage of it (fault C7).
+//!
+//! The hosts keep running for their other groups, so a refused connection would prove nothing. Each host answers for the group instead.
+
+use alloc::collections::BTreeSet;
+
+use crate::types::message::recovery::Content;
+use crate::types::message::{Body, Message};
+use crate::types::{NodeId, Term};
+
+/// Asks other servers whether they run a group. Send its [`questions`](Self::questions) repeatedly, until all have answered or a time
+/// limit has passed.
+#[derive(Debug)]
+pub struct StopProbe {
+    id: NodeId,
+    asked: BTreeSet<NodeId>,
+    /// The servers that have not answered.
+    silent: BTreeSet<NodeId>,
+    running: Option<NodeId>,
+}
+
+impl StopProbe {
+    /// A probe of server `id`, which asks these servers.
+    #[must_use]
+    pub fn new(id: NodeId, asked: impl IntoIterator<Item = NodeId>) -> Self {
+        let asked: BTreeSet<NodeId> = asked.into_iter().filter(|other| *other != id).collect();
+        Self { id, silent: asked.clone(), asked, running: None }
+    }
+
+    /// The messages to all servers. An old machine may have answered for one of them, so it is asked again.
+    pub fn questions(&self) -> impl Iterator<Item = Message> {
+        self.asked.iter().map(|to| Message::new(self.id, *to, Term(0), Content::AskOpen.into_body(0)))
+    }
+
+    /// Handles a message for the group, and returns the response to it.
+    pub fn receive(&mut self, message: &Message) -> Option<Message> {
+        let Body::Recovery(body) = &message.body else { return None };
+        if matches!(body.content, Content::Open | Content::GroupClosed) {
+            self.silent.remove(&message.from);
+        }
+        if body.content == Content::Open {
+            self.running = Some(message.from);
+        }
+        // Two hosts must not restore the group at the same time.
+        answer_probe(message, true)
+    }
+
+    /// A server that runs the group with data.
+    #[must_use]
+    pub const fn running(&self) -> Option<NodeId> {
+        self.running
+    }
+
+    /// The servers that have not answered. They may run the group.
+    pub fn silent(&self) -> impl Iterator<Item = NodeId> {
+        self.silent.iter().copied()
+    }
+}
+
+/// The response if `message` is the question of a probe.
+pub(super) fn answer_probe(message: &Message, is_open: bool) -> Option<Message> {
+    let is_question = matches!(&message.body, Body::Recovery(body) if body.content == Content::AskOpen);
+    let answer = if is_open { Content::Open } else { Content::GroupClosed };
+    is_question.then(|| Message::new(message.to, message.from, Term(0), answer.into_body(0)))
+}
