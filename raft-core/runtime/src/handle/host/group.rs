@@ -33,7 +33,7 @@ impl Group {
         Self { initial_version: Some(version), ..self }
     }
 
-    /// Names the type of the state. A host stores the name when it first opens the group, and [refuses](ServerError::OtherType)
+    /// Names the type of the state. A host stores the name when it first opens the group, and [refuses](crate::ServerError::OtherType)
     /// any other from then on. After you rename the type, pass its former name here.
     ///
     /// Default: the name of the Rust type without its modules, such as `Counter` or `OnDisk<Users>`.
