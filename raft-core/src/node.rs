@@ -27,7 +27,7 @@ use crate::types::error::{Fault, PeerFault, StartError, StorageError};
 use crate::types::event::Event;
 use crate::types::message::{Body, Message};
 use crate::types::settings::{OwnSettings, SharedSettings};
-use crate::types::{Digest, Entry, LineageId, LogIndex, NodeId, Term, WriteId};
+use crate::types::{Digest, Entry, Incarnation, LineageId, LogIndex, NodeId, Term, WriteId};
 use extensions::slow_link::SlowTransfers;
 use state::configurations::Configurations;
 use state::disk_identity::{DiskIdentity, HandledMessage};
@@ -61,6 +61,8 @@ pub struct Node<S> {
     peers: KnownPeers,
     /// `Some` during the step for a message.
     handled: Option<HandledMessage>,
+    /// The sender of the last message from a leader, and its disk.
+    leader_disk: (NodeId, Incarnation),
     /// Whether this server is empty, and its cluster expects another disk under its id (`incarnation.rs`).
     has_lost_disk: bool,
 
@@ -151,6 +153,7 @@ impl<S: Storage> Node<S> {
             storage,
             identity,
             handled: None,
+            leader_disk: (NodeId(0), Incarnation::UNKNOWN),
             has_lost_disk: false,
             current_term,
             voted_for,

@@ -10,6 +10,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use raft_core::message::Body;
 use raft_core::status::RoleName;
 use raft_core::storage::Incarnation;
 use raft_core::{Config, Configuration, LogIndex, Message, NodeId, Replica, StateMachine, Storage};
@@ -74,6 +75,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             return Ok(());
         };
         let is_tick = message.is_none();
+        let is_for_this_disk = message.as_ref().is_some_and(|message| message.to_incarnation == disk);
         match message {
             Some(message) => replica.receive(*message),
             None => replica.tick(),
@@ -87,6 +89,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         while replica.next_notice().is_some() {}
         check(replica.node().role() != RoleName::Leader, "old machine", || format!("that of server {id} leads"))?;
         let sent = std::mem::take(replica.transport_mut().messages_mut());
+        let answers_read = sent.iter().any(|message| matches!(message.body, Body::ReadIndexResponse(_)));
+        check(is_for_this_disk || !answers_read, "old machine", || {
+            format!("that of server {id} answers for the leader")
+        })?;
         let has_stopped = is_tick && replica.is_removed();
         if has_stopped {
             old.replica = None;

@@ -61,11 +61,19 @@ impl<S: Storage> Node<S> {
         }
         // A response is for the process that has asked. Another one with its id could take a vote for its own.
         let request = self.handled.filter(|request| request.from == to);
-        request.map_or(Incarnation::UNKNOWN, |request| request.from_incarnation)
+        match (request, self.leader_disk) {
+            (Some(request), _) => request.from_incarnation,
+            // The leader's old machine would refuse each read and each forwarded write, often before the leader accepts it.
+            (None, (leader, disk)) if leader == to => disk,
+            (None, _) => Incarnation::UNKNOWN,
+        }
     }
 
-    /// Whether the message may be handled. If so, a leader or a candidate records the disk that has responded.
+    /// Whether the message may be handled. If so, this records the disk of a leader, or of a server that has responded.
     pub(in crate::node) fn recognize_sender(&mut self, from: NodeId, disk: Incarnation, body: &Body) -> bool {
+        if body.is_from_leader() {
+            self.leader_disk = (from, disk);
+        }
         let is_vote = matches!(body, Body::PreVoteResponse(_) | Body::RequestVoteResponse(_));
         if !is_vote && self.as_leader().is_none() {
             return true;

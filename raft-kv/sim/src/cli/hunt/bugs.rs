@@ -336,6 +336,10 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A leader never confirms a replacement: the old machine asks for votes for ever.")
             .in_file("raft-core/src/replica/members/leader.rs")
             .replace("_ if self.has_responded(id) =>", "_ if self.has_responded(id) && id == self.node.id() =>"),
+        SeededBug::new("OldMachineAnswersForLeader", "I29")
+            .effect("A request to the leader names no disk: the leader's old machine refuses the reads of the followers.")
+            .in_file("raft-core/src/node/extensions/incarnation.rs")
+            .replace("self.leader_disk = (from, disk);", "self.leader_disk = (from, Incarnation::UNKNOWN);"),
         SeededBug::new("OldAddBeatsList", "I28")
             .effect("An address in the log always wins: an edited list has no effect.")
             .in_file("raft-core/src/types/address_book.rs")
