@@ -61,7 +61,7 @@ pub struct Node<S> {
     peers: KnownPeers,
     /// `Some` during the step for a message.
     handled: Option<HandledMessage>,
-    /// The sender of the last message from a leader, and its disk.
+    /// The sender of the last message from a leader, and its disk. Valid only while it leads: afterwards it may be replaced.
     leader_disk: (NodeId, Incarnation),
     /// Whether this server is empty, and its cluster expects another disk under its id (`incarnation.rs`).
     has_lost_disk: bool,

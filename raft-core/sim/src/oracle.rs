@@ -33,7 +33,7 @@
 //! | 26 | deleting | A host deletes only a replica whose removal a leader has confirmed. It never creates that group again, also after a crash. |
 //! | 27 | preferred leader | When all faults have ended, a preferred voter becomes the leader. |
 //! | 28 | addresses | A server uses the newer of an edit of its list and an add. A restart alone changes no address. |
-//! | 29 | old machine | The old machine of a replaced server never leads or answers for the leader, changes nothing that a leader knows about the member, and learns of its replacement. No member takes itself for replaced. |
+//! | 29 | old machine | The old machine of a replaced server never leads or answers for the leader, changes nothing that a leader knows about the member, and learns of its replacement, but only while the new server responds. No member takes itself for replaced. |
 //!
 //! Three cases are not violations. A server whose disk was replaced (`wiped`) may vote again and lacks
 //! its old entries; what the old disk acknowledged counts only for configurations that refer to that disk. The leader

@@ -116,6 +116,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         const NOTICES_MAX: usize = 100;
         match &notice {
             Notice::RoleChanged { .. } => self.on_leader_changed(),
+            Notice::MembershipChanged(members) => self.on_membership_changed(members),
             Notice::Halted(_) => {
                 self.end_snapshot(true);
                 self.transport.discard_data();

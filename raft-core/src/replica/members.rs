@@ -56,6 +56,7 @@ mod versions;
 
 use addresses::Addresses;
 use origin::{Next, OpenRequest, Owner};
+use own::records_own_disk;
 use preferred::Preference;
 use rejoin::Rejoin;
 use removal::Removal;
@@ -83,16 +84,16 @@ pub(super) struct Members {
     removal: Removal,
     rejoin: Option<Rejoin>,
     has_reported_lost_disk: bool,
-    /// Whether this server has been ready since its start.
-    has_served: bool,
+    /// Whether a configuration has recorded this disk since the start. A new server replays older ones, which have not removed *it*.
+    was_member: bool,
     task: TaskTimer,
 }
 
 impl Members {
     pub(super) fn new<S: Storage>(node: &Node<S>) -> Self {
-        let Config { id, boot_id, election_timeout_ticks, rejoin, .. } = *node.config();
-        let recorded = node.configuration().incarnation(id);
-        let was_added_again = recorded.is_known() && recorded == node.incarnation();
+        let Config { boot_id, election_timeout_ticks, rejoin, .. } = *node.config();
+        let was_member = records_own_disk(node.configuration(), node);
+        let was_added_again = was_member && node.incarnation().is_known();
         Self {
             requests: Vec::new(),
             stop_checks: Vec::new(),
@@ -107,7 +108,7 @@ impl Members {
             removal: Removal::new(election_timeout_ticks),
             rejoin: rejoin.map(|_| Rejoin::new(election_timeout_ticks, was_added_again)),
             has_reported_lost_disk: false,
-            has_served: false,
+            was_member,
             task: TaskTimer::default(),
         }
     }

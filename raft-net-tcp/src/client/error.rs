@@ -47,7 +47,7 @@ pub enum ClientError {
     Blocked {
         /// The server to be added.
         id: NodeId,
-        /// What the leader knows about it.
+        /// The obstacle that the leader has reported.
         obstacle: Box<Obstacle>,
     },
     /// The server does not respond at the address that it is to get.

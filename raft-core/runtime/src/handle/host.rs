@@ -43,7 +43,7 @@ pub struct Host<S> {
     stored: Arc<StoredState<S>>,
 }
 
-/// What a host knows about the storages of its groups. Unlike a [`Host`], it does not keep them running.
+/// The storages of a host's groups, and their state. Unlike a [`Host`], it does not keep them running.
 struct StoredState<S> {
     host: Arc<HostShared>,
     /// The thread of the host owns the storage, so that a shutdown releases it.

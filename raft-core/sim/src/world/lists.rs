@@ -98,9 +98,12 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let is_stored = list.ready_at.take().is_some() && !*may_halt;
         let configuration_index = node.configuration_index();
         let mut addresses = process.replica.peers();
-        // Another server may have reported an add that this log lacks.
-        let is_in_log = |source| !matches!(source, AddressSource::Log(index) if index > configuration_index);
-        addresses.retain(|peer, chosen| node.configuration().is_member(*peer) && is_in_log(chosen.source));
+        // What another server has reported is not stored. It may be an add that this log lacks yet, or one that this server has
+        // skipped, because the member was removed before it caught up.
+        let members = node.configuration();
+        let added_at = |peer| members.member(peer).map(|member| member.added_at).unwrap_or_default();
+        let is_in_log = |peer, source| !matches!(source, AddressSource::Log(index) if index > added_at(peer));
+        addresses.retain(|peer, chosen| members.is_member(*peer) && is_in_log(*peer, chosen.source));
         list.last_run =
             is_stored.then(|| LastRun { book: node.storage().address_book(), configuration_index, addresses });
     }

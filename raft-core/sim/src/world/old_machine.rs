@@ -8,6 +8,7 @@
 //! oracle does not watch it: if it changed anything, the checks of the other servers would fail.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use raft_core::message::Body;
@@ -33,6 +34,8 @@ pub(super) struct OldMachine<S, M> {
     device: DiskWithStorage<S>,
     database: Rc<RefCell<Journal>>,
     boot_id: u64,
+    /// The ticks of each server since it has last handled a message of the new server.
+    silence: BTreeMap<NodeId, u32>,
     /// `None` until the replacement is complete, and after each stop.
     replica: Option<Replica<S, Outbox, SimMachine<M>>>,
 }
@@ -49,7 +52,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let database = std::mem::take(&mut server.database);
         database.borrow_mut().fails_after = None;
         let incarnation = server.incarnation;
-        self.old_machine = Some(OldMachine { id, incarnation, device, database, boot_id: OLD_BOOT_IDS, replica: None });
+        let silence = BTreeMap::new();
+        let old = OldMachine { id, incarnation, device, database, boot_id: OLD_BOOT_IDS, silence, replica: None };
+        self.old_machine = Some(old);
         self.queue.push(self.now + BOOT_INTERVAL, WorldEvent::OldMachine(incarnation, None));
     }
 
@@ -62,6 +67,32 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 self.queue.push(at, WorldEvent::OldMachine(old.incarnation, Some(Box::new(message.clone()))));
             }
         }
+    }
+
+    /// Call this before a server handles an input.
+    pub(super) fn count_silence_of_new_server(&mut self, receiver: NodeId, input: &ServerInput) {
+        let Some(old) = &mut self.old_machine else { return };
+        match input {
+            ServerInput::Message(message) if message.from == old.id && message.from_incarnation != old.incarnation => {
+                old.silence.insert(receiver, 0);
+            }
+            ServerInput::Tick => {
+                old.silence.entry(receiver).and_modify(|ticks| *ticks += 1);
+            }
+            _ => {}
+        }
+    }
+
+    /// Call this when a server sends a message. While the new server is silent, the old machine may be all that is left of the member.
+    pub(super) fn check_confirmed_replacement(&self, message: &Message) -> Result<(), Failure> {
+        let Message { from, to, body: Body::Cluster(content), .. } = message else { return Ok(()) };
+        let Some(old) = self.old_machine.as_ref().filter(|old| old.id == *to && from != to) else { return Ok(()) };
+        // Only its text shows the verdict of a response.
+        let confirms = old.replica.is_some() && content.to_string().contains("Refused(Replaced");
+        let has_heard = old.silence.get(from).is_some_and(|ticks| *ticks <= self.plan.shape.election_ticks);
+        check(!confirms || has_heard, "old machine", || {
+            format!("server {from} confirms the replacement of server {to}, although the new server is silent")
+        })
     }
 
     /// Handles a message, or without one a tick.

@@ -193,6 +193,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         {
             self.oracle.delivered(message.from, id);
         }
+        if !is_paused {
+            self.count_silence_of_new_server(id, &input);
+        }
         let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
         if let Some(held) = &mut process.held {
             held.push(input);

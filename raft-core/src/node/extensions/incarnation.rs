@@ -64,7 +64,7 @@ impl<S: Storage> Node<S> {
         match (request, self.leader_disk) {
             (Some(request), _) => request.from_incarnation,
             // The leader's old machine would refuse each read and each forwarded write, often before the leader accepts it.
-            (None, (leader, disk)) if leader == to => disk,
+            (None, (leader, disk)) if leader == to && self.leader() == Some(to) => disk,
             (None, _) => Incarnation::UNKNOWN,
         }
     }

@@ -54,7 +54,7 @@ impl Addresses {
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The addresses of all other servers to which this one may send: the members, the leader, and up to 16 servers that
-    /// have recently contacted it. Pass them to the transport whenever they have changed after a tick or a notice.
+    /// have recently contacted it or were removed. Pass them to the transport whenever they have changed after a tick or a notice.
     #[must_use]
     pub fn peers(&self) -> BTreeMap<NodeId, PeerAddress> {
         self.peer_ids().into_iter().filter_map(|id| Some((id, self.address_of(id)?))).collect()
@@ -63,7 +63,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn peer_ids(&self) -> Vec<NodeId> {
         let mut ids = self.node.configuration().members();
         ids.extend(self.node.leader());
-        ids.extend(self.node.as_leader().iter().flat_map(|leader| &leader.departing).map(|(id, _)| *id));
         ids.extend(self.members.addresses.contacts.known.keys());
         if self.is_rejoining() {
             // An empty log names no members.
@@ -89,6 +88,15 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let PeerAddress { address, source } = self.address_of(id)?;
         let added_at = if let AddressSource::Log(index) = source { index } else { LogIndex(0) };
         Some(Contact { id, address, added_at })
+    }
+
+    /// A leader sends the last entries to a follower that it has removed. The transport needs the address until they have left.
+    pub(super) fn keep_contacts_of_departing(&mut self) {
+        let departing = self.node.as_leader().into_iter().flat_map(|leader| &leader.departing);
+        let contacts: Vec<Contact> = departing.filter_map(|(id, _)| self.contact(*id)).collect();
+        for contact in contacts {
+            self.members.addresses.contacts.insert(&contact, true, self.node.now());
+        }
     }
 
     /// Updates the book after a start and after each membership change, once this server has caught up.

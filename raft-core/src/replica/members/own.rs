@@ -3,6 +3,7 @@
 use super::origin::Owner;
 use super::rejoin::RejoinStep;
 use super::removal::RemovalKind;
+use crate::node::Node;
 use crate::node::status::MemberRole;
 use crate::replica::Replica;
 use crate::replica::request::Outcome;
@@ -12,7 +13,7 @@ use crate::traits::transport::Transport;
 use crate::types::error::Refusal;
 use crate::types::message::cluster_request::{Attempt, ClusterRequest, Response, Verdict};
 use crate::types::notice::Notice;
-use crate::types::readiness::Readiness;
+use crate::types::quorum::Configuration;
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether this server was removed from the cluster or [replaced](Self::is_replaced), and leaders have confirmed that for 33
@@ -41,15 +42,19 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.members.rejoin.is_some()
     }
 
-    /// Whether this server has served as a member, and has applied the entry that removes it.
+    /// Whether this server was a member, and has applied the entry that removes it.
     pub(in crate::replica) fn has_left(&self) -> bool {
-        self.members.has_served
+        self.members.was_member
             && self.node.configuration_index() <= self.node.last_applied()
             && !self.node.configuration().is_member(self.node.id())
     }
 
+    pub(in crate::replica) fn on_membership_changed(&mut self, members: &Configuration) {
+        self.members.was_member |= records_own_disk(members, &self.node);
+        self.keep_contacts_of_departing();
+    }
+
     pub(super) fn tick_removal(&mut self) {
-        self.members.has_served = self.members.has_served || self.readiness() == Readiness::Ready;
         // A server that rejoins replaces its disk by itself.
         if self.node.has_lost_disk() && !self.is_rejoining() && !self.members.has_reported_lost_disk {
             self.members.has_reported_lost_disk = true;
@@ -134,4 +139,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.notice(Notice::RejoinDelayed(reason));
         }
     }
+}
+
+pub(super) fn records_own_disk<S: Storage>(members: &Configuration, node: &Node<S>) -> bool {
+    members.is_member(node.id()) && members.incarnation(node.id()) == node.incarnation()
 }

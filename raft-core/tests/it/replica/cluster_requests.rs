@@ -5,7 +5,7 @@ use raft_core::error::{Obstacle, PeerFault, Refusal, StartError};
 use raft_core::message::Body;
 use raft_core::recovery::FormerMembership;
 use raft_core::replica::{ClusterRequest, Limits, Outcome};
-use raft_core::status::{MemberRole, Notice, RoleName};
+use raft_core::status::{MemberRole, Notice, Readiness, RoleName};
 use raft_core::storage::LineageId;
 use raft_core::{Config, Message, NodeId, Replica, Storage as _, Term};
 
@@ -268,6 +268,31 @@ fn m10_an_old_machine_stops_only_while_its_replacement_responds() {
     servers.run(1000);
     assert!(!servers[3].is_replaced() && !servers[3].is_removed());
     assert_eq!(servers.role(1, 3), Some(MemberRole::Voter), "its greetings report no lost disk");
+}
+
+#[test]
+fn m10_a_leader_answers_the_reads_of_a_former_leader_that_was_replaced() {
+    let mut servers = Servers::new();
+    assert_eq!(servers.call(1, transfer(Some(2))), Outcome::Done);
+    servers.stop(1);
+    assert_eq!(servers.call(2, remove(1)), Outcome::Done);
+    servers.join(1);
+    assert_eq!(servers.call(2, add(1)), Outcome::Done);
+    // The leader then responds when server 3 has confirmed its leadership, not when it handles a message of server 1.
+    servers.is_lost = |message| message.from == NodeId(1) && matches!(message.body, Body::HeartbeatResponse(_));
+    servers.run_until(|servers| servers[1].readiness() == Readiness::Ready);
+}
+
+#[test]
+fn m7_a_server_that_is_removed_before_it_was_ready_refuses_writes() {
+    let mut servers = Servers::new();
+    servers.restart(3);
+    servers.run_until(|servers| servers[3].node().leader().is_some());
+    servers.write(3, &[1]);
+    assert_ne!(servers[3].readiness(), Readiness::Ready);
+    servers.request(1, remove(3));
+    servers.settle();
+    assert_eq!(servers.write(3, &[1]), Outcome::Refused(Refusal::Unavailable(Readiness::NoMember)));
 }
 
 #[test]

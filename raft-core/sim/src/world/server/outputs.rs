@@ -36,6 +36,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         }
         for message in outbox.drain(..) {
             self.oracle.sent(&message)?;
+            self.check_confirmed_replacement(&message)?;
             self.send(message);
         }
         // The outbox keeps its memory.

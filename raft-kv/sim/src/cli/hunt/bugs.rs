@@ -336,6 +336,10 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A leader never confirms a replacement: the old machine asks for votes for ever.")
             .in_file("raft-core/src/replica/members/leader.rs")
             .replace("_ if self.has_responded(id) =>", "_ if self.has_responded(id) && id == self.node.id() =>"),
+        SeededBug::new("ReplacementConfirmedTooEarly", "I29")
+            .effect("A leader confirms a replacement although the new server is silent: the last copy of the member stops.")
+            .in_file("raft-core/src/replica/members/leader.rs")
+            .replace("_ => Err(Refusal::DiskLost { id }),", "_ => Err(Refusal::Replaced { id }),"),
         SeededBug::new("OldMachineAnswersForLeader", "I29")
             .effect("A request to the leader names no disk: the leader's old machine refuses the reads of the followers.")
             .in_file("raft-core/src/node/extensions/incarnation.rs")
