@@ -130,7 +130,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The size of the batches that [`send_batches`](Self::send_batches) would propose or forward now.
     pub(super) fn due_bytes(&self) -> usize {
         if self.node.role() != RoleName::Leader {
-            let may_forward = self.own_writes.may_forward(self.node.config().max_inflight_bytes);
+            // A removed server receives no more entries, so it would never learn the outcome of another batch.
+            let may_forward = self.own_writes.may_forward(self.node.config().max_inflight_bytes) && !self.is_leaving();
             let is_due = may_forward && self.catch_up == CatchUp::Done && self.node.leader().is_some();
             return if is_due { self.own_writes.due_sizes().sum() } else { 0 };
         }

@@ -42,11 +42,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.members.rejoin.is_some()
     }
 
-    /// Whether this server was a member, and has applied the entry that removes it.
+    /// Whether this server was a member, and its log has the entry that removes it.
+    pub(in crate::replica) fn is_leaving(&self) -> bool {
+        self.members.was_member && !self.node.configuration().is_member(self.node.id())
+    }
+
+    /// Whether it has also applied that entry.
     pub(in crate::replica) fn has_left(&self) -> bool {
-        self.members.was_member
-            && self.node.configuration_index() <= self.node.last_applied()
-            && !self.node.configuration().is_member(self.node.id())
+        self.is_leaving() && self.node.configuration_index() <= self.node.last_applied()
     }
 
     pub(in crate::replica) fn on_membership_changed(&mut self, members: &Configuration) {

@@ -296,6 +296,23 @@ fn m7_a_server_that_is_removed_before_it_was_ready_refuses_writes() {
 }
 
 #[test]
+fn m7_a_server_forwards_no_write_while_it_applies_its_removal() {
+    let mut servers = Servers::new();
+    servers.write(3, &[1]);
+    servers.request(1, remove(3));
+    for message in servers.withhold(|message| message.to == NodeId(3)) {
+        servers.deliver(message);
+    }
+    servers[3].poll();
+    let removal = servers[3].take_task().unwrap();
+    let write = servers.submit(3, &[1]);
+    servers[3].poll();
+    let applied = removal.run(&mut |request| servers[3].serve(request));
+    servers[3].finish_task(applied);
+    assert_eq!(servers.outcome(write), Outcome::Refused(Refusal::Unavailable(Readiness::NoMember)));
+}
+
+#[test]
 fn n10_a_follower_no_longer_reports_a_refused_server_after_it_was_added_again() {
     let mut servers = Servers::new();
     let storage = servers.stop(3);
