@@ -1,4 +1,4 @@
-# Alerts for Prometheus. The job of the servers is called raft: see OPERATIONS.md.
+# Alerts for Prometheus. The job of the servers is called raft: see OPERATIONS.md. They also work for embedded servers.
 groups:
   - name: raft
     rules:
@@ -8,12 +8,12 @@ groups:
         labels: {severity: warning}
         annotations: {summary: Another failure could stop the cluster. Start this server.}
       - alert: NoLeader
-        expr: max by (job) (raft_server_has_leader) == 0 or absent(raft_server_has_leader)
+        expr: max by (job, group) (raft_server_has_leader) == 0 or absent(raft_server_has_leader)
         for: 10s
         labels: {severity: critical}
         annotations: {summary: The cluster serves no requests. Start the missing servers.}
       - alert: SeveralLeaders
-        expr: sum by (job) (raft_server_is_leader) > 1
+        expr: count by (job, group) (raft_server_is_leader == 1) > 1
         for: 2m
         labels: {severity: critical}
         annotations: {summary: The servers form separate clusters. Run client status.}
@@ -41,7 +41,7 @@ groups:
         labels: {severity: warning}
         annotations: {summary: Slow lists and watches may fail. Raise the quota.}
       - alert: DiskLost
-        expr: max by (job) (raft_disks_lost) > 0
+        expr: max by (job, group) (raft_disks_lost) > 0
         labels: {severity: warning}
         annotations: {summary: A server has lost its disk. Replace it.}
       - alert: SlowDisk
@@ -54,6 +54,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: Another failure could stop the cluster. Check this follower.}
+      - alert: ClockDiffers
+        expr: abs(raft_network_peer_clock_offset_seconds) > 1
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: Keys expire by the clock of the leader. Correct the clock of this server or of the peer.}
       - alert: CertificateExpires
         # For certificates that live only a few days, choose a time below that of their renewal.
         expr: raft_tls_expiry_timestamp_seconds - time() < 7 * 86400

@@ -1,4 +1,4 @@
-//! `raftkv chain`: verifies and prints the block chain in the directory of a stopped server.
+//! `raftkv chain`: verifies and prints the block chain in the directory of a stopped server, and verifies backups.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -18,11 +18,12 @@ use crate::common::block_text;
 use crate::common::terminal::{check_output, print_error, progress_bar};
 use noted_block::NotedBlock;
 
+mod backup;
 mod noted_block;
 mod text;
 mod verify;
 
-/// Inspect the block chain in the directory of a stopped server, such as data/server-1
+/// Inspect the block chain in a stopped server's directory, such as data/server-1, or a backup
 ///
 /// Nothing there is changed. Exit codes: 0 success, 1 damage was found or the noted block is not in the chain, 2 invalid usage or
 /// a file that cannot be read
@@ -35,10 +36,13 @@ pub struct ChainArgs {
 
 #[derive(Clone, Debug, clap::Subcommand)]
 enum ChainCommand {
-    /// Check all log files, archived ones included, and all snapshots for damage
+    /// Check a backup, or all log files and snapshots of a server, for damage
+    ///
+    /// For a backup of the store and for a snapshot of etcd, this also prints the revision, the number of keys and their hash. Compare them
+    /// with `raftkv client hash`. It needs as much memory as a server
     Verify {
-        /// Directory of a stopped server, or a copy of it
-        dir: PathBuf,
+        /// A backup, a snapshot of etcd, or the directory of a stopped server
+        path: PathBuf,
         /// Detect a rewritten chain: the height of a block that you have noted earlier
         #[arg(long, requires = "hash")]
         height: Option<u64>,
@@ -61,7 +65,7 @@ enum ChainCommand {
     },
     /// Print one line of JSON per block
     ///
-    /// It has height, term, kind, hash, prev_hash, the transactions or other content, and committed, which is false if the cluster may
+    /// It has height, term, kind, hash, prev_hash, the transactions with their callers or other content, and committed, which is false if the cluster may
     /// have replaced the block. If old blocks were deleted, the keys and values of the snapshot replace them, one per line: snapshot,
     /// key, value
     Export {
@@ -102,9 +106,13 @@ enum ChainError {
 #[must_use]
 pub fn main(args: &ChainArgs) -> ExitCode {
     let result = match &args.command {
-        ChainCommand::Verify { dir, height, hash, output } => {
+        ChainCommand::Verify { path, height: Some(_), .. } if path.is_file() => {
+            Err(ChainError::Unusable("--height and --hash need the directory of a server".into()))
+        }
+        ChainCommand::Verify { path, output, .. } if path.is_file() => backup::verify(path, *output),
+        ChainCommand::Verify { path, height, hash, output } => {
             let noted = height.zip(*hash).map(|(height, hash)| NotedBlock { height: LogIndex(height), hash });
-            verify::run(dir, noted, *output)
+            verify::run(path, noted, *output)
         }
         ChainCommand::Show { dir, range, output } => show(dir, *range, *output),
         ChainCommand::Export { dir, range } => show(dir, *range, ChainOutputFormat::Json),
@@ -156,6 +164,8 @@ fn show(dir: &Path, range: HeightRange, output: ChainOutputFormat) -> Result<(),
     }
     if next == from {
         print_note(&format!("there is no block from {from} on: the last block is {}", last_block(&inspection)));
+    } else {
+        print_note(block_text::ONLY_REQUESTS);
     }
     match (is_complete, inspection.is_intact()) {
         (true, _) => Ok(()),

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use raft_net_kv::KvClient;
-use raft_net_tcp::ClientOptions;
+use raft_net_tcp::{ClientOptions, GroupId};
 use tokio::runtime::Runtime;
 
 use crate::common::options::{SharedArgs, TlsArgs, UserArgs};
@@ -27,6 +27,10 @@ pub mod watchdog;
 pub struct ClientArgs {
     #[command(flatten)]
     shared: SharedArgs,
+    /// Send the commands to this group of an embedded host. status, members, backup and the other commands for operators work with any
+    /// state machine
+    #[arg(long, value_name = "ID", default_value_t = 0, help_heading = "Cluster", hide_short_help = true)]
+    group: u64,
     #[command(flatten)]
     tls: TlsArgs,
     #[command(flatten)]
@@ -76,7 +80,8 @@ pub fn main(program: &str, args: &ClientArgs) -> ExitCode {
 
 fn run(program: &str, args: &ClientArgs) -> Result<Exit, String> {
     let (id, words) = shell::split_id(&args.words)?;
-    let options = ClientOptions { deadline: args.timeout, tls: args.tls.load()?, ..ClientOptions::default() };
+    let group = GroupId(args.group);
+    let options = ClientOptions { group, deadline: args.timeout, tls: args.tls.load()?, ..ClientOptions::default() };
     let mut client = KvClient::new(args.shared.client(id, options)?);
     let runtime = crate::runtime()?;
     print_client_log();

@@ -135,7 +135,8 @@ pub struct ServerArgs {
     /// Move log files to the subdirectory archive instead of deleting them
     #[arg(long, help_heading = "Storage", hide_short_help = true)]
     pub(crate) archive: bool,
-    /// Check the files for damage in the background, reading this many MiB per second, and repair them. 0 disables this
+    /// Check the files for damage in the background, reading this many MiB per second, and repair them: after the start,
+    /// every six hours, and on `raftkv client scrub`. 0 disables this
     #[arg(long, value_name = "MIB", default_value_t = 4, help_heading = "Storage", hide_short_help = true)]
     pub(crate) scrub_mib_s: u32,
     /// Make this server the only member, after a majority of the servers is lost for good, and exit. Writes that it has not

@@ -23,7 +23,7 @@ pub fn run(input: &[u8]) {
 
 /// A server must be able to start with each state that is imported.
 fn import(file: &[u8]) {
-    let read = || KvMachine::from_etcd_snapshot(Cursor::new(file), None, |percent| assert!(percent <= 100));
+    let read = || KvMachine::from_etcd_snapshot(Cursor::new(file), None, [7; 16], |percent| assert!(percent <= 100));
     let Ok(machine) = read() else { return };
     let encoded = snapshot::encode(&Sessions::new(machine, SessionLimits::default()));
     let mut restored = Sessions::<KvMachine>::default();

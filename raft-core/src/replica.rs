@@ -39,6 +39,7 @@ use apply::digests::OwnDigests;
 pub use apply::machine_task::MachineTask;
 use apply::machine_task::WaitingWork;
 use apply::panics::Panics;
+pub use apply::replay::Replay;
 use apply::{database, decoding};
 use disk::growth::Growth;
 use disk::seal_timer::SealTimer;

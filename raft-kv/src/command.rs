@@ -17,6 +17,7 @@ mod operation;
 mod query;
 mod range;
 mod record;
+mod summary;
 mod work;
 
 use std::borrow::Cow;
@@ -42,6 +43,7 @@ pub use range::{KeyRange, RangePage, RangeQuery, SortBy};
 pub use record::{
     EventDetail, EventPage, Expiry, KeyEvent, KeyRecord, Lease, LeaseId, LeasePage, Lifetime, RecordMeta, StoreStatus,
 };
+pub use summary::DataSummary;
 pub(crate) use work::ITEM_WORK;
 
 /// A key of the store. Equal Python literals, such as `1` and `True`, are the same key.
@@ -80,10 +82,9 @@ impl Key {
     /// The literal with which the key was created, if any.
     #[must_use]
     pub fn to_literal(&self) -> Option<Literal> {
-        match &self.literal {
-            Some(encoded) => Literal::decode(encoded).ok(),
-            None => Literal::from_text_key(&self.canonical),
-        }
+        let sent = self.literal.as_ref().and_then(|encoded| Literal::decode(encoded).ok());
+        // A client can send the literal of another key, but only the canonical bytes count.
+        sent.filter(|literal| literal.key() == self.canonical).or_else(|| Literal::from_text_key(&self.canonical))
     }
 
     /// The key of the Python literal `b'...'` with these bytes.

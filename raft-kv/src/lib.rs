@@ -49,10 +49,10 @@ pub mod log {
 #[cfg(feature = "kv")]
 pub mod store {
     pub use crate::command::{
-        Comparison, Condition, Edit, EditError, EventDetail, EventPage, Expiry, Field, HistoryLimits, InlineList,
-        KEY_BYTES_MAX, Key, KeyEvent, KeyRange, KeyRecord, KvCommand, KvQuery, KvReply, Lease, LeaseId, LeasePage,
-        Lifetime, Operation, OperationOutcome, Operations, Outcomes, PAGE_ITEMS_MAX, Pair, QUERIES_MAX, QueryReply,
-        READ_BYTES_MAX, RangePage, RangeQuery, RecordMeta, SortBy, StoreError, StoreStatus, TEXT_BYTES_MAX,
+        Comparison, Condition, DataSummary, Edit, EditError, EventDetail, EventPage, Expiry, Field, HistoryLimits,
+        InlineList, KEY_BYTES_MAX, Key, KeyEvent, KeyRange, KeyRecord, KvCommand, KvQuery, KvReply, Lease, LeaseId,
+        LeasePage, Lifetime, Operation, OperationOutcome, Operations, Outcomes, PAGE_ITEMS_MAX, Pair, QUERIES_MAX,
+        QueryReply, READ_BYTES_MAX, RangePage, RangeQuery, RecordMeta, SortBy, StoreError, StoreStatus, TEXT_BYTES_MAX,
         TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX, Value,
     };
     pub use crate::machine::import::ImportError;

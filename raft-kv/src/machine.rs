@@ -13,15 +13,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use raft_core::error::{DecodeError, RestoreError};
 use raft_core::machine::{CommandNeeds, FrozenState, LogTime, MachineUsage, Position, SnapshotReader, Versions};
 use raft_core::{Digest, LogIndex, NodeId, StateMachine};
+use tracing::info;
 
-use crate::command::{HistoryLimits, OperationOutcome, Operations, Outcomes, Pair, StoreStatus};
-use crate::users::{Caller, Users};
+use crate::command::{
+    DataSummary, HistoryLimits, Operation, OperationOutcome, Operations, Outcomes, Pair, StoreStatus,
+};
+use crate::users::{Caller, UserChange, Users};
 use raft_typed::codec;
 
 mod access;
@@ -132,6 +135,16 @@ impl KvMachine {
     pub fn status(&self) -> StoreStatus {
         self.store.status()
     }
+
+    /// Counts and hashes all keys, which visits each of them.
+    #[must_use]
+    pub fn summary(&self) -> DataSummary {
+        let mut summary = DataSummary::new(self.store.revision());
+        for (canonical, slot) in self.store.pairs.iter() {
+            summary.add(&slot.stored.record(canonical, true));
+        }
+        summary
+    }
 }
 
 impl StateMachine for KvMachine {
@@ -148,6 +161,12 @@ impl StateMachine for KvMachine {
         let mut execution = Execution { store: &mut self.store, at, budget: Budget::of_command() };
         let outcomes = execution.run(&operations);
         self.work_done = self.work_done.wrapping_add(count(execution.budget.spent()));
+        // Only here is each change seen, whichever port it came from, and even if its client has left. It is never in a transaction.
+        if let [Operation::ChangeUsers(change)] = &operations[..]
+            && outcomes.error().is_none()
+        {
+            log_user_change(change, &caller, at.index, self.store.time.unix);
+        }
         codec::encode(&outcomes).into()
     }
 
@@ -202,6 +221,13 @@ impl StateMachine for KvMachine {
         let store = &self.store;
         StateHeader::of(store).digest([store.sum.to_bytes(), store.timers.sum(), store.history.sum()])
     }
+}
+
+/// A restart applies the blocks after the snapshot again, so the line has the date of the change.
+#[cold]
+fn log_user_change(change: &UserChange, caller: &Caller<'_>, block: LogIndex, unix: Duration) {
+    let date = humantime::format_rfc3339_seconds(UNIX_EPOCH + unix);
+    info!("users: {change}, sent by {caller}, in block {block} of {date}");
 }
 
 fn malformed(what: &'static str) -> Bytes {

@@ -24,6 +24,14 @@ pub(crate) fn allocate(file: &File, len: u64) -> io::Result<()> {
     append_zeros(file, len)
 }
 
+/// Drops the clean pages of a file from the page cache, so that the next reads reach the device. Only Linux can do that.
+pub(crate) fn drop_cached_pages(file: &File) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?;
+    let _ = file;
+    Ok(())
+}
+
 fn append_zeros(file: &File, len: u64) -> io::Result<()> {
     let mut zeros = vec![0; ZEROS_WRITTEN];
     for offset in (file.metadata()?.len()..len).step_by(ZEROS_WRITTEN) {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::command::KeyRange;
 
 mod caller;
+mod display;
 mod error;
 mod password;
 mod requests;

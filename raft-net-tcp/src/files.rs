@@ -162,9 +162,21 @@ impl OpenStorage for BlockFiles {
         if self.scrub_mib_per_second == 0 {
             return Ok(None);
         }
-        self.scrub
-            .get_or_insert_with(|| self.scrubber.add(log.disk().dir().into(), self.scrub_mib_per_second))
-            .poll(log)
+        if let Some(scrub) = &mut self.scrub {
+            return scrub.poll(log);
+        }
+        self.scrub = Some(self.scrubber.add(log.disk().dir().into(), self.scrub_mib_per_second));
+        // This replaces the result of an earlier pass, which an operator could take for the new one.
+        Ok(Some("scrub: running".into()))
+    }
+
+    fn restart_check(&mut self) -> Result<(), String> {
+        if self.scrub_mib_per_second == 0 {
+            return Err("the scrub is turned off".into());
+        }
+        // A running pass may already be past the damage. The next call of `check` begins a new one.
+        self.scrub = None;
+        Ok(())
     }
 
     fn open_damaged(&mut self, context: &StorageContext) -> Result<Option<Box<dyn DamagedStorage + Send>>, Cause> {

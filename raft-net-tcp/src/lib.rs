@@ -16,9 +16,10 @@
 //! Servers record these metrics through the crate `metrics`. Without a recorder, they are discarded. Several servers in
 //! one process share them.
 //!
-//! * `raft_server_commit_duration_seconds`, `raft_disk_wal_fsync_duration_seconds` and `raft_disk_snapshot_fsync_duration_seconds`: histograms
-//! * `raft_server_leader_changes_seen_total` and `raft_server_proposals_failed_total`: counters
+//! * those of [`raft_runtime`](raft_runtime#metrics), such as `raft_server_has_leader`
+//! * `raft_disk_wal_fsync_duration_seconds` and `raft_disk_snapshot_fsync_duration_seconds`: histograms
 //! * `raft_network_peer_round_trip_time_seconds` and `raft_network_peer_sent_failures_total`: a histogram and a counter per peer
+//! * `raft_network_peer_clock_offset_seconds`: a gauge per peer, which is positive if its wall clock is ahead
 //! * `raft_network_client_connections`: a gauge
 //! * `raft_tls_expiry_timestamp_seconds`: a gauge per certificate and per authority, also for clients
 //!
@@ -61,6 +62,9 @@ pub use server::{
     AcceptedSocket, AnonymousConnections, ClientService, ConnectionLimits, ConnectionPlace, OpenConnections,
     ServiceError, ServiceFuture, Tcp, TcpOptions,
 };
+// Only for the logins of `raft-net-kv`.
+#[doc(hidden)]
+pub use server::log_limit::LogLimit;
 pub use tls::{PortSecurity, PortTls, Tls};
 pub use wire::handshake::HandshakeRefusal;
 pub use wire::status::ServerStatus;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft_core::{Configuration, LogIndex, NodeId, StateMachine, Storage as _};
 use raft_kv::BlockLog;
 use raft_kv::log::{ClusterId, Genesis, OpenError};
-use raft_runtime::{BackupError, Host, Raft, RaftOptions, Replicated, ServerError, configuration_in_backup};
+use raft_runtime::{BackupError, BackupInfo, Host, Raft, RaftOptions, Replicated, ServerError};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
@@ -89,11 +89,9 @@ impl Options {
         initial: A,
         assume_stopped: &[NodeId],
     ) -> Result<LogIndex, BackupError> {
-        self.check()?;
-        if self.is_first() {
-            let newest = configuration_in_backup(backup)?;
-            self.check_stopped(newest.as_ref(), assume_stopped).await.map_err(transport_error)?;
-        }
+        self.check_restore()?;
+        let members = BackupInfo::verify(backup)?.members;
+        self.check_stopped(Some(&members), assume_stopped).await.map_err(transport_error)?;
         Raft::builder(self.raft).storage(self.files).restore(backup, initial).await
     }
 
@@ -103,16 +101,22 @@ impl Options {
         machine: impl StateMachine + Send + 'static,
         assume_stopped: &[NodeId],
     ) -> Result<(), BackupError> {
-        self.check()?;
-        if self.is_first() {
-            self.check_stopped(None, assume_stopped).await.map_err(transport_error)?;
-        }
+        self.check_restore()?;
+        self.check_stopped(None, assume_stopped).await.map_err(transport_error)?;
         Raft::<()>::builder(self.raft).storage(self.files).import(machine).await
     }
 
-    /// The builder refuses to restore other servers, whether the members run or not.
-    fn is_first(&self) -> bool {
-        self.raft.members.iter().all(|(id, _)| *id >= self.raft.id)
+    /// Makes the checks of a restore that need no backup, because reading one may take long.
+    ///
+    /// # Errors
+    /// Another listed server has a lower id, or the directory is not empty or cannot be written.
+    pub fn check_restore(&self) -> Result<(), BackupError> {
+        self.check()?;
+        if let Some(first) = self.raft.members.iter().map(|(id, _)| *id).filter(|id| *id < self.raft.id).min() {
+            return Err(BackupError::NotFirst { first });
+        }
+        let checked = BlockLog::check_restore(&self.files.dir, self.raft.group);
+        Ok(checked.map_err(|error| ServerError::Storage(Arc::new(error)))?)
     }
 
     /// Refuses invalid and unsafe options before a file is touched (fault N11).

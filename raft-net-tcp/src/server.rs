@@ -29,7 +29,7 @@ use raft_runtime::{Cause, Error, HostInbox, HostTransport, Inbox, OneGroup, Stat
 use tokio::net::TcpStream;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::buffer_budget::BufferBudget;
 use crate::error::TcpError;
@@ -52,10 +52,11 @@ mod clients;
 mod connection;
 mod dialing;
 mod listener;
-mod log_limit;
+pub(crate) mod log_limit;
 mod open_connections;
 mod options;
 mod output;
+mod peer_clock;
 mod peers;
 mod requests;
 mod service;
@@ -224,6 +225,9 @@ impl Tcp {
                 "{address} asks for no certificates, so it serves only users with a password, and nobody while users are off"
             );
         }
+        if let Some(gap) = self.0.options.protection_gap(address, needs_password) {
+            warn!("{gap}");
+        }
         let tcp = self.0.clone();
         let mut stop = inbox.stop_guard();
         inbox.spawn(async move || {
@@ -280,6 +284,7 @@ impl Tcp {
 impl Endpoint {
     /// Receives the hello of a new connection, and starts the task that serves it.
     async fn identify(self, socket: TcpStream) -> Result<(), HandshakeError> {
+        let host = anonymous::host(socket.peer_addr()?.ip());
         let (mut socket, certificate) = tls::accept(self.tcp.options.tls.as_ref(), socket).await?;
         let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
         let hello = handshake::receive_hello(&mut socket, &mut frames).await?;
@@ -301,7 +306,7 @@ impl Endpoint {
                     Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
                 };
                 handshake::send(&mut socket, FrameKind::Hello, &response).await?;
-                group.serve_client(client, place, socket, frames);
+                group.serve_client(client, host, place, socket, frames);
             }
             Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
         }

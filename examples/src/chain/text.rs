@@ -11,7 +11,7 @@ use raft_typed::session::client_id;
 use serde_json::{Value as Json, json};
 
 use crate::client::execute::merged;
-use crate::common::block_text::{self, Content, canonical_text, key_text, literal, operation_text};
+use crate::common::block_text::{self, Content, canonical_text, literal, operation_text};
 
 /// A block with its complete hashes.
 pub(super) fn block(block: &FoundBlock) -> String {
@@ -31,7 +31,16 @@ fn content_lines(FoundBlock { kind, payload, .. }: &FoundBlock) -> Vec<String> {
         *kind == 1 && SkipDecision::from_payload(payload).is_none() && Commands::of(payload).next().is_some();
     match Content::of(*kind, payload) {
         Content::Internal(phrase) if !has_commands => vec![phrase],
-        _ => Commands::of(payload).map(block_text::request).collect(),
+        _ => Commands::of(payload).map(request_with_caller).collect(),
+    }
+}
+
+fn request_with_caller(command: &[u8]) -> String {
+    let request = block_text::request(command);
+    match Caller::decode_command(command) {
+        // Opening a session needs no permission, so it has no caller.
+        Ok((_, KvCommand::OpenSession { .. })) | Err(_) => request,
+        Ok((caller, _)) => format!("{request}  # sent by {caller}"),
     }
 }
 
@@ -55,7 +64,7 @@ pub(super) fn json(block: &FoundBlock) -> Json {
 
 /// A key and its value in the snapshot of this block.
 pub(super) fn snapshot_pair(index: LogIndex, pair: &Pair) -> Json {
-    json!({ "snapshot": index.0, "key": key_text(&pair.key), "value": literal(&pair.value.0) })
+    json!({ "snapshot": index.0, "key": pair.key.to_string(), "value": literal(&pair.value.0) })
 }
 
 fn content(block: &FoundBlock) -> Option<Json> {
@@ -79,19 +88,24 @@ fn content(block: &FoundBlock) -> Option<Json> {
 /// Returns `None` unless all bytes are valid requests.
 fn transactions(payload: &[u8]) -> Option<Vec<Json>> {
     let mut commands = Commands::of(payload);
-    let transactions = commands.by_ref().map(|command| Some(transaction(&Caller::decode_command(command).ok()?.1)));
+    let transactions = commands.by_ref().map(transaction);
     transactions.collect::<Option<_>>().filter(|_| commands.remainder().is_empty())
 }
 
-fn transaction(command: &KvCommand) -> Json {
-    match command {
-        KvCommand::OpenSession { client, .. } => json!({ "client": client_id(*client), "operation": "open" }),
+fn transaction(command: &[u8]) -> Option<Json> {
+    let (caller, command) = Caller::decode_command(command).ok()?;
+    let request = match command {
+        // It has no caller, because it needs no permission.
+        KvCommand::OpenSession { client, .. } => {
+            return Some(json!({ "client": client_id(client), "operation": "open" }));
+        }
         KvCommand::Write { request, operation, .. } => merged(
             json!({ "client": client_id(request.client), "session": request.session, "number": request.number }),
-            command_json(operation),
+            command_json(&operation),
         ),
-        KvCommand::Direct { operation } => command_json(operation),
-    }
+        KvCommand::Direct { operation } => command_json(&operation),
+    };
+    Some(merged(request, json!({ "caller": caller.to_string() })))
 }
 
 fn command_json(operations: &[Operation]) -> Json {
@@ -106,25 +120,25 @@ fn operation_json(operation: &Operation) -> Json {
         |name: &str, fields| merged(json!({ "operation": name, "text": operation_text(operation) }), fields);
     match operation {
         Operation::Write { key, value: Some(value), expiry: Expiry::Never } => {
-            json!({ "operation": "put", "key": key_text(key), "value": literal(&value.0) })
+            json!({ "operation": "put", "key": key.to_string(), "value": literal(&value.0) })
         }
-        Operation::Delete { key } => json!({ "operation": "del", "key": key_text(key) }),
+        Operation::Delete { key } => json!({ "operation": "del", "key": key.to_string() }),
         Operation::CompareAndSwap { key, expected, new } => {
             let expected = literal(&expected.0);
             let new = literal(&new.0);
-            json!({ "operation": "cas", "key": key_text(key), "expected": expected, "new": new })
+            json!({ "operation": "cas", "key": key.to_string(), "expected": expected, "new": new })
         }
         Operation::Add { key, amount } => {
-            json!({ "operation": "add", "key": key_text(key), "amount": amount })
+            json!({ "operation": "add", "key": key.to_string(), "amount": amount })
         }
         Operation::Read { query, .. } => json!({ "operation": "read", "query": block_text::query_text(query) }),
         Operation::If { then, otherwise, .. } => described("if", json!({ "then": then, "else": otherwise })),
         Operation::Write { key, value, .. } => {
-            described("put", json!({ "key": key_text(key), "value": value.as_ref().map(|value| literal(&value.0)) }))
+            described("put", json!({ "key": key.to_string(), "value": value.as_ref().map(|value| literal(&value.0)) }))
         }
-        Operation::Edit { key, .. } => described("edit", json!({ "key": key_text(key) })),
+        Operation::Edit { key, .. } => described("edit", json!({ "key": key.to_string() })),
         Operation::Copy { key, source } => {
-            described("copy", json!({ "key": key_text(key), "source": canonical_text(source) }))
+            described("copy", json!({ "key": key.to_string(), "source": canonical_text(source) }))
         }
         Operation::DeleteRange { .. } => described("del_range", json!({})),
         Operation::GrantLease { ttl, .. } => described("grant_lease", json!({ "ttl": ttl.as_secs_f64() })),
@@ -171,7 +185,8 @@ mod tests {
         ]);
         let expected = json!([
             {"client": 7, "operation": "open"},
-            {"client": 7, "session": 1, "number": 2, "operation": "transaction", "operations": operations},
+            {"client": 7, "session": 1, "number": 2, "operation": "transaction", "operations": operations,
+             "caller": "an anonymous client"},
         ]);
         assert_eq!(shown["transactions"], expected);
         assert_eq!((&shown["kind"], &shown["height"], shown.get("payload")), (&json!("command"), &json!(3), None));

@@ -23,7 +23,9 @@ pub(super) fn with_server_variables(server: Command) -> Command {
 /// Lets the options for the cluster and for security come from the environment.
 pub(super) fn with_client_variables(client: Command) -> Command {
     client.mut_args(|arg| match arg.get_id().as_str() {
-        "peers" | "servers" | "base_port" | "cluster" | "tls" | "tls_key" | "tls_ca" | "user" => with_variable(arg),
+        "peers" | "servers" | "base_port" | "cluster" | "group" | "tls" | "tls_key" | "tls_ca" | "user" => {
+            with_variable(arg)
+        }
         _ => arg,
     })
 }

@@ -101,6 +101,10 @@ pub enum ClientCommand {
     Resume,
     /// `snapshot`
     Snapshot,
+    /// `scrub`
+    Scrub,
+    /// `hash`
+    Hash,
     /// `backup <file>`
     Backup(String),
     /// `auth ...`, `user ...` or `role ...`, with that name
@@ -128,7 +132,7 @@ pub enum UsageError {
 }
 
 /// The names of all commands, for tab completion.
-pub const NAMES: [&str; 28] = [
+pub const NAMES: [&str; 30] = [
     "get",
     "put",
     "del",
@@ -151,6 +155,8 @@ pub const NAMES: [&str; 28] = [
     "skip",
     "resume",
     "snapshot",
+    "scrub",
+    "hash",
     "backup",
     "auth",
     "user",
@@ -205,6 +211,8 @@ activate <version>          finish an upgrade of all servers; status shows the v
 skip <step>                 continue without a command that has panicked; status shows the step
 resume                      let timers fire again after skip has suspended them
 snapshot                    take a snapshot on every server, which shortens the logs
+scrub                       let every server read its files from the disk and repair damage; status shows the result
+hash                        show the revision, the number of keys and their hash, on each server
 backup <file>               save all data in a new file; `raftkv server <id> --restore <file>` reads it
 user add <name> [password]  create a user; without a password, it needs a certificate with this name
 user password <name> <password>, user grant|revoke <name> <role>, user show|delete <name>, user list
@@ -260,6 +268,8 @@ impl ClientCommand {
                 .ok_or_else(|| UsageError::Syntax("usage: skip <step>, for example: skip 17.0".into())),
             "resume" => without_arguments(rest, Self::Resume),
             "snapshot" => without_arguments(rest, Self::Snapshot),
+            "scrub" => without_arguments(rest, Self::Scrub),
+            "hash" => without_arguments(rest, Self::Hash),
             "backup" if rest.is_empty() => {
                 Err(UsageError::Syntax("usage: backup <file>, for example: backup monday.backup".into()))
             }
@@ -322,6 +332,8 @@ impl ClientCommand {
             Self::Skip(_) => "skip",
             Self::Resume => "resume",
             Self::Snapshot => "snapshot",
+            Self::Scrub => "scrub",
+            Self::Hash => "hash",
             Self::Backup(_) => "backup",
             Self::Users(name, _) => name,
             Self::Help(_) => "help",

@@ -7,12 +7,13 @@ use raft_core::error::Refusal;
 use raft_core::status::{MemberRole, MemberStatus};
 use raft_core::{Digest, NodeId};
 use raft_net_kv::{KvClient, KvError};
-use raft_net_tcp::{BackupError, ClientError, ClientResponse, HandshakeRefusal, ServerStatus};
+use raft_net_tcp::{BackupError, BackupInfo, ClientError, ClientResponse, HandshakeRefusal, ServerStatus};
 use serde_json::{Value as Json, json};
 
 use crate::client::command::{ClientCommand, UsageError};
 use crate::common::signals::interruptible;
 
+mod each_server;
 mod failure;
 mod keys;
 mod leases;
@@ -202,7 +203,9 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandR
             client.cluster().operator().resume_timers().await?;
             CommandOutput::ok(name, String::from("the timers run"), json!({}))
         }
-        ClientCommand::Snapshot => snapshot(client).await?,
+        ClientCommand::Snapshot => each_server::snapshot(client).await?,
+        ClientCommand::Scrub => each_server::scrub(client).await?,
+        ClientCommand::Hash => each_server::hash(client).await?,
         ClientCommand::Backup(path) => backup(client, path).await?,
         ClientCommand::Watch { .. } | ClientCommand::Lock(_) | ClientCommand::Help(_) | ClientCommand::Exit => {
             CommandOutput::ok(name, String::new(), json!({}))
@@ -243,9 +246,11 @@ impl CommandOutput {
 
 async fn backup(client: &mut KvClient, path: &str) -> CommandResult {
     match client.cluster().operator().backup(Path::new(path)).await {
-        Ok(last) => {
+        Ok(BackupInfo { last, may_be_old, .. }) => {
             let text = format!("saved all data up to block {last} in {path}");
-            Ok(CommandOutput::ok("backup", text, json!({"height": last.0})))
+            let output = CommandOutput::ok("backup", text, json!({"height": last.0, "may_be_old": may_be_old}));
+            let warning = "there is no leader, so this backup may be old: later blocks may exist on other servers";
+            Ok(if may_be_old { output.with_hint(warning) } else { output })
         }
         Err(BackupError::Request(ref cause)) if let Some(error) = cause.downcast_ref::<ClientError>() => {
             Err(error.clone().into())
@@ -265,24 +270,6 @@ fn members(ServerStatus { members, id: server, leader, .. }: ServerStatus) -> Co
     let list = listed("members", &members, leader.is_none_or(|leader| leader == server));
     let json = merged(list.json, json!({"by": server.0, "leader": leader.map(|leader| leader.0)}));
     CommandOutput { json, text: warning + &list.text, ..list }
-}
-
-async fn snapshot(client: &mut KvClient) -> CommandResult {
-    let members = client.cluster().members().await?.members;
-    let mut operator = client.cluster().operator();
-    let mut lines = Vec::new();
-    let mut exit = Exit::Ok;
-    for server in members.iter().map(|member| member.id) {
-        lines.push(match operator.create_snapshot(server).await {
-            Ok(()) => format!("server {server}: snapshot started"),
-            Err(error) => {
-                exit = Exit::Failed;
-                format!("server {server}: {}", unreachable(&error))
-            }
-        });
-    }
-    let fields = json!({"result": lines, "ok": exit == Exit::Ok});
-    Ok(CommandOutput { exit, ..CommandOutput::ok("snapshot", lines.join("\n"), fields) })
 }
 
 fn listed(name: &str, members: &[MemberStatus], shows_catching_up: bool) -> CommandOutput {

@@ -5,13 +5,17 @@ use raft_core::message::StateDigest;
 use raft_core::replica::{Commands, SkipDecision};
 use raft_kv::literal::Literal;
 use raft_kv::log::GENESIS_KIND;
-use raft_kv::store::{Key, KvCommand, Operation, Pair};
+use raft_kv::store::{KvCommand, Operation, Pair};
 use raft_kv::users::Caller;
 use raft_typed::session::client_id;
 
 mod operations;
 
-pub(crate) use operations::{canonical_text, command_text, date_text, operation_text, permission_text, query_text};
+pub(crate) use operations::{canonical_text, command_text, date_text, operation_text, query_text};
+
+/// A block shows neither whether its caller had the permission, nor whether a condition held.
+pub(crate) const ONLY_REQUESTS: &str =
+    "the log holds requests, not their results: a request may have failed, or may have been denied";
 
 /// The content of a block.
 #[derive(Debug, PartialEq, Eq)]
@@ -95,11 +99,7 @@ pub fn request(command: &[u8]) -> String {
 /// A key and its value.
 #[must_use]
 pub fn pair(pair: &Pair) -> String {
-    format!("{}: {}", key_text(&pair.key), literal(&pair.value.0))
-}
-
-pub(crate) fn key_text(key: &Key) -> String {
-    key.to_literal().map_or_else(|| canonical_text(&key.canonical), |literal| literal.to_string())
+    format!("{}: {}", pair.key, literal(&pair.value.0))
 }
 
 /// The Python literal that the bytes encode.
@@ -112,7 +112,7 @@ pub fn literal(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use raft_core::replica::Batch;
-    use raft_kv::store::Value;
+    use raft_kv::store::{Key, Value};
     use raft_typed::session::OperationId;
 
     use super::*;

@@ -20,6 +20,19 @@ pub(super) async fn run(
     assume_stopped: &[NodeId],
 ) -> Result<(), String> {
     let context = format!("--restore {}", path.display());
+    let explained = |error| match error {
+        BackupError::Server(error) => format!("--restore: {}", explain(args, &error)),
+        error => format!("{context}: {error}"),
+    };
+    let dir = std::path::absolute(&options.files.dir).map_err(|error| format!("--data-dir: {error}"))?;
+    // A service has another working directory than this shell, so it would start without the data.
+    if args.config.is_some() && args.data_dir.is_relative() {
+        let guess = dir.display();
+        return Err(format!(
+            "--restore would write to {guess}: set data-dir to the absolute path that the server uses"
+        ));
+    }
+    options.check_restore().map_err(explained)?;
     let restored = match read_etcd_snapshot(path, options.raft.limits.max_state_bytes) {
         Ok(machine) => {
             let StoreStatus { keys, revision, .. } = machine.status();
@@ -33,21 +46,16 @@ pub(super) async fn run(
         Err(error @ ImportError::AboveQuota { .. }) => return Err(format!("{context}: {error} (--quota-mib)")),
         Err(error) => return Err(format!("{context}: {error}")),
     };
-    let last = restored.map_err(|error| match error {
-        BackupError::Server(error) => format!("--restore: {}", explain(args, &error)),
-        error => format!("{context}: {error}"),
-    })?;
-    print_line(&format!(
-        "server {} has all data up to {last}. Start it again without --restore. {ADD_OTHERS}",
-        args.id
-    ));
+    let last = restored.map_err(explained)?;
+    print_line(&format!("server {} has all data up to {last}, in {}", args.id, dir.display()));
+    print_line(&format!("Start it again without --restore. {ADD_OTHERS}"));
     Ok(())
 }
 
 /// Shows the progress in lines, because a restore often runs without a terminal.
 fn read_etcd_snapshot(path: &Path, quota: Option<u64>) -> Result<KvMachine, ImportError> {
     let mut next_line = Instant::now();
-    KvMachine::from_etcd_snapshot(File::open(path)?, quota, |percent| {
+    KvMachine::from_etcd_snapshot(File::open(path)?, quota, rand::random(), |percent| {
         if percent == 100 || Instant::now() >= next_line {
             print_line(&format!("reading the snapshot of etcd: {percent} %"));
             next_line = Instant::now() + Duration::from_secs(1);

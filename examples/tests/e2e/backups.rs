@@ -8,8 +8,9 @@ use raft_core::error::{DecodeError, RestoreError};
 use raft_core::machine::{CommandNeeds, FrozenState, Position, SnapshotReader};
 use raft_core::{Bytes, Digest, StateMachine};
 use raft_net_tcp::{BackupError, Options, Raw};
+use serde_json::Value;
 
-use crate::support::{Cluster, ProgramOutput, run_program, wait_until};
+use crate::support::{Cluster, PASSWORD, ProgramOutput, program, run_program, wait_until};
 
 /// Leaves the cluster stopped, without files.
 fn back_up(cluster: &mut Cluster) -> PathBuf {
@@ -30,6 +31,15 @@ fn restore(cluster: &Cluster, backup: &Path) -> ProgramOutput {
     run_program(cluster.server_command(1).arg("--restore").arg(backup), "")
 }
 
+fn verify(backup: &Path) -> ProgramOutput {
+    run_program(program("chain").args(["verify", "-o", "json"]).arg(backup), "")
+}
+
+/// The number of keys and their hash, from a result of `chain verify` or of `hash`.
+fn data(summary: &Value) -> [u64; 2] {
+    ["keys", "hash"].map(|field| summary[field].as_u64().unwrap())
+}
+
 fn names(dir: &Path) -> Vec<String> {
     fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
 }
@@ -47,6 +57,56 @@ fn d16_a_backup_without_its_last_blocks_is_not_restored() {
     fs::write(&backup, [frames[0], frames[1], frames[frames.len() - 1]].concat()).unwrap();
     restore(&cluster, &backup).code(1).logs("not a complete backup: its last block is");
     assert!(!cluster.server_dir(1).exists());
+    verify(&backup).code(1).logs("not a complete backup");
+}
+
+#[test]
+fn d16_a_backup_has_the_hash_of_its_cluster_before_and_after_a_restore() {
+    let mut cluster = Cluster::start(1);
+    cluster.script(1, &[], "put 1 'old'\nput 2 2 --ttl 1h\nput 3 3\nsnapshot\nput 1 'new'\ndel 3\n").code(0);
+    let hash = |cluster: &Cluster| cluster.client(1, &["hash"]).ok()["servers"]["1"].clone();
+    let original = hash(&cluster);
+    let backup = back_up(&mut cluster);
+    let verified = verify(&backup).code(0).lines().remove(0);
+    assert_eq!((&verified["group"], &verified["revision"]), (&0.into(), &original["revision"]));
+    assert!(data(&verified) == data(&original) && data(&original)[0] == 2, "{verified} {original}");
+
+    restore(&cluster, &backup).code(0).prints(cluster.server_dir(1).to_str().unwrap());
+    cluster.start_server(1);
+    cluster.leader();
+    assert_eq!(data(&hash(&cluster)), data(&original));
+    cluster.client(1, &["put", "1", "'newer'"]).ok();
+    assert_ne!(data(&hash(&cluster)), data(&original));
+}
+
+#[test]
+fn d16_a_restore_refuses_a_wrong_directory_before_it_reads_the_file() {
+    let mut cluster = Cluster::storing(1, "1", "42");
+    cluster.kill(1);
+    let missing = cluster.dir.path().join("missing");
+    restore(&cluster, &missing).code(1).logs(cluster.server_dir(1).to_str().unwrap());
+    let config = cluster.dir.path().join("server.toml");
+    fs::write(&config, "servers = 1").unwrap();
+    let mut from_shell = program("server");
+    from_shell.current_dir(&cluster.dir).arg("1").arg("--config").arg(config).arg("--restore").arg(missing);
+    run_program(&mut from_shell, "").code(1).logs("set data-dir");
+}
+
+#[test]
+fn root_gets_a_backup_without_a_leader_and_a_warning() {
+    let mut cluster = Cluster::storing(2, "1", "42");
+    cluster.enable_users(&[]);
+    cluster.converged();
+    cluster.kill(2);
+    let backup = cluster.dir.path().join("backup");
+    let save =
+        |user: &[&str]| cluster.client(1, &[user, &["--timeout=2s", "backup", backup.to_str().unwrap()]].concat());
+    let root = format!("--user=root:{PASSWORD}");
+    wait_until("a backup", || save(&[&root]).stdout.contains("may be old"));
+    let verified = verify(&backup).code(0).lines().remove(0);
+    assert!(verified["may_be_old"] == true && verified["keys"] == 1, "{verified}");
+    fs::remove_file(&backup).unwrap();
+    save(&[]).code(1).prints("permission denied");
 }
 
 #[test]
@@ -119,7 +179,10 @@ fn d16_a_snapshot_that_the_state_machine_cannot_restore_creates_no_files() {
     let backup = back_up(&mut cluster);
     for accepts_snapshots in [false, true] {
         let result = restore_into(&cluster, &backup, OtherMachine { accepts_snapshots });
-        assert!(matches!(result, Err(BackupError::OtherMachine(_))), "{result:?}");
+        match accepts_snapshots {
+            true => assert!(matches!(result, Err(BackupError::OtherDigest)), "{result:?}"),
+            false => assert!(matches!(result, Err(BackupError::OtherMachine(_))), "{result:?}"),
+        }
         assert!(!cluster.server_dir(1).exists());
     }
     restore(&cluster, &backup).code(0);

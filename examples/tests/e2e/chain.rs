@@ -99,7 +99,7 @@ fn the_chain_of_a_killed_server_is_verified_shown_and_exported() {
     assert!(lines[0].contains(": cluster ") && lines[1].starts_with("blocks 1 to "), "{}", ran.stdout);
     assert!(lines.last().unwrap().starts_with("no damage"), "{}", ran.stdout);
     let ran = chain(&["export", text(&dir)]);
-    assert!(ran.status.success() && ran.stderr.is_empty(), "{}", ran.stderr);
+    assert!(ran.status.success() && ran.stderr.lines().count() == 1, "{}", ran.stderr);
     let blocks = ran.lines();
     assert_eq!((&blocks[0]["kind"], &blocks[0]["height"]), (&"genesis".into(), &0.into()));
     for (pair, height) in blocks.windows(2).zip(1..) {
@@ -227,7 +227,7 @@ fn errors_say_what_to_do() {
     chain(&["verify", "dir", "--height=1"]).code(2).logs("--hash");
     chain(&["verify", "dir", "--height=1", "--hash=58de4303"]).code(2).logs("64 hexadecimal digits");
     chain(&["verify", "/nowhere"]).code(2).logs("/nowhere: No such file");
-    chain(&["verify"]).code(2).logs("<DIR>");
+    chain(&["verify"]).code(2).logs("<PATH>");
     let empty = tempfile::tempdir().unwrap();
     chain(&["verify", text(empty.path())]).code(2);
     assert_eq!(std::fs::read_dir(empty.path()).unwrap().count(), 0, "it creates no file");

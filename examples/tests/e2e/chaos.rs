@@ -1,4 +1,4 @@
-//! Five servers under random faults, while clients check that every read is linearizable.
+//! Five servers under random faults, while clients check that every read is linearizable. Users are on.
 //!
 //! ```text
 //! .ci/long chaos    # MINUTES=30, as root
@@ -13,13 +13,15 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
+use raft_kv::users::Access;
 use raft_net_kv::KvClient;
 use raft_net_tcp::{Client, ClientOptions};
 use rustix::process::Signal;
 
-use crate::support::{CheckingClients, Cluster, KeyLoad, Process, minutes_to_run, random_below};
+use crate::support::{CheckingClients, Cluster, KeyLoad, PASSWORD, Process, minutes_to_run, random_below, token};
 
 const SERVERS: u16 = 5;
+const USER: &str = "ada";
 const KEYS: usize = 16;
 const DISK_MIB: u64 = 400;
 
@@ -59,10 +61,8 @@ fn client(base_port: u16, id: u64) -> KvClient {
     let cluster = "example".into();
     let id = Some(id);
     let deadline = Duration::from_secs(20);
-    KvClient::new(Client::new(
-        (1..=SERVERS).map(address),
-        ClientOptions { cluster, id, deadline, ..ClientOptions::default() },
-    ))
+    let options = ClientOptions { cluster, id, deadline, ..ClientOptions::default() };
+    KvClient::new(Client::new((1..=SERVERS).map(address), options).with_token(token(USER).as_bytes()))
 }
 
 fn slow_down(pid: u32, delay_ms: u64) -> Process {
@@ -130,6 +130,8 @@ fn reads_are_linearizable_under_faults() {
     cluster.options.push("--snapshot-mib=1");
     let disks: Vec<SmallDisk> = (1..=SERVERS).map(|id| SmallDisk::new(cluster.server_dir(id))).collect();
     cluster.start_all();
+    cluster.enable_users(&[(USER, Access::ReadWrite, "")]);
+    cluster.script(1, &[&format!("--user=root:{PASSWORD}")], &format!("role grant {USER} readwrite all keys")).code(0);
     let base_port = cluster.base_port;
     let load = KeyLoad { padding_bytes: 0, pause: PAUSE };
     let clients = CheckingClients::start(vec![load; KEYS], move |id| client(base_port, id));

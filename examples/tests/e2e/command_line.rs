@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::support::{Cluster, ProgramOutput, built_programs, run_program};
+use crate::support::{Cluster, ProgramOutput, built_programs, run_program, wait_until};
 
 /// Runs a line in a shell that finds our programs, and whose clients use this cluster of one server.
 fn shell(cluster: &Cluster, line: &str) -> ProgramOutput {
@@ -90,4 +90,26 @@ fn the_short_help_fits_one_screen_and_names_the_typed_command() {
 #[test]
 fn completions_have_the_options_and_the_commands_of_the_client() {
     shell(&Cluster::new(1), "raftkv completions bash").code(0).prints("--data-dir").prints("stoppable");
+}
+
+#[tokio::test]
+async fn the_status_of_an_embedded_group_fails_once_it_has_halted() {
+    #[derive(Clone, serde::Serialize, serde::Deserialize)]
+    struct Divider;
+    impl raft_net_tcp::Application for Divider {
+        type Command = u32;
+        type Reply = u32;
+        fn apply(&mut self, divisor: u32) -> u32 {
+            1 / divisor
+        }
+    }
+    let cluster = Cluster::new(1);
+    let members = [(1, format!("127.0.0.1:{}", cluster.base_port + 1))];
+    let host = raft_net_tcp::host(raft_net_tcp::Options::new(1, members.clone(), cluster.data_dir())).await.unwrap();
+    let raft = host.create(7, members, Divider).await.unwrap();
+    let status = || cluster.client(1, &["--cluster=raft", "--group=7", "status"]);
+    wait_until("a leader", || status().status.success());
+    raft.write(0).await.unwrap_err();
+    wait_until("the failure", || status().status.code() == Some(1));
+    host.shutdown().await.unwrap();
 }

@@ -228,6 +228,7 @@ fn d12_a_log_that_is_deleted_while_its_server_runs_is_restored() {
 fn d2_a_block_that_is_damaged_while_its_server_runs_is_found_by_the_scrubber() {
     let mut cluster = cluster_with_writes();
     damage_block(&cluster, 3, 20);
+    cluster.client(1, &["scrub"]).ok();
     expect_remark(&cluster, 3, REPAIRED);
     assert!(cluster.server_mut(3).child.try_wait().unwrap().is_none(), "the repair needs no new process");
     let has_scrubbed = |status: &Value| status["remarks"].to_string().contains("no damage in");

@@ -19,7 +19,7 @@ mod users;
 
 pub use proxy::Proxy;
 pub use registers::{CheckingClients, KeyLoad};
-pub use users::PASSWORD;
+pub use users::{PASSWORD, token};
 
 /// Long enough for a busy machine.
 pub const DEADLINE: Duration = Duration::from_secs(60);

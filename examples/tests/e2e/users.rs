@@ -1,6 +1,6 @@
 //! The commands of `client` for users, as docs/SECURITY.md describes them.
 
-use crate::support::{Cluster, wait_until};
+use crate::support::{Cluster, program, run_program, wait_until};
 
 const SETUP: &str = "\
 user add root 'a long password'
@@ -48,4 +48,31 @@ fn users_survive_a_restart_and_an_operator_replaces_a_forgotten_password() {
     client(&["--user=root:new", "scan"]).code(1).prints("password is wrong");
     cluster.client(1, &[&cluster.tls_option("operator"), "user", "password", "root", "new"]).ok();
     client(&["--user=root:new", "scan"]).ok();
+}
+
+#[test]
+fn the_log_and_the_chain_name_the_callers_but_no_password() {
+    let mut cluster = Cluster::start(1);
+    cluster.script(1, &[], SETUP).code(0);
+    cluster.client(1, &["put", "b'jobs/1'", "1"]).code(1);
+    cluster.client(1, &["--user=root:a wrong password", "scan"]).code(1);
+    cluster.client(1, &["--user=a misplaced password:root", "scan"]).code(1);
+    cluster.client(1, &["--user=root:a long password", "auth", "disable"]).ok();
+    for line in [
+        r#"users: user add "root", sent by an anonymous client, in block"#,
+        r#"a login of user "root" from 127.0.0.1 has failed"#,
+        "a login of an unknown user",
+        r#"users: auth disable, sent by a token of "root""#,
+    ] {
+        cluster.server(1).wait_for_log(line);
+    }
+    assert_eq!(cluster.server(1).log_line_count("password"), 0);
+
+    cluster.kill(1);
+    let export = run_program(program("chain").arg("export").arg(cluster.server_dir(1)), "").code(0);
+    let blocks = export.logs("may have been denied").lines();
+    let requests = blocks.iter().filter_map(|block| block["transactions"].as_array()).flatten();
+    let puts: Vec<_> = requests.filter(|request| request["operation"] == "put").collect();
+    assert!(puts[0]["caller"].as_str().unwrap().starts_with(r#"a token of "root""#), "{puts:?}");
+    assert_eq!(puts[1]["caller"], "an anonymous client");
 }

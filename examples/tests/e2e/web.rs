@@ -145,7 +145,7 @@ fn a_server_reports_its_health_and_metrics() {
     // Some metrics exist only on a leader.
     cluster.client(9, &["--timeout=30s", "transfer", "1"]).ok();
     cluster.client(1, &["put", "'a'", "1"]).ok();
-    let metrics = get("/metrics");
+    let metrics = wait_for("a ping", || Some(get("/metrics")).filter(|it| it.contains("clock_offset_seconds")));
     assert!(metrics.contains("\nraft_server_has_leader 1\n"), "{metrics}");
     let documents = [include_str!("../../../docs/grafana.json"), include_str!("../../../docs/alerts.yml")].concat();
     let expressions = documents.lines().filter(|line| line.contains("expr"));

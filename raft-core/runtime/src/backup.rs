@@ -1,7 +1,7 @@
 //! Backups of a running cluster: the newest snapshot of one server, and its entries after that.
 //!
 //! A backup is verified after it is written, and again before a restore opens the storage (fault D16). `backup/file.rs` has
-//! the format and the checks, and `handle/restore.rs` the way back.
+//! the format and the checks, `backup/info.rs` reads it without a server, and `handle/restore.rs` has the way back.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Seek as _};
@@ -9,16 +9,18 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raft_core::error::{RestoreError, UnreadableEntry};
+use raft_core::error::{Fault, RestoreError, UnreadableEntry};
 use raft_core::storage::{HardState, SnapshotChunk, SnapshotMeta};
-use raft_core::{Configuration, Digest, Entry, GroupId, LogIndex, NodeId, Storage, Term};
+use raft_core::{Digest, Entry, GroupId, LogIndex, NodeId, Storage, Term};
 use tokio::sync::oneshot;
 
 use crate::error::{Cause, ServerError};
 
 pub(crate) mod file;
+pub(crate) mod info;
 
-use file::{BackupRecord, BackupWriter};
+use file::{BackupRecord, BackupWriter, EndMark};
+use info::BackupInfo;
 
 /// A server whose snapshot and log can be copied. [`Raft::backup`](crate::Raft::backup) reads its own server. Implement this
 /// trait only for a remote client.
@@ -32,6 +34,10 @@ pub trait BackupSource: Send + Sized + 'static {
     /// chains its entries by [`Digest::link`]. The other methods then read from the same server.
     fn begin(&mut self) -> impl Future<Output = Result<(LogIndex, Option<Digest>), BackupError>>;
 
+    /// Begins the attempt after [`begin`](Self::begin) has failed. Returns the last entry that a server without a leader has applied, and
+    /// its hash. `None` if there is a leader, or no such entry. Later entries could revoke the permission for this backup.
+    fn begin_without_leader(&mut self) -> impl Future<Output = Option<(LogIndex, Option<Digest>)>>;
+
     /// A chunk of the installed snapshot, or `None` if there is no snapshot. It is empty and not `done` while the server
     /// still writes the snapshot.
     fn snapshot_chunk(&mut self, offset: u64) -> impl Future<Output = Result<Option<SnapshotChunk>, BackupError>>;
@@ -44,7 +50,7 @@ pub trait BackupSource: Send + Sized + 'static {
     ) -> impl Future<Output = Result<(Option<Digest>, Vec<Entry>), BackupError>>;
 
     /// Writes a backup to a new file, like [`Raft::backup`](crate::Raft::backup).
-    fn save(self, path: &Path) -> impl Future<Output = Result<LogIndex, BackupError>> + Send {
+    fn save(self, path: &Path) -> impl Future<Output = Result<BackupInfo, BackupError>> + Send {
         let path = path.to_owned();
         on_thread(move || save(self, path))
     }
@@ -87,6 +93,14 @@ pub enum BackupError {
     /// The state machine cannot restore the snapshot in the backup.
     #[error("{0}. Restore the backup with the application and the release that wrote it")]
     OtherMachine(#[from] RestoreError),
+    /// The state machine has restored the snapshot in the backup, but not the state that it describes.
+    #[error(
+        "the restored state has another digest: restore the backup with the application and the release that wrote it"
+    )]
+    OtherDigest,
+    /// An entry in the backup cannot be applied.
+    #[error(transparent)]
+    Replay(Fault),
     /// The state machine cannot decode an entry in the backup.
     #[error(
         "entry {} cannot be decoded ({}). Restore the backup with the application and the release that wrote it",
@@ -120,20 +134,6 @@ pub enum BackupError {
 /// A backup under a temporary name. Dropping this deletes the file, unless it has been renamed.
 struct IncompleteFile(PathBuf);
 
-/// Verifies a backup, and returns the newest configuration in it. Before a restore, a transport can check with it that the old
-/// servers have stopped. This function blocks.
-///
-/// # Errors
-/// The file cannot be read, or is not a complete backup.
-pub fn configuration_in_backup(path: &Path) -> Result<Option<Configuration>, BackupError> {
-    let mut newest = None;
-    file::read(File::open(path)?, |record| {
-        newest = record.newest_members().or(newest.take());
-        Ok(())
-    })?;
-    Ok(newest)
-}
-
 /// Refuses a storage whose restore was interrupted. A restore marks it with a vote in term 0, which no server casts.
 pub(crate) fn check_not_restoring(storage: &impl Storage) -> Result<(), ServerError> {
     match storage.hard_state() {
@@ -143,7 +143,7 @@ pub(crate) fn check_not_restoring(storage: &impl Storage) -> Result<(), ServerEr
     }
 }
 
-async fn save(mut source: impl BackupSource, path: PathBuf) -> Result<LogIndex, BackupError> {
+async fn save(mut source: impl BackupSource, path: PathBuf) -> Result<BackupInfo, BackupError> {
     if path.try_exists()? {
         return Err(BackupError::Exists);
     }
@@ -152,22 +152,22 @@ async fn save(mut source: impl BackupSource, path: PathBuf) -> Result<LogIndex, 
     copy_with_retries(&mut source, &file).await?;
     file.sync_all()?;
     file.rewind()?;
-    let end = file::read(&file, |_| Ok(()))?;
+    let info = BackupInfo::of_file(&file)?;
     // Reserves the name, because a rename would replace a file that was created meanwhile.
     create_private(&path)?;
     std::fs::rename(&incomplete.0, &path)?;
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
-    Ok(end.last)
+    Ok(info)
 }
 
 async fn copy_with_retries(source: &mut impl BackupSource, mut file: &File) -> Result<(), BackupError> {
     let mut attempts = 1;
     loop {
-        let (index, hash) = source.begin().await?;
+        let end = find_end(source).await?;
         let mut out = BackupWriter::begin(BufWriter::new(file))?;
-        let copied = copy_state(source, index, hash, async |record| out.write(&record)).await;
-        match copied.and_then(|(last, hash)| out.finish(source.group(), last, hash)) {
+        let copied = copy_state(source, end, async |record| out.write(&record)).await;
+        match copied.and_then(|end| out.finish(end)) {
             // A new snapshot may have replaced the old one meanwhile.
             Err(BackupError::Interrupted | BackupError::Unreadable { .. } | BackupError::Request(_))
                 if attempts < ATTEMPTS_MAX =>
@@ -182,23 +182,34 @@ async fn copy_with_retries(source: &mut impl BackupSource, mut file: &File) -> R
     }
 }
 
-/// Copies at least up to the entry at `index`, which has this `hash`. Returns the last entry, and its hash.
+/// Begins an attempt, and returns the entry that it must reach.
+pub(crate) async fn find_end(source: &mut impl BackupSource) -> Result<EndMark, BackupError> {
+    let ((last, hash), may_be_old) = match source.begin().await {
+        Ok(confirmed) => (confirmed, false),
+        // An operator needs a backup most when the majority is gone.
+        Err(error) => (source.begin_without_leader().await.ok_or(error)?, true),
+    };
+    Ok(EndMark { group: source.group(), last, hash, may_be_old })
+}
+
+/// Copies at least up to `end`. Returns the actual end, which is later if the snapshot is.
 pub(crate) async fn copy_state(
     source: &mut impl BackupSource,
-    index: LogIndex,
-    hash: Option<Digest>,
+    end: EndMark,
     mut write: impl AsyncFnMut(BackupRecord) -> Result<(), BackupError>,
-) -> Result<(LogIndex, Option<Digest>), BackupError> {
+) -> Result<EndMark, BackupError> {
     let mut last = match copy_snapshot(source, &mut write).await? {
-        Some(meta) if meta.last_included_index > index => return Ok((meta.last_included_index, meta.digest)),
+        Some(meta) if meta.last_included_index > end.last => {
+            return Ok(EndMark { last: meta.last_included_index, hash: meta.digest, ..end });
+        }
         meta => meta.map_or(LogIndex(0), |meta| meta.last_included_index),
     };
-    while last < index {
-        let (previous, entries) = source.entries(last.next(), index).await?;
+    while last < end.last {
+        let (previous, entries) = source.entries(last.next(), end.last).await?;
         last = entries.last().ok_or(BackupError::Interrupted)?.index;
         write(BackupRecord::Entries { previous, entries }).await?;
     }
-    Ok((index, hash))
+    Ok(end)
 }
 
 /// Returns `None` if the server has no snapshot.

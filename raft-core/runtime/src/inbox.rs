@@ -34,6 +34,7 @@ use crate::threads::lock;
 
 mod availability;
 pub(crate) mod client_thread;
+mod gauges;
 pub(crate) mod host;
 pub(crate) mod host_status;
 pub(crate) mod loop_context;
@@ -251,6 +252,22 @@ impl Inbox {
         });
         self.shared.push(|queues| queues.check_open().map(|()| queues.inspections.push_back(inspection)))?;
         result.await.map_err(|_| self.shared.queues().closed.clone().unwrap_or(Rejection::Recovering.into()))
+    }
+
+    /// Begins the [check of the storage](crate::OpenStorage::check) now. Its result appears in the [remarks](Self::remarks).
+    ///
+    /// # Errors
+    /// The storage has no check, or the server has stopped.
+    pub async fn check_storage(&self) -> Result<(), Error> {
+        let shared = self.shared.clone();
+        // On the event loop, this does not compete for the storage with the running check.
+        let restarted = self.inspect(move |_| shared.restart_check.get().map(|restart| restart())).await?;
+        Ok(restarted.ok_or(Rejection::Recovering)?.map_err(|what| Rejection::Invalid { what })?)
+    }
+
+    /// Updates the [gauges](crate#metrics) of this group now, for example before a scrape.
+    pub fn record_gauges(&self) {
+        self.shared.record_gauges();
     }
 
     /// Lines for operators, such as the results of repairs.

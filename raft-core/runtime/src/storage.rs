@@ -44,6 +44,14 @@ pub trait OpenStorage: Send + 'static {
         Ok(None)
     }
 
+    /// Begins the [check](Self::check) of all data now, on an operator's request. It must be fast.
+    ///
+    /// # Errors
+    /// The reason why there is no check, for the operator. That is the default.
+    fn restart_check(&mut self) -> Result<(), String> {
+        Err("this storage has no check".into())
+    }
+
     /// Opens the closed storage for a repair or a reset. Default: `None`, so damage stops the server.
     fn open_damaged(&mut self, context: &StorageContext) -> Result<Option<Box<dyn DamagedStorage + Send>>, Cause> {
         let _ = context;

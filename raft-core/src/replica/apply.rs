@@ -7,3 +7,4 @@ pub(crate) mod decoding;
 pub(crate) mod digests;
 pub(crate) mod machine_task;
 pub(crate) mod panics;
+pub(crate) mod replay;

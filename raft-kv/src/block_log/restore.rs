@@ -7,7 +7,9 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
+use raft_core::GroupId;
 use raft_core::storage::Incarnation;
+use rustix::fs::{Access, access};
 
 use super::seal::SEAL;
 use super::segments::{PARTIAL, RECEIVING, SPARE, is_snapshot, segment_number};
@@ -43,6 +45,18 @@ impl BlockLog<FileDisk> {
             disk.settle(&[FileOperation::Remove { file }])?;
         }
         Self::create(disk, genesis, incarnation, LogOptions { archive: false, ..options })
+    }
+
+    /// Checks the directory as [`begin_restore`](Self::begin_restore) does, and that it can be written. Changes nothing.
+    ///
+    /// # Errors
+    /// A restore would fail for this reason.
+    pub fn check_restore(root: &Path, group: GroupId) -> Result<(), OpenError> {
+        let dir = &HostDirectory::group_dir(root, group);
+        check_empty(dir)?;
+        // The restore creates the missing directories.
+        let existing = dir.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(Path::new("."));
+        Ok(access(existing, Access::WRITE_OK).map_err(|error| DiskError::io("write to", existing, &error.into()))?)
     }
 
     /// Makes all writes durable and seals them, then allows the log to be opened.

@@ -1,8 +1,12 @@
 //! Scrubbing: verifies a log's durable data while the server is running, so that damage is found while other servers
 //! still have the blocks to repair it (fault D2).
 //!
+//! The page cache may have a good copy of a damaged file, so that copy is dropped first. Reading past the cache would not do, because
+//! the repair must see the damage too.
+//!
 //! A file that looks damaged is checked a second time, because the server may have changed it meanwhile.
 
+use std::fs::File;
 use std::path::Path;
 
 use raft_core::Digest;
@@ -10,11 +14,12 @@ use raft_core::error::StorageError;
 
 use super::frame::{FRAME_HEADER_LEN, FrameBody, SegmentHeader};
 use super::inspect::snapshots;
-use super::seal::Seal;
+use super::seal::{SEAL, Seal};
 use super::segments::{is_snapshot, segment_name, segment_number};
 use crate::block::link;
 use crate::block_log::segments::reader::SegmentReader;
 use crate::disk::{Disk, DiskError, ReadOnlyDisk};
+use crate::system::drop_cached_pages;
 
 /// A short file costs the device about as much as one of this length.
 const FILE_BYTES_MIN: u64 = 256 << 10;
@@ -91,6 +96,10 @@ fn check_file(dir: &Path, file: &str, report_progress: &mut impl FnMut(u64) -> b
         Ok(disk) => disk,
         Err(error) => return FileCheck::Unread(error),
     };
+    for file in [file, SEAL] {
+        // If the file cannot be opened, the check reports that.
+        drop(File::open(dir.join(file)).and_then(|open| drop_cached_pages(&open)));
+    }
     // A read error is not damage. A file that no longer exists is no longer needed.
     match check_contents(&disk, file, report_progress) {
         FileCheck::Damaged(what) => {
@@ -101,19 +110,26 @@ fn check_file(dir: &Path, file: &str, report_progress: &mut impl FnMut(u64) -> b
 }
 
 fn check_contents(disk: &ReadOnlyDisk, file: &str, report_progress: &mut impl FnMut(u64) -> bool) -> FileCheck {
-    let len = match disk.len(file) {
-        Ok(len) => len,
+    match disk.len(file) {
+        Ok(_) => {}
         Err(DiskError::NoFile { .. }) => return FileCheck::Intact,
         Err(error) => return FileCheck::Damaged(error.to_string()),
-    };
-    let Some(number) = segment_number(file) else {
-        return match snapshots::intact(disk, file) {
-            _ if !report_progress(len) => FileCheck::Stopped,
-            Some(_) => FileCheck::Intact,
-            None => FileCheck::Damaged("the snapshot file is incomplete or damaged".into()),
-        };
-    };
+    }
+    let Some(number) = segment_number(file) else { return check_snapshot(disk, file, report_progress) };
     check_segment(disk, number, report_progress).unwrap_or_else(|error| FileCheck::Damaged(error.to_string()))
+}
+
+fn check_snapshot(disk: &ReadOnlyDisk, file: &str, report_progress: &mut impl FnMut(u64) -> bool) -> FileCheck {
+    let mut may_go_on = true;
+    let found = snapshots::intact_while(disk, file, |bytes| {
+        may_go_on = report_progress(bytes);
+        may_go_on
+    });
+    match found {
+        _ if !may_go_on => FileCheck::Stopped,
+        Some(_) => FileCheck::Intact,
+        None => FileCheck::Damaged("the snapshot file is incomplete or damaged".into()),
+    }
 }
 
 fn check_segment(

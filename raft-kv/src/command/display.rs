@@ -1,8 +1,35 @@
-//! Outcomes as text for people.
+//! Keys and outcomes as text for people.
 
 use std::fmt;
 
-use super::{OperationOutcome, Outcomes};
+use bytes::Bytes;
+
+use super::{Key, KeyRange, OperationOutcome, Outcomes};
+
+/// The Python literal, or the canonical bytes in hexadecimal if there is none.
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.to_literal() {
+            Some(literal) => literal.fmt(f),
+            None => write!(f, "<key {}>", base16ct::lower::encode_string(&self.canonical)),
+        }
+    }
+}
+
+/// In the syntax of `raftkv client`, such as `b'jobs/' --prefix`.
+impl fmt::Display for KeyRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let key = |canonical: &Bytes| Key { canonical: canonical.clone(), literal: None };
+        let start = key(&self.start);
+        match &self.end {
+            _ if *self == Self::ALL => f.write_str("all keys"),
+            _ if self.single().is_some() => start.fmt(f),
+            _ if *self == Self::prefix(&self.start) => write!(f, "{start} --prefix"),
+            Some(end) => write!(f, "{start} --end {}", key(end)),
+            None => write!(f, "{start} and all later keys"),
+        }
+    }
+}
 
 impl fmt::Display for Outcomes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -41,5 +68,19 @@ impl fmt::Display for OperationOutcome {
             Self::Failed(error) => return write!(f, "nothing changed: {error}"),
         };
         f.write_str(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::literal::Literal;
+
+    #[test]
+    fn a_key_never_shows_the_literal_of_another_key() {
+        let key = |text: &str| Key::from(&Literal::parse(text).unwrap());
+        let forged = |text| Key { literal: key("1").literal, ..key(text) }.to_string();
+        assert_eq!([forged("True"), forged("'owner'")], ["1", "'owner'"]);
+        assert!(forged("2").starts_with("<key "));
     }
 }

@@ -89,7 +89,7 @@ struct Importer {
 impl KvMachine {
     /// Reads the newest revision in a file of `etcdctl snapshot save`. Keys and values become bytes literals, and keep their
     /// revisions, versions and leases. Each lease starts again with its whole TTL. Users keep their passwords and roles.
-    /// The result depends only on the file.
+    /// `nonce` must be random, so that the file gives no [token](crate::users::PasswordHash::from_bcrypt).
     ///
     /// The file is read twice, first for its checksum, and is never in memory as a whole. `progress` receives rising percentages.
     ///
@@ -98,6 +98,7 @@ impl KvMachine {
     pub fn from_etcd_snapshot(
         file: impl Read + Seek,
         quota: Option<u64>,
+        nonce: [u8; 16],
         mut progress: impl FnMut(u64),
     ) -> Result<Self, ImportError> {
         let mut file = BoltFile::open(file, &mut progress)?;
@@ -105,7 +106,7 @@ impl KvMachine {
             return Err(ImportError::Damaged("it has no bucket of keys"));
         }
         let mut importer = Importer::new(quota);
-        importer.store.users = users::read(&mut file)?.into();
+        importer.store.users = users::read(&mut file, nonce)?.into();
         file.visit_backwards("lease", |_, lease| importer.add_lease(lease))?;
         file.visit_backwards("key", |revision, pair| importer.add_change(revision, pair))?;
         // A compaction may have removed the newest change, if that was a deletion.

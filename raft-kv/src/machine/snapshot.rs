@@ -51,7 +51,7 @@ pub(super) struct StateHeader {
 type ChangeRecord<'a> = (&'a Bytes, u64, Option<ValueRecord<'a>>);
 
 /// "kvstate" and, in the highest byte, the version of the format.
-pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x07");
+pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x08");
 
 /// A restore first drops a larger store (fault P8). A smaller one stays, so that its server can continue after an invalid snapshot.
 const KEPT_BYTES_MAX: u64 = 8 << 20;

@@ -74,8 +74,16 @@ impl Default for Revisions {
 
 impl Revisions {
     /// Continues above the revisions that a recovery may have lost, and compacts there, which ends all older watches (fault K2).
+    /// The term of a recovery is its date in milliseconds.
     fn skip_lost(&mut self, term: Term) {
-        self.removed = self.committed.saturating_add(1).max(term.0.saturating_mul(REVISIONS_PER_MILLISECOND));
+        let by_date = term.0.saturating_sub(EPOCH_MILLISECONDS).saturating_mul(REVISIONS_PER_MILLISECOND);
+        self.removed = if by_date > self.committed {
+            by_date
+        } else {
+            // The clock is behind, or the revisions come from elsewhere. The jump still grows with the date, so that a second restore
+            // of this state continues above the first.
+            self.committed.saturating_add(by_date.max(REVISIONS_WITHOUT_DATE))
+        };
         self.committed = self.removed.saturating_add(1);
         self.compacted = self.committed;
     }
@@ -288,8 +296,14 @@ impl Share {
     }
 }
 
-/// More than a store averages between two recoveries. Revisions stay below 2^53 until the year 2112.
-const REVISIONS_PER_MILLISECOND: u64 = 2000;
+/// The beginning of 2026, in Unix time.
+const EPOCH_MILLISECONDS: u64 = 1_767_225_600_000;
+
+/// More than a store averages since its last recovery. Revisions stay below 10^14 until the year 2089: Lua writes only 14 digits.
+const REVISIONS_PER_MILLISECOND: u64 = 50;
+
+/// The revisions of six hours, at that rate.
+const REVISIONS_WITHOUT_DATE: u64 = 1 << 30;
 
 /// The memory of a key in its leaf, which may be only half full, or copied during a snapshot.
 const SLOT_BYTES: usize = 80;

@@ -496,7 +496,7 @@ fn s6_the_error_for_another_snapshot_format_names_it() {
         snapshot[at] = byte;
         KvMachine::default().restore_from(&snapshot).unwrap_err().what
     };
-    assert_eq!(refused(7, 4), "its format has version 4, and this program reads version 7");
+    assert_eq!(refused(7, 4), "its format has version 4, and this program reads version 8");
     assert_eq!(refused(0, b'x'), "it is not a snapshot of the key-value machine");
 }
 

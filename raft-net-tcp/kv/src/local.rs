@@ -1,9 +1,10 @@
 //! The store as a front end sees it on its own server.
 
+use std::borrow::Borrow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use raft_kv::KvMachine;
-use raft_kv::store::{InlineList, Operation, OperationOutcome, Outcomes, StoreError, StoreStatus};
+use raft_kv::store::{InlineList, KvQuery, Operation, OperationOutcome, Outcomes, QueryReply, StoreError, StoreStatus};
 use raft_kv::users::{Caller, UserError};
 use raft_net_tcp::{Error, Inbox, Rejection};
 use raft_typed::codec;
@@ -19,6 +20,7 @@ pub(crate) mod login;
 #[cfg(any(feature = "etcd", feature = "redis"))]
 mod port_callers;
 mod strangers;
+mod summary;
 pub(crate) mod watchers;
 
 /// The state machine of a server of the store.
@@ -113,6 +115,24 @@ impl LocalStore {
                 _ => outcomes.error().map_or(Ok(outcomes), |error| Err(error.into())),
             }
         }
+    }
+
+    pub(crate) async fn query(&self, query: &KvQuery, consistency: Consistency) -> Result<QueryReply, LocalError> {
+        match self.read_permitted(&[query], consistency, |store| store.read(&[query]).pop()).await? {
+            Some(QueryReply::Failed(error)) => Err(error.into()),
+            Some(QueryReply::Malformed { what }) => Err(invalid(&what)),
+            reply => reply.ok_or_else(unexpected_reply),
+        }
+    }
+
+    /// Runs `read` on a state in which the caller may send all of these queries.
+    pub(crate) async fn read_permitted<R>(
+        &self,
+        queries: &[impl Borrow<KvQuery>],
+        consistency: Consistency,
+        read: impl Fn(&KvMachine) -> R,
+    ) -> Result<R, LocalError> {
+        self.read_checked(consistency, |store| store.check_queries(&self.caller, queries).map(|()| read(store))).await
     }
 
     /// A follower may not have applied a grant yet, so only a linearizable read denies a request.

@@ -58,7 +58,8 @@ impl Monitor {
     pub const DURATION_BUCKETS: [f64; 14] =
         [0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048, 4.096, 8.192];
 
-    /// For a server from [`spawn`](crate::spawn). Without `recorded`, the metrics lack those of [`raft_net_tcp`](raft_net_tcp#metrics).
+    /// For a server from [`spawn`](crate::spawn). Without `recorded`, there are only the metrics of the store and of its ports, not
+    /// [those of the server](raft_net_tcp#metrics).
     #[must_use]
     pub fn new(inbox: Inbox, tcp: Tcp, recorded: Option<RecordedMetrics>) -> Self {
         metrics::register_rare_events();
@@ -113,11 +114,11 @@ impl Monitor {
     async fn metrics(&self) -> Result<String, Error> {
         /// Strangers may ask for the metrics.
         static THREAD: Semaphore = Semaphore::const_new(1);
-        let raft = self.status().await?;
+        self.check_running()?;
         let status = self.tcp.status(&self.inbox).await?;
+        self.inbox.record_gauges();
         let store = timeout(SHORT_WAIT, self.inbox.read_local(|store: &StoreMachine| store.machine().status())).await;
-        let quota = self.inbox.options().limits.max_state_bytes;
-        let text = metrics::of_status(&status, &raft, store.ok().and_then(Result::ok), quota);
+        let text = metrics::of_status(&status, store.ok().and_then(Result::ok));
         #[cfg(feature = "etcd")]
         let text = text + &calls::text(&self.inbox).await;
         let recorded = self.recorded.clone();
@@ -138,10 +139,13 @@ impl Monitor {
 
     /// Asks the event loop, because the published status of a blocked server is out of date.
     async fn status(&self) -> Result<Status, Error> {
-        if self.is_recovering() {
-            return Err(Rejection::Recovering.into());
-        }
+        self.check_running()?;
         self.inbox.inspect(|server| server.status()).await
+    }
+
+    /// A request to the event loop would wait until the server has opened or repaired its files.
+    fn check_running(&self) -> Result<(), Rejection> {
+        if self.is_recovering() { Err(Rejection::Recovering) } else { Ok(()) }
     }
 
     fn is_recovering(&self) -> bool {

@@ -4,10 +4,11 @@ use std::path::Path;
 
 use raft_core::storage::SnapshotChunk;
 use raft_core::{Digest, Entry, GroupId, LogIndex, NodeId};
-use raft_runtime::{BackupError, BackupSource};
+use raft_runtime::{BackupError, BackupInfo, BackupSource};
 
 use super::{Client, ClientError, ClientResponse};
 use crate::wire::protocol::{RequestBody, ResponseBody};
+use crate::wire::status::ServerStatus;
 
 struct RemoteSource {
     client: Client,
@@ -16,13 +17,29 @@ struct RemoteSource {
 }
 
 impl Client {
-    /// Saves the state of the cluster in a new file, and returns the last block of the backup. It contains all writes that
-    /// were acknowledged before. Needs the rights of an [`operator`](Self::operator).
+    /// Saves the state of the cluster in a new file. It contains all writes that were acknowledged before. Needs the rights of an
+    /// [`operator`](Self::operator).
+    ///
+    /// If no leader is found until the deadline, the [newest server](Self::newest_without_leader) gives a backup that
+    /// [may be old](BackupInfo::may_be_old).
     ///
     /// Only the owner can read the file. It gets its name after it has been read back and verified. The cause of
     /// [`BackupError::Request`] is a [`ClientError`].
-    pub async fn backup(&self, path: &Path) -> Result<LogIndex, BackupError> {
+    pub async fn backup(&self, path: &Path) -> Result<BackupInfo, BackupError> {
         RemoteSource { client: self.operator(), server: NodeId(0) }.save(path).await
+    }
+
+    /// The status of the server that has applied the most, and has not halted. `None` if any server has a leader, if none has data, or
+    /// if they belong to different lineages.
+    pub async fn newest_without_leader(&mut self) -> Option<ServerStatus> {
+        let statuses = self.statuses().await.into_iter().filter_map(|(_, status)| status.ok());
+        let running: Vec<ServerStatus> = statuses.filter(|status| status.fault.is_none()).collect();
+        let with_data = || running.iter().filter(|status| status.last_applied > LogIndex(0));
+        let newest = with_data().max_by_key(|status| status.last_applied)?;
+        let has_leader = running.iter().any(|status| status.leader.is_some());
+        // After a restore, a server of the old cluster may have the longer log.
+        let is_split = with_data().any(|status| status.lineage != newest.lineage);
+        if has_leader || is_split { None } else { Some(newest.clone()) }
     }
 }
 
@@ -36,6 +53,14 @@ impl BackupSource for RemoteSource {
         let ClientResponse { server, index, hash, .. } = self.client.query(&[]).await.map_err(failed)?;
         self.server = server;
         Ok((index, hash))
+    }
+
+    async fn begin_without_leader(&mut self) -> Option<(LogIndex, Option<Digest>)> {
+        let ServerStatus { id, last_applied, .. } = self.client.newest_without_leader().await?;
+        self.server = id;
+        // The response has the hash of the entry before the requested one. If the request is denied, the copy reports that.
+        let after = self.client.blocks(id, last_applied.next(), last_applied.next()).await;
+        Some((last_applied, after.ok().and_then(|(previous, _)| previous)))
     }
 
     async fn snapshot_chunk(&mut self, offset: u64) -> Result<Option<SnapshotChunk>, BackupError> {

@@ -133,6 +133,12 @@ impl Client {
         self.ask_server(server, RequestBody::CreateSnapshot).await.map(drop)
     }
 
+    /// Begins a check of all files of this server. Its [remarks](ServerStatus::remarks) show the result. Requires an
+    /// [`operator`](Self::operator).
+    pub async fn scrub(&mut self, server: NodeId) -> Result<(), ClientError> {
+        self.ask_server(server, RequestBody::Scrub).await.map(drop)
+    }
+
     /// The other members could not reach a server whose new address is wrong (fault M11). The address may belong to a network
     /// that this client cannot reach, so `member` checks it too.
     async fn check_new_address(&mut self, id: NodeId, address: &str, member: NodeId) -> Result<(), ClientError> {

@@ -1,6 +1,8 @@
-//! Checks the files of a host in the background again and again: one thread visits all groups in turn, at a limited rate.
+//! Checks the files of a host in the background: one thread reads the groups in turn, at a limited rate.
+//!
+//! A *pass* reads all files of a group from the device: when the group opens, on an operator's request, and then every few hours.
+//! Deleted and truncated files can be noticed without reading, so the event loop looks for them every few seconds.
 
-use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
@@ -25,7 +27,7 @@ pub(super) struct Scrubber {
 #[derive(Debug, Default)]
 struct Schedule {
     /// Each directory with the earliest time of its next pass, except for the one that is being checked.
-    waiting: VecDeque<(Instant, Arc<ScrubbedDirectory>)>,
+    waiting: Vec<(Instant, Arc<ScrubbedDirectory>)>,
     has_thread: bool,
 }
 
@@ -45,14 +47,16 @@ pub(super) struct GroupScrub {
     directory: Arc<ScrubbedDirectory>,
     /// The file that the previous pass could not read.
     unreadable: Option<String>,
+    /// When the presence of the files was last checked.
+    listed_at: Instant,
 }
 
 impl Scrubber {
-    /// The new group has the next turn, because its start has verified only the newest hashes.
+    /// The first pass is due at once, because a start has verified only the newest hashes.
     pub(super) fn add(self: &Arc<Self>, path: PathBuf, mib_per_second: u32) -> GroupScrub {
         let directory = Arc::new(ScrubbedDirectory { path, ..ScrubbedDirectory::default() });
         let mut schedule = lock(&self.schedule);
-        schedule.waiting.push_front((Instant::now(), Arc::clone(&directory)));
+        schedule.waiting.push((Instant::now(), Arc::clone(&directory)));
         if !schedule.has_thread {
             let this = Arc::clone(self);
             let spawned = thread::Builder::new().name("raft-scrub".into()).spawn(move || this.run(mib_per_second));
@@ -60,7 +64,7 @@ impl Scrubber {
                 spawned.inspect_err(|error| warn!("scrub: the files are not checked in this run: {error}")).is_ok();
         }
         self.changed.notify_one();
-        GroupScrub { scrubber: Arc::clone(self), directory, unreadable: None }
+        GroupScrub { scrubber: Arc::clone(self), directory, unreadable: None, listed_at: Instant::now() }
     }
 
     fn run(&self, mib_per_second: u32) {
@@ -78,9 +82,11 @@ impl Scrubber {
                 }
                 is_open()
             });
+            // A file that could not be read must not wait hours for its second attempt.
+            let pause = if matches!(outcome, Ok(ScrubOutcome::Intact(_))) { PASS_INTERVAL } else { RETRY_INTERVAL };
             *lock(&directory.outcome) = Some(outcome);
             directory.has_outcome.store(true, SeqCst);
-            lock(&self.schedule).waiting.push_back((Instant::now() + PASS_INTERVAL, directory));
+            lock(&self.schedule).waiting.push((Instant::now() + pause, directory));
         }
     }
 
@@ -90,9 +96,10 @@ impl Scrubber {
         loop {
             schedule.waiting.retain(|(_, directory)| !directory.is_closed.load(SeqCst));
             schedule.has_thread = !schedule.waiting.is_empty();
-            let pause = schedule.waiting.front()?.0.saturating_duration_since(Instant::now());
+            let (position, (due, _)) = schedule.waiting.iter().enumerate().min_by_key(|(_, (due, _))| *due)?;
+            let pause = due.saturating_duration_since(Instant::now());
             if pause.is_zero() {
-                return schedule.waiting.pop_front().map(|(_, directory)| directory);
+                return Some(schedule.waiting.swap_remove(position).1);
             }
             schedule = self.changed.wait_timeout(schedule, pause).unwrap_or_else(PoisonError::into_inner).0;
         }
@@ -100,14 +107,20 @@ impl Scrubber {
 }
 
 impl GroupScrub {
-    /// The result of the next complete pass. Only the open log can tell which files are missing.
+    /// The result of the next complete pass, or an error as soon as a file is missing. Only the open log can tell which files it needs.
     pub(super) fn poll(&mut self, log: &BlockLog<FileDisk>) -> Result<Option<String>, StorageError> {
-        if !self.directory.has_outcome.load(SeqCst) {
+        if !self.directory.has_outcome.load(SeqCst) && self.listed_at.elapsed() < LIST_INTERVAL {
             return Ok(None);
         }
+        self.listed_at = Instant::now();
         self.directory.has_outcome.store(false, SeqCst);
-        let Some(outcome) = lock(&self.directory.outcome).take() else { return Ok(None) };
-        let (result, is_damage) = evaluate(log.check_files().and(outcome), &mut self.unreadable);
+        let outcome = match (log.check_files(), lock(&self.directory.outcome).take()) {
+            (Err(error @ (DiskError::NoFile { .. } | DiskError::PastEnd { .. })), _) => Err(error),
+            // Any other error is no sign of damage, and must not hide the result of a pass.
+            (_, Some(outcome)) => outcome,
+            (_, None) => return Ok(None),
+        };
+        let (result, is_damage) = evaluate(outcome, &mut self.unreadable);
         let remark = format!("scrub: {result}, at {}", humantime::format_rfc3339_seconds(SystemTime::now()));
         if is_damage {
             error!("{remark}");
@@ -153,7 +166,13 @@ fn evaluate(outcome: Result<ScrubOutcome, DiskError>, unreadable: &mut Option<St
     }
 }
 
-const PASS_INTERVAL: Duration = Duration::from_secs(10);
+/// A disk rarely damages data at rest, and each pass costs its bandwidth and the cached pages.
+const PASS_INTERVAL: Duration = Duration::from_hours(6);
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Costs one system call per file.
+const LIST_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Shorter pauses are combined.
 const PAUSE_MIN: Duration = Duration::from_millis(50);

@@ -4,6 +4,7 @@
 //! asks it to forward the write, because the client then saves a round trip for each later one.
 
 use std::future::{Future as _, Ready, poll_fn, ready};
+use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
@@ -76,6 +77,7 @@ impl GroupEndpoint {
     pub(super) fn serve_client(
         &self,
         client: ClientIdentity,
+        host: IpAddr,
         place: ConnectionPlace,
         mut socket: Socket,
         mut frames: FrameReader,
@@ -91,7 +93,7 @@ impl GroupEndpoint {
                 SendQueue::new(Duration::ZERO, CLIENT_FRAME_BYTES_MAX, options.connections.client_queue_bytes_max);
             let task = ClientTask {
                 buffers: endpoint.tcp.buffers.share(),
-                requester: endpoint.requester(client),
+                requester: endpoint.requester(client, host),
                 endpoint,
                 place,
                 last_received: now,

@@ -5,25 +5,34 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
+/// Allows five lines in ten seconds, and later logs the number of the others.
 #[derive(Debug, Default)]
-pub(super) struct LogLimit {
+pub struct LogLimit {
     period_start: Option<Instant>,
     /// Lines in this period, logged or not.
     count: u64,
 }
 
 impl LogLimit {
+    /// The length of a period.
+    pub const PERIOD: Duration = Duration::from_secs(10);
+
     /// Returns the line if it may be logged. It may contain text from the other side, so it is shortened and has no line breaks.
-    pub(super) fn admit(&mut self, line: Arguments<'_>) -> Option<String> {
-        if let Some(suppressed) = self.suppressed_before(Instant::now()) {
-            warn!("{suppressed} more connections were refused or closed");
-        }
+    pub fn admit(&mut self, line: Arguments<'_>) -> Option<String> {
+        self.flush();
         self.allows_one().then(|| line.to_string().chars().filter(|it| !it.is_control()).take(LINE_CHARS_MAX).collect())
+    }
+
+    /// Logs the number of suppressed lines, if their period has ended.
+    pub fn flush(&mut self) {
+        if let Some(suppressed) = self.suppressed_before(Instant::now()) {
+            warn!("{suppressed} more connections or logins were refused or closed");
+        }
     }
 
     fn suppressed_before(&mut self, now: Instant) -> Option<u64> {
         let start = *self.period_start.get_or_insert(now);
-        if now.saturating_duration_since(start) < PERIOD {
+        if now.saturating_duration_since(start) < Self::PERIOD {
             return None;
         }
         let suppressed = self.count.saturating_sub(LINES_MAX);
@@ -39,8 +48,6 @@ impl LogLimit {
 
 const LINES_MAX: u64 = 5;
 
-const PERIOD: Duration = Duration::from_secs(10);
-
 const LINE_CHARS_MAX: usize = 400;
 
 #[cfg(test)]
@@ -53,7 +60,7 @@ mod tests {
         let mut limit = LogLimit::default();
         assert_eq!(limit.suppressed_before(start), None);
         assert_eq!((0..800).filter(|_| limit.allows_one()).count(), 5);
-        let later = start + PERIOD;
+        let later = start + LogLimit::PERIOD;
         assert_eq!((limit.suppressed_before(later), limit.allows_one()), (Some(795), true));
         assert_eq!(limit.suppressed_before(later), None);
     }

@@ -134,6 +134,26 @@ impl TcpOptions {
         }
     }
 
+    /// A warning if only one of two ports is protected: the server's own one, and a further port on this address.
+    pub(super) fn protection_gap(&self, address: SocketAddr, needs_password: bool) -> Option<String> {
+        let needs_certificate = match &self.port_security {
+            PortSecurity::Separate(tls) => tls.needs_certificates(),
+            PortSecurity::Inherited => self.tls.is_some(),
+            PortSecurity::Plain => false,
+        };
+        match (self.tls.is_some(), needs_certificate || needs_password) {
+            (false, true) => Some(format!(
+                "{address} needs a certificate or a password, but the server's own port is open: everybody who reaches it can read and \
+                 erase all data. Give it TLS too"
+            )),
+            (true, false) => Some(format!(
+                "the server's own port needs a certificate, but {address} is open: while users are off, everybody who reaches it can \
+                 read and erase all data"
+            )),
+            (true, true) | (false, false) => None,
+        }
+    }
+
     const fn needs_protection(&self, address: SocketAddr) -> bool {
         !address.ip().to_canonical().is_loopback() && !self.insecure
     }

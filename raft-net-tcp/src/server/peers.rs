@@ -19,7 +19,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Context, Waker};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use metrics::{Counter, counter, histogram};
 use raft_core::config::{AddressSource, PeerAddress};
@@ -32,6 +32,7 @@ use tracing::info;
 use super::backlog::{Backlog, TURN_BYTES};
 use super::connection::{AfterFlush, OpenConnection};
 use super::options::ConnectionLimits;
+use super::peer_clock::{PeerClock, least_offset};
 use crate::link::Link;
 use crate::wire::frame::FrameKind;
 use crate::wire::handshake::{Lane, Role};
@@ -57,7 +58,8 @@ pub(super) struct Peers {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Ping {
     Request(Duration),
-    Response(Duration),
+    /// Also has the Unix time of its sender.
+    Response(Duration, Duration),
 }
 
 /// One run of a server's program.
@@ -76,6 +78,7 @@ struct Peer {
     process_at: BTreeMap<String, u64>,
     lost: BTreeSet<Loss>,
     sent: BTreeMap<MessageKind, u64>,
+    clock: PeerClock,
 }
 
 #[derive(Debug)]
@@ -210,6 +213,10 @@ impl Peers {
             && peer.remove(id.number)
         {
             peer.process_at.retain(|_, number| *number != id.number);
+            if peer.processes.is_empty() && peer.clock.remark(id.server).is_some() {
+                // Otherwise the alert would outlast a server that was removed for its clock.
+                peer.clock.record(id.server, 0.0);
+            }
             match reason {
                 _ if !peer.processes.is_empty() => info!("one of the processes with id {} is disconnected", id.server),
                 CloseReason::ShuttingDown => info!("server {} is disconnected: one side shuts down", id.server),
@@ -236,17 +243,26 @@ impl Peers {
         let Some(connection) = self.connection(id, lane) else { return };
         match ping {
             Ping::Request(sent) => {
-                connection.open.push(FrameKind::Ping, &Ping::Response(sent));
+                connection.open.push(FrameKind::Ping, &Ping::Response(sent, unix_time()));
                 self.waker.wake_by_ref();
             }
             // On the main connection, the time would include the backlog.
-            Ping::Response(sent) if lane == Lane::Control && self.wanted.contains(&id.server) => {
+            Ping::Response(sent, their_time) if lane == Lane::Control && self.wanted.contains(&id.server) => {
                 let round_trip = self.start.elapsed().saturating_sub(sent);
                 let peer = id.server.to_string();
                 histogram!("raft_network_peer_round_trip_time_seconds", "peer" => peer).record(round_trip);
+                // An old machine with this id must not change what is reported about the member.
+                if let Some(peer) = self.peers.get_mut(&id.server).filter(|peer| peer.processes.len() == 1) {
+                    peer.clock.record(id.server, least_offset(their_time, unix_time(), round_trip));
+                }
             }
-            Ping::Response(_) => {}
+            Ping::Response(..) => {}
         }
+    }
+
+    /// A line for each server whose wall clock differs much from this one's.
+    pub(super) fn clock_remarks(&self) -> impl Iterator<Item = String> {
+        self.peers.iter().filter_map(|(id, peer)| peer.clock.remark(*id))
     }
 
     pub(super) fn next_lost(&mut self) -> Option<(NodeId, Loss)> {
@@ -461,6 +477,10 @@ impl Drop for PeerConnection {
     fn drop(&mut self) {
         self.reader.as_ref().inspect(|reader| reader.abort());
     }
+}
+
+fn unix_time() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
 fn sent_failures(peer: NodeId) -> Counter {

@@ -1,6 +1,7 @@
 //! Translates the requests of clients for the inbox.
 
 use std::future::ready;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
@@ -25,14 +26,19 @@ pub(super) struct Requester {
     pub(super) client: ClientIdentity,
     /// The client of [`Inbox::write_for`]. Without a certificate, a connection may claim any id.
     writer: u64,
+    /// A random number.
+    connection: u64,
+    host: IpAddr,
     service: Box<dyn ClientService>,
 }
 
 impl GroupEndpoint {
-    pub(super) fn requester(&self, client: ClientIdentity) -> Requester {
+    pub(super) fn requester(&self, client: ClientIdentity, host: IpAddr) -> Requester {
         Requester {
             client,
             writer: client.fingerprint.map_or_else(rand::random, u64::from),
+            connection: rand::random(),
+            host,
             service: self.service(client, None),
         }
     }
@@ -81,7 +87,7 @@ impl GroupEndpoint {
                 pending(number, async move { Ok(ResponseBody::Status(tcp.status(&inbox).await?.into())) })
             }
             RequestBody::Extension(request) => {
-                let response = from.service.respond(request);
+                let response = from.service.respond(request, from.connection, from.host);
                 pending(number, async {
                     Ok(response.await.map_or_else(not_served, |it| ResponseBody::Extension(it.into())))
                 })
@@ -92,6 +98,7 @@ impl GroupEndpoint {
                 server.start_snapshot();
                 ResponseBody::Done
             }),
+            RequestBody::Scrub => pending(number, scrub(self.inbox.clone())),
             RequestBody::Change { ref request, timeout } => match self.redirection(&body) {
                 Some(refusal) => pending(number, ready(Ok(ResponseBody::Refused(refusal)))),
                 None => pending(number, self.clone().change(ClusterRequest::clone(request), timeout)),
@@ -222,7 +229,7 @@ impl TcpState {
             has_free_space: status.has_free_space,
             growth_refusal: status.growth_refusal,
             readiness: status.readiness,
-            remarks: inbox.remarks().into_iter().chain(skipped).collect(),
+            remarks: inbox.remarks().into_iter().chain(skipped).chain(peers.clock_remarks()).collect(),
             lineage: status.lineage,
             refused: status.refused,
             snapshot_progress: status.snapshot_progress,
@@ -270,12 +277,19 @@ fn failure(error: Error) -> ResponseBody {
     })
 }
 
+async fn scrub(inbox: Inbox) -> Result<ResponseBody, Error> {
+    match inbox.check_storage().await {
+        Err(Error::NotApplied(Rejection::Invalid { what })) => Ok(ResponseBody::Denied(what)),
+        result => result.map(|()| ResponseBody::Done),
+    }
+}
+
 /// Blocks may be uncommitted, because the requester checks them by hash.
 fn read_blocks(server: &dyn ServerView, first: LogIndex, last: LogIndex) -> ResponseBody {
     let end = server.storage().last_index();
     match server.storage().entries(first, last.min(end), RESPONSE_BYTES) {
         _ if server.status().fault.is_some() => ResponseBody::Unreadable,
-        _ if first > end => ResponseBody::Blocks(None, Vec::new()),
+        _ if first > end => ResponseBody::Blocks(server.digest(first.prev()), Vec::new()),
         Ok(entries) => ResponseBody::Blocks(server.digest(first.prev()), entries),
         Err(StorageError::Compacted { first, .. }) => ResponseBody::Compacted(first),
         Err(_) => ResponseBody::Unreadable,

@@ -1,6 +1,7 @@
 //! The part of a server's port that depends on its state machine.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::pin::Pin;
 
 use raft_runtime::Error;
@@ -10,7 +11,9 @@ use crate::identity::CertificateOwner;
 /// Serves one connection of a client, on the [client thread](crate::Inbox::spawn). See [`Tcp::extend`](crate::Tcp::extend).
 pub trait ClientService {
     /// Answers a [request to this one server](crate::Client::ask), which any client may send. It must change nothing.
-    fn respond(&self, request: &[u8]) -> ServiceFuture<Vec<u8>>;
+    ///
+    /// Clients can take turns by `connection`, which a new token does not change, and by their [`host`](crate::AcceptedSocket::host).
+    fn respond(&self, request: &[u8], connection: u64, host: IpAddr) -> ServiceFuture<Vec<u8>>;
 
     /// Returns the command that enters the log for that of the client. It may add the client's user.
     fn command(&self, command: Vec<u8>) -> Vec<u8> {
@@ -51,7 +54,7 @@ type CreateService = dyn Fn(Option<CertificateOwner>, Option<&[u8]>) -> Box<dyn 
 pub(super) struct PlainService;
 
 impl ClientService for PlainService {
-    fn respond(&self, _: &[u8]) -> ServiceFuture<Vec<u8>> {
+    fn respond(&self, _: &[u8], _: u64, _: IpAddr) -> ServiceFuture<Vec<u8>> {
         Box::pin(async { Ok(Vec::new()) })
     }
 }

@@ -24,11 +24,11 @@ use crate::tls::{self, PeerCertificate, Socket, Stream, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
-pub const PROTOCOL_VERSION: u32 = 24;
+pub const PROTOCOL_VERSION: u32 = 25;
 
 /// The oldest version that this program speaks too, so that a cluster can be upgraded server by server. A connection has the
 /// version of its dialer, which dials again with that of an older acceptor.
-pub const OLDEST_PROTOCOL_VERSION: u32 = 24;
+pub const OLDEST_PROTOCOL_VERSION: u32 = 25;
 
 /// The first frame in each direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

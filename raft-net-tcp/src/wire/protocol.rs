@@ -74,6 +74,8 @@ pub enum RequestBody<'a> {
     },
     /// Send the later requests of this connection with a [token](crate::Client::with_token): [`ResponseBody::Done`].
     Token(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
+    /// Begin a check of this server's files: [`ResponseBody::Done`].
+    Scrub,
 }
 
 impl RequestBody<'_> {
@@ -89,7 +91,11 @@ impl RequestBody<'_> {
     pub(crate) const fn reads_data(&self) -> bool {
         !matches!(
             self,
-            Self::Change { .. } | Self::CreateSnapshot | Self::CheckStoppable { .. } | Self::CheckAddress { .. }
+            Self::Change { .. }
+                | Self::CreateSnapshot
+                | Self::Scrub
+                | Self::CheckStoppable { .. }
+                | Self::CheckAddress { .. }
         )
     }
 }

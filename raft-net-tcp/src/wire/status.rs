@@ -56,7 +56,7 @@ pub struct ServerStatus {
     pub growth_refusal: Option<Refusal>,
     /// Whether the server is ready for requests, or why not.
     pub readiness: Readiness,
-    /// Lines for operators: the results of repairs and of the checks of the files, and the skipped steps.
+    /// Lines for operators: the results of repairs and of the checks of the files, the skipped steps, and wrong clocks.
     pub remarks: Vec<String>,
     /// The lineage of its log.
     pub lineage: LineageId,

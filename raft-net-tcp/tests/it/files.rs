@@ -150,6 +150,7 @@ async fn d2_the_scrubber_finds_damage_in_a_running_server() {
     let cluster = Cluster::with_lines().await;
     cluster.wait_for_remark(3, "scrub: no damage in").await;
     cluster.damage(3, 4);
+    cluster.servers[&3].inbox().check_storage().await.unwrap();
     cluster.wait_for_remark(3, REPAIRED).await;
     cluster.wait_for_lines().await;
 }

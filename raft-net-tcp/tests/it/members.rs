@@ -118,6 +118,7 @@ async fn n6_a_client_cannot_change_the_members() {
         change(ClusterRequest::TransferLeadership { target: Some(NodeId(1)) }),
         RequestBody::CheckAddress { id: NodeId(2), address: UNREACHABLE },
         RequestBody::CreateSnapshot,
+        RequestBody::Scrub,
         RequestBody::SnapshotChunk { offset: 0 },
         RequestBody::Blocks { first: LogIndex(1), last: LogIndex(1) },
     ] {

@@ -76,6 +76,7 @@ async fn no_request_of_a_stranger_or_of_another_user_reads_or_changes_a_key() {
         RequestBody::Blocks { first: LogIndex(1), last: height },
         RequestBody::SnapshotChunk { offset: 0 },
         RequestBody::CreateSnapshot,
+        RequestBody::Scrub,
         RequestBody::Change { request: ClusterRequest::Remove { id: NodeId(3) }.into(), timeout: PATIENCE },
         RequestBody::CheckStoppable { id: NodeId(3) },
         RequestBody::CheckAddress { id: NodeId(3), address: "127.0.0.1:1" },

@@ -10,7 +10,7 @@ use raft_net_tcp::ClientResponse;
 use serde_json::{Value as Json, json};
 
 use super::{CommandOutput, CommandResult, Exit, MISSING, hash, merged};
-use crate::common::block_text::{self, date_text, key_text, literal};
+use crate::common::block_text::{self, date_text, literal};
 
 pub(super) async fn get(client: &mut KvClient, key: &Literal, at: Option<u64>, details: bool) -> CommandResult {
     let found = |value: Option<&Value>| {
@@ -123,7 +123,7 @@ fn listed(RangePage { records, more, .. }: &RangePage, details: bool) -> Command
         let pair = Pair { key: key.clone(), value: value.clone() };
         let meta = details.then_some(meta);
         lines.push(block_text::pair(&pair) + &meta.map(meta_text).unwrap_or_default());
-        let fields = [key_text(&pair.key), literal(&pair.value.0)].map(Json::from);
+        let fields = [pair.key.to_string(), literal(&pair.value.0)].map(Json::from);
         result.push(fields.into_iter().chain(meta.map(meta_json)).collect());
     }
     let note = match (more, lines.len()) {

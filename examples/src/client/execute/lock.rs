@@ -24,7 +24,6 @@ use tokio::time::{sleep, timeout, timeout_at};
 use super::{CommandOutput, CommandResult, CommandSource, Exit};
 use crate::client::command::LockCommand;
 use crate::client::watchdog::Watchdog;
-use crate::common::block_text::key_text;
 use crate::common::signals::{self, Signals};
 use crate::common::terminal::print_error;
 
@@ -37,7 +36,7 @@ struct Program {
 
 pub(super) async fn run(client: &mut KvClient, command: &LockCommand, source: CommandSource) -> CommandResult {
     if let Some(holder) = client.leader(&command.name).await? {
-        print_error(&format!("lock: waiting for the holder, whose key is {}", key_text(&holder.key)));
+        print_error(&format!("lock: waiting for the holder, whose key is {}", holder.key));
     }
     let lease = client.keep_lease(command.ttl).await?;
     let id = lease.id();
@@ -105,7 +104,7 @@ impl Program {
         let child = Command::new(&command.program)
             .args(&command.arguments)
             .env("RAFT_LOCK_TOKEN", lock.token().to_string())
-            .env("RAFT_LOCK_KEY", key_text(lock.key()))
+            .env("RAFT_LOCK_KEY", lock.key().to_string())
             .stdin(if has_input { Stdio::inherit() } else { Stdio::null() })
             .process_group(0)
             .spawn()?;

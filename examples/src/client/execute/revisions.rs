@@ -7,7 +7,7 @@ use serde_json::{Value as Json, json};
 
 use super::keys::{acknowledged, hint, meta_json, with_hint};
 use super::{CommandOutput, CommandResult, Console, merged};
-use crate::common::block_text::{key_text, literal};
+use crate::common::block_text::literal;
 use crate::common::signals::interruptible;
 use crate::common::terminal::{print_error, print_line};
 
@@ -94,14 +94,14 @@ pub(super) async fn compact(client: &mut KvClient, revision: u64) -> CommandResu
 
 fn event_text(KeyEvent { revision, key, new, .. }: &KeyEvent) -> String {
     match new {
-        Some(record) => format!("revision {revision}: put {} {}", key_text(key), literal(&record.value.0)),
-        None => format!("revision {revision}: del {}", key_text(key)),
+        Some(record) => format!("revision {revision}: put {key} {}", literal(&record.value.0)),
+        None => format!("revision {revision}: del {key}"),
     }
 }
 
 fn event_json(KeyEvent { revision, key, new, .. }: &KeyEvent) -> Json {
     let common =
-        json!({"revision": revision, "event": if new.is_some() { "put" } else { "del" }, "key": key_text(key)});
+        json!({"revision": revision, "event": if new.is_some() { "put" } else { "del" }, "key": key.to_string()});
     let record = new.as_ref().map(|record| merged(json!({"value": literal(&record.value.0)}), meta_json(&record.meta)));
     merged(common, record.unwrap_or_default())
 }

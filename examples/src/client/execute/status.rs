@@ -30,30 +30,43 @@ pub(super) async fn status(client: &mut KvClient) -> CommandOutput {
             Err(error) => (format!("server {id}: {error}"), json!({"server": id.0, "error": error})),
         };
     let (text, result): (Vec<String>, Vec<Json>) = servers.iter().map(describe).unzip();
-    let has_leader = !members.is_empty();
-    // An empty server takes over another lineage without a loss.
-    let with_data = servers.iter().flat_map(|(_, status)| status).filter(|status| status.last_index.0 > 0);
-    let lineages: BTreeSet<_> = with_data.map(|status| status.lineage).filter(|lineage| lineage.is_known()).collect();
-    let is_split = lineages.len() > 1;
-    let has_refusal = servers.iter().flat_map(|(_, status)| status).any(|status| !status.refused.is_empty());
-    let fields = json!({"result": result, "ok": has_leader && !is_split && !has_refusal});
-    let mut output = CommandOutput::ok("status", text.join("\n"), fields);
-    if !has_leader {
+    let problem = if members.is_empty() {
         let cause = unavailability(&servers).unwrap_or_else(|| "no leader responds to this client".into());
-        output.note = Some(format!("status: {cause}"));
-        output.exit = Exit::Unreachable;
-    } else if is_split {
-        output.note = Some(
-            "status: the servers have different lineages, so they form separate clusters: stop the servers of all \
-             but one"
+        Some((cause, Exit::Unreachable))
+    } else {
+        let statuses: Vec<&ServerStatus> = servers.iter().flat_map(|(_, status)| status).collect();
+        problem(&statuses).map(|text| (text, Exit::Failed))
+    };
+    let output = CommandOutput::ok("status", text.join("\n"), json!({"result": result, "ok": problem.is_none()}));
+    match problem {
+        Some((text, exit)) => CommandOutput { note: Some(format!("status: {text}")), exit, ..output },
+        None => output,
+    }
+}
+
+/// Why `status` fails although there is a leader. A member that is down is no reason: the cluster is made to continue without it.
+fn problem(statuses: &[&ServerStatus]) -> Option<String> {
+    // An empty server takes over another lineage without a loss.
+    let with_data = statuses.iter().filter(|status| status.last_index.0 > 0);
+    let lineages: BTreeSet<_> = with_data.map(|status| status.lineage).filter(|lineage| lineage.is_known()).collect();
+    if lineages.len() > 1 {
+        return Some(
+            "the servers have different lineages, so they form separate clusters: stop the servers of all but one"
                 .into(),
         );
-        output.exit = Exit::Failed;
-    } else if has_refusal {
-        output.note = Some("status: a server refuses another one: its status gives the reason".into());
-        output.exit = Exit::Failed;
     }
-    output
+    statuses.iter().find_map(|status| {
+        let id = status.id;
+        if !status.refused.is_empty() {
+            Some("a server refuses another one: its status gives the reason".into())
+        } else if status.fault.is_some() || status.readiness == Readiness::Halted {
+            Some(format!("server {id} has halted: its status and its log give the reason"))
+        } else if status.readiness == Readiness::StatesDiffer {
+            Some(format!("server {id} is not ready: {}", status.readiness))
+        } else {
+            None
+        }
+    })
 }
 
 /// The status of a server, in one or more lines.

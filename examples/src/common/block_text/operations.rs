@@ -4,10 +4,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use humantime::format_duration;
 use raft_kv::literal::Literal;
-use raft_kv::store::{Comparison, Condition, Edit, Expiry, Field, KeyRange, KvQuery, Operation};
-use raft_kv::users::{Access, Permission, UserChange};
+use raft_kv::store::{Comparison, Condition, Edit, Expiry, Field, Key, KvQuery, Operation};
 
-use super::{key_text, literal};
+use super::literal;
 
 pub(crate) fn command_text(operations: &[Operation]) -> String {
     match operations {
@@ -18,11 +17,11 @@ pub(crate) fn command_text(operations: &[Operation]) -> String {
 
 pub(crate) fn operation_text(operation: &Operation) -> String {
     match operation {
-        Operation::Delete { key } => format!("del {}", key_text(key)),
+        Operation::Delete { key } => format!("del {key}"),
         Operation::CompareAndSwap { key, expected, new } => {
-            format!("cas {} {} {}", key_text(key), literal(&expected.0), literal(&new.0))
+            format!("cas {key} {} {}", literal(&expected.0), literal(&new.0))
         }
-        Operation::Add { key, amount } => format!("add {} {amount}", key_text(key)),
+        Operation::Add { key, amount } => format!("add {key} {amount}"),
         Operation::Read { query, .. } => query_text(query),
         Operation::If { conditions, .. } if conditions.is_empty() => "if True".into(),
         Operation::If { conditions, .. } => {
@@ -30,52 +29,25 @@ pub(crate) fn operation_text(operation: &Operation) -> String {
         }
         Operation::Write { key, value, expiry } => {
             let value = value.as_ref().map_or_else(|| "<its value>".into(), |value| literal(&value.0));
-            format!("put {} {value} {}", key_text(key), expiry_text(*expiry)).trim_end().into()
+            format!("put {key} {value} {}", expiry_text(*expiry)).trim_end().into()
         }
-        Operation::Edit { key, edit: Edit::Append(bytes) } => format!("append {} {}", key_text(key), bytes_text(bytes)),
+        Operation::Edit { key, edit: Edit::Append(bytes) } => format!("append {key} {}", bytes_text(bytes)),
         Operation::Edit { key, edit: Edit::Overwrite { offset, bytes } } => {
-            format!("overwrite {} from byte {offset} with {}", key_text(key), bytes_text(bytes))
+            format!("overwrite {key} from byte {offset} with {}", bytes_text(bytes))
         }
         Operation::Edit { key, edit: Edit::AddFloat(amount) } => {
-            format!("add {} {}", key_text(key), amount.escape_ascii())
+            format!("add {key} {}", bytes_text(amount))
         }
-        Operation::Copy { key, source } => format!("copy {} to {}", canonical_text(source), key_text(key)),
-        Operation::DeleteRange { keys } => format!("del {}", range_text(keys)),
+        Operation::Copy { key, source } => format!("copy {} to {key}", canonical_text(source)),
+        Operation::DeleteRange { keys } => format!("del {keys}"),
         Operation::GrantLease { id: None, ttl } => format!("lease grant {}", format_duration(*ttl)),
         Operation::GrantLease { id: Some(id), ttl } => format!("lease grant {} with id {id}", format_duration(*ttl)),
         Operation::RenewLease { id } => format!("lease renew {id}"),
         Operation::RevokeLease { id } => format!("lease revoke {id}"),
         Operation::Compact { revision } => format!("compact {revision}"),
         Operation::LimitHistory { server, .. } => format!("update the history limits of server {server}"),
-        Operation::ChangeUsers(change) => user_change_text(change),
+        Operation::ChangeUsers(change) => change.to_string(),
     }
-}
-
-fn user_change_text(change: &UserChange) -> String {
-    match change {
-        UserChange::Enable => "auth enable".into(),
-        UserChange::Disable => "auth disable".into(),
-        UserChange::AddUser { user, .. } => format!("user add {user:?}"),
-        UserChange::DeleteUser { user } => format!("user delete {user:?}"),
-        UserChange::SetPassword { user, .. } => format!("user password {user:?}"),
-        UserChange::GrantRole { user, role } => format!("user grant {user:?} {role:?}"),
-        UserChange::RevokeRole { user, role } => format!("user revoke {user:?} {role:?}"),
-        UserChange::AddRole { role } => format!("role add {role:?}"),
-        UserChange::DeleteRole { role } => format!("role delete {role:?}"),
-        UserChange::GrantPermission { role, permission } => {
-            format!("role grant {role:?} {}", permission_text(permission))
-        }
-        UserChange::RevokePermission { role, keys } => format!("role revoke {role:?} {}", range_text(keys)),
-    }
-}
-
-pub(crate) fn permission_text(Permission { keys, access }: &Permission) -> String {
-    let access = match access {
-        Access::Read => "read",
-        Access::Write => "write",
-        Access::ReadWrite => "readwrite",
-    };
-    format!("{access} {}", range_text(keys))
 }
 
 /// The branches of an `If` follow it in the list. Beyond `levels` of them, they are shown without brackets.
@@ -103,9 +75,9 @@ pub(crate) fn query_text(query: &KvQuery) -> String {
         KvQuery::Written { key } => format!("last write of {}", canonical_text(key)),
         KvQuery::Range(range) => {
             let at = range.revision.map(|revision| format!(" --at {revision}")).unwrap_or_default();
-            format!("get {}{at}", range_text(&range.keys))
+            format!("get {}{at}", range.keys)
         }
-        KvQuery::Events { keys, from, .. } => format!("changes of {} from revision {from}", range_text(keys)),
+        KvQuery::Events { keys, from, .. } => format!("changes of {keys} from revision {from}"),
         KvQuery::Lease { id, .. } => format!("lease show {id}"),
         KvQuery::Leases { .. } => "lease list".into(),
         KvQuery::Users(_) => "read users or roles".into(),
@@ -115,8 +87,8 @@ pub(crate) fn query_text(query: &KvQuery) -> String {
 
 fn condition_text(Condition { keys, comparison, field, .. }: &Condition) -> String {
     let (name, constant) = match (field, comparison) {
-        (Field::Version(0), Comparison::Equal) => return format!("missing {}", range_text(keys)),
-        (Field::Version(0), Comparison::NotEqual) => return format!("exists {}", range_text(keys)),
+        (Field::Version(0), Comparison::Equal) => return format!("missing {keys}"),
+        (Field::Version(0), Comparison::NotEqual) => return format!("exists {keys}"),
         (Field::Version(version), _) => ("version ", version.to_string()),
         (Field::CreateRevision(revision), _) => ("created ", revision.to_string()),
         (Field::ModRevision(revision), _) => ("modified ", revision.to_string()),
@@ -133,7 +105,7 @@ fn condition_text(Condition { keys, comparison, field, .. }: &Condition) -> Stri
         Comparison::Less => "<",
         Comparison::Greater => ">",
     };
-    format!("{name}{} {operator} {constant}", range_text(keys))
+    format!("{name}{keys} {operator} {constant}")
 }
 
 fn expiry_text(expiry: Expiry) -> String {
@@ -151,22 +123,9 @@ pub(crate) fn date_text(since_1970: Duration) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + since_1970.min(LAST_DATE)).to_string()
 }
 
-fn range_text(keys: &KeyRange) -> String {
-    let start = canonical_text(&keys.start);
-    match &keys.end {
-        _ if *keys == KeyRange::ALL => "all keys".into(),
-        _ if keys.single().is_some() => start,
-        _ if *keys == KeyRange::prefix(&keys.start) => format!("{start} --prefix"),
-        Some(end) => format!("{start} --end {}", canonical_text(end)),
-        None => format!("{start} and all later keys"),
-    }
-}
-
 /// Only strings and bytes can be read from their canonical form.
 pub(crate) fn canonical_text(canonical: &[u8]) -> String {
-    Literal::from_text_key(canonical)
-        .as_ref()
-        .map_or_else(|| format!("<key {}>", base16ct::lower::encode_string(canonical)), Literal::to_string)
+    Key { canonical: canonical.to_vec().into(), literal: None }.to_string()
 }
 
 fn bytes_text(bytes: &[u8]) -> String {

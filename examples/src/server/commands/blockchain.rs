@@ -1,12 +1,13 @@
 //! `print blockchain`: the log of a server as a table, with one row per block.
 
 use raft_core::{Digest, Entry, LogIndex, Term};
-use raft_kv::BlockLog;
 use raft_kv::log::FileDisk;
+use raft_kv::{BlockLog, KvMachine};
 use raft_net_tcp::ServerView;
+use raft_typed::session::Sessions;
 
 use super::Output;
-use crate::common::block_text::Content;
+use crate::common::block_text::{Content, ONLY_REQUESTS};
 use crate::common::options::CLIENT_MAX;
 use crate::common::terminal::print_line;
 use crate::server::Server;
@@ -33,7 +34,13 @@ pub(super) async fn print(server: &Server, is_in_demo: bool) -> Output {
         format!("The blocks after {commit_index} are not known to be committed.")
     };
     let (client, remark) = if is_in_demo { (CLIENT_MAX, ", the demo") } else { (2, "") };
-    Ok(format!("{committed}\n* is a user's request: ({client}, 1) is write 1 in a session of client {client}{remark}."))
+    // Without users, no request is ever denied.
+    let had_users = inbox.read_local(|store: &Sessions<KvMachine>| store.machine().users().revision() > 1).await;
+    let denials =
+        if matches!(had_users, Ok(false)) { String::new() } else { format!("\nWith users, {ONLY_REQUESTS}.") };
+    Ok(format!(
+        "{committed}{denials}\n* is a user's request: ({client}, 1) is write 1 in a session of client {client}{remark}."
+    ))
 }
 
 /// Returns at most `count` rows, and the index of their last block; `None` after the end of the log.

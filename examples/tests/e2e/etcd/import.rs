@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::real_etcd::RealEtcd;
 use super::*;
-use crate::support::{Process, ProgramOutput, run, run_program};
+use crate::support::{Process, ProgramOutput, program, run, run_program};
 
 const SNAPSHOT: &[u8] = include_bytes!("../../../../raft-kv/tests/etcd/snapshot.db");
 
@@ -32,6 +32,22 @@ fn d16_a_refused_snapshot_of_etcd_leaves_nothing_behind() {
     restore(&cluster, 1, &file).code(1);
     cluster.start_server(1);
     cluster.server(1).wait_for_log("leader of term");
+}
+
+#[test]
+fn d16_a_snapshot_of_etcd_has_the_hash_of_the_server_that_imports_it() {
+    let mut cluster = EtcdCluster::new(1);
+    let file = cluster.servers.dir.path().join("snapshot.db");
+    std::fs::write(&file, SNAPSHOT).unwrap();
+    let verified =
+        run_program(program("chain").args(["verify", "-o", "json"]).arg(&file), "").code(0).lines().remove(0);
+    assert!(verified["revision"] == 15 && verified["keys"] == 7, "{verified}");
+    restore(&cluster.servers, 1, &file).code(0);
+    cluster.servers.create_certificates(0);
+    cluster.servers.options.push("--client-plain");
+    cluster.servers.start_all();
+    assert_eq!(cluster.servers.client(1, &["hash"]).ok()["servers"]["1"]["hash"], verified["hash"]);
+    cluster.servers.server(1).wait_for_log("the server's own port needs a certificate, but");
 }
 
 #[tokio::test]

@@ -106,3 +106,23 @@ async fn an_observer_sees_each_leader_and_each_proclamation() {
     assert_eq!(failure(proclaim().await), "Unknown: election: not leader");
     assert_eq!([observed().await, observed().await, leader().await.unwrap().kv.unwrap().value], ["b", "c", "c"]);
 }
+
+#[tokio::test]
+async fn k3_a_server_that_cannot_apply_ends_a_renewal_before_its_other_calls() {
+    let mut cluster = EtcdCluster::start(2, &["--election-timeout-ms=1000"]);
+    let etcd = cluster.connect(1).await;
+    let id = etcd.grant(2).await;
+    let mut renewals = etcd.0.open(KEEP_ALIVE).await.unwrap();
+    cluster.servers.kill(2);
+    let write = put("k", "v");
+    let renewal = async {
+        // The write gets a head start, so it would fail first if both had the usual timeout.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        renewals.send(&LeaseRef { id }).unwrap();
+        in_time(renewals.next::<LeaseResponse>()).await
+    };
+    tokio::select! {
+        ended = renewal => assert_eq!(ended.unwrap_err().code(), Code::Unavailable),
+        result = etcd.0.call::<()>(PUT, &write) => panic!("{result:?}"),
+    }
+}

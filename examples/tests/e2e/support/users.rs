@@ -17,7 +17,7 @@ impl Cluster {
         for &(name, access, prefix) in users.iter().chain(&[(ROOT, Access::Read, "")]) {
             let keys = KeyRange::prefix(&Key::of_bytes(prefix.as_bytes()).canonical);
             changes.extend([
-                UserChange::AddUser { user: name.into(), password: PasswordHash::new(PASSWORD.as_bytes(), 4, [0; 16]) },
+                UserChange::AddUser { user: name.into(), password: Some(password_hash()) },
                 UserChange::AddRole { role: name.into() },
                 UserChange::GrantPermission { role: name.into(), permission: Permission { keys, access } },
                 UserChange::GrantRole { user: name.into(), role: name.into() },
@@ -36,4 +36,13 @@ impl Cluster {
         // The caller may be in a runtime.
         std::thread::spawn(|| tokio::runtime::Runtime::new().unwrap().block_on(apply)).join().unwrap();
     }
+}
+
+/// The token that a login of this user returns.
+pub fn token(user: &str) -> String {
+    password_hash().log_in(user, PASSWORD.as_bytes()).unwrap()
+}
+
+fn password_hash() -> PasswordHash {
+    PasswordHash::new(PASSWORD.as_bytes(), 4, [0; 16]).unwrap()
 }

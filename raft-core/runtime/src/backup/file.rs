@@ -39,7 +39,8 @@ pub(crate) enum BackupRecord {
         previous: Option<Digest>,
         entries: Vec<Entry>,
     },
-    End(EndMark),
+    /// With the SHA-256 of all earlier frames.
+    End(EndMark, Digest),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,8 +49,8 @@ pub(crate) struct EndMark {
     pub(crate) last: LogIndex,
     /// Hash of the last block, if the blocks form a chain by [`link`].
     pub(crate) hash: Option<Digest>,
-    /// SHA-256 of all earlier frames.
-    checksum: Digest,
+    /// Whether the server had no leader.
+    pub(crate) may_be_old: bool,
 }
 
 pub(crate) struct BackupWriter<W> {
@@ -89,7 +90,7 @@ impl BackupRecord {
         match self {
             Self::Snapshot(chunk) => Some(chunk.meta.configuration.clone()),
             Self::Entries { entries, .. } => entries.iter().rev().find_map(members),
-            Self::Begin { .. } | Self::End(_) => None,
+            Self::Begin { .. } | Self::End(..) => None,
         }
     }
 }
@@ -110,9 +111,8 @@ impl<W: Write> BackupWriter<W> {
         Ok(self.out.write_all(&body)?)
     }
 
-    pub(crate) fn finish(mut self, group: GroupId, last: LogIndex, hash: Option<Digest>) -> Result<(), BackupError> {
-        let checksum = self.checksum.digest();
-        self.write(&BackupRecord::End(EndMark { group, last, hash, checksum }))?;
+    pub(crate) fn finish(mut self, end: EndMark) -> Result<(), BackupError> {
+        self.write(&BackupRecord::End(end, self.checksum.digest()))?;
         Ok(self.out.flush()?)
     }
 }
@@ -130,14 +130,8 @@ impl StreamEncoder {
     }
 
     /// Returns the end mark with the zeros of the trailer, and the checksum that follows them.
-    pub(crate) fn finish(
-        mut self,
-        group: GroupId,
-        last: LogIndex,
-        hash: Option<Digest>,
-    ) -> Result<(Vec<u8>, Digest), BackupError> {
-        let end =
-            self.encode(&BackupRecord::End(EndMark { group, last, hash, checksum: self.writer.checksum.digest() }))?;
+    pub(crate) fn finish(mut self, end: EndMark) -> Result<(Vec<u8>, Digest), BackupError> {
+        let end = self.encode(&BackupRecord::End(end, self.writer.checksum.digest()))?;
         let (zeros, checksum) = self.writer.checksum.trailer();
         Ok(([end, zeros].concat(), checksum))
     }
@@ -178,8 +172,8 @@ pub(crate) fn read(
         })?;
         let record = codec::decode(&body).map_err(|error| damaged(error.to_string()))?;
         position = position.after(&record)?;
-        if let BackupRecord::End(end) = record {
-            if end.checksum != checksum.digest() {
+        if let BackupRecord::End(end, expected) = record {
+            if expected != checksum.digest() {
                 return Err(damaged("its content does not have the checksum in its end mark"));
             }
             checksum.add_frame(&header, &body);
@@ -243,14 +237,16 @@ impl ReadPosition {
             (Self::InSnapshot { .. }, _) => Err(damaged("the end of its snapshot is missing")),
             (Self::AfterBegin, BackupRecord::Entries { previous, entries }) => chain(LogIndex(0), *previous, entries),
             (Self::AfterBlock { height, hash }, BackupRecord::Entries { entries, .. }) => chain(height, hash, entries),
-            (Self::AfterBegin, BackupRecord::End(_)) => Err(damaged("it has no blocks")),
-            (Self::AfterBlock { height, .. }, BackupRecord::End(end)) if height != end.last => {
+            (Self::AfterBegin, BackupRecord::End(..)) => Err(damaged("it has no blocks")),
+            (Self::AfterBlock { height, .. }, BackupRecord::End(end, _)) if height != end.last => {
                 Err(damaged(format!("its last block is {height}, but should be {}", end.last)))
             }
-            (Self::AfterBlock { height, hash }, BackupRecord::End(end)) if end.hash.is_some() && hash != end.hash => {
+            (Self::AfterBlock { height, hash }, BackupRecord::End(end, _))
+                if end.hash.is_some() && hash != end.hash =>
+            {
                 Err(damaged(format!("block {height} does not have the hash in its end mark")))
             }
-            (Self::AfterBlock { .. }, BackupRecord::End(_)) => Ok(self),
+            (Self::AfterBlock { .. }, BackupRecord::End(..)) => Ok(self),
         }
     }
 
@@ -285,7 +281,7 @@ pub(crate) fn has_known_chain(storage: &dyn Storage) -> bool {
     storage.link(&previous, &entry) == Some(link(&previous, &entry))
 }
 
-fn link(previous: &Digest, entry: &Entry) -> Digest {
+pub(crate) fn link(previous: &Digest, entry: &Entry) -> Digest {
     previous.link(entry.index, entry.term, entry.payload.kind(), entry.payload.bytes())
 }
 
@@ -293,7 +289,7 @@ pub(crate) fn damaged(what: impl Into<String>) -> BackupError {
     BackupError::Damaged { what: what.into() }
 }
 
-const FORMAT: u32 = 10;
+const FORMAT: u32 = 11;
 
 const TRAILER_ALIGNMENT: usize = 512;
 
@@ -328,7 +324,7 @@ mod tests {
         let mut bytes = Vec::new();
         let mut writer = BackupWriter::begin(&mut bytes).unwrap();
         records.iter().for_each(|record| writer.write(record).unwrap());
-        writer.finish(GroupId(0), last, hash).unwrap();
+        writer.finish(EndMark { group: GroupId(0), last, hash, may_be_old: false }).unwrap();
         let mut rest = &bytes[..];
         std::iter::from_fn(|| Some(rest.split_off(..8 + u32::from_le_bytes(*rest.first_chunk()?) as usize)?.to_vec()))
             .collect()
@@ -391,7 +387,9 @@ mod tests {
         let encode = |records: &[BackupRecord]| {
             let mut encoder = StreamEncoder::new().unwrap();
             let bytes: Vec<u8> = records.iter().flat_map(|record| encoder.encode(record).unwrap()).collect();
-            encoder.finish(GroupId(0), last, hash).map(|(end, checksum)| [[bytes, end].concat(), checksum.0.into()])
+            encoder
+                .finish(EndMark { group: GroupId(0), last, hash, may_be_old: false })
+                .map(|(end, checksum)| [[bytes, end].concat(), checksum.0.into()])
         };
         assert!(encode(&records[..5]).is_err());
         let parts = encode(&records).unwrap();

@@ -49,6 +49,13 @@ impl<S: OpenStorage> RecoveryDriver<S> {
     pub(crate) fn new(shared: Arc<Shared>, context: Rc<LoopContext>, opener: Arc<Mutex<S>>) -> Self {
         let policy = RecoveryPolicy::default();
         let remarks = VecDeque::new();
+        // An inbox may outlive its server, and must not keep the storage.
+        let weak = Arc::downgrade(&opener);
+        let restart_check = move || match weak.upgrade().as_deref().map(Mutex::try_lock) {
+            Some(Ok(mut opener)) => opener.restart_check(),
+            _ => Err("the storage is busy: try again".into()),
+        };
+        shared.restart_check.get_or_init(|| Box::new(restart_check));
         Self {
             shared,
             context,

@@ -8,9 +8,11 @@ use raft_core::storage::SnapshotChunk;
 use raft_core::{Digest, Entry, GroupId, LogIndex};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
+use tracing::warn;
 
 use crate::backup::file::{StreamEncoder, has_known_chain};
-use crate::backup::{BackupError, BackupSource, SNAPSHOT_PAUSE, copy_state, on_thread};
+use crate::backup::info::BackupInfo;
+use crate::backup::{BackupError, BackupSource, SNAPSHOT_PAUSE, copy_state, find_end, on_thread};
 use crate::error::Error;
 use crate::handle::raft::Raft;
 use crate::inbox::Inbox;
@@ -19,14 +21,16 @@ use crate::inbox::server_view::ServerView;
 struct LocalSource(Inbox);
 
 impl<A> Raft<A> {
-    /// Saves the state of the cluster in a new file, for [`Builder::restore`](crate::Builder::restore), and returns the
-    /// last entry of the backup. It contains all writes that were complete when the backup began, on any server.
+    /// Saves the state of the cluster in a new file, for [`Builder::restore`](crate::Builder::restore). It contains all
+    /// writes that were complete when the backup began, on any server.
+    ///
+    /// A server without a leader saves the entries that it has applied. It logs a warning, and the result [may be old](BackupInfo::may_be_old).
     ///
     /// Only the owner can read the file. It gets its name after it has been read back and verified.
     ///
     /// # Errors
-    /// The file exists or cannot be written, or no majority responds in time. No file is left then.
-    pub async fn backup(&self, path: impl AsRef<Path>) -> Result<LogIndex, BackupError> {
+    /// The file exists or cannot be written, or the leader does not respond in time. No file is left then.
+    pub async fn backup(&self, path: impl AsRef<Path>) -> Result<BackupInfo, BackupError> {
         LocalSource(self.inbox.clone()).save(path.as_ref()).await
     }
 }
@@ -36,7 +40,7 @@ impl Inbox {
     /// SHA-256, with which the file must end.
     ///
     /// # Errors
-    /// No majority responds in time. Or the server has compacted its log, after the receiver had paused for 16 election timeouts.
+    /// The leader does not respond in time. Or the server has compacted its log, after the receiver had paused for 16 election timeouts.
     pub async fn stream_backup(&self, parts: mpsc::Sender<Vec<u8>>) -> Result<Digest, BackupError> {
         let source = LocalSource(self.clone());
         on_thread(move || source.stream(parts)).await
@@ -46,16 +50,15 @@ impl Inbox {
 impl LocalSource {
     async fn stream(mut self, parts: mpsc::Sender<Vec<u8>>) -> Result<Digest, BackupError> {
         let send = async |part| parts.send(part).await.map_err(|_| BackupError::Io(io::ErrorKind::BrokenPipe.into()));
-        let (index, hash) = self.begin().await?;
+        let end = find_end(&mut self).await?;
         // A stream cannot start again, so it waits for a snapshot that would replace the installed one.
         while self.read(|server| Ok(server.status().snapshot_progress.is_some())).await? {
             sleep(SNAPSHOT_PAUSE).await;
         }
         let mut encoder = StreamEncoder::new()?;
-        let (last, hash) =
-            copy_state(&mut self, index, hash, async |record| send(encoder.encode(&record)?).await).await?;
-        let (end, checksum) = encoder.finish(self.group(), last, hash)?;
-        send(end).await.map(|()| checksum)
+        let end = copy_state(&mut self, end, async |record| send(encoder.encode(&record)?).await).await?;
+        let (last_part, checksum) = encoder.finish(end)?;
+        send(last_part).await.map(|()| checksum)
     }
 
     /// Also delays compaction.
@@ -83,6 +86,22 @@ impl BackupSource for LocalSource {
         let state = self.0.confirm().await.map_err(failed)?;
         let is_verifiable = self.read(|server| Ok(has_known_chain(server.storage()))).await?;
         Ok((state.index, state.digest.filter(|_| is_verifiable)))
+    }
+
+    async fn begin_without_leader(&mut self) -> Option<(LogIndex, Option<Digest>)> {
+        let look = |server: &mut dyn ServerView| {
+            let status = server.status();
+            let hash = if has_known_chain(server.storage()) { server.digest(status.last_applied) } else { None };
+            (status, hash)
+        };
+        let (status, hash) = self.0.inspect(look).await.ok()?;
+        let last = status.last_applied;
+        // The log of a halted server may be the wrong one.
+        if status.leader.is_some() || status.fault.is_some() || last == LogIndex(0) {
+            return None;
+        }
+        warn!("there is no leader, so the backup ends at entry {last}, and may lack later writes");
+        Some((last, hash))
     }
 
     async fn snapshot_chunk(&mut self, offset: u64) -> Result<Option<SnapshotChunk>, BackupError> {

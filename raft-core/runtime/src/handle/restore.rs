@@ -10,14 +10,15 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::{Duration, SystemTime};
 
-use raft_core::error::{RestoreError, SnapshotError, StorageError};
+use raft_core::error::{SnapshotError, StorageError};
 use raft_core::recovery::force_new_cluster;
-use raft_core::replica::{ApplyState, check_entry};
+use raft_core::replica::ApplyState;
 use raft_core::storage::{HardState, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Bytes, Configuration, Entry, GroupId, LogIndex, Payload, StateMachine, Storage, Term};
 use raft_typed::Replicated;
 
-use crate::backup::file::{BackupRecord, EndMark, damaged, has_known_chain, read, read_snapshot};
+use crate::backup::file::{BackupRecord, EndMark, damaged, has_known_chain, read};
+use crate::backup::info::Contents;
 use crate::backup::{BackupError, check_not_restoring, on_thread};
 use crate::error::{Cause, ServerError};
 use crate::event_loop::thread::wait_for_dropped;
@@ -91,9 +92,9 @@ pub(crate) struct VerifiedBackup {
 }
 
 impl VerifiedBackup {
-    pub(crate) fn open(path: &Path, machine: impl StateMachine) -> Result<Self, BackupError> {
+    pub(crate) fn open(path: &Path, mut machine: impl StateMachine) -> Result<Self, BackupError> {
         let file = File::open(path)?;
-        let (end, members) = verify(&file, machine)?;
+        let Contents { end, members, .. } = Contents::check(&file, &mut machine)?;
         Ok(Self { file, end, members })
     }
 
@@ -141,43 +142,6 @@ fn with_data<S: OpenStorage, R>(
     Ok(result)
 }
 
-/// Checks the file, decodes its entries and restores its snapshot, as a server does when it starts. A database gets the snapshot
-/// only at that start, because a trial would change it. Also returns the newest members.
-fn verify<M: StateMachine>(mut file: &File, mut machine: M) -> Result<(EndMark, Configuration), BackupError> {
-    let mut meta = None;
-    let mut members = Configuration::new([]);
-    let versions = machine.versions();
-    let end = read(file, |record| {
-        if let Some(newer) = record.newest_members() {
-            members = newer;
-        }
-        match record {
-            BackupRecord::Snapshot(chunk) => meta = Some(chunk.meta),
-            BackupRecord::Entries { entries, .. } => {
-                let check = |entry| check_entry::<M>(entry, versions);
-                entries.iter().try_for_each(check).map_err(BackupError::OtherCommands)?;
-            }
-            BackupRecord::Begin { .. } | BackupRecord::End(_) => {}
-        }
-        Ok(())
-    })?;
-    let Some(meta) = meta else { return Ok((end, members)) };
-    let version = meta.apply_state.version().max(1);
-    if !versions.contains(version) {
-        return Err(
-            RestoreError { what: format!("it has version {version}, but this program supports {versions}") }.into()
-        );
-    }
-    if machine.durable().is_none() {
-        file.rewind()?;
-        machine.restore(&mut read_snapshot(file))?;
-        if !meta.state.is_some_and(|state| state.agrees_with(machine.digest().comparable(versions, version))) {
-            return Err(RestoreError { what: "the restored state has another digest".into() }.into());
-        }
-    }
-    Ok((end, members))
-}
-
 fn check_first(options: &RaftOptions) -> Result<(), BackupError> {
     options.check()?;
     let other = options.members.iter().map(|(id, _)| *id).min().filter(|first| *first != options.id);
@@ -207,7 +171,7 @@ fn write_backup(storage: &mut impl Storage, file: &File, verified: EndMark) -> R
         let written = match record {
             BackupRecord::Snapshot(chunk) => write_chunk(storage, chunk),
             BackupRecord::Entries { entries, .. } => write_entries(storage, entries, is_same_chain),
-            BackupRecord::Begin { .. } | BackupRecord::End(_) => Ok(()),
+            BackupRecord::Begin { .. } | BackupRecord::End(..) => Ok(()),
         };
         Ok(written.map_err(storage_error)?)
     })?;

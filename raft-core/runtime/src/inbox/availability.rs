@@ -39,14 +39,17 @@ impl Inbox {
     }
 }
 
-/// Counts the time for the rule, on the client thread.
+/// Counts the time for the rule, and updates the gauges. It runs on the client thread.
 pub(crate) async fn check_periodically(host: Arc<HostShared>) {
     loop {
         sleep(host.options.election_timeout.max(CHECK_INTERVAL_MIN)).await;
-        for (_, shared) in host.groups().iter_mut() {
+        // The recorder is the application's code, so it must not run under the lock of the groups.
+        let groups: Vec<_> = host.groups().iter_mut().map(|(_, shared)| shared.clone()).collect();
+        for shared in groups {
             if shared.queues().availability.check().is_some() {
                 shared.refusing.notify_waiters();
             }
+            shared.record_gauges();
         }
     }
 }

@@ -178,6 +178,10 @@ impl HostShared {
         shared.queues().messages = Vec::new();
         shared.status.send_replace(Arc::new(None));
         shared.end_run(ServerState::Stopped(reason));
+        // After an open that has failed, there may be no group that could have halted.
+        if is_stored {
+            shared.record_gauges();
+        }
     }
 
     pub(crate) fn wake_group(&self, group: GroupId) {

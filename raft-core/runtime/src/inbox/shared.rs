@@ -4,7 +4,7 @@ use std::any::TypeId;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::{Wake, Waker};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use raft_core::{Message, NodeId, StateMachine};
 use raft_typed::Replicated;
 use tokio::sync::{Notify, watch};
 
+use super::gauges::Recorded;
 use super::{CheckCommand, ConfirmedState, Inspection, Job, MESSAGES_MAX, Waiting, Write};
 use crate::error::{Error, Rejection, ServerError};
 use crate::inbox::host::HostShared;
@@ -51,6 +52,9 @@ pub(crate) struct Shared {
     /// Each worker has a receiver until its last task has ended, which may be after its run.
     pub(crate) workers: watch::Sender<()>,
     pub(crate) remarks: Mutex<Vec<String>>,
+    /// Calls [`OpenStorage::restart_check`](crate::OpenStorage::restart_check), once the group has a storage.
+    pub(crate) restart_check: OnceLock<Box<dyn Fn() -> Result<(), String> + Send + Sync>>,
+    pub(super) gauges: Mutex<Recorded>,
     /// See `unread_reply.rs`.
     pub(crate) unread_reply_bytes: AtomicUsize,
     pub(super) check_command: CheckCommand,
@@ -117,6 +121,8 @@ impl Shared {
             applied: watch::Sender::new(()),
             workers: watch::Sender::new(()),
             remarks: Mutex::default(),
+            restart_check: OnceLock::new(),
+            gauges: Mutex::default(),
             unread_reply_bytes: 0.into(),
             check_command: A::Machine::check_command,
             state_type: TypeId::of::<A>(),

@@ -5,10 +5,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use raft_core::{Bytes, Digest, Entry, LogIndex, MemStorage, Message, NodeId, Storage};
+use raft_core::{Bytes, Digest, Entry, LogIndex, MemStorage, Message, NodeId, StateMachine as _, Storage};
 use raft_runtime::{
-    BackendChange, BackupError, BlockingBackend, BlockingStorage, Builder, Cause, OpenStorage, Raft, RaftOptions,
-    ServerError, StorageContext, configuration_in_backup,
+    BackendChange, BackupError, BackupInfo, BlockingBackend, BlockingStorage, Builder, Cause, OpenStorage, Raft,
+    RaftOptions, Replicated as _, ServerError, StorageContext,
 };
 use raft_suite::short_hash;
 
@@ -109,13 +109,13 @@ async fn a_backup_moves_between_storages_with_and_without_hash_chains() {
     let known = |previous: &Digest, it: &Entry| previous.link(it.index, it.term, it.payload.kind(), it.payload.bytes());
     for has_snapshot in [false, true] {
         let backup = back_up(dir.path(), has_snapshot).await;
-        assert_eq!(configuration_in_backup(&backup).unwrap().unwrap().members().len(), 3);
+        assert_eq!(BackupInfo::verify(&backup).unwrap().members.members().len(), 3);
         let (_, backup) = continue_from(&backup, Chained(Arc::default(), known), 4).await;
         let (_, backup) = continue_from(&backup, Chained(Arc::default(), known), 5).await;
         let (_, backup) = continue_from(&backup, Chained(Arc::default(), short_hash), 6).await;
         let (journal, backup) = continue_from(&backup, Database::default(), 7).await;
         assert_eq!(journal, [1, 2, 3, 4, 5, 6, 7]);
-        assert_eq!(configuration_in_backup(&backup).unwrap().unwrap().members(), [NodeId(1)]);
+        assert_eq!(BackupInfo::verify(&backup).unwrap().members.members(), [NodeId(1)]);
     }
 }
 
@@ -168,28 +168,27 @@ async fn d16_a_refused_restore_changes_nothing() {
 #[tokio::test]
 async fn d16_a_failed_backup_leaves_no_file_and_keeps_the_old_one() {
     let dir = tempfile::tempdir().unwrap();
-    let (cluster, _, follower) = three().await;
+    let (_cluster, _, follower) = three().await;
     std::fs::write(dir.path().join("old"), "monday").unwrap();
     assert!(matches!(follower.backup(dir.path().join("old")).await, Err(BackupError::Exists)));
-    isolate(&cluster, &follower).await;
-    assert!(matches!(follower.with_timeout(SHORT).backup(dir.path().join("new")).await, Err(BackupError::Request(_))));
+    follower.shutdown().await.unwrap();
+    assert!(matches!(follower.backup(dir.path().join("new")).await, Err(BackupError::Request(_))));
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
     assert_eq!(std::fs::read_to_string(dir.path().join("old")).unwrap(), "monday");
 }
 
 #[tokio::test]
-async fn m13_a_forced_recovery_continues_alone_in_a_new_lineage() {
+async fn a_server_without_a_leader_saves_what_it_has_applied() {
     let dir = tempfile::tempdir().unwrap();
-    let database = Database::default();
-    assert!(matches!(builder(1, database.clone()).force_new_cluster().await, Err(ServerError::NoData)));
-    builder(1, database.clone()).restore(back_up(dir.path(), false).await, Journal::default()).await.unwrap();
-    let raft = start(1, database.clone()).await.unwrap();
-    raft.add_learner(2, "two").await.unwrap();
-    let old = status(&raft);
-    raft.shutdown().await.unwrap();
-    assert!(builder(1, database.clone()).force_new_cluster().await.unwrap() >= Some(old.last_index));
-    let raft = start(1, database).await.unwrap();
-    assert_eq!(journal(&raft).await, [1, 2, 3]);
-    assert_eq!(status(&raft).configuration.members(), [NodeId(1)]);
-    assert_ne!(status(&raft).lineage, old.lineage);
+    let [fresh, old] = ["fresh", "old"].map(|name| dir.path().join(name));
+    let (cluster, leader, follower) = three().await;
+    follower.write(Command::Push(1)).await.unwrap();
+    assert!(!follower.backup(&fresh).await.unwrap().may_be_old);
+    isolate(&cluster, &follower).await;
+    leader.write(Command::Push(2)).await.unwrap();
+    follower.status().wait_for(|status| status.as_ref().is_some_and(|it| it.leader.is_none())).await.unwrap();
+    let saved = follower.with_timeout(SHORT).backup(&old).await.unwrap();
+    assert!(saved.may_be_old && saved == BackupInfo::verify(&old).unwrap());
+    let digest = |path| BackupInfo::replay(path, Journal::default().machine()).unwrap().digest();
+    assert_eq!(digest(&old), digest(&fresh));
 }

@@ -75,7 +75,8 @@ impl ReferenceStore {
                 }
             }
             Some(TimeGap::Recovery(term)) => {
-                self.revision = term.0 * 2000 + 1;
+                let milliseconds_since_2026 = term.0 - 1_767_225_600_000;
+                self.revision = milliseconds_since_2026 * 50 + 1;
                 self.compacted = self.revision;
             }
             None => {}

@@ -14,10 +14,20 @@ use crate::disk::Disk;
 
 /// Returns the snapshot's description if every byte is intact.
 pub(in super::super) fn intact(disk: &impl Disk, file: &str) -> Option<SnapshotMeta> {
+    intact_while(disk, file, |_| true)
+}
+
+/// Like [`intact`], but calls `may_go_on` with the length of each chunk. Returns `None` once that returns `false`.
+pub(in super::super) fn intact_while(
+    disk: &impl Disk,
+    file: &str,
+    mut may_go_on: impl FnMut(u64) -> bool,
+) -> Option<SnapshotMeta> {
     let layout = file::read(disk, file).ok()?;
     let is_named = snapshot_name(layout.meta.last_included_index) == file;
-    let is_intact =
-        |chunk: &StoredChunk| matches!(chunk.read_into(disk, file, layout.state_at, &mut Vec::new()), Ok(true));
+    let is_intact = |chunk: &StoredChunk| {
+        matches!(chunk.read_into(disk, file, layout.state_at, &mut Vec::new()), Ok(true)) && may_go_on(chunk.len as u64)
+    };
     (is_named && layout.chunks.iter().all(is_intact)).then_some(layout.meta)
 }
 

@@ -13,7 +13,7 @@ const SNAPSHOT: &[u8] = include_bytes!("../../../tests/etcd/snapshot.db");
 const PAGE_BYTES: usize = 4096;
 
 fn import(file: &[u8]) -> Result<KvMachine, ImportError> {
-    KvMachine::from_etcd_snapshot(Cursor::new(file), None, |_| ())
+    KvMachine::from_etcd_snapshot(Cursor::new(file), None, [7; 16], |_| ())
 }
 
 /// The snapshot with other bytes at an offset, and a correct checksum.
@@ -41,7 +41,8 @@ fn pair(key: &[u8], value_bytes: usize, revision: u8) -> Vec<u8> {
 #[test]
 fn the_newest_pairs_keep_their_revisions_versions_and_leases() {
     let mut percentages = Vec::new();
-    let machine = KvMachine::from_etcd_snapshot(Cursor::new(SNAPSHOT), None, |it| percentages.push(it)).unwrap();
+    let machine =
+        KvMachine::from_etcd_snapshot(Cursor::new(SNAPSHOT), None, [7; 16], |it| percentages.push(it)).unwrap();
     assert!(percentages.is_sorted() && percentages.contains(&50) && percentages.ends_with(&[100]));
     let expected = [
         ("compacted", "new", [2, 3, 2], None),

@@ -17,10 +17,10 @@ use super::{ImportError, shown};
 use crate::command::KeyRange;
 use crate::users::{Access, PasswordHash, Permission, ROOT, UserChange, UserError, Users};
 
-pub(super) fn read(file: &mut BoltFile<'_, impl Read + Seek>) -> Result<Users, ImportError> {
+pub(super) fn read(file: &mut BoltFile<'_, impl Read + Seek>, nonce: [u8; 16]) -> Result<Users, ImportError> {
     let mut users = Users::default();
     file.visit_backwards("authRoles", |name, role| add_role(&mut users, text(name)?, Fields::of(role)?))?;
-    file.visit_backwards("authUsers", |name, user| add_user(&mut users, text(name)?, Fields::of(user)?))?;
+    file.visit_backwards("authUsers", |name, user| add_user(&mut users, text(name)?, Fields::of(user)?, nonce))?;
     file.visit_backwards("auth", |name, value| match (name, value) {
         (b"authEnabled", [1]) => apply(&mut users, ROOT, &UserChange::Enable),
         _ => Ok(()),
@@ -51,9 +51,9 @@ fn add_role(users: &mut Users, name: &str, role: Fields<'_>) -> Result<(), Impor
     })
 }
 
-fn add_user(users: &mut Users, name: &str, user: Fields<'_>) -> Result<(), ImportError> {
+fn add_user(users: &mut Users, name: &str, user: Fields<'_>, nonce: [u8; 16]) -> Result<(), ImportError> {
     let has_password = Fields::of(user.bytes(4))?.number(1) == 0;
-    let password = PasswordHash::from_bcrypt(user.bytes(2)).filter(|_| has_password);
+    let password = PasswordHash::from_bcrypt(user.bytes(2), nonce).filter(|_| has_password);
     apply(users, name, &UserChange::AddUser { user: name.into(), password })?;
     user.repeated(3)
         .try_for_each(|role| apply(users, name, &UserChange::GrantRole { user: name.into(), role: text(role)?.into() }))
@@ -90,10 +90,10 @@ mod tests {
 
         let hash = bcrypt::hash_with_salt("unused", 4, [0; 16]).unwrap().to_string();
         let user = [field(2, hash.as_bytes()), field(3, b"missing"), field(3, b"app"), field(4, &[1 << 3, 1])].concat();
-        add_user(&mut users, "bob", Fields::of(&user).unwrap()).unwrap();
+        add_user(&mut users, "bob", Fields::of(&user).unwrap(), [0; 16]).unwrap();
         assert_eq!(users.answer(&UserQuery::User { user: "bob".into() }), Ok(UserReply::Names(vec!["app".into()])));
         assert_eq!(users.password("bob"), None);
-        let long = add_user(&mut users, &"b".repeat(257), Fields::of(&user).unwrap());
+        let long = add_user(&mut users, &"b".repeat(257), Fields::of(&user).unwrap(), [0; 16]);
         assert!(matches!(long, Err(ImportError::User { cause: UserError::InvalidUserName, .. })));
     }
 }

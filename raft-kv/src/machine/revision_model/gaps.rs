@@ -30,7 +30,7 @@ fn k2_a_recovery_skips_the_lost_revisions_and_ends_older_watches() {
     run.fill(0..3, Expiry::Never);
     run.interrupt(TimeGap::Recovery(Term(1_800_000_000_000)), TTL);
     let oldest = run.machine.status().revision;
-    assert!((1 << 50..1 << 53).contains(&oldest) && run.machine.len() == 3);
+    assert!((10_u64.pow(12)..10_u64.pow(13)).contains(&oldest) && run.machine.len() == 3);
     let fails = [2, 3, 1_000_000, oldest, oldest + 1].map(|from| {
         let query = KvQuery::Events { keys: KeyRange::ALL, from, skip: 0, detail: EventDetail::Keys };
         run.machine.read(&[query]).pop() == Some(QueryReply::Failed(StoreError::Compacted { oldest }))
@@ -38,6 +38,18 @@ fn k2_a_recovery_skips_the_lost_revisions_and_ends_older_watches() {
     assert_eq!(fails, [true, true, true, false, false]);
     let lost = RangeQuery { revision: Some(9), ..RangeQuery::new(KeyRange::ALL) };
     assert_eq!(run.range(lost, |_| ()), Err(StoreError::Compacted { oldest }));
+}
+
+#[test]
+fn k2_revisions_have_14_digits_for_decades_and_a_wrong_clock_never_lowers_them() {
+    let mut run = Run::new();
+    let mut recover_in = |year: u64| {
+        run.interrupt(TimeGap::Recovery(Term((year - 1970) * 31_556_952_000)), TTL);
+        run.machine.status().revision
+    };
+    let revisions = [1971, 2027, 2088, 2027].map(&mut recover_in);
+    assert!(revisions[0] > 1_000_000_000 && revisions.is_sorted_by(|a, b| a < b), "{revisions:?}");
+    assert!(revisions[3] < 10_u64.pow(14));
 }
 
 #[test]

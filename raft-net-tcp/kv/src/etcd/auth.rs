@@ -14,12 +14,14 @@ use super::messages::{
     UserAddRequest, UserGrantRequest, UserPasswordRequest, UserRevokeRequest, UsersResponse,
 };
 use super::{Handler, error};
+use crate::local::login::LoginOrigin;
 use crate::local::{Consistency, unexpected_reply};
 
 impl Handler {
     pub(super) async fn authenticate(&self, request: AuthenticateRequest) -> Result<AuthenticateResponse, Status> {
         let connection = &self.memory.connection;
-        let token = self.store.log_in(&request.name, request.password.as_bytes(), Some(connection.host())).await?;
+        let origin = LoginOrigin { connection: connection.id, host: connection.host() };
+        let token = self.store.log_in(&request.name, request.password.as_bytes(), origin).await?;
         connection.count_as_client();
         Ok(AuthenticateResponse { header: self.current_header().await?, token })
     }
@@ -111,7 +113,7 @@ impl Handler {
         } else if hashed.is_empty() {
             return Ok(None);
         }
-        let hash = STANDARD.decode(hashed).ok().and_then(|text| PasswordHash::from_bcrypt(&text));
+        let hash = STANDARD.decode(hashed).ok().and_then(|text| PasswordHash::from_bcrypt(&text, rand::random()));
         hash.map(Some).ok_or_else(|| Status::invalid_argument("hashedPassword must be a bcrypt hash in base64"))
     }
 

@@ -2,12 +2,9 @@
 
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
-use raft_kv::store::{KeyRange, RangeQuery};
 use raft_kv::users::Right;
 use raft_net_tcp::{Error, Rejection};
-use raft_typed::codec;
 use tokio::sync::mpsc;
-use tokio::task::yield_now;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -25,22 +22,24 @@ impl Handler {
     /// Sends a backup in our format. Its size is not known in advance, so `remaining_bytes` is only a lower bound.
     pub(super) async fn snapshot(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
         input.only::<()>(&self.memory).await?;
-        // The client may have held its request back until after a revocation.
-        self.store.authorize(Right::Root, Consistency::Linearizable).await?;
         let memory = self.memory.connection.reservation();
         memory.grow(BACKUP_BYTES)?;
-        output.begin_stream()?;
         let (sender, mut parts) = mpsc::channel(1);
         let read =
             self.server.store.inbox.stream_backup(sender).map_err(|error| Status::unavailable(error.to_string()));
         let send = async {
-            while let Some(mut part) = parts.recv().await.map(Bytes::from) {
+            let mut next = parts.recv().await;
+            // The local state now has all that the backup has. So no backup passes a revocation, and none needs a leader.
+            self.store.authorize(Right::Root, Consistency::Local).await?;
+            output.begin_stream()?;
+            while let Some(mut part) = next.map(Bytes::from) {
                 while !part.is_empty() {
                     let blob = part.split_to(part.len().min(BLOB_BYTES));
                     let remaining_bytes = (part.len() + size_of::<raft_core::Digest>()) as u64;
                     let sent = output.send([SnapshotResponse { remaining_bytes, blob }], &self.memory);
                     timeout(self.server.limits.client_stall_max, sent).await.map_err(|_| error::timed_out())??;
                 }
+                next = parts.recv().await;
             }
             Ok(())
         };
@@ -55,27 +54,16 @@ impl Handler {
         Ok(HeaderResponse { header: self.header(revision) })
     }
 
-    /// Hashes the records that this server has for one revision. Other tasks run between the slices (fault P4).
+    /// Hashes the records that this server has for one revision.
     pub(super) async fn hash(&self, request: HashRequest) -> Result<HashResponse, Status> {
-        // Otherwise a follower could differ only because it has not applied the last write yet.
-        let has_leader = self.own_status().await?.0.leader.is_some();
-        let store =
-            self.server.store.status(if has_leader { Consistency::Linearizable } else { Consistency::Local }).await?;
-        let revision = if request.revision > 0 { unsigned(request.revision) } else { store.revision };
-        let mut query = RangeQuery { revision: Some(revision), ..RangeQuery::new(KeyRange::ALL) };
-        let mut checksum = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
-        loop {
-            let slice = self.read_slice(&query, Consistency::Local).await?;
-            slice.records.into_iter().for_each(|record| checksum.update(&codec::encode(&record)));
-            let Some(start) = slice.next_slice else { break };
-            query.keys.start = start;
-            yield_now().await;
-        }
+        let revision = if request.revision > 0 { Some(unsigned(request.revision)) } else { None };
+        let summary = self.store.summarize(revision).await?;
+        let store = self.store.status(Consistency::Local).await?;
         Ok(HashResponse {
             header: self.header(store.revision),
-            hash: checksum.finalize() as u32,
+            hash: summary.hash,
             compact_revision: if store.compact_revision == 0 { -1 } else { signed(store.compact_revision) },
-            hash_revision: signed(revision),
+            hash_revision: signed(summary.revision),
         })
     }
 

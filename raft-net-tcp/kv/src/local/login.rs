@@ -1,18 +1,28 @@
 //! Checks and hashes passwords, on a thread that may block.
 //!
-//! A server checks one password at a time, so strangers occupy at most one core (fault N14). The hosts take turns, and so do the names
-//! that one host tries. A flood of logins from one host therefore delays a login from another one by one hash.
+//! A server checks one password at a time, so unauthenticated clients occupy at most one core (fault N14). Before its hash, a login passes
+//! several *lines*, each of which admits one login at a time:
+//!
+//! ```text
+//!   its connection ──> its name from its host ──> its name ──> its host ──> the server
+//! ```
+//!
+//! A flood from one connection, or for one name, so has only one login in the later lines, and delays other users by one hash. Wrong
+//! guesses from one host also delay the same user on another host by only one hash.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, Weak};
 
+use raft_core::error::Refusal;
 use raft_kv::KvMachine;
 use raft_kv::users::{PasswordHash, UserError, Users};
-use raft_net_tcp::{Error, ServerError};
+use raft_net_tcp::{Error, LogLimit, Readiness, Rejection, ServerError};
 use tokio::sync::{Mutex as FairMutex, OwnedMutexGuard};
 use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tracing::{Instrument as _, Span, warn};
 
 use super::{Consistency, LocalError, LocalStore, lock};
 
@@ -22,6 +32,14 @@ pub(super) struct HashQueue {
     lines: Mutex<HashMap<Line, Weak<FairMutex<()>>>>,
     /// By the name of the user. Redis clients log in with each connection, which would otherwise take a hash each.
     last_logins: Mutex<HashMap<String, SuccessfulLogin>>,
+    failures: Mutex<LogLimit>,
+}
+
+/// The sender of a login.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LoginOrigin {
+    pub(crate) connection: u64,
+    pub(crate) host: IpAddr,
 }
 
 struct SuccessfulLogin {
@@ -31,30 +49,50 @@ struct SuccessfulLogin {
     token: String,
 }
 
-/// The first login of a line joins the next one.
+/// A name is represented by its hash, because it may be long.
 #[derive(Debug, PartialEq, Eq, Hash)]
 enum Line {
-    /// The hash of the name, which may be long.
-    Name(Option<IpAddr>, u64),
-    Host(Option<IpAddr>),
+    Connection(u64),
+    NameFromHost(u64, IpAddr),
+    Name(u64),
+    Host(IpAddr),
     Server,
 }
 
 impl LocalStore {
-    /// Returns a token. `host` is the address of the client, if the port has it.
-    pub(crate) async fn log_in(&self, name: &str, password: &[u8], host: Option<IpAddr>) -> Result<String, LocalError> {
-        let stored = |store: &KvMachine| store.users().is_enabled().then(|| store.users().clone());
-        let users = self.read(Consistency::Linearizable, stored).await?.ok_or(UserError::NotEnabled)?;
-        let turn = self.hashes.turn(host, name).await;
+    /// Returns a token.
+    pub(crate) async fn log_in(&self, name: &str, password: &[u8], origin: LoginOrigin) -> Result<String, LocalError> {
+        let users = self.users_for_login().await?;
+        if !users.is_enabled() {
+            return Err(UserError::NotEnabled.into());
+        }
+        let turn = self.hashes.turn(origin, name).await;
         let name = name.to_owned();
         let password = password.to_vec();
         let hashes = self.hashes.clone();
+        let span = Span::current();
         let checked = spawn_blocking(move || {
-            // The turn lasts until the hash is complete, even if the client has left.
+            // The turn lasts until the hash is complete, and a failure is logged, even if the client has left.
             let _turn = turn;
-            hashes.check(&users, name, &password)
+            let token = hashes.check(&users, &name, &password);
+            if token.is_none() {
+                span.in_scope(|| hashes.log_failure(&users, &name, origin));
+            }
+            token
         });
         Ok(checked.await.map_err(|_| Error::from(ServerError::ShutDown))?.ok_or(UserError::WrongPassword)?)
+    }
+
+    async fn users_for_login(&self) -> Result<Arc<Users>, Error> {
+        let users = |store: &KvMachine| store.users().clone();
+        match self.read(Consistency::Linearizable, users).await {
+            // An operator must be able to log in for a backup when the majority is gone. A token for an old password is harmless,
+            // because each request checks it again.
+            Err(Error::NotApplied(Rejection::Refused(Refusal::Unavailable(Readiness::NoLeader)))) => {
+                self.read(Consistency::Local, users).await
+            }
+            result => result,
+        }
     }
 
     /// Hashes a new password, if the caller may change users.
@@ -73,23 +111,40 @@ impl LocalStore {
 
 impl HashQueue {
     /// Returns the token. Call it only during a turn, so that each wrong guess takes the time of a hash.
-    fn check(&self, users: &Users, name: String, password: &[u8]) -> Option<String> {
-        let hash = users.password(&name).unwrap_or(PasswordHash::UNKNOWN);
+    fn check(&self, users: &Users, name: &str, password: &[u8]) -> Option<String> {
+        let hash = users.password(name).unwrap_or(PasswordHash::UNKNOWN);
         let mut logins = lock(&self.last_logins);
         let fingerprint = logins.hasher().hash_one(password);
-        if let Some(last) = logins.get(&name).filter(|last| last.hash == hash && last.fingerprint == fingerprint) {
+        if let Some(last) = logins.get(name).filter(|last| last.hash == hash && last.fingerprint == fingerprint) {
             return Some(last.token.clone());
         }
-        let token = hash.log_in(&name, password)?;
+        let token = hash.log_in(name, password)?;
         logins.retain(|name, last| users.password(name) == Some(last.hash));
-        logins.insert(name, SuccessfulLogin { hash, fingerprint, token: token.clone() });
+        logins.insert(name.into(), SuccessfulLogin { hash, fingerprint, token: token.clone() });
         Some(token)
     }
 
-    async fn turn(&self, host: Option<IpAddr>, name: &str) -> [OwnedMutexGuard<()>; 3] {
+    fn log_failure(self: Arc<Self>, users: &Users, name: &str, origin: LoginOrigin) {
+        // An unknown name may be a password that was typed into the wrong field.
+        let user = if users.password(name).is_some() { format!("user {name:?}") } else { "an unknown user".into() };
+        let host = origin.host;
+        if let Some(line) = lock(&self.failures).admit(format_args!("a login of {user} from {host} has failed")) {
+            return warn!("{line}");
+        }
+        // The number of suppressed lines must appear even if no further login fails.
+        let flush = async move {
+            sleep(LogLimit::PERIOD).await;
+            lock(&self.failures).flush();
+        };
+        tokio::spawn(flush.in_current_span());
+    }
+
+    async fn turn(&self, LoginOrigin { connection, host }: LoginOrigin, name: &str) -> [OwnedMutexGuard<()>; 5] {
         let name = lock(&self.lines).hasher().hash_one(name);
         [
-            self.wait_in(Line::Name(host, name)).await,
+            self.wait_in(Line::Connection(connection)).await,
+            self.wait_in(Line::NameFromHost(name, host)).await,
+            self.wait_in(Line::Name(name)).await,
             self.wait_in(Line::Host(host)).await,
             self.wait_in(Line::Server).await,
         ]
@@ -116,22 +171,49 @@ impl std::fmt::Debug for HashQueue {
 
 #[cfg(test)]
 mod tests {
-    use std::task::{Context, Waker};
+    use std::task::{Context, Poll, Waker};
 
     use super::*;
 
-    #[tokio::test]
-    async fn n14_a_flood_of_logins_does_not_delay_other_hosts_and_names() {
-        let queue = HashQueue::default();
-        let turn = |host, name| Box::pin(queue.turn(Some([10, 0, 0, host].into()), name));
-        let running = turn(1, "root").await;
-        let mut waiting = [turn(1, "root"), turn(1, "root"), turn(1, "ada"), turn(2, "root")];
-        for login in &mut waiting {
-            assert!(login.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    /// A host, a connection and a name.
+    type Login = (u8, u64, String);
+
+    /// The number of hashes for which `other` waits behind 100 logins.
+    fn hashes_before(flood: impl Fn(u8) -> Login, other: Login) -> usize {
+        let queue = &HashQueue::default();
+        let turn = |(host, connection, name): Login| async move {
+            queue.turn(LoginOrigin { connection, host: [10, 0, 0, host].into() }, &name).await
+        };
+        let mut waiting: Vec<_> = (1..=100).map(flood).chain([other]).map(|it| Some(Box::pin(turn(it)))).collect();
+        let mut hashes = 0;
+        loop {
+            // The turn that begins in this round lasts until all others have advanced.
+            let mut running = Vec::new();
+            for login in &mut waiting {
+                let context = &mut Context::from_waker(Waker::noop());
+                if let Some(Poll::Ready(turn)) = login.as_mut().map(|login| login.as_mut().poll(context)) {
+                    running.push(turn);
+                    *login = None;
+                }
+            }
+            assert!(running.len() <= 1);
+            if waiting[100].is_none() {
+                return hashes;
+            }
+            hashes += running.len();
         }
-        drop(running);
-        for login in waiting.iter_mut().rev().take(2) {
-            assert!(login.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready());
-        }
+    }
+
+    #[test]
+    fn n14_a_flood_of_logins_delays_others_by_few_hashes() {
+        let root = |host| (host, 0, String::from("root"));
+        let delays = [
+            hashes_before(|number| (1, 1, format!("nobody-{number}")), root(1)),
+            hashes_before(|number| (1, number.into(), "ada".into()), root(1)),
+            hashes_before(|number| (number, number.into(), "ada".into()), root(1)),
+            hashes_before(|number| (1, number.into(), "root".into()), root(2)),
+            hashes_before(|number| (1, number.into(), format!("nobody-{number}")), root(2)),
+        ];
+        assert!(delays.iter().all(|hashes| (1..=2).contains(hashes)), "{delays:?}");
     }
 }

@@ -2,70 +2,26 @@
 
 use metrics::{counter, histogram};
 use raft_core::NodeId;
-use raft_core::status::{MemberRole, Readiness, RoleName, Status};
 use raft_kv::store::StoreStatus;
 use raft_net_tcp::ServerStatus;
 
-pub(super) fn of_status(
-    status: &ServerStatus,
-    raft: &Status,
-    store: Option<StoreStatus>,
-    quota: Option<u64>,
-) -> String {
+/// The metrics that the runtime does not record.
+pub(super) fn of_status(status: &ServerStatus, store: Option<StoreStatus>) -> String {
     let mut text = String::new();
     let mut add = |name: &str, kind: &str, help: &str, values: Vec<(String, u64)>| {
         text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
         text.extend(values.iter().map(|(labels, value)| format!("{name}{labels} {value}\n")));
     };
     let one = |value: u64| vec![(String::new(), value)];
-    add("raft_server_has_leader", "gauge", "1 if there is a leader.", one(status.leader.is_some().into()));
-    let is_leader = status.role == RoleName::Leader;
-    add("raft_server_is_leader", "gauge", "1 if this server leads.", one(is_leader.into()));
-    add("raft_server_is_halted", "gauge", "1 if a fault has stopped this server.", one(status.fault.is_some().into()));
-    add("raft_server_term", "counter", "The current term.", one(status.term.0));
-    add("raft_server_proposals_committed_total", "counter", "The last committed block.", one(status.commit_index.0));
-    add("raft_server_proposals_applied_total", "counter", "The last applied block.", one(status.last_applied.0));
     let commands = one(status.applied_commands);
     add("raft_server_commands_applied_total", "counter", "Applied commands since the start.", commands);
-    let is_ready = one((raft.readiness == Readiness::Ready).into());
-    add("raft_server_is_ready", "gauge", "1 if this server has a leader and has caught up.", is_ready);
-    add("raft_snapshot_index", "counter", "The last block of the snapshot.", one(raft.snapshot_index.0));
-    let uncommitted = one(raft.uncommitted_bytes as u64);
-    add("raft_server_uncommitted_bytes", "gauge", "On a leader: proposals that are not committed.", uncommitted);
-    if let Status { state_bytes: Some(bytes), growth_refusal, .. } = raft {
-        add("raft_state_bytes", "gauge", "The memory of the keys and values.", one(*bytes));
-        add("raft_state_quota_bytes", "gauge", "This server's quota for it.", quota.map(one).unwrap_or_default());
-        let is_refused = one(growth_refusal.is_some().into());
-        add("raft_growth_is_refused", "gauge", "1 if writes that add data are refused.", is_refused);
-    }
     if let Some(StoreStatus { revision, history_bytes, revisions_lost_early, .. }) = store {
         add("raft_store_revision", "counter", "The revision of the last change.", one(revision));
         add("raft_store_history_bytes", "gauge", "The memory of the history.", one(history_bytes));
         let lost = one(revisions_lost_early);
         add("raft_store_history_lost_early_total", "counter", "Revisions that were removed for lack of space.", lost);
     }
-    add("raft_log_last_index", "counter", "The last block in the log.", one(status.last_index.0));
-    add("raft_log_durable_index", "counter", "The last durable block.", one(status.persisted_index.0));
-    let is_full = !status.has_free_space;
-    add("raft_disk_is_full", "gauge", "1 if writes are refused for lack of space.", one(is_full.into()));
-    add(
-        "raft_disks_lost",
-        "gauge",
-        "Known members that have lost their disks.",
-        one(status.members.iter().filter(|member| member.role == MemberRole::Replaced).count() as u64),
-    );
     let label = |id: &NodeId| format!("{{peer=\"{id}\"}}");
-    let responded = status.followers.iter().map(|(id, match_index)| (label(id), match_index.is_some().into()));
-    add(
-        "raft_follower_has_responded",
-        "gauge",
-        "On a leader: 1 if a follower has responded to it.",
-        responded.collect(),
-    );
-    let lag = status.followers.iter().filter_map(|(id, match_index)| {
-        match_index.map(|index| (label(id), status.last_index.0.saturating_sub(index.0)))
-    });
-    add("raft_follower_lag", "gauge", "On a leader: blocks that a follower lacks, if it has responded.", lag.collect());
     let peers = status.members.iter().filter(|member| member.id != status.id);
     let active = peers.map(|member| (label(&member.id), status.connected.contains(&member.id).into()));
     add("raft_network_active_peers", "gauge", "1 if the member is connected.", active.collect());

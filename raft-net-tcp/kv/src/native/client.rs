@@ -1,15 +1,16 @@
 //! Client of the key-value machine.
 
 use bytes::Bytes;
-use raft_core::LogIndex;
+use raft_core::{LogIndex, NodeId};
 use raft_kv::store::{
-    Expiry, Key, KeyRange, KvQuery, Operation, OperationOutcome, Operations, Outcomes, QueryReply, RangePage,
-    RangeQuery, StoreStatus, Value,
+    DataSummary, Expiry, Key, KeyRange, KvQuery, Operation, OperationOutcome, Operations, Outcomes, QueryReply,
+    RangePage, RangeQuery, StoreStatus, Value,
 };
 use raft_net_tcp::{Client, ClientError, ClientResponse};
 use raft_typed::codec;
 
 use crate::native::error::KvError;
+use crate::native::request::{StoreRequest, SummaryResponse};
 
 mod conditional;
 mod lease;
@@ -139,6 +140,12 @@ impl KvClient {
     pub async fn store_status(&mut self) -> Result<ClientResponse<StoreStatus>, KvError> {
         self.query(&KvQuery::Status, |reply| if let QueryReply::Status(status) = reply { Some(*status) } else { None })
             .await
+    }
+
+    /// Counts and hashes the keys of one server at a revision, by default its newest. Needs the permission to read all keys, but no leader.
+    pub async fn summary(&mut self, server: NodeId, revision: Option<u64>) -> Result<DataSummary, KvError> {
+        let response = self.client.ask(server, &codec::encode(&StoreRequest::Summary { revision })).await?;
+        Ok(codec::decode::<SummaryResponse>(&response).map_err(|_| ClientError::UnexpectedReply)??)
     }
 
     /// Returns the height of the block that last wrote a canonical key.

@@ -1,6 +1,7 @@
 //! The store's part of our own port: the user of a connection, and the requests of a [`KvClient`](crate::KvClient) to one particular server.
 
 use std::future::ready;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use raft_typed::codec;
 use serde::Serialize;
 use tokio::time::timeout;
 
+use crate::local::login::LoginOrigin;
 use crate::local::{Consistency, LocalError, LocalStore};
 use crate::native::long_poll::poll;
 use crate::native::request::StoreRequest;
@@ -41,12 +43,16 @@ pub(crate) fn extend(tcp: &Tcp, store: &LocalStore, etcd_urls: &[String]) {
 }
 
 impl ClientService for StoreService {
-    fn respond(&self, request: &[u8]) -> ServiceFuture<Vec<u8>> {
+    fn respond(&self, request: &[u8], connection: u64, host: IpAddr) -> ServiceFuture<Vec<u8>> {
         let store = self.store.clone();
         match codec::decode(request) {
             Ok(StoreRequest::Poll(request)) => Box::pin(async move { encode_result(poll(&store, request).await) }),
             Ok(StoreRequest::LogIn { name, password }) => {
-                Box::pin(async move { encode_result(store.log_in(&name, &password, None).await) })
+                let origin = LoginOrigin { connection, host };
+                Box::pin(async move { encode_result(store.log_in(&name, &password, origin).await) })
+            }
+            Ok(StoreRequest::Summary { revision }) => {
+                Box::pin(async move { encode_result(store.summarize(revision).await) })
             }
             Ok(StoreRequest::EtcdUrls) => Box::pin(ready(Ok(codec::encode(&self.etcd_urls)))),
             Err(error) => {

@@ -1,6 +1,6 @@
 //! The requests that the store adds to our protocol.
 
-use raft_kv::store::{EventDetail, EventPage, KeyRange, StoreError};
+use raft_kv::store::{DataSummary, EventDetail, EventPage, KeyRange, StoreError};
 use serde::{Deserialize, Serialize};
 
 /// A request to one particular server, which does not pass through the log. It has no `Debug`, which would show a password.
@@ -17,6 +17,11 @@ pub enum StoreRequest {
     },
     /// Another server asks for the URLs at which this one serves etcd clients. The response is a list of strings.
     EtcdUrls,
+    /// Asks for the number and the hash of this server's keys. The response is a `SummaryResponse`.
+    Summary {
+        /// By default the newest one.
+        revision: Option<u64>,
+    },
 }
 
 /// A watch, and its position in the history.
@@ -38,3 +43,5 @@ pub(crate) type PollResponse = Result<EventPage, StoreError>;
 
 /// A token.
 pub(crate) type LoginResponse = Result<String, StoreError>;
+
+pub(crate) type SummaryResponse = Result<DataSummary, StoreError>;

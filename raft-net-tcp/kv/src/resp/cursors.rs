@@ -28,8 +28,8 @@ struct CursorTable {
 impl ScanCursors {
     /// A random `run` separates the cursors from those of other servers and earlier runs.
     pub(super) fn new(run: u32) -> Self {
-        // Numbers stay below 2^53, which every client can represent. 0 is reserved for the start of a scan.
-        let first = (u64::from(run >> 12) << 32).saturating_add(1);
+        // Numbers stay below 10^14, because Lua writes only 14 digits. 0 is reserved for the start of a scan.
+        let first = (u64::from(run) << 14).saturating_add(1);
         Self { table: Rc::new(CursorTable { first, ..CursorTable::default() }.into()), user: None }
     }
 
@@ -85,7 +85,7 @@ mod tests {
             last = cursors.insert(Bytes::from("b"));
         }
         assert_eq!((cursors.get(first), cursors.get(last)), (None, Some(Bytes::from("b"))));
-        assert!(last < 1 << 53);
+        assert!(last < 10_u64.pow(14));
         let large = cursors.insert(Bytes::from(vec![0; BYTES_MAX]));
         assert_eq!((cursors.get(last), cursors.get(large).map(|key| key.len())), (None, Some(BYTES_MAX)));
     }

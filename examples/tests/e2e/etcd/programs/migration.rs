@@ -8,7 +8,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use super::{EtcdCluster, Kubernetes, OBJECTS, version};
-use crate::support::{Process, ProgramOutput, free_ports, run, run_program, wait_for, wait_until};
+use crate::support::{Process, ProgramOutput, free_ports, program, run, run_program, wait_for, wait_until};
 
 #[test]
 #[ignore = "needs kube-apiserver, kubeadm, etcd and etcdctl"]
@@ -46,7 +46,13 @@ fn kubernetes_moves_from_etcd_with_its_certificates_and_resource_versions() {
     });
     assert!(stored_records(&cluster) == records, "the records differ");
 
-    // 4. Start the clients.
+    // 4. Compare the data.
+    let saved = cluster.servers.dir.path().join("etcd.db");
+    let saved = run_program(program("chain").args(["verify", "-o", "json"]).arg(saved), "").code(0).lines().remove(0);
+    let hashes = cluster.servers.client(1, &["hash"]).ok();
+    assert!(["1", "2", "3"].iter().all(|id| hashes["servers"][id]["hash"] == saved["hash"]), "{hashes} {saved}");
+
+    // 5. Start the clients.
     let kubernetes = Kubernetes::start_with(&cluster, &API_SERVER_OPTIONS);
     let after = objects(&kubernetes);
     before.iter().for_each(|(uid, object)| assert_eq!(after.get(uid), Some(object)));

@@ -58,6 +58,6 @@ fn k2_revisions_do_not_repeat_after_a_restore_or_a_forced_recovery_that_loses_so
         let plan = compacting(world(3)).with(Time::secs(3), isolation.clone()).with(Time::millis(4_500), fault);
         let observed = run_application("coordination", plan);
         assert_eq!(observed.report.faults.get(name), Some(&1), "{:?}", observed.report.faults);
-        assert!(observed.client_events("before revision 36000000") > 0);
+        assert!(observed.client_events("before revision 16387") > 0);
     }
 }

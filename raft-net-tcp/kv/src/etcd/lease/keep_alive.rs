@@ -5,16 +5,21 @@
 //! While the stream waits for a slow client, it does not poll its renewals. A read of the store that is not polled blocks the reads
 //! of other clients. So the future of a renewal must not read the store itself.
 
+use std::time::{Duration, Instant};
+
 use futures_util::stream::{FuturesOrdered, StreamExt as _};
-use raft_kv::store::{Operation, StoreError};
+use raft_kv::store::{KvQuery, LeaseId, Operation, QueryReply, StoreError};
+use raft_net_tcp::Error;
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 use tonic::Status;
 
+use super::TTL_MIN;
 use crate::etcd::call::Call;
 use crate::etcd::kv::lease_id;
 use crate::etcd::messages::{LeaseRef, LeaseResponse};
 use crate::etcd::{Handler, error};
-use crate::local::{Consistency, LocalError};
+use crate::local::{Consistency, LocalError, LocalStore};
 
 impl Handler {
     /// Serves one stream. When the client ends its requests or the server stops, the renewals in progress are still answered.
@@ -35,8 +40,6 @@ impl Handler {
                     let response = self.renewal_response(renewal?).await?;
                     output.send([response], &self.memory).await?;
                 }
-                // The client must turn to another server before its leases expire there.
-                () = self.server.cluster.leader_lost(), if !renewals.is_empty() => return Err(error::timed_out()),
                 () = stop.requested(), if accepts_requests => {
                     accepts_requests = false;
                     result = Err(error::stopped());
@@ -53,7 +56,15 @@ impl Handler {
         let operation = Operation::RenewLease { id: lease_id(id) };
         // The write may read the users first, so it runs in a task of its own. Dropping the set aborts it.
         let mut task = JoinSet::new();
-        task.spawn_local(self.store.write_for(memory.connection.id, (&operation).into()));
+        let write = self.store.write_for(memory.connection.id, (&operation).into());
+        let store = self.store.clone();
+        task.spawn_local(async move {
+            tokio::select! {
+                biased;
+                written = write => written,
+                () = stalled(&store, lease_id(id)) => Err(Error::OutcomeUnknown.into()),
+            }
+        });
         let Some(Ok(written)) = task.join_next().await else { return Err(error::stopped()) };
         match written {
             Ok(outcomes) => self.lease_response(outcomes).map(Renewal::Renewed),
@@ -74,6 +85,34 @@ impl Handler {
     }
 }
 
+/// Ends once this server has applied nothing for a third of the lease's TTL. A client renews after the first third, so it then has the
+/// last one to ask another server (fault K3).
+async fn stalled(store: &LocalStore, id: LeaseId) {
+    let last_applied = || store.inbox.status().borrow().as_ref().map(|status| status.last_applied);
+    let mut applied = last_applied();
+    let mut since = Instant::now();
+    loop {
+        sleep(STALL_CHECK_INTERVAL).await;
+        if last_applied() != applied {
+            applied = last_applied();
+            since = Instant::now();
+        } else if since.elapsed() >= TTL_MIN / 3 {
+            // Such a server may not have applied the grant. The shortest TTL is the safe guess then.
+            let ttl = local_ttl(store, id).await.unwrap_or(TTL_MIN);
+            if since.elapsed() >= ttl / 3 {
+                return;
+            }
+        }
+    }
+}
+
+async fn local_ttl(store: &LocalStore, id: LeaseId) -> Option<Duration> {
+    match store.query(&KvQuery::Lease { id, keys_from: None }, Consistency::Local).await {
+        Ok(QueryReply::Lease(page)) => Some(page.lease?.ttl),
+        _ => None,
+    }
+}
+
 enum Renewal {
     Renewed(LeaseResponse),
     NotFound { id: i64 },
@@ -84,3 +123,6 @@ const RENEWALS_MAX: usize = 256;
 
 /// The memory that the connection counts for each of them.
 const RENEWAL_BYTES: usize = 1 << 10;
+
+/// Small against a third of the shortest TTL.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -21,7 +21,14 @@ impl KvClient {
         let mut retries = self.client.servers().count().max(1);
         let response = loop {
             // Only a server that is in contact with the leader answers a query.
-            let server = self.users(UserQuery::Status).await?.server;
+            let server = match self.users(UserQuery::Status).await {
+                Ok(response) => response.server,
+                // A backup needs a login, but no leader.
+                Err(error) => {
+                    retries = 0;
+                    self.client.newest_without_leader().await.ok_or(error)?.id
+                }
+            };
             match self.client.ask(server, &request).await {
                 Err(_) if retries > 0 => retries -= 1,
                 response => break response?,

@@ -7,6 +7,7 @@ use tokio::task::{spawn_local, yield_now};
 
 use super::{ConnectionClosed, RedisConnection};
 use crate::local::LocalError;
+use crate::local::login::LoginOrigin;
 use crate::resp::command_table::CommandSpec;
 use crate::resp::reply_buffer::ReplyBuffer;
 use crate::resp::server_commands::Hello;
@@ -71,7 +72,8 @@ impl RedisConnection {
             _ => None,
         };
         let Some((user, password)) = credentials else { return Ok(()) };
-        match self.store.log_in(str::from_utf8(user).unwrap_or_default(), password, Some(self.socket.host())).await {
+        let origin = LoginOrigin { connection: self.id, host: self.socket.host() };
+        match self.store.log_in(str::from_utf8(user).unwrap_or_default(), password, origin).await {
             Ok(token) => {
                 self.store = self.store.for_socket(&self.socket, Some(token.as_bytes()));
                 self.cursors = self.cursors.of_user(self.store.caller.name());

@@ -1,0 +1,108 @@
+//! Records the status of a group as gauges, on which the alerts in `docs/alerts.yml` depend.
+//!
+//! The client thread does this, so that an event loop that hangs is not reported as ready.
+//!
+//! A recorder cannot forget a gauge. So one that no longer applies, such as the lag of a removed follower, gets the value NaN, which
+//! meets the condition of no alert.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use metrics::{Label, gauge};
+use raft_core::NodeId;
+use raft_core::status::{MemberRole, Readiness, RoleName, Status};
+
+use super::host::HostKind;
+use super::{ServerState, Shared};
+use crate::error::ServerError;
+use crate::threads::lock;
+
+/// What the gauges of a group show.
+#[derive(Default)]
+pub(super) struct Recorded {
+    status: Option<Arc<Option<Status>>>,
+    is_available: bool,
+    /// The gauges that have a value.
+    gauges: BTreeSet<GaugeId>,
+}
+
+/// The name of a gauge, and the follower that it describes.
+type GaugeId = (&'static str, Option<NodeId>);
+
+impl Shared {
+    pub(crate) fn record_gauges(&self) {
+        let is_available = self.queues().availability.refusal().is_none();
+        // The status is read under this lock, so that an older one never replaces a newer one.
+        let mut recorded = lock(&self.gauges);
+        let published = self.status.borrow().clone();
+        let is_same = recorded.status.as_ref().is_some_and(|status| Arc::ptr_eq(status, &published));
+        let values = match &*published {
+            // An idle group publishes no new status, and so costs almost nothing.
+            Some(_) if is_same && recorded.is_available == is_available => return,
+            Some(status) => of_status(status, is_available, self.options.limits.max_state_bytes),
+            None => without_status(&self.state.borrow()),
+        };
+        for id in recorded.gauges.iter().filter(|id| !values.contains_key(id)) {
+            self.set_gauge(*id, f64::NAN);
+        }
+        for (id, value) in &values {
+            self.set_gauge(*id, *value as f64);
+        }
+        *recorded = Recorded { status: Some(published), is_available, gauges: values.into_keys().collect() };
+    }
+
+    fn set_gauge(&self, (name, peer): GaugeId, value: f64) {
+        let mut labels = Vec::new();
+        if self.host.kind == HostKind::ManyGroups {
+            labels.push(Label::new("group", self.options.group.to_string()));
+        }
+        labels.extend(peer.map(|peer| Label::new("peer", peer.to_string())));
+        gauge!(name, labels).set(value);
+    }
+}
+
+fn of_status(status: &Status, is_available: bool, quota: Option<u64>) -> BTreeMap<GaugeId, u64> {
+    let is_halted = status.fault.is_some() || status.readiness == Readiness::Halted;
+    let lost_disks = status.members.iter().filter(|member| member.role == MemberRole::Replaced).count();
+    let always = [
+        (HAS_LEADER, status.leader.is_some().into()),
+        (IS_READY, (status.readiness == Readiness::Ready && is_available).into()),
+        (IS_HALTED, is_halted.into()),
+        ("raft_server_is_leader", (status.role == RoleName::Leader).into()),
+        ("raft_server_term", status.term.0),
+        ("raft_server_proposals_committed_total", status.commit_index.0),
+        ("raft_server_proposals_applied_total", status.last_applied.0),
+        ("raft_server_uncommitted_bytes", status.uncommitted_bytes as u64),
+        ("raft_log_last_index", status.last_index.0),
+        ("raft_log_durable_index", status.persisted_index.0),
+        ("raft_snapshot_index", status.snapshot_index.0),
+        ("raft_disk_is_full", (!status.has_free_space).into()),
+        ("raft_disks_lost", lost_disks as u64),
+        ("raft_growth_is_refused", status.growth_refusal.is_some().into()),
+    ];
+    let mut values = BTreeMap::from(always.map(|(name, value)| ((name, None), value)));
+    values.extend(status.state_bytes.map(|bytes| (("raft_state_bytes", None), bytes)));
+    values.extend(quota.map(|bytes| (("raft_state_quota_bytes", None), bytes)));
+    for (follower, progress) in &status.followers {
+        let lag = progress.known_match_index().map(|index| status.last_index.0.saturating_sub(index.0));
+        values.insert(("raft_follower_has_responded", Some(*follower)), lag.is_some().into());
+        values.extend(lag.map(|lag| (("raft_follower_lag", Some(*follower)), lag)));
+    }
+    values
+}
+
+/// For a group that starts, is being repaired, or has stopped.
+fn without_status(state: &ServerState) -> BTreeMap<GaugeId, u64> {
+    let is_halted = match state {
+        // A planned end is no reason for an alert.
+        ServerState::Stopped(ServerError::ShutDown | ServerError::Removed | ServerError::Replaced) => {
+            return BTreeMap::new();
+        }
+        state => matches!(state, ServerState::Halted(_) | ServerState::Stopped(_)),
+    };
+    [((HAS_LEADER, None), 0), ((IS_READY, None), 0), ((IS_HALTED, None), is_halted.into())].into()
+}
+
+const HAS_LEADER: &str = "raft_server_has_leader";
+const IS_READY: &str = "raft_server_is_ready";
+const IS_HALTED: &str = "raft_server_is_halted";

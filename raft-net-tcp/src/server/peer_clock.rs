@@ -1,0 +1,73 @@
+//! Compares the wall clock of another server with this one's, by the responses to pings (fault K4).
+//!
+//! Keys expire by the clock of the leader, so a server whose clock is ahead deletes them early once it leads. Two servers cannot tell
+//! which of them is right, so both report the difference.
+
+use std::time::{Duration, Instant};
+
+use metrics::gauge;
+use raft_core::NodeId;
+use tracing::warn;
+
+#[derive(Debug, Default)]
+pub(super) struct PeerClock {
+    /// In seconds; positive if the other clock is ahead.
+    offset: f64,
+    warned_at: Option<Instant>,
+}
+
+impl PeerClock {
+    /// Records an offset from [`least_offset`], and warns if it is large.
+    pub(super) fn record(&mut self, peer: NodeId, offset: f64) {
+        self.offset = offset;
+        gauge!("raft_network_peer_clock_offset_seconds", "peer" => peer.to_string()).set(offset);
+        if let Some(remark) = self.remark(peer)
+            && self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
+        {
+            self.warned_at = Some(Instant::now());
+            warn!("{remark}");
+        }
+    }
+
+    /// Describes the offset, if it is large.
+    pub(super) fn remark(&self, peer: NodeId) -> Option<String> {
+        if self.offset.abs() < OFFSET_SECONDS_MAX {
+            return None;
+        }
+        let amount = humantime::format_duration(Duration::from_secs(self.offset.abs().round() as u64));
+        let direction = if self.offset > 0.0 { "ahead of" } else { "behind" };
+        Some(format!(
+            "the clock of server {peer} is {amount} {direction} this server's: correct it, because keys expire by the leader's clock"
+        ))
+    }
+}
+
+/// The smallest offset that explains a response, in seconds. Both times are Unix times. The other server has read its clock at any
+/// moment of the round trip, so a slow network or a pause causes no false warning.
+pub(super) fn least_offset(theirs: Duration, received: Duration, round_trip: Duration) -> f64 {
+    let lowest = theirs.as_secs_f64() - received.as_secs_f64();
+    0_f64.clamp(lowest, lowest + round_trip.as_secs_f64())
+}
+
+/// As in etcd. Synchronized clocks differ by milliseconds.
+const OFFSET_SECONDS_MAX: f64 = 1.0;
+
+const WARNING_INTERVAL: Duration = Duration::from_mins(10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn k4_a_wrong_clock_is_reported_but_a_slow_response_is_not() {
+        let remark = |theirs, round_trip| {
+            let [theirs, received, round_trip] = [theirs, 10_000, round_trip].map(Duration::from_secs);
+            let mut clock = PeerClock::default();
+            clock.record(NodeId(3), least_offset(theirs, received, round_trip));
+            clock.remark(NodeId(3)).unwrap_or_default()
+        };
+        assert!(remark(17_200, 0).starts_with("the clock of server 3 is 2h ahead of"));
+        assert!(remark(9_990, 4).starts_with("the clock of server 3 is 6s behind"));
+        assert_eq!([remark(10_000, 30), remark(9_975, 30)], ["", ""]);
+    }
+}
