@@ -86,12 +86,14 @@ pub enum TcpError {
     },
     /// A forced recovery and a restore are only for a cluster that is lost.
     #[error(
-        "server {id} responds, so the cluster is not lost. If that server has lost its files, or you want to \
-         give up its cluster, stop it first"
+        "server {id} responds, so the cluster is not lost: it is at {address}, which is listed, or recorded in the data. Stop \
+         it only if it has lost its files, or if you give up its cluster. `raftkv chain verify` checks a backup without a restore"
     )]
     OtherServerRuns {
         /// The other server.
         id: NodeId,
+        /// Where it responds.
+        address: String,
     },
     /// It is unknown whether another server runs.
     #[error(

@@ -144,7 +144,7 @@ impl Options {
             members.iter().map(|(id, address)| (*id, address.as_str())).chain(recorded).collect();
         for (id, address) in servers.into_iter().filter(|(id, _)| id != this) {
             match probe(address).await {
-                Ok(()) => return Err(TcpError::OtherServerRuns { id }),
+                Ok(()) => return Err(TcpError::OtherServerRuns { id, address: address.into() }),
                 Err(cause) if cause.kind() == io::ErrorKind::ConnectionRefused || assume_stopped.contains(&id) => {}
                 Err(cause) => return Err(TcpError::OtherServerMayRun { id, address: address.into(), cause }),
             }

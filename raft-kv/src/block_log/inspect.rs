@@ -267,8 +267,8 @@ impl Finding {
                 Some("restore this file from a backup; the server runs without the archive")
             }
             (FindingSeverity::Damage, false) => Some(
-                "restore an up-to-date copy of this directory, or remove this server from the cluster and add it \
-                 again with an empty directory",
+                "start the server: it repairs itself from the others. A cluster of one server needs a backup. Never start it with \
+                 an old copy of this directory",
             ),
             _ => None,
         }

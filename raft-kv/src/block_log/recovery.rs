@@ -29,8 +29,8 @@ pub(super) const ZEROS_LEN: usize = 1 << 20;
 /// Recovery hashes as many of the newest segments as are needed for this size.
 const HASHED_BYTES_MIN: u64 = 64 << 20;
 
-const ADVICE: &str = "nothing was changed: restore an up-to-date copy of this directory, or remove this server from the \
-                      cluster and add it again with an empty directory";
+const ADVICE: &str =
+    "nothing was changed: repair the log from the other servers, or restore a backup if there are none";
 
 #[derive(Debug)]
 pub(super) struct RecoveredLog {

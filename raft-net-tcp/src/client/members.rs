@@ -34,7 +34,9 @@ impl Client {
             }
             responses.extend(statuses.into_iter().map(|status| (status.id, status)));
             if Instant::now() >= last_poll {
-                return members_without_leader(&responses).ok_or_else(|| search.final_error());
+                // Servers that wait to be added have no list, and an empty one would look like success to a script.
+                let listing = members_without_leader(&responses).filter(|status| !status.members.is_empty());
+                return listing.ok_or_else(|| search.final_error());
             }
             search.log_long_wait();
             search.pause().await;

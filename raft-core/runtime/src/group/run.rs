@@ -138,7 +138,8 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         self.policy = policy;
         self.ready_at = self.ready_at.max(Some(*applied));
         self.publish_status();
-        if self.shared.options.join && self.replica.node().storage().last_index() == LogIndex(0) {
+        let is_empty = self.replica.node().storage().last_index() == LogIndex(0);
+        if self.shared.options.join && is_empty && !self.replica.is_rejoining() {
             self.log_waiting();
         }
         let reason = |this: &Self| match &this.fault {

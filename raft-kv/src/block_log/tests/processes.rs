@@ -183,7 +183,7 @@ fn d2_a_damaged_file_is_refused_and_not_changed() {
         let error = dir.open().unwrap_err();
         let OpenError::Storage(StorageError::Damaged { place, what }) = error else { panic!("{error}") };
         assert!(place.starts_with(&path.display().to_string()), "{place}");
-        assert!(what.contains("nothing was changed: restore an up-to-date copy"), "{what}");
+        assert!(what.contains("nothing was changed: repair the log"), "{what}");
         assert_eq!(std::fs::read(&path).unwrap(), bytes);
     }
     bytes[middle] ^= 0x10;

@@ -25,6 +25,13 @@ impl LocalStore {
 
     #[cfg(feature = "etcd")]
     pub(crate) async fn authorize(&self, right: Right<'_>, consistency: Consistency) -> Result<(), super::LocalError> {
-        self.read_checked(consistency, |store| store.users().authorize(&self.caller, right)).await
+        let check = |store: &KvMachine| store.users().authorize(&self.caller, right);
+        match self.read_checked(consistency, check).await {
+            // No leader can confirm the local denial. A client would repeat its call for ever if it got the error of the server.
+            Err(super::LocalError::Server(_)) if consistency == Consistency::Local => {
+                Ok(self.read(Consistency::Local, check).await??)
+            }
+            result => result,
+        }
     }
 }

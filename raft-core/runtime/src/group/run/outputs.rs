@@ -46,7 +46,8 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
                 Notice::Dispute { .. } | Notice::DisputeEnded => self.publish_state(),
                 Notice::Blocked(panic) => self.block(*panic),
                 Notice::Unblocked => self.unblock(),
-                Notice::ClusterFound { is_member: false, .. } => self.log_waiting(),
+                // A server that rejoins asks for that by itself.
+                Notice::ClusterFound { is_member: false, .. } if !self.replica.is_rejoining() => self.log_waiting(),
                 Notice::SnapshotInstalled { .. } => self.continue_snapshots(),
                 Notice::SnapshotRefused(refusal) => {
                     self.callers.fail_snapshots(&self.error(&Outcome::Refused(refusal), None))
