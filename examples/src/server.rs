@@ -9,6 +9,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_core::config::SharedSettings;
 use raft_core::error::{Mismatch, StartError};
+use raft_core::status::Status;
 use raft_kv::KvMachine;
 use raft_kv::log::OpenError;
 use raft_kv::log::inspect::Inspection;
@@ -267,7 +268,7 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     let result = tokio::select! {
         () = stop => server.raft.shutdown().await,
         error = server.raft.closed() => Err(error),
-        () = name_options(&server).instrument(span.clone()) => Ok(()),
+        () = name_options(args, &server).instrument(span.clone()) => Ok(()),
     };
     match result {
         // A service manager should not start it again.
@@ -280,28 +281,41 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     }
 }
 
-/// If this server refuses another one because of a setting, logs the options that determine it. Never returns.
-async fn name_options(server: &Server) {
+/// Logs once which options are the likely cause of a problem in the status. Never returns.
+async fn name_options(args: &ServerArgs, server: &Server) {
     let mut status = server.raft.status();
     let mut logged = BTreeSet::new();
     while status.changed().await.is_ok() {
-        for (_, mismatch) in status.borrow_and_update().iter().flat_map(|status| &status.refused) {
-            let Mismatch::Setting { name, .. } = mismatch else { continue };
-            let options = match name.as_str() {
-                SharedSettings::INITIAL_MEMBERS => "--servers or --peers",
-                name if name.contains(SharedSettings::LEASES) => {
-                    "--lease-drift-ms, --election-timeout-ms and --delay-ms"
-                }
-                _ => continue,
-            };
-            if logged.insert(options) {
-                error!("the setting \"{name}\" depends on {options}");
+        for hint in status.borrow_and_update().iter().flat_map(|status| option_hints(args, status)) {
+            if logged.insert(hint.clone()) {
+                error!("{hint}");
             }
         }
         // The status of a busy server changes all the time.
         sleep(Duration::from_millis(200)).await;
     }
     std::future::pending().await
+}
+
+fn option_hints(args: &ServerArgs, status: &Status) -> Vec<String> {
+    let mut hints = Vec::new();
+    for (_, mismatch) in &status.refused {
+        let Mismatch::Setting { name, .. } = mismatch else { continue };
+        let options = match name.as_str() {
+            SharedSettings::INITIAL_MEMBERS => "--servers or --peers",
+            name if name.contains(SharedSettings::LEASES) => "--lease-drift-ms, --election-timeout-ms and --delay-ms",
+            _ => continue,
+        };
+        hints.push(format!("the setting \"{name}\" depends on {options}"));
+    }
+    // Only an `add` stores an address, so an initial member beyond --servers has none.
+    let members = &status.configuration;
+    let is_unlisted = |id: &NodeId| id.0 > args.shared.servers.into() && members.address(*id).is_none();
+    if args.shared.peers.is_empty() && members.members().iter().any(is_unlisted) {
+        hints
+            .push(format!("the cluster was created with more than {} servers: correct --servers", args.shared.servers));
+    }
+    hints
 }
 
 /// Adds the names of the options that help.

@@ -51,7 +51,7 @@ impl<S: Storage> Node<S> {
         if message.body.is_from_leader() {
             self.has_lost_disk = false;
             // The leader reports on the members. No message of theirs would end a refusal here.
-            self.peers.forget_other_disks(self.configurations.current());
+            self.peers.forget_outdated(self.configurations.current());
         }
         true
     }

@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use crate::types::error::Mismatch;
 use crate::types::quorum::Configuration;
+use crate::types::settings::SharedSettings;
 use crate::types::{Incarnation, NodeId};
 
 #[derive(Clone, Debug)]
@@ -74,12 +75,18 @@ impl KnownPeers {
         self.refused.get(&peer)
     }
 
-    /// Forgets the refused processes that have the id of a member, but not its disk.
+    /// Forgets the refusals that do not matter to a follower: of processes with the id of a member but not its disk, and of other
+    /// initial members, which count only until the cluster exists.
     #[inline]
-    pub(crate) fn forget_other_disks(&mut self, current: &Configuration) {
-        if !self.refused.is_empty() {
-            self.refused.retain(|peer, refused| current.incarnation(*peer).matches(refused.incarnation));
+    pub(crate) fn forget_outdated(&mut self, current: &Configuration) {
+        if self.refused.is_empty() {
+            return;
         }
+        self.refused.retain(|peer, refused| {
+            let is_about_creation =
+                matches!(&refused.mismatch, Mismatch::Setting { name, .. } if name == SharedSettings::INITIAL_MEMBERS);
+            current.incarnation(*peer).matches(refused.incarnation) && !is_about_creation
+        });
     }
 
     pub(crate) fn refuses_any(&self, is_meant: impl Fn(NodeId) -> bool) -> bool {

@@ -6,8 +6,8 @@ use raft_core::message::Body;
 use raft_core::recovery::FormerMembership;
 use raft_core::replica::{ClusterRequest, Limits, Outcome};
 use raft_core::status::{MemberRole, Notice, Readiness, RoleName};
-use raft_core::storage::LineageId;
-use raft_core::{Config, Message, NodeId, Replica, Storage as _, Term};
+use raft_core::storage::{Incarnation, LineageId};
+use raft_core::{Config, Configuration, MemStorage, Message, NodeId, Replica, Storage as _, Term};
 
 use crate::support::servers::{Servers, add, address, empty_storage, transfer};
 use crate::support::sum::Sum;
@@ -326,6 +326,22 @@ fn n10_a_follower_no_longer_reports_a_refused_server_after_it_was_added_again() 
         config.addresses = [(NodeId(3), address(3))].into();
     });
     assert_eq!(servers.call(2, add(3)), Outcome::Done);
+    assert_eq!(servers[2].status().refused, []);
+}
+
+#[test]
+fn n10_a_follower_no_longer_reports_other_initial_members_once_the_cluster_exists() {
+    let mut servers = Servers::stopped(|_| Sum::default());
+    let longer_list = Configuration::new([1, 2, 3, 4].map(NodeId));
+    servers.start(2, None, |_| ());
+    servers.start(3, Some(MemStorage::new(longer_list).with_incarnation(Incarnation(33))), |_| ());
+    servers.run(10);
+    assert_eq!(servers[2].status().refused.len(), 1);
+    servers.stop(3);
+    servers.start(1, None, |_| ());
+    servers.run_until(|servers| servers[2].node().leader().is_some());
+    assert_eq!(servers.call(1, transfer(Some(1))), Outcome::Done);
+    servers.run(10);
     assert_eq!(servers[2].status().refused, []);
 }
 
