@@ -104,10 +104,11 @@ async fn the_status_of_an_embedded_group_fails_once_it_has_halted() {
         }
     }
     let cluster = Cluster::new(1);
-    let members = [(1, format!("127.0.0.1:{}", cluster.base_port + 1))];
-    let host = raft_net_tcp::host(raft_net_tcp::Options::new(1, members.clone(), cluster.data_dir())).await.unwrap();
-    let raft = host.create(7, members, Divider).await.unwrap();
-    let status = || cluster.client(1, &["--cluster=raft", "--group=7", "status"]);
+    let options = raft_net_tcp::Options::new(1, [(1, "127.0.0.1:0")], cluster.data_dir());
+    let host = raft_net_tcp::host(options).await.unwrap();
+    let address = host.address().unwrap();
+    let raft = host.create(7, [(1, address)], Divider).await.unwrap();
+    let status = || cluster.client(1, &["--peers", address, "--cluster=raft", "--group=7", "status"]);
     wait_until("a leader", || status().status.success());
     raft.write(0).await.unwrap_err();
     wait_until("the failure", || status().status.code() == Some(1));
