@@ -10,7 +10,7 @@ use crate::input::FuzzInput;
 const CLUSTER: [u8; 16] = [7; 16];
 
 const fn hello(sender: u64, receiver: Option<u64>, role: Role) -> Hello {
-    Hello { version: PROTOCOL_VERSION, cluster: CLUSTER, sender, receiver, role, group: GroupId(0) }
+    Hello { version: PROTOCOL_VERSION, cluster: CLUSTER, sender, receiver, role, group: GroupId(0), process: 1 }
 }
 
 /// Input: whether to put the other bytes into a valid frame, and the bytes.
