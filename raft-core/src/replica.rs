@@ -266,6 +266,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.tick_readiness();
         self.tick_members();
         self.tick_comparisons();
+        // After all steps that can make this server ready: an `add` that follows its readiness must be newer than its list.
+        if !self.is_halted() {
+            self.update_address_book();
+        }
         let is_writing = self.is_writing() || self.shares.is_disk_busy;
         if self.seal.tick((self.durable, self.node.commit_index()), is_writing) && !self.is_halted() {
             self.seal();

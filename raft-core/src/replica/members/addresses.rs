@@ -100,7 +100,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Updates the book after a start and after each membership change, once this server has caught up.
-    pub(super) fn update_address_book(&mut self) {
+    pub(in crate::replica) fn update_address_book(&mut self) {
         let index = self.node.configuration_index();
         let commit_index = self.node.commit_index();
         let is_due = self.members.addresses.updated_with != Some(index) && index <= commit_index;
@@ -139,7 +139,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let timeout = self.node.config().election_timeout_ticks;
         let lifetime = self.election_timeouts(CONTACT_TIMEOUTS);
         self.members.addresses.contacts.tick(self.node.leader(), now, lifetime);
-        self.update_address_book();
         self.report_missing_addresses();
         if !self.is_heartbeat_due() {
             return;
