@@ -17,7 +17,7 @@ use super::{ServerState, Shared};
 use crate::error::ServerError;
 use crate::threads::lock;
 
-/// What the gauges of a group show.
+/// The state from which the gauges of a group were last set.
 #[derive(Default)]
 pub(super) struct Recorded {
     status: Option<Arc<Option<Status>>>,

@@ -98,8 +98,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let is_stored = list.ready_at.take().is_some() && !*may_halt;
         let configuration_index = node.configuration_index();
         let mut addresses = process.replica.peers();
-        // What another server has reported is not stored. It may be an add that this log lacks yet, or one that this server has
-        // skipped, because the member was removed before it caught up.
+        // A server does not store an address that another one has reported. Its log may not have that add yet. Or it has skipped
+        // the add, because the member was removed before this server caught up.
         let members = node.configuration();
         let added_at = |peer| members.member(peer).map(|member| member.added_at).unwrap_or_default();
         let is_in_log = |peer, source| !matches!(source, AddressSource::Log(index) if index > added_at(peer));
