@@ -225,7 +225,7 @@ static COMPLETED: AtomicU64 = AtomicU64::new(0);
 static FAILED: AtomicU64 = AtomicU64::new(0);
 static SYNCS: AtomicU64 = AtomicU64::new(0);
 
-/// A prime, so that each caller visits all keys.
+/// A prime, so that each caller uses all keys.
 const KEY_STEP: u64 = 4099;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(10);

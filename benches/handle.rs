@@ -84,7 +84,7 @@ async fn call(raft: &Raft<Map>, request: Request, key: String) -> Result<()> {
 
 const KEYS: u64 = 10_000;
 
-/// A prime, so that each caller visits all keys.
+/// A prime, so that each caller uses all keys.
 const KEY_STEP: u64 = 4099;
 
 const VALUE_BYTES: usize = 256;

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use axum::extract::{Path as UrlPath, State};
 use axum::http::StatusCode;
 use axum::{Json, Router, routing};
-use raft_net_tcp::{Cause, Database, Error, OnDisk, Options, Raft, Record};
+use raft_net_tcp::{Cause, Database, Error, MetadataRow, OnDisk, Options, Raft};
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::functions::FunctionFlags;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
@@ -116,7 +116,7 @@ impl Sqlite {
         let mut writer = Connection::open(dir.join("data.db"))?;
         // A commit does not wait for the disk: the log has the statements until `flush`.
         writer.execute_batch("PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL; PRAGMA fullfsync=ON")?;
-        writer.execute_batch(&format!("PRAGMA journal_size_limit=64000000; {CREATE_RECORDS}"))?;
+        writer.execute_batch(&format!("PRAGMA journal_size_limit=64000000; {CREATE_METADATA_TABLE}"))?;
 
         // The authorizer does not see the functions in a DEFAULT clause, so they are replaced.
         for name in NONDETERMINISTIC.split_whitespace() {
@@ -142,7 +142,7 @@ impl Database for Sqlite {
     type Command = Statement;
     type Reply = Result<Rows, String>;
 
-    fn records(&self) -> Result<Vec<Record>, Cause> {
+    fn metadata_rows(&self) -> Result<Vec<MetadataRow>, Cause> {
         let writer = lock(&self.writer);
         let mut select = writer.prepare("SELECT key, value FROM raft_records")?;
         Ok(select.query_map([], |row| row.try_into())?.collect::<Result<_, _>>()?)
@@ -171,8 +171,8 @@ impl Database for Sqlite {
         Ok(reply)
     }
 
-    fn commit(&mut self, records: impl Iterator<Item = Record>) -> Result<(), Cause> {
-        commit_with(&lock(&self.writer), records)
+    fn commit(&mut self, metadata_rows: impl Iterator<Item = MetadataRow>) -> Result<(), Cause> {
+        commit_with(&lock(&self.writer), metadata_rows)
     }
 
     /// Syncs the WAL. A checkpoint would skip the sync while a snapshot blocks it.
@@ -197,15 +197,21 @@ impl Database for Sqlite {
         })
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read, records: impl Iterator<Item = Record>) -> Result<(), Cause> {
+    fn restore(
+        &mut self,
+        snapshot: &mut dyn Read,
+        metadata_rows: impl Iterator<Item = MetadataRow>,
+    ) -> Result<(), Cause> {
         // The copy has a directory of its own, because a crash may leave it there together with its WAL.
         drop(fs::remove_dir_all(self.dir.join("restore")));
         let temporary = tempfile::Builder::new().prefix("restore").rand_bytes(0).tempdir_in(&self.dir)?;
         let path = &temporary.path().join("copy.db");
         io::copy(snapshot, &mut File::create(path)?)?;
         let copy = Connection::open(path)?;
-        copy.execute_batch(&format!("PRAGMA synchronous=OFF; BEGIN; {CREATE_RECORDS}; DELETE FROM raft_records"))?;
-        commit_with(&copy, records)?;
+        copy.execute_batch(&format!(
+            "PRAGMA synchronous=OFF; BEGIN; {CREATE_METADATA_TABLE}; DELETE FROM raft_records"
+        ))?;
+        commit_with(&copy, metadata_rows)?;
         // One step replaces the database in one transaction.
         let is_done = Backup::new(&copy, &mut lock(&self.writer))?.step(-1)? == StepResult::Done;
         if is_done { Ok(()) } else { Err("the database is locked".into()) }
@@ -345,10 +351,10 @@ fn hash(seed: u64, bytes: &[u8]) -> u64 {
     XxHash3_128::oneshot_with_seed(seed, bytes) as u64
 }
 
-/// Stores the records of the library in the open transaction, and commits it.
-fn commit_with(connection: &Connection, records: impl Iterator<Item = Record>) -> Result<(), Cause> {
-    for record in records {
-        connection.execute("REPLACE INTO raft_records VALUES (?, ?)", record)?;
+/// Stores the metadata rows of the library in the open transaction, and commits it.
+fn commit_with(connection: &Connection, metadata_rows: impl Iterator<Item = MetadataRow>) -> Result<(), Cause> {
+    for row in metadata_rows {
+        connection.execute("REPLACE INTO raft_records VALUES (?, ?)", row)?;
     }
     Ok(connection.execute_batch("COMMIT")?)
 }
@@ -361,7 +367,7 @@ fn lock(connection: &Mutex<Connection>) -> MutexGuard<'_, Connection> {
     connection.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-const CREATE_RECORDS: &str = "CREATE TABLE IF NOT EXISTS raft_records (key INTEGER PRIMARY KEY, value BLOB)";
+const CREATE_METADATA_TABLE: &str = "CREATE TABLE IF NOT EXISTS raft_records (key INTEGER PRIMARY KEY, value BLOB)";
 
 /// Words that no statement may contain. The first three can fail the transaction of the whole batch. EXPLAIN returns page numbers.
 const KEYWORDS: [&str; 4] = ["ROLLBACK", "DEFERRED", "AUTOINCREMENT", "EXPLAIN"];

@@ -4,15 +4,15 @@
 //! independent of all other groups. Like the rest of this crate, this module does no I/O.
 //!
 //! * [`Groups`] decides which group receives a message, and which groups may be opened and deleted.
-//! * [`Scheduler`] divides the budgets, and lets the groups take turns for snapshots and leadership transfers.
+//! * [`Scheduler`] divides the budgets, and grants the groups permits for snapshots and leadership transfers.
 //! * [`Activity`] detects an idle group, which needs fewer ticks.
 //! * [`StopProbe`] asks whether another host runs a group, before this one restores it.
 
 mod activity;
 mod groups;
+mod permits;
 mod scheduler;
 mod stop_probe;
-mod turns;
 
 pub use crate::replica::shares::share;
 pub use activity::Activity;

@@ -192,7 +192,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let mut applier = Applier::new(machine, node.config().skippable);
         let (stored, snapshot_bytes) = database::load_state(&node, &mut applier)?;
         let mut panics = Panics::new(node.config().panic.clone());
-        let records =
+        let findings =
             decoding::check_log::<M>(node.storage(), stored.index, stored.apply_state.clone(), versions, |entry| {
                 panics.record(entry)
             })?;
@@ -203,15 +203,15 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let mut recorded_at_start = Default::default();
         if limits.compares_states() {
             let digests =
-                applier.digests.insert(OwnDigests::new(stored.index, node.log().last().index, records.disputed));
-            for record in records.last_whole_digest.into_iter().chain(records.last_digest) {
-                digests.expect(record);
-                recorded_at_start = (record.index, node.storage().term(record.index)?);
+                applier.digests.insert(OwnDigests::new(stored.index, node.log().last().index, findings.disputed));
+            for digest_entry in findings.last_whole_digest.into_iter().chain(findings.last_digest) {
+                digests.expect(digest_entry);
+                recorded_at_start = (digest_entry.index, node.storage().term(digest_entry.index)?);
             }
         }
         let mut replica = Self {
             recorded_at_start,
-            last_recovery: records.last_recovery,
+            last_recovery: findings.last_recovery,
             comparisons: Comparisons::default(),
             stored: (stored.index, stored.term),
             apply_state: stored.apply_state,
@@ -296,7 +296,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.own_writes.window.data_arrives();
         }
         let has_space = self.has_space_for(&message);
-        if has_space && !self.take_turn_for(&message.body) {
+        if has_space && !self.take_permit_for(&message.body) {
             return;
         }
         match &message.body {

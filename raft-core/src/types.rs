@@ -108,11 +108,11 @@ pub type Entries = Arc<[Entry]>;
 impl Entry {
     /// Size that all limits use, in bytes: the payload plus 24 for the header.
     #[must_use]
-    pub fn cost(&self) -> usize {
-        Self::cost_of(self.payload.bytes())
+    pub fn counted_bytes(&self) -> usize {
+        Self::counted_bytes_of(self.payload.bytes())
     }
 
-    pub(crate) const fn cost_of(payload: &[u8]) -> usize {
+    pub(crate) const fn counted_bytes_of(payload: &[u8]) -> usize {
         payload.len().saturating_add(24)
     }
 }

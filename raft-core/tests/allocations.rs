@@ -168,7 +168,7 @@ fn an_idle_group_allocates_nothing() {
     let mut tick = |_| {
         for (scheduler, replica) in &mut hosts {
             scheduler.tick(100);
-            scheduler.visit(GroupId(1), replica);
+            scheduler.poll(GroupId(1), replica);
             replica.tick();
             replica.poll();
             replica.run_tasks();

@@ -428,7 +428,7 @@ impl<D: Disk> Storage for BlockLog<D> {
         let mut entries = Vec::new();
         for height in first.0..=last.0 {
             let (entry, _) = self.entry(LogIndex(height))?;
-            bytes = bytes.saturating_add(entry.cost());
+            bytes = bytes.saturating_add(entry.counted_bytes());
             entries.push(entry);
             if bytes >= max_bytes {
                 break;

@@ -136,7 +136,7 @@ impl KvMachine {
         self.store.status()
     }
 
-    /// Counts and hashes all keys, which visits each of them.
+    /// Counts and hashes all keys, which scans each of them.
     #[must_use]
     pub fn summary(&self) -> DataSummary {
         let mut summary = DataSummary::new(self.store.revision());

@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 
 /// Number of zeros per write. Linux keeps the data of one write in one folio of the page cache, and each later write or
-/// sync of the folio visits all of its blocks. With folios of 1 MiB, small writes take 50 % longer.
+/// sync of the folio scans all of its blocks. With folios of 1 MiB, small writes take 50 % longer.
 pub(crate) const ZEROS_WRITTEN: usize = 64 << 10;
 
 /// Number of zeros per sync. Short syncs do not delay the syncs of the log.

@@ -168,7 +168,7 @@ pub const ROOT: &str = "root";
 
 const NAME_BYTES_MAX: usize = 256;
 
-/// Each change and each state digest visits all users and roles (fault P6), and a list of them is one reply.
+/// Each change and each state digest scans all users and roles (fault P6), and a list of them is one reply.
 const BYTES_MAX: usize = 2 << 20;
 
 /// The size of a user, a role, a grant or a permission, besides its name or its keys.

@@ -66,7 +66,7 @@ fn a_bad_statement_is_a_reply_and_leaves_the_transaction_unchanged() {
     assert!(query(&sqlite, "SELECT * FROM t").is_err(), "a query sees only committed transactions");
     sqlite.commit([(0, vec![7])].into_iter()).unwrap();
     assert_eq!(query(&sqlite, "SELECT * FROM t").unwrap(), [[1]]);
-    assert_eq!(sqlite.records().unwrap(), [(0, vec![7])]);
+    assert_eq!(sqlite.metadata_rows().unwrap(), [(0, vec![7])]);
 }
 
 #[test]

@@ -25,7 +25,7 @@ struct Ports {
 }
 
 /// The configuration of a client of both ports.
-struct Visitor {
+struct TlsCaller {
     config: Arc<ClientConfig>,
     redis_port: u16,
     etcd_port: u16,
@@ -72,7 +72,7 @@ impl Ports {
         self.cluster.certificates().join(name).with_extension(extension)
     }
 
-    fn visitor(&self, authority: &str, name: Option<&str>, version: &'static SupportedProtocolVersion) -> Visitor {
+    fn tls_caller(&self, authority: &str, name: Option<&str>, version: &'static SupportedProtocolVersion) -> TlsCaller {
         let certificate = |name| CertificateDer::from_pem_file(self.file(name, "pem")).unwrap();
         let key = |name| PrivateKeyDer::from_pem_file(self.file(name, "key")).unwrap();
         let mut roots = RootCertStore::empty();
@@ -84,11 +84,11 @@ impl Ports {
             Some(name) => builder.with_client_auth_cert(vec![certificate(name)], key(name)).unwrap(),
             None => builder.with_no_client_auth(),
         };
-        Visitor { config: config.into(), redis_port: self.cluster.redis_port(1), etcd_port: self.etcd_port }
+        TlsCaller { config: config.into(), redis_port: self.cluster.redis_port(1), etcd_port: self.etcd_port }
     }
 }
 
-impl Visitor {
+impl TlsCaller {
     /// The server's own port does not have this address.
     fn connect(&self, port: u16) -> TlsStream {
         let socket = TcpStream::connect(("127.0.0.2", port)).unwrap();
@@ -134,10 +134,10 @@ fn n9_each_certificate_of_the_authority_for_clients_is_a_client_and_nothing_else
     let ports = Ports::start(&[REACHABLE, CERTIFICATE, AUTHORITY]);
     for version in [&TLS12, &TLS13] {
         for (name, reads) in [(Some("app"), true), (Some("impostor"), true), (Some("operator"), false), (None, false)] {
-            assert_eq!(ports.visitor("foreign", name, version).reads(), [reads; 2], "{name:?} with {version:?}");
+            assert_eq!(ports.tls_caller("foreign", name, version).reads(), [reads; 2], "{name:?} with {version:?}");
         }
     }
-    let members = ports.visitor("foreign", Some("app"), &TLS13).etcd("cluster/member/list", "", "{}");
+    let members = ports.tls_caller("foreign", Some("app"), &TLS13).etcd("cluster/member/list", "", "{}");
     assert!(members.contains(&format!(r#"["https://127.0.0.1:{}"]"#, ports.etcd_port)), "{members}");
 
     let impostor = ports.cluster.tls_option("impostor");
@@ -162,12 +162,12 @@ fn n9_a_certificate_of_version_1_needs_its_authority_its_dates_and_its_key() {
         ("app", [2000, 3000], "app", false),
     ] {
         for version in [&TLS12, &TLS13] {
-            let mut visitor = ports.visitor("foreign", None, version);
-            let config = Arc::make_mut(&mut visitor.config);
+            let mut tls_caller = ports.tls_caller("foreign", None, version);
+            let config = Arc::make_mut(&mut tls_caller.config);
             let held = config.crypto_provider().key_provider.load_private_key(key(holder).into()).unwrap();
             let certified = CertifiedKey::new(vec![root_of_version_1(&key("app"), &key(signer), years)], held);
             config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(certified));
-            assert_eq!(visitor.reads(), [reads; 2], "{signer}, {years:?}, {holder}, {version:?}");
+            assert_eq!(tls_caller.reads(), [reads; 2], "{signer}, {years:?}, {holder}, {version:?}");
         }
     }
 }
@@ -196,7 +196,7 @@ fn the_ports_inherit_the_certificate_of_the_server_but_not_its_rules() {
     fs::write(ports.file("ca", "pem"), authorities.concat()).unwrap();
     ports.cluster.start_all();
     for (name, reads) in [(Some("app"), true), (Some("client-1"), true), (None, false)] {
-        assert_eq!(ports.visitor("ca", name, &TLS12).reads(), [reads; 2], "{name:?}");
+        assert_eq!(ports.tls_caller("ca", name, &TLS12).reads(), [reads; 2], "{name:?}");
     }
 }
 
@@ -204,11 +204,11 @@ fn the_ports_inherit_the_certificate_of_the_server_but_not_its_rules() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn n15_the_ports_for_clients_use_renewed_files() {
     let ports = Ports::start(&[REACHABLE, CERTIFICATE, AUTHORITY]);
-    let old = ports.visitor("foreign", Some("app"), &TLS12);
+    let old = ports.tls_caller("foreign", Some("app"), &TLS12);
     let mut open = old.connect(old.redis_port);
     assert_eq!(redis(&mut open, "SET k v"), "+OK");
     ports.renew();
-    wait_until("the new files", || ports.visitor("foreign", Some("app"), &TLS12).reads() == [true; 2]);
+    wait_until("the new files", || ports.tls_caller("foreign", Some("app"), &TLS12).reads() == [true; 2]);
     assert_eq!(old.reads(), [false; 2]);
     assert_eq!(redis(&mut open, "SET k v"), "+OK");
 }
@@ -217,7 +217,7 @@ fn n15_the_ports_for_clients_use_renewed_files() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn n11_a_port_without_certificates_serves_everybody_if_it_is_local_or_insecure() {
     for options in [&[CERTIFICATE, "--client-listen=127.0.0.2"][..], &[CERTIFICATE, REACHABLE, "--insecure"]] {
-        assert_eq!(Ports::start(options).visitor("foreign", None, &TLS13).reads(), [true; 2], "{options:?}");
+        assert_eq!(Ports::start(options).tls_caller("foreign", None, &TLS13).reads(), [true; 2], "{options:?}");
     }
 }
 
@@ -259,8 +259,8 @@ fn the_common_name_is_the_user_and_no_name_makes_an_operator() {
     let ports = Ports::start(&[REACHABLE, CERTIFICATE, AUTHORITY]);
     let users = "user add root\nuser grant root root\nuser add app\nuser grant app root\nauth enable\n";
     ports.cluster.script(1, &[], users).code(0);
-    assert_eq!(ports.visitor("foreign", Some("app"), &TLS12).reads(), [true; 2]);
-    let impostor = ports.visitor("foreign", Some("impostor"), &TLS13);
+    assert_eq!(ports.tls_caller("foreign", Some("app"), &TLS12).reads(), [true; 2]);
+    let impostor = ports.tls_caller("foreign", Some("impostor"), &TLS13);
     assert_eq!(impostor.reads(), [false; 2]);
     assert!(impostor.etcd("maintenance/snapshot", "", "{}").contains("permission denied"));
 }
@@ -269,34 +269,34 @@ fn the_common_name_is_the_user_and_no_name_makes_an_operator() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn n11_a_reachable_port_without_certificates_serves_nobody_while_users_are_off() {
     let ports = Ports::start(&[REACHABLE, CERTIFICATE]);
-    let visitor = ports.visitor("foreign", None, &TLS12);
+    let tls_caller = ports.tls_caller("foreign", None, &TLS12);
     let assert_refused = |token: &str, stream: &mut TlsStream| {
         for command in ["GET k", "SET k v", "KEYS *"] {
             assert!(redis(stream, command).starts_with("-NOAUTH"), "{command}");
         }
         let calls = ["auth/enable", "maintenance/snapshot", "cluster/member/remove"].map(|path| (path, "{}"));
         for (path, body) in calls.into_iter().chain([("kv/range", KEY), ("kv/put", KEY)]) {
-            let response = visitor.etcd(path, token, body);
+            let response = tls_caller.etcd(path, token, body);
             assert!(response.contains("user name is empty"), "{path}: {response}");
         }
     };
     for token in ["", "invented"] {
-        let mut stream = visitor.connect(visitor.redis_port);
+        let mut stream = tls_caller.connect(tls_caller.redis_port);
         redis(&mut stream, "AUTH default invented");
         assert_refused(token, &mut stream);
     }
 
     ports.cluster.script(1, &[], "user add root secret\nuser grant root root\nauth enable\n").code(0);
-    assert_refused("", &mut visitor.connect(visitor.redis_port));
-    let login = visitor.etcd("auth/authenticate", "", r#"{"name": "root", "password": "secret"}"#);
+    assert_refused("", &mut tls_caller.connect(tls_caller.redis_port));
+    let login = tls_caller.etcd("auth/authenticate", "", r#"{"name": "root", "password": "secret"}"#);
     let token = login.split('"').skip_while(|part| *part != "token").nth(2).unwrap();
-    let mut watch = visitor.post("watch", token, &format!(r#"{{"create_request": {KEY}}}"#)).lines();
+    let mut watch = tls_caller.post("watch", token, &format!(r#"{{"create_request": {KEY}}}"#)).lines();
     assert!(watch.any(|line| line.unwrap().contains("created")));
-    let mut stream = visitor.connect(visitor.redis_port);
+    let mut stream = tls_caller.connect(tls_caller.redis_port);
     assert_eq!(["AUTH root secret", "SET k v"].map(|command| redis(&mut stream, command)), ["+OK"; 2]);
     assert!(watch.any(|line| line.unwrap().contains("events")));
 
-    assert!(visitor.etcd("auth/disable", token, "{}").contains("200 OK"));
+    assert!(tls_caller.etcd("auth/disable", token, "{}").contains("200 OK"));
     assert!(watch.any(|line| line.unwrap().contains("canceled")));
     assert_refused(token, &mut stream);
 }

@@ -276,7 +276,7 @@ fn alter_state(cluster: &Cluster, id: u16) {
 #[test]
 fn i12_a_server_with_a_wrong_state_rebuilds_it_and_is_then_reset() {
     let mut cluster = cluster_with_writes();
-    // The shutdown records the state. A record that the server receives later would show a changed replay, and halt it.
+    // The shutdown records the state. A digest entry that the server receives later would show a changed replay, and halt it.
     cluster.server(3).signal(Signal::TERM);
     assert!(cluster.wait_for_exit(3).success());
     alter_state(&cluster, 3);

@@ -48,7 +48,7 @@ fn the_command_gets_its_arguments_input_and_token_and_its_status_is_passed_on() 
 }
 
 #[test]
-fn contenders_take_turns_in_order_although_the_leader_is_killed() {
+fn contenders_get_the_lock_in_order_although_the_leader_is_killed() {
     let mut cluster = Cluster::start(3);
     let script = "mkdir held && echo $RAFT_LOCK_TOKEN && read line; rmdir held";
     let start = |count| (start_lock(&cluster, "8s", script), wait_for_contenders(&cluster, count)).0;

@@ -20,7 +20,7 @@ const READS_AND_WRITES: &str = "set hidden 1 get; set hidden 1 nx; incr hidden; 
     rename hidden own; renamenx hidden own2; renamenx own hidden";
 const WATCHES: &str = "watch own hidden";
 const WITHOUT_KEYS: &str = "multi; exec; discard; unwatch; move hidden 0; ping; echo 1; select 0; time; info; command count; config get *; client id; hello";
-const FOR_STRANGERS: &str = "auth; quit";
+const WITHOUT_LOGIN: &str = "auth; quit";
 
 #[test]
 fn no_redis_command_reads_or_changes_a_key_without_permission() {
@@ -29,7 +29,7 @@ fn no_redis_command_reads_or_changes_a_key_without_permission() {
     let table = replies(&cluster, "root", "command");
     assert!(table.contains("*6 $3 get"), "{table}");
     for name in table.split(" *6 ").skip(1).map(|entry| entry.split(' ').nth(1).unwrap()) {
-        let mut lines = all.split("; ").chain(FOR_STRANGERS.split("; "));
+        let mut lines = all.split("; ").chain(WITHOUT_LOGIN.split("; "));
         assert!(lines.any(|line| line.split(' ').next() == Some(name)), "add {name} to one of the classes");
     }
     for line in all.split("; ") {

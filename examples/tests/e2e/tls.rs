@@ -80,10 +80,10 @@ fn n9_a_certificate_decides_who_may_do_what() {
     assert!(refused.stdout.contains("does not permit"), "{}", refused.stdout);
 
     let other = Cluster::new(1);
-    let strangers = other.dir.path().join("strangers");
-    run_program(program("server").arg("certs").arg(&strangers), "").code(0);
-    let stranger = format!("--tls={}", strangers.join("operator.pem").display());
-    let output = cluster.client(1, &["--timeout=2s", &stranger, "get", "'k'"]);
+    let foreign_certs = other.dir.path().join("foreign_certs");
+    run_program(program("server").arg("certs").arg(&foreign_certs), "").code(0);
+    let foreign_tls = format!("--tls={}", foreign_certs.join("operator.pem").display());
+    let output = cluster.client(1, &["--timeout=2s", &foreign_tls, "get", "'k'"]);
     assert!(!output.status.success() && output.stdout.contains("same authority"), "{}", output.stdout);
     assert_eq!(cluster.client(1, &["get", "'k'"]).ok()["result"], "1");
 }

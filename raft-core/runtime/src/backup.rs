@@ -19,7 +19,7 @@ use crate::error::{Cause, ServerError};
 pub(crate) mod file;
 pub(crate) mod info;
 
-use file::{BackupRecord, BackupWriter, EndMark};
+use file::{BackupSection, BackupWriter, EndMark};
 use info::BackupInfo;
 
 /// A server whose snapshot and log can be copied. [`Raft::backup`](crate::Raft::backup) reads its own server. Implement this
@@ -166,7 +166,7 @@ async fn copy_with_retries(source: &mut impl BackupSource, mut file: &File) -> R
     loop {
         let end = find_end(source).await?;
         let mut out = BackupWriter::begin(BufWriter::new(file))?;
-        let copied = copy_state(source, end, async |record| out.write(&record)).await;
+        let copied = copy_state(source, end, async |section| out.write(&section)).await;
         match copied.and_then(|end| out.finish(end)) {
             // A new snapshot may have replaced the old one meanwhile.
             Err(BackupError::Interrupted | BackupError::Unreadable { .. } | BackupError::Request(_))
@@ -196,7 +196,7 @@ pub(crate) async fn find_end(source: &mut impl BackupSource) -> Result<EndMark, 
 pub(crate) async fn copy_state(
     source: &mut impl BackupSource,
     end: EndMark,
-    mut write: impl AsyncFnMut(BackupRecord) -> Result<(), BackupError>,
+    mut write: impl AsyncFnMut(BackupSection) -> Result<(), BackupError>,
 ) -> Result<EndMark, BackupError> {
     let mut last = match copy_snapshot(source, &mut write).await? {
         Some(meta) if meta.last_included_index > end.last => {
@@ -207,7 +207,7 @@ pub(crate) async fn copy_state(
     while last < end.last {
         let (previous, entries) = source.entries(last.next(), end.last).await?;
         last = entries.last().ok_or(BackupError::Interrupted)?.index;
-        write(BackupRecord::Entries { previous, entries }).await?;
+        write(BackupSection::Entries { previous, entries }).await?;
     }
     Ok(end)
 }
@@ -215,7 +215,7 @@ pub(crate) async fn copy_state(
 /// Returns `None` if the server has no snapshot.
 async fn copy_snapshot(
     source: &mut impl BackupSource,
-    write: &mut impl AsyncFnMut(BackupRecord) -> Result<(), BackupError>,
+    write: &mut impl AsyncFnMut(BackupSection) -> Result<(), BackupError>,
 ) -> Result<Option<SnapshotMeta>, BackupError> {
     let mut chunk = loop {
         match source.snapshot_chunk(0).await? {
@@ -228,7 +228,7 @@ async fn copy_snapshot(
     loop {
         let end = chunk.offset.saturating_add(chunk.data.len() as u64);
         let done = chunk.done;
-        write(BackupRecord::Snapshot(chunk.into())).await?;
+        write(BackupSection::Snapshot(chunk.into())).await?;
         if done {
             return Ok(Some(meta));
         }

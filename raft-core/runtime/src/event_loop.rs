@@ -1,13 +1,13 @@
 //! The event loop of a host, with its only timer.
 //!
 //! ```text
-//!   wait for a tick or a wake-up ──> visit each group that has work ──> flush the transport ──> let it read its sockets
+//!   wait for a tick or a wake-up ──> poll each group that has work ──> flush the transport ──> let it read its sockets
 //! ```
 //!
 //! One such round is a *pass*. At a tick, all groups have work, so their heartbeats share one write per peer. Only an idle group
-//! [rests](raft_core::host::Scheduler::end_of_rest): it gets its ticks with its next visit, because most of its cost is to load its memory into the cache.
+//! [rests](raft_core::host::Scheduler::end_of_rest): it gets its ticks with its next poll, because most of its cost is to load its memory into the cache.
 //!
-//! A group is a future (`group/supervisor.rs`), and a *visit* polls it once. It handles the inputs that wait at that moment, which its
+//! A group is a future (`group/supervisor.rs`), which the loop *polls*. One poll handles the inputs that wait at that moment, which its
 //! shares of the budgets limit. It hands all work that may block to a pool.
 
 use std::collections::BTreeMap;
@@ -71,7 +71,7 @@ impl EventLoop {
             if is_tick {
                 self.tick();
             }
-            if let Some(reason) = self.visit_ready_groups() {
+            if let Some(reason) = self.poll_ready_groups() {
                 return reason;
             }
             if self.host.is_stopping() && self.host.groups().iter_mut().len() == 0 && self.host.pools.storage.is_idle()
@@ -134,12 +134,12 @@ impl EventLoop {
     }
 
     /// Returns a reason if the host stops together with a group.
-    fn visit_ready_groups(&mut self) -> Option<ServerError> {
+    fn poll_ready_groups(&mut self) -> Option<ServerError> {
         let mut needs_pause = !self.work.ready.is_empty();
         let mut ready = self.work.ready.drain(..);
         while let Some(id) = ready.next() {
-            self.context.is_last_visit.set(ready.len() == 0);
-            if let Some(Poll::Ready(reason)) = self.groups.get_mut(&id).map(|group| group.visit(&self.context)) {
+            self.context.is_last_poll.set(ready.len() == 0);
+            if let Some(Poll::Ready(reason)) = self.groups.get_mut(&id).map(|group| group.poll(&self.context)) {
                 match reason {
                     _ if self.host.kind == HostKind::OneGroup => return Some(reason),
                     ServerError::ShutDown | ServerError::Removed => {}
@@ -161,9 +161,9 @@ impl EventLoop {
 }
 
 impl OpenGroup {
-    fn visit(&mut self, context: &LoopContext) -> Poll<ServerError> {
+    fn poll(&mut self, context: &LoopContext) -> Poll<ServerError> {
         let _span = self.span.enter();
-        self.shared.begin_visit();
+        self.shared.begin_poll();
         let result = self.future.as_mut().poll(&mut Context::from_waker(&self.waker));
         self.end_of_rest = context.end_of_rest.take();
         result

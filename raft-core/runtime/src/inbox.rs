@@ -172,7 +172,7 @@ impl Inbox {
         Self { needs_leader: true, ..self.clone() }
     }
 
-    /// Returns an inbox for one remote client. Under overload, it takes turns with the other clients for its reads (fault P8).
+    /// Returns an inbox for one remote client. Under overload, the reads of all clients run round-robin (fault P8).
     #[must_use]
     pub fn for_client(&self) -> Self {
         Self { client: Some(rand::random()), ..self.clone() }
@@ -184,7 +184,7 @@ impl Inbox {
         self.write_in(None, None, command)
     }
 
-    /// Like [`write`](Self::write), for the remote client with this number. Under overload, the clients take turns (fault P8). The
+    /// Like [`write`](Self::write), for the remote client with this number. Under overload, the clients are served round-robin (fault P8). The
     /// writes of one client keep their order, except the [urgent](CommandNeeds::is_urgent) ones.
     ///
     /// On the [client thread](Self::spawn), drop a large reply soon: all writes wait while such replies have more than 8 MiB.

@@ -105,7 +105,7 @@ pub use options::RaftOptions;
 pub use raft_core::GroupId;
 pub use raft_core::host::GroupError;
 pub use raft_core::machine::LogTime;
-pub use raft_typed::{Application, Cause, Database, OnDisk, Queries, Query, Raw, Record, Replicated};
+pub use raft_typed::{Application, Cause, Database, MetadataRow, OnDisk, Queries, Query, Raw, Replicated};
 pub use storage::blocking::{BackendChange, BlockingBackend, BlockingStorage};
 pub use storage::{HostStorage, OpenStorage, StorageContext, StoredGroups};
 pub use test_cluster::TestCluster;

@@ -97,7 +97,7 @@ pub trait HostStorage: Send + Sync + 'static {
     /// Stores a short text durably, which describes the [type](crate::Group::type_name) of this open group. May block.
     fn store_type(&self, id: GroupId, text: &str) -> Result<(), Cause>;
 
-    /// Records durably that this closed group is deleted, and frees its data and its type. A crash must keep either all data or the record.
+    /// Records durably that this closed group is deleted, and frees its data and its type. A crash must keep either all data or the fact of the deletion.
     /// May block, and may be repeated after an error.
     fn delete(&self, id: GroupId) -> Result<(), Cause>;
 }

@@ -172,7 +172,7 @@ impl<A: Replicated> TestCluster<A> {
     pub async fn stop(&self, id: impl Into<NodeId>) {
         let id = id.into();
         lock(&self.network.0).inboxes.remove(&id);
-        self.server(id).inbox.shared.queues().skips_record = true;
+        self.server(id).inbox.shared.queues().skips_digest_entry = true;
         // It may have stopped before, for any reason.
         drop(self.server(id).shutdown().await);
     }

@@ -14,7 +14,7 @@ pub trait HostTransport {
     /// Sends `message` to this group on the server `message.to`, or drops it.
     fn send(&mut self, group: GroupId, message: Message);
 
-    /// The host has visited all groups that had work. A transport that collects messages sends them here. Default: does nothing.
+    /// The host has polled all groups that had work. A transport that collects messages sends them here. Default: does nothing.
     fn flush(&mut self) {}
 
     /// Like [`Transport::discard_data`], for the data of one group. Default: does nothing.

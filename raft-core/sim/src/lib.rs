@@ -29,7 +29,7 @@
 //! | part | simulated |
 //! |---|---|
 //! | cluster | 1 to 7 initial voters, servers that join later, learners; small and large limits of every kind |
-//! | groups | up to 4 on the same hosts, which share links, disks, crashes, budgets and turns; moves, deletes and preferred leaders |
+//! | groups | up to 4 on the same hosts, which share links, disks, crashes, budgets and permits; moves, deletes and preferred leaders |
 //! | links | latency, loss, duplication, reordering, limited capacity, messages that are seconds late; one-way and two-way cuts, partitions, congestion |
 //! | processes | crashes and quick restarts, also before and after a disk write; pauses (SIGSTOP) |
 //! | clocks | drift, jumps; wrong wall clocks; another origin after each start |
@@ -44,11 +44,11 @@
 //! all logs must become equal.
 //!
 //! Not simulated: sockets and handshakes (`raft-net-tcp` has its own tests), threads, malicious servers,
-//! exhausted memory, and leases together with wrong clocks or pauses.
+//! exhausted memory, and leader leases together with wrong clocks or pauses.
 //!
 //! # Checks
 //!
-//! The [`oracle`] checks the invariants after every input of every server. While a leader has a lease, no other server
+//! The [`oracle`] checks the invariants after every input of every server. During a leader lease, no other server
 //! may lead or be electable. The replies to clients must be [linearizable](linearizability).
 //!
 //! # Storages

@@ -245,8 +245,8 @@ pub(crate) fn address(id: NodeId) -> String {
 #[must_use]
 pub fn wire_bytes(message: &Message) -> u64 {
     let carried = match &message.body {
-        Body::AppendEntries(append) => append.entries.iter().map(|entry| entry.cost() as u64).sum(),
-        Body::Recovery(message) => message.entries().iter().map(|entry| entry.cost() as u64).sum(),
+        Body::AppendEntries(append) => append.entries.iter().map(|entry| entry.counted_bytes() as u64).sum(),
+        Body::Recovery(message) => message.entries().iter().map(|entry| entry.counted_bytes() as u64).sum(),
         Body::InstallSnapshot(chunk) => chunk.data.len() as u64,
         Body::Forward(forward) => forward.payload.len() as u64,
         _ => 0,

@@ -324,7 +324,7 @@ impl Oracle {
     pub(crate) fn replied(&mut self, id: NodeId, outcome: &Outcome) -> Result<(), Failure> {
         let Some(ObservedServer { view: Some(seen), tap, .. }) = self.servers.get(&id) else { return Ok(()) };
         let is_answer = matches!(outcome, Outcome::Applied { .. } | Outcome::Readable { .. });
-        check(!(is_answer && tap.borrow().state.is_doubtful()), "no doubtful answers", || {
+        check(!(is_answer && tap.borrow().state.is_unverified()), "no unverified answers", || {
             format!("server {id} answers during a dispute, or from a replay that differs")
         })?;
         match outcome {

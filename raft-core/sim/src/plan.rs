@@ -184,7 +184,7 @@ pub struct ServerLimits {
     /// [`raft_core::replica::Limits::state_digest_every`].
     #[serde(default)]
     pub state_digest_every: Option<u64>,
-    /// If set, leader leases are used, with this bound on clock drift in ticks. Plans with leases must not contain
+    /// If set, leader leases are used, with this bound on clock drift in ticks. Plans with leader leases must not contain
     /// drift, jumps and pauses.
     #[serde(default)]
     pub lease_drift: Option<u32>,

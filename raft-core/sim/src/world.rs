@@ -61,7 +61,7 @@ pub(crate) use hosts::run;
 use old_machine::OldMachine;
 use operator::Operator;
 use recovery::Disaster;
-use requests::MembershipRecord;
+use requests::ObservedMembership;
 use server::{Caller, ServerInput, Servers, SimServer};
 use steady::SteadyRun;
 
@@ -89,7 +89,7 @@ struct World<'a, M, S, W> {
     submissions: Submissions,
     workload: W,
     operator: Operator,
-    membership: MembershipRecord,
+    membership: ObservedMembership,
     damaged: Option<DamagedServer>,
     disaster: Option<Disaster>,
     old_machine: Option<OldMachine<S, M>>,
@@ -171,7 +171,7 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
             oracle: Oracle::new(&shape.limits).typed(W::IS_TYPED),
             workload: (simulation.workload)(&plan),
             operator: Operator::default(),
-            membership: MembershipRecord::default(),
+            membership: ObservedMembership::default(),
             damaged: None,
             disaster: None,
             old_machine: None,

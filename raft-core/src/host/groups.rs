@@ -21,11 +21,11 @@ use crate::types::{GroupId, Term};
 #[derive(Debug)]
 pub struct Groups<G> {
     open: BTreeMap<GroupId, G>,
-    records: BTreeMap<GroupId, Record>,
+    lifecycles: BTreeMap<GroupId, GroupLifecycle>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Record {
+struct GroupLifecycle {
     /// The group has files from an earlier run.
     is_stored: bool,
     /// Its replica has left the members since it was last opened.
@@ -84,14 +84,14 @@ pub enum GroupError {
 impl<G> Groups<G> {
     /// The groups that a host finds at its start. A group that has joined again after a delete is in both lists.
     pub fn new(stored: impl IntoIterator<Item = GroupId>, deleted: impl IntoIterator<Item = GroupId>) -> Self {
-        let mut records = BTreeMap::<GroupId, Record>::new();
+        let mut lifecycles = BTreeMap::<GroupId, GroupLifecycle>::new();
         for group in stored {
-            records.entry(group).or_default().is_stored = true;
+            lifecycles.entry(group).or_default().is_stored = true;
         }
         for group in deleted {
-            records.entry(group).or_default().was_deleted = true;
+            lifecycles.entry(group).or_default().was_deleted = true;
         }
-        Self { open: BTreeMap::new(), records }
+        Self { open: BTreeMap::new(), lifecycles }
     }
 
     /// Decides on a message that has arrived for `group`.
@@ -99,7 +99,8 @@ impl<G> Groups<G> {
         if let Some(open) = self.open.get_mut(&group) {
             return Route::Deliver(open);
         }
-        let has_existed = self.records.get(&group).is_some_and(|record| record.is_stored || record.was_deleted);
+        let has_existed =
+            self.lifecycles.get(&group).is_some_and(|lifecycle| lifecycle.is_stored || lifecycle.was_deleted);
         let response = cannot_greet(message).filter(|_| has_existed).or_else(|| answer_probe(message, false));
         response.map_or(Route::Drop, Route::Respond)
     }
@@ -109,17 +110,17 @@ impl<G> Groups<G> {
     /// # Errors
     /// The group is open or is being deleted. Or it is stored or was deleted, and the mode does not allow that.
     pub fn open(&mut self, group: GroupId, mode: OpenMode, state: G) -> Result<(), GroupError> {
-        let record = self.records.get(&group).copied().unwrap_or_default();
-        if record.is_deleting {
+        let lifecycle = self.lifecycles.get(&group).copied().unwrap_or_default();
+        if lifecycle.is_deleting {
             return Err(GroupError::Deleting { group });
         } else if self.open.contains_key(&group) {
             return Err(GroupError::AlreadyOpen { group });
-        } else if mode != OpenMode::Open && record.is_stored {
+        } else if mode != OpenMode::Open && lifecycle.is_stored {
             return Err(GroupError::Exists { group });
-        } else if mode == OpenMode::Create && record.was_deleted {
+        } else if mode == OpenMode::Create && lifecycle.was_deleted {
             return Err(GroupError::Deleted { group });
         }
-        self.records.entry(group).or_default().is_removed = false;
+        self.lifecycles.entry(group).or_default().is_removed = false;
         self.open.insert(group, state);
         Ok(())
     }
@@ -132,13 +133,13 @@ impl<G> Groups<G> {
     /// Closes a group, which keeps its files.
     pub fn close(&mut self, group: GroupId) -> Option<G> {
         let state = self.open.remove(&group)?;
-        self.records.entry(group).or_default().is_stored = true;
+        self.lifecycles.entry(group).or_default().is_stored = true;
         Some(state)
     }
 
     /// Records that the replica of a group [may be deleted](crate::Replica::may_be_deleted).
     pub fn record_removal(&mut self, group: GroupId) {
-        self.records.entry(group).and_modify(|record| record.is_removed = true);
+        self.lifecycles.entry(group).and_modify(|lifecycle| lifecycle.is_removed = true);
     }
 
     /// Begins or repeats a delete. The caller then closes the group, deletes its data, and calls
@@ -147,18 +148,19 @@ impl<G> Groups<G> {
     /// # Errors
     /// The host does not have the group, or no [removal](Self::record_removal) is recorded and the delete is not forced.
     pub fn begin_delete(&mut self, group: GroupId, is_forced: bool) -> Result<(), GroupError> {
-        let record = self.records.get_mut(&group).filter(|record| record.is_stored || self.open.contains_key(&group));
-        let record = record.ok_or(GroupError::NotFound { group })?;
-        if !(record.is_removed || record.is_deleting || is_forced) {
+        let lifecycle =
+            self.lifecycles.get_mut(&group).filter(|lifecycle| lifecycle.is_stored || self.open.contains_key(&group));
+        let lifecycle = lifecycle.ok_or(GroupError::NotFound { group })?;
+        if !(lifecycle.is_removed || lifecycle.is_deleting || is_forced) {
             return Err(GroupError::StillMember { group });
         }
-        record.is_deleting = true;
+        lifecycle.is_deleting = true;
         Ok(())
     }
 
     /// Records that a delete is durable.
     pub fn finish_delete(&mut self, group: GroupId) {
-        self.records.insert(group, Record { was_deleted: true, ..Record::default() });
+        self.lifecycles.insert(group, GroupLifecycle { was_deleted: true, ..GroupLifecycle::default() });
     }
 
     /// The state of an open group.
@@ -179,7 +181,8 @@ impl<G> Groups<G> {
 
     /// The open and the closed groups, in the order of their ids.
     pub fn stored(&self) -> impl Iterator<Item = GroupId> {
-        let stored = self.records.iter().filter(|(group, record)| record.is_stored || self.open.contains_key(group));
+        let stored =
+            self.lifecycles.iter().filter(|(group, lifecycle)| lifecycle.is_stored || self.open.contains_key(group));
         stored.map(|(group, _)| *group)
     }
 }

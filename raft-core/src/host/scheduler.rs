@@ -1,7 +1,7 @@
 //! Shares the resources of a host between its groups.
 
 use super::activity::Activity;
-use super::turns::Turns;
+use super::permits::Permits;
 use crate::node::status::SnapshotProgress;
 use crate::replica::Replica;
 use crate::traits::state_machine::StateMachine;
@@ -10,14 +10,14 @@ use crate::traits::transport::Transport;
 use crate::types::GroupId;
 use crate::types::action::RoleName;
 
-/// Gives the replicas of a host their turns, and their shares of its budgets. A *turn* is the permission for work that only a few
+/// Gives the replicas of a host their permits, and their shares of its budgets. A *permit* is the right to do work that only a few
 /// groups may do at once.
 ///
 /// * Each group gets an equal [share](super::share) of the queued and uncommitted bytes, of the cache, and of the size of log after which
 ///   a snapshot is due. Start each replica with the limits of the whole host.
 /// * A group is *heavy* while its commands fill a quarter of its equal share. If less than half of the groups are heavy, these share one
 ///   half of the queued and uncommitted bytes. The shares of the others are halved.
-/// * Two groups at once create or receive a snapshot. A sender needs no turn, so hosts never wait for each other in a cycle.
+/// * Two groups at once create or receive a snapshot. A sender needs no permit, so hosts never wait for each other in a cycle.
 ///   A snapshot that is received, or that a caller has requested, passes those that only compact a log.
 /// * Sixteen [preferred leaders](crate::Replica::prefer_as_leader) at once ask for a transfer.
 /// * While several groups write, all groups delay their [seals](Replica::seal) as a busy group does. Otherwise each batch would cost up to
@@ -27,11 +27,11 @@ pub struct Scheduler {
     groups: usize,
     this_tick: Demand,
     previous_tick: Demand,
-    snapshots: Turns<SnapshotProgress, SNAPSHOTS_MAX>,
-    transfers: Turns<(), TRANSFERS_MAX>,
+    snapshots: Permits<SnapshotProgress, SNAPSHOTS_MAX>,
+    transfers: Permits<(), TRANSFERS_MAX>,
 }
 
-/// Numbers of groups, as of their visits during one tick.
+/// Numbers of groups, as of their polls during one tick.
 #[derive(Debug, Default)]
 struct Demand {
     writing: usize,
@@ -39,7 +39,7 @@ struct Demand {
 }
 
 impl Scheduler {
-    /// Begins a tick of the host. A group that had no [visit](Self::visit) during the previous tick loses its turns.
+    /// Begins a tick of the host. A group that had no [poll](Self::poll) during the previous tick loses its permits.
     pub fn tick(&mut self, open_groups: usize) {
         self.groups = open_groups;
         self.previous_tick = core::mem::take(&mut self.this_tick);
@@ -47,8 +47,8 @@ impl Scheduler {
         self.transfers.tick(open_groups);
     }
 
-    /// Updates the turns and shares of a replica. Call it before each [`Replica::tick`].
-    pub fn visit<S: Storage, T: Transport, M: StateMachine>(&mut self, group: GroupId, replica: &mut Replica<S, T, M>) {
+    /// Updates the permits and shares of a replica. Call it before each [`Replica::tick`].
+    pub fn poll<S: Storage, T: Transport, M: StateMachine>(&mut self, group: GroupId, replica: &mut Replica<S, T, M>) {
         replica.share_budgets(self.groups, self.write_divisor(replica.shares.was_heavy));
         replica.shares.was_heavy = replica.is_heavy(self.groups);
         self.this_tick.heavy = self.this_tick.heavy.saturating_add(replica.shares.was_heavy.into());
@@ -56,9 +56,9 @@ impl Scheduler {
         self.this_tick.writing = self.this_tick.writing.saturating_add(replica.is_writing().into());
         let stall_ticks = replica.election_timeouts(STALL_TIMEOUTS);
         let snapshot = replica.snapshot_progress();
-        self.snapshots.visit(group, &mut replica.shares.snapshot_turn, snapshot, stall_ticks);
+        self.snapshots.poll(group, &mut replica.shares.snapshot_permit, snapshot, stall_ticks);
         let transfer = replica.is_seeking_leadership().then_some(());
-        self.transfers.visit(group, &mut replica.shares.transfer_turn, transfer, stall_ticks);
+        self.transfers.poll(group, &mut replica.shares.transfer_permit, transfer, stall_ticks);
     }
 
     /// Lets an [idle](Activity) replica *rest*: returns the tick of the host until which it needs no ticks, or `None` if it needs the one
@@ -70,7 +70,7 @@ impl Scheduler {
         activity: &Activity,
         now: u64,
     ) -> Option<u64> {
-        // A single group would save nothing, because its host wakes at each tick anyway. Timers, leases and turns need each tick on time.
+        // A single group would save nothing, because its host wakes at each tick anyway. Timers, leader leases and permits need each tick on time.
         if self.groups <= 1 || !replica.is_idle() || replica.needs_each_tick() {
             return None;
         }
@@ -90,5 +90,5 @@ const SNAPSHOTS_MAX: usize = 2;
 
 const TRANSFERS_MAX: usize = 16;
 
-/// A group loses its turn after this number of election timeouts without progress.
+/// A group loses its permit after this number of election timeouts without progress.
 const STALL_TIMEOUTS: u64 = 10;

@@ -1,4 +1,4 @@
-//! The additions of the dissertation: reads on followers, leases, and leadership transfer.
+//! The additions of the dissertation: reads on followers, leader leases, and leadership transfer.
 
 pub(crate) mod follower_read;
 pub(crate) mod lease;

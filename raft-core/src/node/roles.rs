@@ -110,7 +110,7 @@ impl<S: Storage> Node<S> {
         self.randomized_election_timeout = self.rng.random_range(shortest..=shortest.saturating_add(spread));
     }
 
-    /// With leases, a server that receives a message from its leader grants no vote during the next election timeout
+    /// With leader leases, a server that receives a message from its leader grants no vote during the next election timeout
     /// (`lease.rs`).
     pub(super) fn renew_lease_promise(&mut self) {
         if let Some(window) = self.config.lease_window() {

@@ -34,7 +34,7 @@ struct Candidate {
     next_request: u64,
     /// The time of the oldest request without a response.
     silent_since: Option<u64>,
-    /// How often it was the source in vain. It waits longer each time, so that slower peers get their turn.
+    /// How often it was the source in vain. It waits longer each time, so that slower peers are tried too.
     failures: u64,
     /// Why it has not filled the gap.
     reason: Option<String>,
@@ -239,7 +239,7 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
         for index in (first.0..=last.0).map(LogIndex) {
             let Ok(entry) = self.storage.intact_entry(index) else { return Fetched::Unable };
             let Some(entry) = entry else { break };
-            bytes = bytes.saturating_add(entry.cost());
+            bytes = bytes.saturating_add(entry.counted_bytes());
             if bytes > self.config.max_append_bytes && !entries.is_empty() {
                 break;
             }

@@ -64,7 +64,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             }
             self.actions = actions;
         }
-        if self.is_snapshot_requested || (self.is_snapshot_due() && self.request_snapshot_turn()) {
+        if self.is_snapshot_requested || (self.is_snapshot_due() && self.request_snapshot_permit()) {
             self.create_snapshot();
         }
     }

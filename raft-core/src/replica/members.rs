@@ -238,7 +238,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Content::Shortage(shortage) => self.on_growth_report(from, *shortage),
             Content::Response(response) => self.on_response(from, response),
             Content::AskDigest(index) => self.on_ask_digest(from, *index),
-            Content::AskRecord(index) => self.on_ask_record(*index),
+            Content::AskDigestEntry(index) => self.on_ask_digest_entry(*index),
             Content::AskHealth(token) => self.on_ask_health(from, *token),
             Content::Health(health) => {
                 self.on_health(from, health);

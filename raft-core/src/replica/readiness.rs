@@ -69,7 +69,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Readiness::Halted
         } else if self.dispute().is_some() && !self.is_halted() {
             Readiness::StatesDiffer
-        } else if self.may_be_ready() && self.lag.current_at.is_some() && !self.is_recording_state() {
+        } else if self.may_be_ready() && self.lag.current_at.is_some() && !self.awaits_digest_entry() {
             Readiness::Ready
         } else {
             self.node.unmeasured_readiness()

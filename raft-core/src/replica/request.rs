@@ -24,7 +24,7 @@ pub struct Limits {
     /// one command. `None`: no quota.
     pub max_state_bytes: Option<u64>,
     /// Size of the applied entries after which a snapshot is created. The first one may come after half of this, so that the
-    /// servers take turns. `None`: only on request.
+    /// servers do so at different times. `None`: only on request.
     pub snapshot_every_bytes: Option<usize>,
     /// Under load, the servers compare their states after this number of entries, or later if digests are expensive. They also
     /// compare them soon after the last write, and at a shutdown. `None` or 0: never, and the digests in the log are ignored.

@@ -11,13 +11,13 @@ use crate::types::message::Body;
 
 #[derive(Debug)]
 pub(crate) struct Shares {
-    pub(crate) snapshot_turn: Turn,
-    pub(crate) transfer_turn: Turn,
+    pub(crate) snapshot_permit: Permit,
+    pub(crate) transfer_permit: Permit,
     /// Whether several groups were writing at the previous tick.
     pub(crate) is_disk_busy: bool,
     /// The share of [`Limits::max_queued_bytes`]. Forwarded commands count at their origin.
     pub(super) queued_bytes: usize,
-    /// Whether the group was counted as heavy at its last visit.
+    /// Whether the group was counted as heavy at its last poll.
     pub(crate) was_heavy: bool,
     /// The arguments of the last call of `share_budgets`.
     divisors: (usize, usize),
@@ -35,8 +35,8 @@ struct Budgets {
 
 /// The permission to begin work that only a few groups may do at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Turn {
-    /// The host has a turn for each group.
+pub(crate) enum Permit {
+    /// The host has a permit for each group.
     Unlimited,
     Idle,
     Requested,
@@ -50,8 +50,8 @@ impl Shares {
         let Config { max_uncommitted_bytes, cache_bytes, tail_bytes, .. } = *config;
         let Limits { max_queued_bytes, snapshot_every_bytes, .. } = *limits;
         Self {
-            snapshot_turn: Turn::Unlimited,
-            transfer_turn: Turn::Unlimited,
+            snapshot_permit: Permit::Unlimited,
+            transfer_permit: Permit::Unlimited,
             is_disk_busy: false,
             queued_bytes: max_queued_bytes,
             was_heavy: false,
@@ -61,7 +61,7 @@ impl Shares {
     }
 }
 
-impl Turn {
+impl Permit {
     /// Returns whether the work may begin now.
     pub(super) fn request(&mut self) -> bool {
         if *self == Self::Idle {
@@ -91,11 +91,11 @@ impl Turn {
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(crate) fn needs_each_tick(&self) -> bool {
-        let turns = [self.shares.snapshot_turn, self.shares.transfer_turn];
+        let permits = [self.shares.snapshot_permit, self.shares.transfer_permit];
         self.facts.next_deadline.is_some()
             || self.node.config().lease.is_some()
             || self.is_seeking_leadership()
-            || turns.iter().any(|turn| !matches!(turn, Turn::Unlimited | Turn::Idle))
+            || permits.iter().any(|permit| !matches!(permit, Permit::Unlimited | Permit::Idle))
     }
 
     /// Divides the queued and uncommitted bytes by `write_divisor`, and the other budgets by `groups`.
@@ -123,13 +123,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         (self.durable != self.begun || self.proposal_bytes() > 0) && !self.is_halted()
     }
 
-    /// Returns whether a snapshot may begin now. A follower that awaits it may hold a turn of its own host, so it must not wait.
-    pub(super) fn request_snapshot_turn(&mut self) -> bool {
-        self.is_snapshot_awaited() || self.shares.snapshot_turn.request()
+    /// Returns whether a snapshot may begin now. A follower that awaits it may hold a permit of its own host, so it must not wait.
+    pub(super) fn request_snapshot_permit(&mut self) -> bool {
+        self.is_snapshot_awaited() || self.shares.snapshot_permit.request()
     }
 
-    /// Returns `false` for a chunk of a snapshot that must wait for a turn. The leader sends it again.
-    pub(super) fn take_turn_for(&mut self, body: &Body) -> bool {
+    /// Returns `false` for a chunk of a snapshot that must wait for a permit. The leader sends it again.
+    pub(super) fn take_permit_for(&mut self, body: &Body) -> bool {
         let Body::InstallSnapshot(chunk) = body else { return true };
         // A snapshot of one chunk costs no more than an append.
         let is_small = chunk.offset == 0 && chunk.done;
@@ -137,12 +137,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if is_small || is_obsolete || self.snapshot_progress().is_some() {
             return true;
         }
-        let has_turn = self.shares.snapshot_turn.request();
-        self.shares.snapshot_turn.make_urgent();
-        if has_turn && chunk.offset == 0 {
-            self.shares.snapshot_turn.clear();
+        let has_permit = self.shares.snapshot_permit.request();
+        self.shares.snapshot_permit.make_urgent();
+        if has_permit && chunk.offset == 0 {
+            self.shares.snapshot_permit.clear();
         }
-        has_turn
+        has_permit
     }
 }
 

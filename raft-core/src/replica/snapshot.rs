@@ -67,11 +67,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             let refusal = if self.is_halted() { Refusal::Halted } else { Refusal::SnapshotInProgress };
             return self.notice(Notice::SnapshotRefused(refusal));
         }
-        self.is_snapshot_requested = self.is_machine_away() || self.is_starting() || !self.request_snapshot_turn();
+        self.is_snapshot_requested = self.is_machine_away() || self.is_starting() || !self.request_snapshot_permit();
         if self.is_snapshot_requested {
-            return self.shares.snapshot_turn.make_urgent();
+            return self.shares.snapshot_permit.make_urgent();
         }
-        self.shares.snapshot_turn.clear();
+        self.shares.snapshot_permit.clear();
         self.compaction.begin_interval();
         self.compaction.discards_tail = self.growth.begin_compaction(self.facts.total_size());
         if self.node.last_applied() <= self.node.log().snapshot_index() {

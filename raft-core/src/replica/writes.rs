@@ -25,11 +25,11 @@ use crate::types::error::Refusal;
 use crate::types::event::Event;
 use crate::types::{Entry, NodeId, ReadId, Term};
 use forwarded::ForwardedWrites;
-use own::{Cost, REMOVED};
+use own::{Estimate, REMOVED};
 
+mod cost;
 pub(crate) mod decode_task;
 pub(crate) mod forwarded;
-mod load;
 pub(crate) mod own;
 pub(crate) mod send_window;
 pub(crate) mod timers;
@@ -84,8 +84,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 // This server may not have applied an activation yet. So the log decides, in the order of the calls.
                 let is_conditional = version > self.active_version() || term.is_some();
                 let condition = is_conditional.then_some(Condition { version, term });
-                let cost = Cost { work, load: self.load_of(command.len(), &needs) };
-                self.own_writes.push(request, condition, command, cost, self.limits.max_batch_bytes);
+                let estimate = Estimate { work, cost: self.cost_of(command.len(), &needs) };
+                self.own_writes.push(request, condition, command, estimate, self.limits.max_batch_bytes);
             }
             Err(refusal) => self.reply(request, Outcome::Refused(refusal)),
         }
@@ -114,7 +114,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Ends the waiting requests for which `is_cancelled` returns `true`, for example after a timeout. It visits all
+    /// Ends the waiting requests for which `is_cancelled` returns `true`, for example after a timeout. It scans all
     /// waiting requests, so call it once per tick.
     ///
     /// A command that was not sent yet is refused as [`Cancelled`](Refusal::Cancelled). The outcome of a sent one is
@@ -144,14 +144,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if is_due { bytes } else { 0 }
     }
 
-    /// The cost of the entries that wait for this leader's log.
+    /// The size of the entries that wait for this leader's log.
     pub(super) fn proposal_bytes(&self) -> usize {
         if self.node.role() != RoleName::Leader || self.blocked_at().is_some() {
             return 0;
         }
         let sizes = self.own_writes.due_sizes().chain(self.forwarded_writes.sizes().take_while(|_| !self.is_behind()));
-        match sizes.map(|size| size.saturating_add(Entry::cost_of(&[]))).sum() {
-            0 if self.is_timer_due() => Entry::cost_of(&[0; Batch::HEADER_LEN]),
+        match sizes.map(|size| size.saturating_add(Entry::counted_bytes_of(&[]))).sum() {
+            0 if self.is_timer_due() => Entry::counted_bytes_of(&[0; Batch::HEADER_LEN]),
             bytes => bytes,
         }
     }

@@ -168,7 +168,7 @@ impl<'a> SnapshotReader<'a> {
         Self { position, ..self }
     }
 
-    /// The record that a [`DurableState`](crate::machine::DurableState) stores together with the restored data. Empty while a
+    /// The position that a [`DurableState`](crate::machine::DurableState) stores together with the restored data. Empty while a
     /// snapshot is verified.
     #[must_use]
     pub const fn position(&self) -> &'a [u8] {
@@ -203,23 +203,23 @@ impl<'a> SnapshotReader<'a> {
         Ok(self.consume(usize::MAX))
     }
 
-    /// Decodes the next record, which has at most 64 MiB. `decode` takes it from the front of a slice. If it fails, it is
+    /// Decodes the next item, which has at most 64 MiB. `decode` takes it from the front of a slice. If it fails, it is
     /// called again with a longer slice, so a failed call must have no effect.
     ///
     /// # Errors
-    /// The bytes are not such a record, or cannot be read.
-    pub fn record<T, E: fmt::Display>(
+    /// The bytes are not such an item, or cannot be read.
+    pub fn next_item<T, E: fmt::Display>(
         &mut self,
         mut decode: impl FnMut(&mut &[u8]) -> Result<T, E>,
     ) -> Result<T, RestoreError> {
         loop {
             let mut rest = self.unread();
             match decode(&mut rest) {
-                Ok(record) => {
+                Ok(item) => {
                     self.start = self.buffer.len().saturating_sub(rest.len());
-                    return Ok(record);
+                    return Ok(item);
                 }
-                Err(_) if self.unread().len() < RECORD_BYTES_MAX && self.fill()? => {}
+                Err(_) if self.unread().len() < ITEM_BYTES_MAX && self.fill()? => {}
                 Err(error) => return Err(RestoreError { what: error.to_string() }),
             }
         }
@@ -321,7 +321,7 @@ impl fmt::Debug for SnapshotReader<'_> {
 /// The unit in which another thread writes and reads a snapshot.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 
-const RECORD_BYTES_MAX: usize = 64 << 20;
+const ITEM_BYTES_MAX: usize = 64 << 20;
 
 #[cfg(test)]
 mod tests {
@@ -340,11 +340,11 @@ mod tests {
     }
 
     #[test]
-    fn records_may_span_chunks() {
+    fn items_may_span_chunks() {
         let mut snapshot = reader(b"12one\ntwo\nrest");
         assert_eq!(snapshot.bytes(2).unwrap(), b"12");
-        assert_eq!([snapshot.record(line).unwrap(), snapshot.record(line).unwrap()], [b"one\n", b"two\n"]);
-        assert_eq!(snapshot.record(line), Err(RestoreError { what: "no end of line".into() }));
+        assert_eq!([snapshot.next_item(line).unwrap(), snapshot.next_item(line).unwrap()], [b"one\n", b"two\n"]);
+        assert_eq!(snapshot.next_item(line), Err(RestoreError { what: "no end of line".into() }));
         assert!(snapshot.bytes(5).is_err() && !snapshot.is_at_end().unwrap());
         assert_eq!(snapshot.remaining().unwrap(), b"rest");
         assert!(snapshot.is_at_end().unwrap());

@@ -104,7 +104,7 @@ pub trait Storage {
     fn digest(&self, index: LogIndex) -> Result<Option<Digest>, StorageError>;
 
     /// The entries from `first` to `last`, both included. The result ends early with the entry that brings the total
-    /// [`cost`](Entry::cost) to `max_bytes` or more. It has at least one entry, unless `first > last`.
+    /// [size](Entry::counted_bytes) to `max_bytes` or more. It has at least one entry, unless `first > last`.
     ///
     /// # Errors
     /// See contract 4.
@@ -175,8 +175,8 @@ pub trait Storage {
 
     /// Called some ticks after a write has become durable, and before the server stops. The storage may record where its
     /// durable writes end, so that damage to them is not mistaken for a torn write at the next start (fault D10). That
-    /// record must not share a page with them (fault D15). It may also store `commit_index`. Later writes may be in
-    /// progress. An idle server repeats the call, so that the storage can copy or check its record; it should not write
+    /// position must not share a page with them (fault D15). It may also store `commit_index`. Later writes may be in
+    /// progress. An idle server repeats the call, so that the storage can copy or check that position; it should not write
     /// each time. Default: does nothing.
     fn seal(&mut self, commit_index: LogIndex) {
         let _ = commit_index;

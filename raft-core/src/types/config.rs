@@ -22,7 +22,7 @@ pub struct Config {
     pub election_timeout_ticks: u32,
     /// Interval between heartbeats. Must be below `election_timeout_ticks`.
     pub heartbeat_ticks: u32,
-    /// Maximum size of the entries in one `AppendEntries`, in bytes of [`Entry::cost`](crate::Entry::cost). A single
+    /// Maximum size of the entries in one `AppendEntries`, in bytes of [`Entry::counted_bytes`](crate::Entry::counted_bytes). A single
     /// larger entry is still sent.
     pub max_append_bytes: usize,
     /// Maximum number of unacknowledged `AppendEntries`, or chunks of a snapshot, per follower.
@@ -81,7 +81,7 @@ pub struct Config {
     pub waits_for_all_members: bool,
     /// Settings of the application that must be equal on all servers. The library adds its own (fault N10).
     pub shared_settings: SharedSettings,
-    /// Leases, with which a leader serves reads without contacting the other servers. Off by default.
+    /// Leader leases, with which a leader serves reads without contacting the other servers. Off by default.
     pub lease: Option<LeaderLease>,
     /// The [version](crate::StateMachine::versions) with which a new cluster begins, so that an older release can still run it.
     /// Default: the newest one that its members support.
@@ -90,7 +90,7 @@ pub struct Config {
 
 /// Configuration of lease reads. Their safety depends on clocks: see [`drift_ticks`](Self::drift_ticks).
 ///
-/// All servers need the same lease and the same election timeout, because another voter could elect a leader too early.
+/// All servers need the same leader lease and the same election timeout, because another voter could elect a leader too early.
 /// Servers that differ in one of them refuse each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderLease {
@@ -99,7 +99,7 @@ pub struct LeaderLease {
     /// Ticks must come from a monotonic clock that also runs while the process or the machine is suspended. After a
     /// pause, the missed ticks must be delivered before any other event.
     ///
-    /// A lease lasts `T - drift_ticks` from the moment when a heartbeat is sent, so it is useful only if that is longer
+    /// A leader lease lasts `T - drift_ticks` from the moment when a heartbeat is sent, so it is useful only if that is longer
     /// than `heartbeat_ticks`.
     pub drift_ticks: u32,
 }
@@ -115,7 +115,7 @@ pub struct FormerMembership {
 
 impl Config {
     /// The default configuration: an election timeout of 15 ticks, a heartbeat every 3 ticks, no reads on followers, no
-    /// leases.
+    /// leader leases.
     #[must_use]
     pub fn new(id: NodeId) -> Self {
         Self {
@@ -177,7 +177,7 @@ impl Config {
         Ok(())
     }
 
-    /// For how many ticks a heartbeat's send time may still extend a lease; `None` if leases are off.
+    /// For how many ticks a heartbeat's send time may still extend a leader lease; `None` if leader leases are off.
     pub(crate) fn lease_window(&self) -> Option<u64> {
         self.lease.map(|_| u64::from(self.election_timeout_ticks))
     }

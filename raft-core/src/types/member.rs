@@ -99,7 +99,7 @@ impl Configuration {
     ///
     /// ```text
     /// 3 lists (voters, outgoing voters, learners):  count u32, then ids u32
-    /// only if any member has details:               count u32, then records:
+    /// only if any member has details:               count u32, then for each:
     ///                                               id u32, incarnation u64, added at u64, address length u32, address (UTF-8)
     /// ```
     #[must_use]
@@ -134,8 +134,8 @@ impl Configuration {
             (0..count).map(|_| rest.try_get_u32_le().ok().map(NodeId)).collect::<Option<Vec<_>>>()
         };
         let mut configuration = Self::joint(ids()?, ids()?, ids()?);
-        let records = if rest.is_empty() { 0 } else { rest.try_get_u32_le().ok()? };
-        for _ in 0..records {
+        let detailed_members = if rest.is_empty() { 0 } else { rest.try_get_u32_le().ok()? };
+        for _ in 0..detailed_members {
             let id = NodeId(rest.try_get_u32_le().ok()?);
             let incarnation = Incarnation(rest.try_get_u64_le().ok()?);
             let added_at = LogIndex(rest.try_get_u64_le().ok()?);
@@ -210,7 +210,7 @@ mod tests {
     #[test]
     fn only_the_canonical_encoding_is_accepted() {
         let lists = Configuration::new([A]).to_bytes();
-        let record = |id: u32, incarnation: u64, address: &[u8]| {
+        let details = |id: u32, incarnation: u64, address: &[u8]| {
             let mut bytes = id.to_le_bytes().to_vec();
             bytes.extend(incarnation.to_le_bytes());
             bytes.extend(0_u64.to_le_bytes());
@@ -218,16 +218,16 @@ mod tests {
             bytes.extend(address);
             bytes
         };
-        let read = |count: u32, records: &[Vec<u8>]| {
-            Configuration::from_bytes(&[&lists[..], &count.to_le_bytes(), &records.concat()].concat())
+        let read = |count: u32, members: &[Vec<u8>]| {
+            Configuration::from_bytes(&[&lists[..], &count.to_le_bytes(), &members.concat()].concat())
         };
-        assert_eq!(read(1, &[record(1, 7, b"a")]).unwrap().address(A), Some("a"));
+        assert_eq!(read(1, &[details(1, 7, b"a")]).unwrap().address(A), Some("a"));
         assert_eq!(read(0, &[]), None, "a count of zero is left out");
-        assert_eq!(read(1, &[record(1, 0, b"")]), None, "an empty record");
-        assert_eq!(read(1, &[record(2, 7, b"a")]), None, "a non-member");
-        assert_eq!(read(2, &[record(1, 7, b"a"), record(1, 7, b"a")]), None, "a duplicate");
-        assert_eq!(read(1, &[record(1, 7, b"\xff")]), None, "an address that is not UTF-8");
-        assert_eq!(read(1, &[record(1, 7, b"a"), vec![0]]), None, "a trailing byte");
+        assert_eq!(read(1, &[details(1, 0, b"")]), None, "empty details");
+        assert_eq!(read(1, &[details(2, 7, b"a")]), None, "a non-member");
+        assert_eq!(read(2, &[details(1, 7, b"a"), details(1, 7, b"a")]), None, "a duplicate");
+        assert_eq!(read(1, &[details(1, 7, b"\xff")]), None, "an address that is not UTF-8");
+        assert_eq!(read(1, &[details(1, 7, b"a"), vec![0]]), None, "a trailing byte");
     }
 
     #[test]

@@ -267,7 +267,7 @@ pub struct ReadIndexResponse {
     pub token: ReadToken,
     /// A commit index from after the request arrived. `None` if the receiver is not the leader.
     pub index: Option<LogIndex>,
-    /// Whether a lease confirmed the leadership.
+    /// Whether a leader lease confirmed the leadership.
     pub lease: bool,
 }
 

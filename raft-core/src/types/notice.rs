@@ -248,7 +248,7 @@ impl fmt::Display for Notice {
             Self::PeerDiverged { peer, index } => write!(
                 f,
                 "the logs of this server and server {peer} differ at entry {index}: one of them is damaged. Stop each \
-                 server in turn and verify its log"
+                 server, one at a time, and verify its log"
             ),
             Self::EntriesLost { peer, last } => write!(
                 f,

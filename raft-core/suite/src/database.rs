@@ -14,7 +14,7 @@ use run::{BATCHES, Countdown, Expected, Failure, Run};
 
 /// Connects a [`Database`] with the [conformance suite](super::database()).
 ///
-/// A crash drops the database without a commit. The suite causes it between two calls, and by unwinding from the records and
+/// A crash drops the database without a commit. The suite causes it between two calls, and by unwinding from the metadata rows and
 /// the snapshot that it passes to `commit` and `restore`. It cannot stop a call that has consumed both. Only a
 /// [`power_failure`](Self::power_failure) reveals two transactions there.
 pub trait DatabaseHarness {
@@ -28,7 +28,7 @@ pub trait DatabaseHarness {
     /// commands that add data each time they are applied, such as inserts without a unique key. Mix in all other kinds.
     fn command(&self, number: u32) -> <Self::Database as Database>::Command;
 
-    /// All data without the records, in a fixed order. A new database may return an error, because it is not migrated yet.
+    /// All data without the metadata rows, in a fixed order. A new database may return an error, because it is not migrated yet.
     /// The suite also passes the [reader](Database::reader).
     fn content(&self, database: &Self::Database) -> Result<String, Cause>;
 

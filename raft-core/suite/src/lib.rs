@@ -113,8 +113,8 @@ pub enum Clause {
     Deterministic,
     /// Database contract 2: data and position are one transaction.
     Transaction,
-    /// A database returns the records that it was given.
-    Records,
+    /// A database returns the metadata rows that it was given.
+    Metadata,
     /// Flushed transactions are durable.
     Flush,
     /// A snapshot is a frozen view.
@@ -199,18 +199,18 @@ impl Clause {
                 "database contract 1: replies and content are deterministic, and depend only on the database"
             }
             Self::Transaction => {
-                "database contract 2: the data and the records with its position are in the same transaction"
+                "database contract 2: the data and the metadata rows with its position are in the same transaction"
             }
-            Self::Records => {
-                "`Database::records`: each key has the value that was stored last, and a new database has none"
+            Self::Metadata => {
+                "`Database::metadata_rows`: each key has the value that was stored last, and a new database has none"
             }
             Self::Flush => "`Database::flush`: a flushed transaction survives a crash and a power failure",
             Self::Frozen => "`Database::snapshot`: the view is frozen at the call, and does not block later changes",
             Self::Replace => "`Database::restore`: the snapshot replaces all data, and is not merged with it",
             Self::AtomicRestore => {
-                "`Database::restore`: it is atomic, so a crash or an error keeps all old or all new data and records"
+                "`Database::restore`: it is atomic, so a crash or an error keeps all old or all new data and metadata rows"
             }
-            Self::Clear => "`Database::clear`: no data, record or migration remains",
+            Self::Clear => "`Database::clear`: no data, metadata row or migration remains",
             Self::Checksum => "`Database::checksum`: it covers the data with the open transaction, and nothing else",
             Self::Reader => "`Database::reader`: it has the data of the last `commit` or `restore`",
         }

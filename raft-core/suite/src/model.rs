@@ -212,7 +212,7 @@ impl ExpectedState {
             if bytes >= max_bytes && !entries.is_empty() {
                 break;
             }
-            bytes = bytes.saturating_add(entry.cost());
+            bytes = bytes.saturating_add(entry.counted_bytes());
             entries.push(entry.clone());
         }
         entries

@@ -230,7 +230,7 @@ impl<H: StorageHarness> StorageRun<'_, H> {
         let mut limits: Vec<usize> = [0, 1, usize::MAX].into();
         let mut sum = 0_usize;
         for entry in state.entries_within(first, last, usize::MAX) {
-            sum = sum.saturating_add(entry.cost());
+            sum = sum.saturating_add(entry.counted_bytes());
             limits.extend([sum.saturating_sub(1), sum, sum.saturating_add(1)]);
         }
         for limit in limits {

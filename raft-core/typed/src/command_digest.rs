@@ -61,9 +61,9 @@ impl CommandDigest {
     }
 }
 
-/// All releases have the same `history`. Only releases with the same version have the same `state`.
-pub(super) fn digest(history: u128, state: u128) -> Digest {
-    Digest(concatenate(history, state))
+/// All releases have the same command digest, `commands`. Only releases with the same version have the same `state`.
+pub(super) fn digest(commands: u128, state: u128) -> Digest {
+    Digest(concatenate(commands, state))
 }
 
 #[inline]

@@ -21,23 +21,23 @@ use crate::codec;
 use crate::session::{SessionLimits, SessionTable};
 use crate::value::receive;
 
-mod records;
+mod metadata;
 
-use records::{Head, SessionRecords};
+use metadata::{Head, SessionSlots};
 
 /// An error of a [`Database`], a storage or a transport. `downcast_ref` returns the original type.
 pub type Cause = Box<dyn Error + Send + Sync>;
 
 /// A key, and the value that a [`Database`] stores under it for the library.
-pub type Record = (u32, Vec<u8>);
+pub type MetadataRow = (u32, Vec<u8>);
 
 /// A replicated type whose state is in its own database, and may be larger than the memory. [`OnDisk`] runs it.
 ///
-/// Each command is applied exactly once, also across crashes, because the database stores the library's [`Record`]s in the same
+/// Each command is applied exactly once, also across crashes, because the database stores the library's [`MetadataRow`]s in the same
 /// transaction as the data. They have the position in the log, and the sessions of remote clients. The library calls:
 ///
 /// ```text
-///   at the start                  records
+///   at the start                  metadata_rows
 ///   for each batch of entries     begin; then migrate, advance and apply; then commit
 ///   before the log is compacted   flush
 ///   for a new or lagging server   snapshot on the leader, restore on that server
@@ -71,8 +71,8 @@ pub trait Database: Sized + Send + Sync + 'static {
     /// See [`Application::QUERIES`](super::Application::QUERIES).
     const QUERIES: Queries<Self> = Queries::NONE;
 
-    /// All stored records, in any order. A new database has none.
-    fn records(&self) -> Result<Vec<Record>, Cause>;
+    /// All stored metadata rows, in any order. A new database has none.
+    fn metadata_rows(&self) -> Result<Vec<MetadataRow>, Cause>;
 
     /// Begins a transaction.
     fn begin(&mut self) -> Result<(), Cause>;
@@ -80,22 +80,26 @@ pub trait Database: Sized + Send + Sync + 'static {
     /// Applies a committed command, within the transaction.
     fn apply(&mut self, command: Self::Command) -> Result<Self::Reply, Cause>;
 
-    /// Inserts or replaces these records within the transaction, and commits it. This need not wait for the disk: the log has
+    /// Inserts or replaces these metadata rows within the transaction, and commits it. This need not wait for the disk: the log has
     /// the commands. A power failure may undo the last transactions.
-    fn commit(&mut self, records: impl Iterator<Item = Record>) -> Result<(), Cause>;
+    fn commit(&mut self, metadata_rows: impl Iterator<Item = MetadataRow>) -> Result<(), Cause>;
 
     /// Waits until all committed transactions survive a power failure.
     fn flush(&mut self) -> Result<(), Cause>;
 
     /// Freezes the committed content, for example by a read transaction, and returns a function that writes it. That function
-    /// runs on another thread, while commands are applied. It may leave out the records.
+    /// runs on another thread, while commands are applied. It may leave out the metadata rows.
     fn snapshot(&self) -> Result<impl FnOnce(&mut dyn Write) -> Result<(), Cause> + Send + 'static, Cause>;
 
-    /// Replaces all data by a snapshot, and inserts or replaces these records. A crash must keep either the old data with the
-    /// old records, or the new data with the new ones.
-    fn restore(&mut self, snapshot: &mut dyn Read, records: impl Iterator<Item = Record>) -> Result<(), Cause>;
+    /// Replaces all data by a snapshot, and inserts or replaces these metadata rows. A crash must keep either the old data with the
+    /// old metadata rows, or the new data with the new ones.
+    fn restore(
+        &mut self,
+        snapshot: &mut dyn Read,
+        metadata_rows: impl Iterator<Item = MetadataRow>,
+    ) -> Result<(), Cause>;
 
-    /// Atomically returns to the content of a new database, without records. A server calls this when it has discarded its
+    /// Atomically returns to the content of a new database, without metadata rows. A server calls this when it has discarded its
     /// damaged log, and copies the state from the others.
     fn clear(&mut self) -> Result<(), Cause>;
 
@@ -111,7 +115,7 @@ pub trait Database: Sized + Send + Sync + 'static {
     /// A hash of the data, by which the servers compare their databases (fault A2). Default: 0, so that only the commands and their
     /// replies are compared.
     ///
-    /// It includes the changes of the open transaction, but not the records or the layout of the files. Raise
+    /// It includes the changes of the open transaction, but not the metadata rows or the layout of the files. Raise
     /// [`VERSION`](Self::VERSION) when you add or change it. Commands wait for it, so a large database should store a sum of the hashes
     /// of its rows, and update that with each change. An error stops only this server, and does not count as a difference.
     fn checksum(&self) -> Result<u64, Cause> {
@@ -162,7 +166,7 @@ pub struct OnDisk<D> {
     connection: Connection<D>,
     command_digest: CommandDigest,
     sessions: SessionTable,
-    stored_sessions: SessionRecords,
+    stored_sessions: SessionSlots,
 }
 
 enum Connection<D> {
@@ -206,13 +210,13 @@ impl<D: Database> OnDisk<D> {
     fn closed(open: Arc<dyn Fn() -> Result<D, Cause> + Send + Sync>) -> Self {
         let command_digest = CommandDigest::new();
         let sessions = SessionTable::new(SessionLimits::default());
-        let stored_sessions = SessionRecords::default();
+        let stored_sessions = SessionSlots::default();
         Self { open, connection: Connection::Closed, command_digest, sessions, stored_sessions }
     }
 
-    /// Reads the records, and returns the position in them.
+    /// Reads the metadata rows, and returns the position in them.
     fn load(&mut self) -> Result<Option<Bytes>, DatabaseError> {
-        let loaded = self.connection.call(|database| Ok(records::decode(database.records()?)?))?;
+        let loaded = self.connection.call(|database| Ok(metadata::decode(database.metadata_rows()?)?))?;
         let (head, sessions, stored_sessions) = loaded;
         self.sessions = sessions;
         self.stored_sessions = stored_sessions;
@@ -220,10 +224,10 @@ impl<D: Database> OnDisk<D> {
         Ok(head.map(|head| head.position))
     }
 
-    /// The records that have changed.
-    fn changed_records(&mut self, position: &[u8]) -> impl Iterator<Item = Record> + use<D> {
+    /// The metadata rows that have changed.
+    fn changed_metadata_rows(&mut self, position: &[u8]) -> impl Iterator<Item = MetadataRow> + use<D> {
         let mut changed = self.stored_sessions.changes(&self.sessions);
-        changed.push(Head::record(position, self.command_digest.hash, &self.sessions, &self.stored_sessions));
+        changed.push(Head::to_row(position, self.command_digest.hash, &self.sessions, &self.stored_sessions));
         changed.into_iter()
     }
 }
@@ -310,11 +314,11 @@ impl<D: Database> StateMachine for OnDisk<D> {
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
         let sessions = SessionTable::read(snapshot)?;
-        self.command_digest.hash = snapshot.record(|bytes| codec::decode_next(bytes))?;
+        self.command_digest.hash = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
         self.sessions = sessions;
-        self.stored_sessions = SessionRecords::default();
-        let records = self.changed_records(snapshot.position());
-        let restored = self.connection.call(|database| database.restore(snapshot, records));
+        self.stored_sessions = SessionSlots::default();
+        let metadata_rows = self.changed_metadata_rows(snapshot.position());
+        let restored = self.connection.call(|database| database.restore(snapshot, metadata_rows));
         restored.map_err(|DatabaseError { what }| RestoreError { what })
     }
 
@@ -354,7 +358,7 @@ impl<D: Database> StateMachine for OnDisk<D> {
 }
 
 impl<D: Database> DurableState for OnDisk<D> {
-    /// If the database is open, this only reads its records again.
+    /// If the database is open, this only reads its metadata rows again.
     fn open(&mut self) -> Result<Option<Bytes>, DatabaseError> {
         if matches!(self.connection, Connection::Closed) {
             let database = (self.open)().map_err(|cause| DatabaseError { what: cause.to_string() })?;
@@ -364,8 +368,8 @@ impl<D: Database> DurableState for OnDisk<D> {
     }
 
     fn commit(&mut self, position: &[u8]) -> Result<(), DatabaseError> {
-        let records = self.changed_records(position);
-        self.connection.change(|database| database.commit(records))?;
+        let metadata_rows = self.changed_metadata_rows(position);
+        self.connection.change(|database| database.commit(metadata_rows))?;
         self.connection.set_in_transaction(false);
         Ok(())
     }

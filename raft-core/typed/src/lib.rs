@@ -94,7 +94,7 @@ mod state;
 mod value;
 
 use command_digest::CommandDigest;
-pub use database::{Cause, Database, OnDisk, Record};
+pub use database::{Cause, Database, MetadataRow, OnDisk};
 pub use query::{Queries, Query};
 pub use replicated::{Raw, Replicated};
 pub use value::hash::reply_hash;
@@ -338,7 +338,7 @@ impl<A: Application> StateMachine for Typed<A> {
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
-        let (command_digest, version) = snapshot.record(|bytes| codec::decode_next(bytes))?;
+        let (command_digest, version) = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
         self.application = state::read(snapshot).map_err(|error| RestoreError { what: error.to_string() })?;
         self.command_digest.hash = command_digest;
         self.version = version;
@@ -574,7 +574,7 @@ mod tests {
         assert_eq!(decode::<Vec<u8>>(&reply), Err(TypedError::NoReply), "it is too large");
         assert_eq!(other.apply(&at(1), &encode(&()).unwrap()), reply);
         assert_ne!(one.digest(), other.digest());
-        assert_eq!(one.digest().0[..16], other.digest().0[..16], "the history is the same");
+        assert_eq!(one.digest().0[..16], other.digest().0[..16], "the command digest is the same");
     }
 
     #[test]

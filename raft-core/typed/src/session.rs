@@ -46,7 +46,7 @@ use crate::codec;
 
 mod command;
 mod machine;
-mod record;
+mod stored;
 mod stored_reply;
 mod writer;
 
@@ -54,7 +54,7 @@ pub use command::{
     DIRECT_PREFIX, OUTSTANDING_MAX, OperationId, SessionCommand, SessionReply, claim_session, client_id,
 };
 pub use machine::Sessions;
-use record::SessionRecord;
+use stored::StoredSession;
 use stored_reply::StoredReply;
 pub use writer::{AppliedWrite, SessionError, SessionWriter};
 
@@ -132,9 +132,9 @@ impl Session {
         self.replies.iter().map(|(number, reply)| (*number, reply.as_deref()))
     }
 
-    /// The record of this session in a snapshot. [`SessionTable::decode`] reads it.
+    /// The stored form of this session in a snapshot. [`SessionTable::decode`] reads it.
     pub(crate) fn encode(&self, id: u64) -> Vec<u8> {
-        codec::encode(&SessionRecord::of(id, self))
+        codec::encode(&StoredSession::of(id, self))
     }
 
     pub(crate) fn last_change(&self) -> SessionChange {
@@ -302,11 +302,11 @@ impl SessionTable {
         let failed = |what| RestoreError { what };
         let mut sessions = Self { opened, ..Self::new(limits) };
         for _ in 0..count {
-            let record: SessionRecord = snapshot.record(|bytes| codec::decode_next(bytes))?;
-            if sessions.open.last_key_value().is_some_and(|(previous, _)| record.id <= *previous) {
-                return Err(failed(format!("session {} is not in order", record.id)));
+            let stored: StoredSession = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
+            if sessions.open.last_key_value().is_some_and(|(previous, _)| stored.id <= *previous) {
+                return Err(failed(format!("session {} is not in order", stored.id)));
             }
-            sessions.insert(record.id, Session::from_record(limits, record).map_err(failed)?);
+            sessions.insert(stored.id, Session::from_stored(limits, stored).map_err(failed)?);
         }
         if sessions.open.len() > sessions_max(limits) || count > opened {
             return Err(failed("more sessions than were opened, or than its limit allows".into()));
@@ -347,7 +347,7 @@ impl SessionTable {
 /// their next write.
 const TOTAL_REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// Keeps the record of a session in a snapshot well below the limit of the codec.
+/// Keeps the stored form of a session in a snapshot well below the limit of the codec.
 const REPLY_BYTES_LIMIT_MAX: u32 = 16 << 20;
 
 /// The id of a new session. `opened` counts the sessions, from 1.

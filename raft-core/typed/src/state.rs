@@ -35,7 +35,7 @@ pub(super) fn freeze<A: Application>(state: A) -> FrozenState {
     )
 }
 
-/// Puts a short record before a state.
+/// Puts a short header before a state.
 pub(super) fn with_header(state: FrozenState, header: &impl Serialize) -> FrozenState {
     let header = crate::codec::encode(header);
     state.with_prefix([header.clone()], move |stored| {

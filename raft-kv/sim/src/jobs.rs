@@ -8,7 +8,7 @@ use raft_core::machine::LogTime;
 use raft_core_sim::workload::TypedWorkload;
 use raft_core_sim::{Rng, SimStorage, Simulation};
 use raft_typed::session::{SessionLimits, Sessions};
-use raft_typed::{Application, Cause, Database, OnDisk, Record, Typed, decode, encode};
+use raft_typed::{Application, Cause, Database, MetadataRow, OnDisk, Typed, decode, encode};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +39,7 @@ pub(crate) enum JobCommand {
 #[derive(Default)]
 pub(crate) struct JobDatabase<const VERSION: u32> {
     jobs: Jobs<VERSION>,
-    records: BTreeMap<u32, Vec<u8>>,
+    metadata_rows: BTreeMap<u32, Vec<u8>>,
 }
 
 /// A job or a count, and the log time.
@@ -116,8 +116,8 @@ impl<const VERSION: u32> Database for JobDatabase<VERSION> {
 
     const VERSION: u32 = VERSION;
 
-    fn records(&self) -> Result<Vec<Record>, Cause> {
-        Ok(self.records.clone().into_iter().collect())
+    fn metadata_rows(&self) -> Result<Vec<MetadataRow>, Cause> {
+        Ok(self.metadata_rows.clone().into_iter().collect())
     }
 
     fn begin(&mut self) -> Result<(), Cause> {
@@ -128,8 +128,8 @@ impl<const VERSION: u32> Database for JobDatabase<VERSION> {
         Ok(self.jobs.apply(command))
     }
 
-    fn commit(&mut self, records: impl Iterator<Item = Record>) -> Result<(), Cause> {
-        self.records.extend(records);
+    fn commit(&mut self, metadata_rows: impl Iterator<Item = MetadataRow>) -> Result<(), Cause> {
+        self.metadata_rows.extend(metadata_rows);
         Ok(())
     }
 
@@ -142,11 +142,15 @@ impl<const VERSION: u32> Database for JobDatabase<VERSION> {
         Ok(move |out: &mut dyn Write| Ok(out.write_all(&encoded)?))
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read, records: impl Iterator<Item = Record>) -> Result<(), Cause> {
+    fn restore(
+        &mut self,
+        snapshot: &mut dyn Read,
+        metadata_rows: impl Iterator<Item = MetadataRow>,
+    ) -> Result<(), Cause> {
         let mut encoded = Vec::new();
         snapshot.read_to_end(&mut encoded)?;
         self.jobs = decode(&encoded)?;
-        self.commit(records)
+        self.commit(metadata_rows)
     }
 
     fn clear(&mut self) -> Result<(), Cause> {

@@ -12,7 +12,7 @@
 //! A later frame proves that earlier ones were durable, but damage comes in whole sectors and pages, and can destroy the
 //! last frames together with that proof. The seal shares no page with them.
 //!
-//! Seals go to the two slots in turn, so a torn or damaged slot leaves the previous seal. An older seal is never wrong:
+//! Seals alternate between the two slots, so a torn or damaged slot leaves the previous seal. An older seal is never wrong:
 //! it only protects fewer frames. For the same reason, a missing seal is no damage, and opening the log replaces it.
 //!
 //! When the seal no longer changes, the other slot gets a copy, so that one bad sector cannot remove it. The same step

@@ -29,7 +29,7 @@ pub enum KvQuery {
     },
     /// Returns records, or the first [slice](RangePage) of them.
     Range(Box<RangeQuery>),
-    /// Returns changes from the history. It visits a limited number of them, so the page may be empty although more follow.
+    /// Returns changes from the history. It scans a limited number of them, so the page may be empty although more follow.
     Events {
         /// The keys whose changes are returned.
         keys: KeyRange,

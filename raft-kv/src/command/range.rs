@@ -53,7 +53,7 @@ pub struct RangeQuery {
     pub limit: u64,
     /// Whether the values are omitted.
     pub keys_only: bool,
-    /// Whether the keys are [counted](RangePage::count) beyond the limit, which visits the whole range.
+    /// Whether the keys are [counted](RangePage::count) beyond the limit, which scans the whole range.
     pub counts_all: bool,
 }
 
@@ -77,7 +77,7 @@ pub enum SortBy {
 pub struct RangePage {
     /// The selected records.
     pub records: Vec<KeyRecord>,
-    /// The number of visited keys, before the filters and the limit.
+    /// The number of scanned keys, before the filters and the limit.
     pub count: u64,
     /// Whether the limit has excluded records.
     pub more: bool,

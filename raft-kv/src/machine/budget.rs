@@ -23,9 +23,9 @@ impl Budget {
         Self { spent: 0, limit: CommandNeeds::WORK_MAX / 8 }
     }
 
-    /// For the attempt to avoid this number of visits. If it fails, it has added little to the cost of a page.
-    pub(super) fn of_shortcut(visits: u64) -> Self {
-        let avoided = usize::try_from(visits).unwrap_or(usize::MAX).saturating_mul(VISIT_WORK);
+    /// For the attempt to avoid this number of scanned keys. If it fails, it has added little to the cost of a page.
+    pub(super) fn of_shortcut(scanned_keys: u64) -> Self {
+        let avoided = usize::try_from(scanned_keys).unwrap_or(usize::MAX).saturating_mul(SCAN_WORK);
         Self { spent: 0, limit: avoided.min(Self::of_query().limit) / 8 }
     }
 
@@ -48,8 +48,8 @@ impl Budget {
     }
 
     /// A key or a change is looked at. Its key is compared with a few others, which is faster than copying it.
-    pub(super) const fn visit(&mut self, compared: &[u8]) {
-        self.spend(VISIT_WORK + compared.len() / 2);
+    pub(super) const fn scan(&mut self, compared: &[u8]) {
+        self.spend(SCAN_WORK + compared.len() / 2);
     }
 
     /// An item of this size becomes part of a reply. It is copied, encoded and sent.
@@ -66,4 +66,4 @@ impl Budget {
     }
 }
 
-const VISIT_WORK: usize = 48;
+const SCAN_WORK: usize = 48;

@@ -196,7 +196,7 @@ impl History {
         for change in iter::successors(later(last_change), |it| later(it.shortcut).or_else(|| later(it.previous))) {
             current = change.before.as_ref();
             raft_core::mark!(EarlierRecordRead);
-            budget.visit(&[]);
+            budget.scan(&[]);
         }
         current
     }
@@ -243,7 +243,7 @@ fn position(number: u64) -> usize {
 /// A write copies at most two chunks that a snapshot shares.
 const CHUNK_LEN: u64 = 256;
 
-/// The change with number N is in span `N / SPAN_LEN`. A read visits one change per span, and all changes of its key in one span.
+/// The change with number N is in span `N / SPAN_LEN`. A read scans one change per span, and all changes of its key in one span.
 const SPAN_LEN: u64 = 16 * CHUNK_LEN;
 
 /// The memory of a change. It decides what the history keeps, so it must not depend on the platform.

@@ -90,7 +90,7 @@ impl Store {
         budget: &mut Budget,
     ) -> Option<&'a StoredValue> {
         let KnownKey { canonical, current, last_change } = key;
-        budget.visit(canonical);
+        budget.scan(canonical);
         if current.is_some_and(|stored| stored.mod_revision() <= revision) {
             return current;
         }
@@ -129,7 +129,7 @@ impl Store {
                 }
                 break;
             }
-            budget.visit(&change.canonical);
+            budget.scan(&change.canonical);
             page.events.extend(keys.contains(&change.canonical).then(|| event(change, detail, budget)).flatten());
         }
         Ok(page)
@@ -140,17 +140,17 @@ impl Store {
     fn few_changes(&self, keys: &KeyRange, from: u64, budget: &mut Budget) -> Option<Vec<(u64, &Change)>> {
         let first = self.history.first_since(from);
         let mut attempt = Budget::of_shortcut(self.history.end().saturating_sub(first));
-        let mut visit = |compared: &[u8]| {
-            attempt.visit(compared);
-            budget.visit(compared);
+        let mut scan = |compared: &[u8]| {
+            attempt.scan(compared);
+            budget.scan(compared);
             attempt.check().ok()
         };
-        visit(&[])?;
+        scan(&[])?;
         let mut changes = Vec::new();
         for key in self.keys_at(keys, 0) {
-            visit(key.canonical)?;
+            scan(key.canonical)?;
             for (number, change) in self.history.of_key(key.last_change).take_while(|(number, _)| *number >= first) {
-                visit(&[])?;
+                scan(&[])?;
                 changes.push((number - first, change));
             }
         }

@@ -1,4 +1,4 @@
-//! The format of snapshots. Each record is encoded by `codec.rs`.
+//! The format of snapshots. Each item is encoded by `codec.rs`.
 //!
 //! ```text
 //!     FORMAT
@@ -48,7 +48,7 @@ pub(super) struct StateHeader {
 }
 
 /// The canonical key, the revision, and the previous record.
-type ChangeRecord<'a> = (&'a Bytes, u64, Option<ValueRecord<'a>>);
+type StoredChange<'a> = (&'a Bytes, u64, Option<ValueRecord<'a>>);
 
 /// "kvstate" and, in the highest byte, the version of the format.
 pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x08");
@@ -93,11 +93,11 @@ pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
     let leases: Vec<Lease> = store.timers.leases_after(Bound::Unbounded).collect();
     FrozenState::stream(move |out| {
         let (mut pair_sum, mut lease_sum, mut change_sum) = <(PairSum, HashSum, HashSum)>::default();
-        let mut record = Vec::new();
+        let mut item = Vec::new();
         let mut write = |encode: &mut dyn FnMut(&mut Vec<u8>)| {
-            record.clear();
-            encode(&mut record);
-            out.append(&record)
+            item.clear();
+            encode(&mut item);
+            out.append(&item)
         };
         write(&mut |out| _ = codec::encode_into(&(FORMAT, &header), out))?;
         for lease in leases {
@@ -119,7 +119,7 @@ pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
             for change @ Change { canonical, revision, before, .. } in chunk.iter().rev() {
                 let hash = change.hash(&mut change_sum, |before| pair_sum.hash(canonical, &before.contents()));
                 change_sum.add(hash);
-                let change: ChangeRecord<'_> =
+                let change: StoredChange<'_> =
                     (Bytes::new(canonical), *revision, before.as_ref().map(StoredValue::contents));
                 write(&mut |out| _ = codec::encode_into(&change, out))?;
             }
@@ -131,12 +131,12 @@ pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
 
 /// Accepts only states that [`freeze`] can write. No memory is reserved for the claimed numbers, which may be wrong (fault N1).
 pub(super) fn read(snapshot: &mut SnapshotReader<'_>, previous: &mut Store) -> Result<Store, RestoreError> {
-    let format: u64 = snapshot.record(|bytes| codec::decode_next(bytes))?;
+    let format: u64 = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
     if format != FORMAT {
         return Err(RestoreError { what: format_error(format) });
     }
     let StateHeader { pairs, revisions, retention, now, unix, leases, changes, first_change, users } =
-        snapshot.record(|bytes| codec::decode_next(bytes))?;
+        snapshot.next_item(|bytes| codec::decode_next(bytes))?;
     if previous.size().saturating_add(count(previous.history.bytes())) > KEPT_BYTES_MAX {
         snapshot.discard_state(previous);
     }
@@ -153,13 +153,13 @@ pub(super) fn read(snapshot: &mut SnapshotReader<'_>, previous: &mut Store) -> R
     )?;
     let mut previous = None;
     for _ in 0..leases {
-        let lease: Lease = snapshot.record(|bytes| codec::decode_next(bytes))?;
+        let lease: Lease = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
         require(previous.replace(lease.id) < Some(lease.id), "the leases are not in order")?;
         store.timers.set_lease(lease);
     }
     let mut previous = None;
     for _ in 0..pairs {
-        let (canonical, stored) = snapshot.record(|bytes| decode_pair(bytes, &mut store.sum))?;
+        let (canonical, stored) = snapshot.next_item(|bytes| decode_pair(bytes, &mut store.sum))?;
         require(previous.replace(canonical.clone()).is_none_or(|it| it < canonical), "the keys are not in order")?;
         store.push(canonical, Slot { stored, last_change: 0 });
     }
@@ -172,8 +172,8 @@ fn read_history(snapshot: &mut SnapshotReader<'_>, changes: u64, store: &mut Sto
     let mut undone = Vec::new();
     let mut newest = store.revisions.committed;
     for _ in 0..changes {
-        let (canonical, revision, before) = snapshot.record(|bytes| {
-            let (canonical, revision, before): ChangeRecord<'_> = codec::decode_next(bytes)?;
+        let (canonical, revision, before) = snapshot.next_item(|bytes| {
+            let (canonical, revision, before): StoredChange<'_> = codec::decode_next(bytes)?;
             let before = before.map(|value| store.sum.hashed(canonical, &value));
             Ok::<_, CodecError>((CanonicalKey::from(&canonical[..]), revision, before))
         })?;

@@ -131,5 +131,5 @@ pub(super) fn hash_lease(sum: &mut HashSum, lease: &Lease) -> u128 {
     sum.hash(|out| _ = codec::encode_into(lease, out))
 }
 
-/// Longer than the timeouts after which clients turn to another server.
+/// Longer than the timeouts after which clients switch to another server.
 const EXTENSION_MAX: Duration = Duration::from_secs(60);

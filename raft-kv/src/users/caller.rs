@@ -76,7 +76,7 @@ impl<'a> Caller<'a> {
     /// Appends the bytes that precede the operations or the queries of this caller. An anonymous one needs none.
     pub fn write_prefix(&self, out: &mut Vec<u8>) {
         if !matches!(self, Self::Anonymous) {
-            codec::encode_into(&(MARKER, self), out);
+            codec::encode_into(&(CALLER_TAG, self), out);
         }
     }
 
@@ -122,7 +122,7 @@ impl<'a> Caller<'a> {
     /// Removes the prefix from a request. A malformed one stays, and makes the request invalid.
     #[inline]
     pub(crate) fn take_prefix(request: &mut &'a [u8]) -> Self {
-        if !request.starts_with(&MARKER) {
+        if !request.starts_with(&CALLER_TAG) {
             return Self::Anonymous;
         }
         codec::decode_next::<([u8; 2], Self)>(request).map_or(Self::Anonymous, |(_, caller)| caller)
@@ -130,20 +130,20 @@ impl<'a> Caller<'a> {
 
     /// Only the first prefix counts, so a client that sends its own only makes its request invalid.
     fn needs_prefix(&self, request: &[u8]) -> bool {
-        !matches!(self, Self::Anonymous) || request.starts_with(&MARKER)
+        !matches!(self, Self::Anonymous) || request.starts_with(&CALLER_TAG)
     }
 
     /// `bytes` is the size of the head and the request.
     fn stamp(&self, head: &impl Serialize, request: &[u8], bytes: usize) -> Vec<u8> {
         let mut stamped = Vec::with_capacity(bytes + self.name().map_or(0, str::len) + PREFIX_BYTES);
-        codec::encode_into(&(head, MARKER, self), &mut stamped);
+        codec::encode_into(&(head, CALLER_TAG, self), &mut stamped);
         stamped.extend_from_slice(request);
         stamped
     }
 }
 
 /// Begins a prefix. No [`InlineList`](crate::store::InlineList) has this length.
-const MARKER: [u8; 2] = [0xff; 2];
+const CALLER_TAG: [u8; 2] = [0xff; 2];
 
 /// The longest prefix, without its name.
 const PREFIX_BYTES: usize = 30;

@@ -56,8 +56,8 @@ struct EtcdServer {
     monitor: Monitor,
     limits: ConnectionLimits,
     open: OpenConnections,
-    /// The memory that is reserved by *strangers*: the connections on which no user has called yet.
-    stranger_bytes: Cell<usize>,
+    /// The memory that is reserved by *unauthenticated* connections: those on which no user has called yet.
+    unauthenticated_bytes: Cell<usize>,
 }
 
 /// The context in which the services handle one call.
@@ -86,8 +86,14 @@ pub(crate) fn serve_etcd(
     tcp.listen(&store.inbox, address, &["http/1.1", "h2"], move || {
         let cluster = ClusterView::start(&own_store.inbox, urls, peers);
         let open = OpenConnections::new(limits.port_clients_max, "raft_network_etcd_connections");
-        let server =
-            Rc::new(EtcdServer { store: own_store, cluster, monitor, limits, open, stranger_bytes: Cell::new(0) });
+        let server = Rc::new(EtcdServer {
+            store: own_store,
+            cluster,
+            monitor,
+            limits,
+            open,
+            unauthenticated_bytes: Cell::new(0),
+        });
         move |socket| connection::admit(server.clone(), socket)
     })?;
     info!("listens on {address} for etcd clients");

@@ -12,15 +12,15 @@ use raft_typed::session::{DIRECT_PREFIX, Sessions};
 
 use dispatch::DispatchTask;
 use login::HashQueue;
-use strangers::StrangerFilter;
+use unauthenticated::UnauthenticatedFilter;
 
 mod dispatch;
 pub(crate) mod history_limit;
 pub(crate) mod login;
 #[cfg(any(feature = "etcd", feature = "redis"))]
 mod port_callers;
-mod strangers;
 mod summary;
+mod unauthenticated;
 pub(crate) mod watchers;
 
 /// The state machine of a server of the store.
@@ -33,7 +33,7 @@ pub(crate) struct LocalStore {
     pub(crate) dispatcher: Arc<Mutex<Weak<DispatchTask>>>,
     pub(crate) caller: Arc<Caller<'static>>,
     hashes: Arc<HashQueue>,
-    strangers: Arc<StrangerFilter>,
+    write_filter: Arc<UnauthenticatedFilter>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ impl LocalStore {
             dispatcher: Arc::default(),
             caller: Arc::default(),
             hashes: Arc::default(),
-            strangers: Arc::default(),
+            write_filter: Arc::default(),
         }
     }
 
@@ -94,8 +94,8 @@ impl LocalStore {
         command.extend_from_slice(DIRECT_PREFIX);
         self.caller.write_prefix(&mut command);
         codec::encode_into(&operations, &mut command);
-        let strangers = self.strangers.clone();
-        let written = if strangers.admits(&self.caller) {
+        let write_filter = self.write_filter.clone();
+        let written = if write_filter.admits(&self.caller) {
             Ok(self.inbox.write_for(client, command))
         } else {
             Err(Box::pin(self.clone().write_if_user(client, command)))
@@ -109,7 +109,7 @@ impl LocalStore {
             match outcomes.last() {
                 Some(OperationOutcome::Malformed { what }) => Err(invalid(what)),
                 Some(&OperationOutcome::Failed(StoreError::User(error))) if error.is_denial() => {
-                    strangers.on_denial();
+                    write_filter.on_denial();
                     Err(error.into())
                 }
                 _ => outcomes.error().map_or(Ok(outcomes), |error| Err(error.into())),

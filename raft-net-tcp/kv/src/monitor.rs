@@ -112,7 +112,7 @@ impl Monitor {
     }
 
     async fn metrics(&self) -> Result<String, Error> {
-        /// Strangers may ask for the metrics.
+        /// Unauthenticated clients may ask for the metrics.
         static THREAD: Semaphore = Semaphore::const_new(1);
         self.check_running()?;
         let status = self.tcp.status(&self.inbox).await?;

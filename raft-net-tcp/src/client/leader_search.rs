@@ -1,6 +1,6 @@
 //! Retries a request until it reaches the leader.
 //!
-//! The search visits all servers in rounds, in the order of their ids. A server that was named as the leader is visited
+//! The search tries all servers in rounds, in the order of their ids. A server that was named as the leader is tried
 //! out of order, but only once per round, and not if it failed last time. Outdated hints therefore cannot keep the
 //! client from the actual leader.
 
@@ -100,7 +100,7 @@ impl Client {
                     self.check_group_exists(server, &error, search)?;
                 }
             }
-            self.turn_from(server, search);
+            self.move_on_from(server, search);
             search.log_long_wait();
             search.pause().await;
         }
@@ -125,7 +125,7 @@ impl Client {
         self.has_address_without_id().then_some(Self::ANY_SERVER).into_iter().chain(self.servers.keys().copied())
     }
 
-    fn turn_from(&mut self, server: NodeId, search: &mut LeaderSearch) {
+    fn move_on_from(&mut self, server: NodeId, search: &mut LeaderSearch) {
         if server == Self::ANY_SERVER {
             // A new connection may reach another server.
             self.connections.remove(&server);
@@ -159,23 +159,23 @@ impl Client {
                 if leader.is_some_and(|leader| leader != server && self.follow_hint(leader, search)) {
                     return Ok(());
                 }
-                self.turn_from(server, search);
+                self.move_on_from(server, search);
             }
             // A server that has lost its disk says nothing about the others.
             Refusal::Unavailable(Readiness::NoMember) if search.last_error == ClientError::NoLeader => {
-                self.turn_from(server, search);
+                self.move_on_from(server, search);
             }
             Refusal::Unavailable(Readiness::CatchingUp | Readiness::NoMember) => {
                 search.last_error = ClientError::Refused(refusal);
-                self.turn_from(server, search);
+                self.move_on_from(server, search);
             }
             Refusal::Halted | Refusal::Unavailable(_) => {
                 search.last_error = ClientError::NoLeader;
-                self.turn_from(server, search);
+                self.move_on_from(server, search);
             }
             Refusal::Panicked { .. } => {
                 search.last_error = ClientError::Refused(refusal);
-                self.turn_from(server, search);
+                self.move_on_from(server, search);
             }
             Refusal::LeadershipLost | Refusal::Cancelled => search.last_error = ClientError::NoLeader,
             Refusal::Overloaded

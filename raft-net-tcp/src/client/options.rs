@@ -24,7 +24,7 @@ pub struct ClientOptions {
     /// Time limit of a request, including all retries. The time in which a large request or response is transferred does not
     /// count. A change of the cluster waits up to half of `attempt_max` longer for the reason of its timeout. Default: 5 s.
     pub deadline: Duration,
-    /// The client turns to another server after this time without progress, or after half of it while a connection is being
+    /// The client switches to another server after this time without progress, or after half of it while a connection is being
     /// opened. The limit doubles after each attempt without a response. Default: 1 s.
     pub attempt_max: Duration,
 }

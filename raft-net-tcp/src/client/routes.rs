@@ -7,7 +7,7 @@
 //!
 //! So one reachable server is enough for every request (fault C8). `server/tunnel.rs` has the other side of a tunnel.
 //!
-//! A connection is opened in the background, until the request ends. The client can therefore turn to another server soon,
+//! A connection is opened in the background, until the request ends. The client can therefore switch to another server soon,
 //! and still use a slow one later (fault N13).
 
 use std::collections::BTreeMap;

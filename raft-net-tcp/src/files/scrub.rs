@@ -1,4 +1,4 @@
-//! Checks the files of a host in the background: one thread reads the groups in turn, at a limited rate.
+//! Checks the files of a host in the background: one thread reads the groups round-robin, at a limited rate.
 //!
 //! A *pass* reads all files of a group from the device: when the group opens, on an operator's request, and then every few hours.
 //! Deleted and truncated files can be noticed without reading, so the event loop looks for them every few seconds.
@@ -71,7 +71,7 @@ impl Scrubber {
         let bytes_per_second = f64::from(mib_per_second) * f64::from(1 << 20);
         // Time to sleep for the bytes read so far.
         let mut debt = Duration::ZERO;
-        while let Some(directory) = self.next_turn() {
+        while let Some(directory) = self.next_directory() {
             let is_open = || !directory.is_closed.load(SeqCst);
             let outcome = scrub(&directory.path, |bytes| {
                 debt += Duration::from_secs_f64(bytes as f64 / bytes_per_second);
@@ -91,7 +91,7 @@ impl Scrubber {
     }
 
     /// Returns `None` if no group is open.
-    fn next_turn(&self) -> Option<Arc<ScrubbedDirectory>> {
+    fn next_directory(&self) -> Option<Arc<ScrubbedDirectory>> {
         let mut schedule = lock(&self.schedule);
         loop {
             schedule.waiting.retain(|(_, directory)| !directory.is_closed.load(SeqCst));

@@ -1,6 +1,6 @@
-//! The messages that wait for a connection to a server. Groups take turns, so that one with much data does not delay the others.
+//! The messages that wait for a connection to a server. Groups send round-robin, so that one with much data does not delay the others.
 //!
-//! A message is encoded only when its turn has come. Until then, it shares its entries with the log.
+//! A message is encoded only when it is next to be sent. Until then, it shares its entries with the log.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -14,10 +14,10 @@ pub(super) struct Backlog {
     queues: BTreeMap<GroupId, GroupQueue>,
     /// Invariant: the budget minus the bytes of all queues.
     free_bytes: usize,
-    /// The group whose turn it is.
+    /// The group that is sending its quantum.
     current: GroupId,
-    /// The bytes that it has sent in this turn.
-    turn_bytes: usize,
+    /// The bytes that it has sent of this quantum.
+    sent_bytes: usize,
 }
 
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ struct GroupQueue {
 
 impl Backlog {
     pub(super) const fn new(budget_bytes: usize) -> Self {
-        Self { queues: BTreeMap::new(), free_bytes: budget_bytes, current: GroupId(0), turn_bytes: 0 }
+        Self { queues: BTreeMap::new(), free_bytes: budget_bytes, current: GroupId(0), sent_bytes: 0 }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -53,10 +53,10 @@ impl Backlog {
 
     /// The messages of one group keep their order.
     pub(super) fn pop(&mut self) -> Option<(GroupId, Message)> {
-        let start = if self.turn_bytes < TURN_BYTES { Included(self.current) } else { Excluded(self.current) };
+        let start = if self.sent_bytes < QUANTUM_BYTES { Included(self.current) } else { Excluded(self.current) };
         let group = *self.queues.range((start, Unbounded)).chain(&self.queues).next()?.0;
         if std::mem::replace(&mut self.current, group) != group {
-            self.turn_bytes = 0;
+            self.sent_bytes = 0;
         }
         let queue = self.queues.get_mut(&group)?;
         let (message, bytes) = queue.messages.pop_front()?;
@@ -65,7 +65,7 @@ impl Backlog {
             self.queues.remove(&group);
         }
         self.free_bytes = self.free_bytes.saturating_add(bytes);
-        self.turn_bytes = self.turn_bytes.saturating_add(bytes);
+        self.sent_bytes = self.sent_bytes.saturating_add(bytes);
         Some((group, message))
     }
 
@@ -76,5 +76,5 @@ impl Backlog {
     }
 }
 
-/// A turn ends with the message that reaches this size. Messages wait only while their connection has this much to send.
-pub(super) const TURN_BYTES: usize = 256 << 10;
+/// The quantum of a group ends with the message that reaches this size. Messages wait only while their connection has this much to send.
+pub(super) const QUANTUM_BYTES: usize = 256 << 10;

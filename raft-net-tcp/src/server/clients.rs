@@ -146,12 +146,12 @@ impl ClientTask {
         let is_cut = self.is_cut();
         let start = self.output.queued_bytes();
         let mut has_more = has_received;
-        // Tokio's budget would postpone ready responses again and again. The bytes per turn limit the work instead.
+        // Tokio's budget would postpone ready responses again and again. The bytes per time slice limit the work instead.
         while let Poll::Ready(Some((response, bytes))) = unconstrained(self.pending.next()).poll_unpin(context) {
             self.pending_bytes = self.pending_bytes.saturating_sub(bytes);
             has_more |= is_full;
             self.respond(response).map_err(Some)?;
-            if self.output.queued_bytes() > start.saturating_add(RESPONSE_BYTES_PER_TURN) {
+            if self.output.queued_bytes() > start.saturating_add(RESPONSE_BYTES_PER_TIME_SLICE) {
                 has_more = true;
                 break;
             }
@@ -305,8 +305,8 @@ async fn close_with_group(inbox: Inbox, close: impl FnOnce(StopGuard) + Send + '
     inbox.host().spawn(async move || close(stop));
 }
 
-/// More responses wait for the next turn of the task, so that they do not delay other clients.
-const RESPONSE_BYTES_PER_TURN: usize = 256 << 10;
+/// More responses wait for the next time slice of the task, so that they do not delay other clients.
+const RESPONSE_BYTES_PER_TIME_SLICE: usize = 256 << 10;
 
 /// The memory of a pending request besides its bytes: its future, and its place in the inbox.
 const REQUEST_BYTES: usize = 1 << 10;

@@ -19,7 +19,7 @@ use crate::sync::lock;
 /// 2. a connection of the client with the most, if that one is idle or the client has at least two more than the new one. Among equals,
 ///    the one that has been idle for longest is closed.
 ///
-/// Otherwise the new connection is refused. So no client locks out the others, and two clients never displace each other in turn.
+/// Otherwise the new connection is refused. So no client locks out the others, and two clients never displace each other repeatedly.
 #[derive(Clone, Debug)]
 pub struct OpenConnections(Arc<Mutex<Table>>);
 

@@ -1,4 +1,4 @@
-//! The connections to the other servers. All groups share them, and take turns (`backlog.rs`).
+//! The connections to the other servers. All groups share them, and send round-robin (`backlog.rs`).
 //!
 //! Two servers have a *main* connection for all messages. While it may have a backlog, heartbeats, votes and responses use a
 //! *control* connection instead, so that they do not wait behind data (fault N12). At other times they share their system
@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::AbortHandle;
 use tracing::info;
 
-use super::backlog::{Backlog, TURN_BYTES};
+use super::backlog::{Backlog, QUANTUM_BYTES};
 use super::connection::{AfterFlush, OpenConnection};
 use super::options::ConnectionLimits;
 use super::peer_clock::{PeerClock, least_offset};
@@ -289,7 +289,7 @@ impl Peers {
     /// Returns the time at which a delayed message is due.
     pub(super) fn flush(&mut self, context: &mut Context<'_>, now: Instant) -> Option<Instant> {
         let mut due = None;
-        self.visit_connections(|connection, lost| match connection.flush(lost, context, now) {
+        self.poll_connections(|connection, lost| match connection.flush(lost, context, now) {
             AfterFlush::Done => None,
             AfterFlush::Continue(next) => {
                 due = [due, next].into_iter().flatten().min();
@@ -309,7 +309,7 @@ impl Peers {
         }
         let ping = Ping::Request(now.saturating_duration_since(self.start));
         let ConnectionLimits { peer_idle_max, stall_max, .. } = self.limits;
-        self.visit_connections(|PeerConnection { open, .. }, _| {
+        self.poll_connections(|PeerConnection { open, .. }, _| {
             if was_stopped {
                 open.mark_received(now);
             }
@@ -338,17 +338,17 @@ impl Peers {
         self.peers.values_mut().flat_map(Peer::connections).for_each(|connection| connection.open.close(reason));
     }
 
-    /// Disconnects each connection for which `visit` returns a reason. It also gets the losses of that server.
-    fn visit_connections(
+    /// Disconnects each connection for which `poll` returns a reason. It also gets the losses of that server.
+    fn poll_connections(
         &mut self,
-        mut visit: impl FnMut(&mut PeerConnection, &mut BTreeSet<Loss>) -> Option<CloseReason>,
+        mut poll: impl FnMut(&mut PeerConnection, &mut BTreeSet<Loss>) -> Option<CloseReason>,
     ) {
         let mut ended = Vec::new();
         for (server, Peer { processes, lost, .. }) in &mut self.peers {
             for process in processes {
                 let id = ProcessId { server: *server, number: process.number };
                 for lane in LANES {
-                    let reason = process.connection(lane).and_then(|connection| visit(connection, lost));
+                    let reason = process.connection(lane).and_then(|connection| poll(connection, lost));
                     ended.extend(reason.map(|reason| (id, lane, reason)));
                 }
             }
@@ -441,7 +441,7 @@ impl Process {
 
 impl PeerConnection {
     fn push(&mut self, group: GroupId, message: Message) -> bool {
-        if self.backlog.is_empty() && self.open.ready_bytes() < TURN_BYTES {
+        if self.backlog.is_empty() && self.open.ready_bytes() < QUANTUM_BYTES {
             self.open.push_message(group, &message)
         } else {
             self.backlog.push(group, message)
@@ -456,7 +456,7 @@ impl PeerConnection {
             if backlog.is_empty() || open.is_stalled() || matches!(after, AfterFlush::Remove(_)) {
                 return after;
             }
-            while open.ready_bytes() < TURN_BYTES
+            while open.ready_bytes() < QUANTUM_BYTES
                 && let Some((group, message)) = backlog.pop()
             {
                 if !open.push_message(group, &message) {
@@ -603,10 +603,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn n5_groups_take_turns_and_none_uses_the_whole_budget() {
+    async fn n5_groups_send_round_robin_and_none_uses_the_whole_budget() {
         let (mut peers, far) = connected().await;
-        (0..20).for_each(|_| peers.send(GROUP, message(TURN_BYTES)));
-        (0..3).for_each(|_| peers.send(OTHER, message(TURN_BYTES / 2)));
+        (0..20).for_each(|_| peers.send(GROUP, message(QUANTUM_BYTES)));
+        (0..3).for_each(|_| peers.send(OTHER, message(QUANTUM_BYTES / 2)));
         assert_eq!((peers.next_lost(), peers.next_lost()), (Some((PEER, Loss::Group(GROUP))), None));
         assert_eq!(deliver(peers, far).await, [GROUP, GROUP, OTHER, OTHER, GROUP, OTHER, GROUP]);
     }
@@ -616,7 +616,7 @@ mod tests {
         let (mut peers, far) = connected().await;
         let _control = connect(&mut peers, Lane::Control).await;
         for group in [GROUP, OTHER].repeat(3) {
-            peers.send(group, message(TURN_BYTES / 2));
+            peers.send(group, message(QUANTUM_BYTES / 2));
         }
         peers.discard_data(GROUP);
         assert_eq!(deliver(peers, far).await, [OTHER; 3]);
@@ -648,7 +648,7 @@ mod tests {
         }
         let backlog = &mut peers.process(PROCESS).unwrap().main.backlog;
         let queued = std::iter::from_fn(|| backlog.pop()).count() * 100_000;
-        assert!(queued_bytes(&mut peers) < 2 * TURN_BYTES);
+        assert!(queued_bytes(&mut peers) < 2 * QUANTUM_BYTES);
         assert!((BUDGET / 2..=BUDGET).contains(&queued), "{queued}");
         let later = now + ConnectionLimits::default().stall_max + Duration::from_secs(1);
         peers.keep_alive(later);

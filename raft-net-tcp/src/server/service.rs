@@ -12,7 +12,7 @@ use crate::identity::CertificateOwner;
 pub trait ClientService {
     /// Answers a [request to this one server](crate::Client::ask), which any client may send. It must change nothing.
     ///
-    /// Clients can take turns by `connection`, which a new token does not change, and by their [`host`](crate::AcceptedSocket::host).
+    /// Clients can be served round-robin by `connection`, which a new token does not change, and by their [`host`](crate::AcceptedSocket::host).
     fn respond(&self, request: &[u8], connection: u64, host: IpAddr) -> ServiceFuture<Vec<u8>>;
 
     /// Returns the command that enters the log for that of the client. It may add the client's user.

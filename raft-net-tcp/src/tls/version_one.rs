@@ -95,7 +95,7 @@ impl ClientCertVerifier for VersionOneVerifier {
 }
 
 impl VersionOne {
-    /// Fails for other versions, which have more fields. The certificate is still from a stranger, so no field is decoded.
+    /// Fails for other versions, which have more fields. The certificate is still unverified, so no field is decoded.
     fn parse(certificate: &CertificateDer<'_>) -> ASN1Result<Self> {
         // This checks the lengths of all fields. `yasna` panics if one is near 2^64 (fault N1).
         anchor_from_trusted_cert(certificate).map_err(|_| ASN1Error::new(ASN1ErrorKind::Invalid))?;

@@ -59,7 +59,7 @@ fn failure(error: UserError) -> Option<KvError> {
 }
 
 #[tokio::test]
-async fn no_request_of_a_stranger_or_of_another_user_reads_or_changes_a_key() {
+async fn no_request_of_an_unauthenticated_client_or_of_another_user_reads_or_changes_a_key() {
     let dir = TempDir::new().unwrap();
     let (cluster, mut root) = start(&dir).await;
     let token = cluster.client(2).log_in("ada", b"ada").await.unwrap();
@@ -107,7 +107,7 @@ async fn no_request_of_a_stranger_or_of_another_user_reads_or_changes_a_key() {
 }
 
 #[tokio::test]
-async fn a_server_that_has_missed_the_users_does_not_serve_strangers_before_it_catches_up() {
+async fn a_server_that_has_missed_the_users_does_not_serve_unauthenticated_clients_before_it_catches_up() {
     let dir = TempDir::new().unwrap();
     let mut cluster = Cluster::with_files(dir.path(), LogOptions::default(), |_| {});
     let mut root = cluster.client(1);
@@ -118,10 +118,10 @@ async fn a_server_that_has_missed_the_users_does_not_serve_strangers_before_it_c
     cluster.ids().into_iter().for_each(|id| cluster.stop(id));
     cluster.restart(NodeId(1));
 
-    let mut stranger = cluster.connect(NodeId(1), 2).await;
-    send(&mut stranger, &[RequestBody::Extension(&poll_request())]).await;
+    let mut unauthenticated = cluster.connect(NodeId(1), 2).await;
+    send(&mut unauthenticated, &[RequestBody::Extension(&poll_request())]).await;
     cluster.restart(NodeId(2));
-    let response = stranger.receive().await.unwrap().body;
+    let response = unauthenticated.receive().await.unwrap().body;
     assert!(!has_secret(&response), "{response:?}");
 }
 

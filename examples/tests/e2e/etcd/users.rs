@@ -48,13 +48,13 @@ async fn no_etcd_call_reads_or_changes_a_key_without_permission() {
     };
     let before = state().await;
     // All share one connection, as behind a proxy.
-    let [mut stranger, mut forger, mut ann] = [(); 3].map(|()| root.0.clone());
-    stranger.metadata.clear();
+    let [mut unauthenticated, mut forger, mut ann] = [(); 3].map(|()| root.0.clone());
+    unauthenticated.metadata.clear();
     forger.metadata.insert("token", format!("{}726f6f74", "x".repeat(31)).parse().unwrap());
     ann.log_in("ann", PASSWORD).await.unwrap();
     for route in ROUTES {
         let (audience, samples) = classify(route.method);
-        for (client, denial) in [(&stranger, NO_USER), (&forger, BAD_TOKEN), (&ann, DENIED)] {
+        for (client, denial) in [(&unauthenticated, NO_USER), (&forger, BAD_TOKEN), (&ann, DENIED)] {
             let is_served = audience == Audience::Everybody || audience == Audience::Users && denial == DENIED;
             for sample in &samples {
                 let in_json = route.json_paths.iter().map(|path| post(&cluster, client, path, sample));
@@ -193,7 +193,7 @@ async fn a_grant_for_all_keys_replaces_the_earlier_one() {
 }
 
 #[tokio::test]
-async fn n14_strangers_with_open_streams_lock_out_no_user() {
+async fn n14_unauthenticated_clients_with_open_streams_lock_out_no_user() {
     let mut cluster = EtcdCluster::new(1);
     cluster.servers.server_prefix = |_| ["sh", "-c", "ulimit -n 200 && exec \"$0\" \"$@\""].map(String::from).into();
     cluster.servers.start_all();

@@ -1,5 +1,5 @@
 //! The file of a backup: a sequence of frames. Each has the length and the CRC-32C of its body, in four little-endian bytes
-//! each, and a [`BackupRecord`] as its body:
+//! each, and a [`BackupSection`] as its body:
 //!
 //! ```text
 //!   Begin, Snapshot (a chunk) ..., Entries ..., End
@@ -29,7 +29,7 @@ use sha2::{Digest as _, Sha256};
 use super::BackupError;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum BackupRecord {
+pub(crate) enum BackupSection {
     Begin {
         format: u32,
     },
@@ -58,7 +58,7 @@ pub(crate) struct BackupWriter<W> {
     checksum: Checksum,
 }
 
-/// Encodes a backup with a trailer. A stream cannot be read back, so this checks each record.
+/// Encodes a backup with a trailer. A stream cannot be read back, so this checks each section.
 pub(crate) struct StreamEncoder {
     writer: BackupWriter<Vec<u8>>,
     position: ReadPosition,
@@ -71,7 +71,7 @@ struct Checksum {
     length: usize,
 }
 
-/// How far the records of a file have continued the chain.
+/// How far the sections of a file have continued the chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ReadPosition {
     BeforeBegin,
@@ -80,8 +80,8 @@ enum ReadPosition {
     AfterBlock { height: LogIndex, hash: Option<Digest> },
 }
 
-impl BackupRecord {
-    /// The last configuration in this record.
+impl BackupSection {
+    /// The last configuration in this section.
     pub(crate) fn newest_members(&self) -> Option<Configuration> {
         let members = |entry: &Entry| match &entry.payload {
             Payload::Configuration(bytes) => Configuration::from_bytes(bytes),
@@ -98,12 +98,12 @@ impl BackupRecord {
 impl<W: Write> BackupWriter<W> {
     pub(crate) fn begin(out: W) -> Result<Self, BackupError> {
         let mut writer = Self { out, checksum: Checksum::default() };
-        writer.write(&BackupRecord::Begin { format: FORMAT })?;
+        writer.write(&BackupSection::Begin { format: FORMAT })?;
         Ok(writer)
     }
 
-    pub(crate) fn write(&mut self, record: &BackupRecord) -> Result<(), BackupError> {
-        let body = codec::encode(record);
+    pub(crate) fn write(&mut self, section: &BackupSection) -> Result<(), BackupError> {
+        let body = codec::encode(section);
         let length = u32::try_from(body.len()).map_err(|_| damaged("a block is too large for a frame"))?;
         let header = [length, crc_fast::crc32_iscsi(&body)].map(u32::to_le_bytes);
         self.checksum.add_frame(header.as_flattened(), &body);
@@ -112,7 +112,7 @@ impl<W: Write> BackupWriter<W> {
     }
 
     pub(crate) fn finish(mut self, end: EndMark) -> Result<(), BackupError> {
-        self.write(&BackupRecord::End(end, self.checksum.digest()))?;
+        self.write(&BackupSection::End(end, self.checksum.digest()))?;
         Ok(self.out.flush()?)
     }
 }
@@ -123,15 +123,15 @@ impl StreamEncoder {
     }
 
     /// Returns the next bytes of the file.
-    pub(crate) fn encode(&mut self, record: &BackupRecord) -> Result<Vec<u8>, BackupError> {
-        self.position = self.position.after(record)?;
-        self.writer.write(record)?;
+    pub(crate) fn encode(&mut self, section: &BackupSection) -> Result<Vec<u8>, BackupError> {
+        self.position = self.position.after(section)?;
+        self.writer.write(section)?;
         Ok(std::mem::take(&mut self.writer.out))
     }
 
     /// Returns the end mark with the zeros of the trailer, and the checksum that follows them.
     pub(crate) fn finish(mut self, end: EndMark) -> Result<(Vec<u8>, Digest), BackupError> {
-        let end = self.encode(&BackupRecord::End(end, self.writer.checksum.digest()))?;
+        let end = self.encode(&BackupSection::End(end, self.writer.checksum.digest()))?;
         let (zeros, checksum) = self.writer.checksum.trailer();
         Ok(([end, zeros].concat(), checksum))
     }
@@ -155,10 +155,10 @@ impl Checksum {
     }
 }
 
-/// Passes the records before the end mark to `handle`. They are verified only when this returns successfully.
+/// Passes the sections before the end mark to `handle`. They are verified only when this returns successfully.
 pub(crate) fn read(
     file: impl Read,
-    mut handle: impl FnMut(BackupRecord) -> Result<(), BackupError>,
+    mut handle: impl FnMut(BackupSection) -> Result<(), BackupError>,
 ) -> Result<EndMark, BackupError> {
     let mut file = BufReader::new(file);
     let mut position = ReadPosition::BeforeBegin;
@@ -170,9 +170,9 @@ pub(crate) fn read(
             }
             (_, error) => error,
         })?;
-        let record = codec::decode(&body).map_err(|error| damaged(error.to_string()))?;
-        position = position.after(&record)?;
-        if let BackupRecord::End(end, expected) = record {
+        let section = codec::decode(&body).map_err(|error| damaged(error.to_string()))?;
+        position = position.after(&section)?;
+        if let BackupSection::End(end, expected) = section {
             if expected != checksum.digest() {
                 return Err(damaged("its content does not have the checksum in its end mark"));
             }
@@ -180,7 +180,7 @@ pub(crate) fn read(
             return check_trailer(file, checksum).map(|()| end);
         }
         checksum.add_frame(&header, &body);
-        handle(record)?;
+        handle(section)?;
     }
 }
 
@@ -191,7 +191,7 @@ pub(crate) fn read_snapshot<'a>(file: impl Read + 'a) -> SnapshotReader<'a> {
     SnapshotReader::new(move || {
         while !is_done {
             let (_, body) = read_frame(&mut file).map_err(|error| RestoreError { what: error.to_string() })?;
-            if let Ok(BackupRecord::Snapshot(chunk)) = codec::decode(&body) {
+            if let Ok(BackupSection::Snapshot(chunk)) = codec::decode(&body) {
                 is_done = chunk.done;
                 if !chunk.data.is_empty() {
                     return Ok(chunk.data);
@@ -227,26 +227,26 @@ fn read_bytes(file: &mut impl Read, count: u32) -> Result<Vec<u8>, BackupError> 
 }
 
 impl ReadPosition {
-    fn after(self, record: &BackupRecord) -> Result<Self, BackupError> {
-        match (self, record) {
-            (Self::BeforeBegin, BackupRecord::Begin { format: FORMAT }) => Ok(Self::AfterBegin),
-            (Self::BeforeBegin, BackupRecord::Begin { format }) => Err(BackupError::Format { format: *format }),
+    fn after(self, section: &BackupSection) -> Result<Self, BackupError> {
+        match (self, section) {
+            (Self::BeforeBegin, BackupSection::Begin { format: FORMAT }) => Ok(Self::AfterBegin),
+            (Self::BeforeBegin, BackupSection::Begin { format }) => Err(BackupError::Format { format: *format }),
             (Self::BeforeBegin, _) => Err(damaged("its beginning is missing")),
-            (_, BackupRecord::Begin { .. }) => Err(damaged("it has a second beginning")),
-            (_, BackupRecord::Snapshot(chunk)) => self.after_chunk(chunk),
+            (_, BackupSection::Begin { .. }) => Err(damaged("it has a second beginning")),
+            (_, BackupSection::Snapshot(chunk)) => self.after_chunk(chunk),
             (Self::InSnapshot { .. }, _) => Err(damaged("the end of its snapshot is missing")),
-            (Self::AfterBegin, BackupRecord::Entries { previous, entries }) => chain(LogIndex(0), *previous, entries),
-            (Self::AfterBlock { height, hash }, BackupRecord::Entries { entries, .. }) => chain(height, hash, entries),
-            (Self::AfterBegin, BackupRecord::End(..)) => Err(damaged("it has no blocks")),
-            (Self::AfterBlock { height, .. }, BackupRecord::End(end, _)) if height != end.last => {
+            (Self::AfterBegin, BackupSection::Entries { previous, entries }) => chain(LogIndex(0), *previous, entries),
+            (Self::AfterBlock { height, hash }, BackupSection::Entries { entries, .. }) => chain(height, hash, entries),
+            (Self::AfterBegin, BackupSection::End(..)) => Err(damaged("it has no blocks")),
+            (Self::AfterBlock { height, .. }, BackupSection::End(end, _)) if height != end.last => {
                 Err(damaged(format!("its last block is {height}, but should be {}", end.last)))
             }
-            (Self::AfterBlock { height, hash }, BackupRecord::End(end, _))
+            (Self::AfterBlock { height, hash }, BackupSection::End(end, _))
                 if end.hash.is_some() && hash != end.hash =>
             {
                 Err(damaged(format!("block {height} does not have the hash in its end mark")))
             }
-            (Self::AfterBlock { .. }, BackupRecord::End(..)) => Ok(self),
+            (Self::AfterBlock { .. }, BackupSection::End(..)) => Ok(self),
         }
     }
 
@@ -301,7 +301,7 @@ mod tests {
     use super::*;
 
     /// Three chunks if the snapshot covers blocks, then three blocks. `data` distinguishes backups.
-    fn records(snapshot: u64, data: u8) -> (Vec<BackupRecord>, LogIndex, Option<Digest>) {
+    fn sections(snapshot: u64, data: u8) -> (Vec<BackupSection>, LogIndex, Option<Digest>) {
         let mut hash = Digest([1; 32]);
         let meta = SnapshotMeta {
             last_included_index: LogIndex(snapshot),
@@ -309,21 +309,21 @@ mod tests {
             ..SnapshotMeta::genesis(Configuration::new([NodeId(1)]))
         };
         let chunk = |offset| SnapshotChunk { meta: meta.clone(), offset, data: vec![data].into(), done: offset == 2 };
-        let mut records: Vec<_> =
-            (0..3).filter(|_| snapshot > 0).map(|offset| BackupRecord::Snapshot(chunk(offset).into())).collect();
+        let mut sections: Vec<_> =
+            (0..3).filter(|_| snapshot > 0).map(|offset| BackupSection::Snapshot(chunk(offset).into())).collect();
         for index in (snapshot + 1..=snapshot + 3).map(LogIndex) {
             let entry = Entry { index, term: Term(1), payload: Payload::Command(vec![data].into()) };
             let previous = hash;
             hash = link(&previous, &entry);
-            records.push(BackupRecord::Entries { previous: Some(previous), entries: vec![entry] });
+            sections.push(BackupSection::Entries { previous: Some(previous), entries: vec![entry] });
         }
-        (records, LogIndex(snapshot + 3), Some(hash))
+        (sections, LogIndex(snapshot + 3), Some(hash))
     }
 
-    fn frames((records, last, hash): (Vec<BackupRecord>, LogIndex, Option<Digest>)) -> Vec<Vec<u8>> {
+    fn frames((sections, last, hash): (Vec<BackupSection>, LogIndex, Option<Digest>)) -> Vec<Vec<u8>> {
         let mut bytes = Vec::new();
         let mut writer = BackupWriter::begin(&mut bytes).unwrap();
-        records.iter().for_each(|record| writer.write(record).unwrap());
+        sections.iter().for_each(|section| writer.write(section).unwrap());
         writer.finish(EndMark { group: GroupId(0), last, hash, may_be_old: false }).unwrap();
         let mut rest = &bytes[..];
         std::iter::from_fn(|| Some(rest.split_off(..8 + u32::from_le_bytes(*rest.first_chunk()?) as usize)?.to_vec()))
@@ -337,8 +337,8 @@ mod tests {
     #[test]
     fn d16_a_backup_with_a_missing_repeated_moved_or_foreign_frame_is_refused() {
         for snapshot in [0, 7] {
-            let good = frames(records(snapshot, 1));
-            let other = frames(records(snapshot, 2));
+            let good = frames(sections(snapshot, 1));
+            let other = frames(sections(snapshot, 2));
             assert_eq!(verify(&good).unwrap(), LogIndex(snapshot + 3));
             for (at, to) in (0..good.len()).flat_map(|at| (0..good.len()).map(move |to| (at, to))) {
                 let mut changed: [_; 5] = std::array::from_fn(|_| good.clone());
@@ -357,14 +357,14 @@ mod tests {
 
     /// The checksum of the file is correct in these cases.
     #[test]
-    fn d16_records_that_were_wrong_before_they_were_written_are_refused() {
-        let (good, last, hash) = records(7, 1);
-        let (other, ..) = records(7, 2);
+    fn d16_sections_that_were_wrong_before_they_were_written_are_refused() {
+        let (good, last, hash) = sections(7, 1);
+        let (other, ..) = sections(7, 2);
         for at in 0..good.len() {
             let mut incomplete = good.clone();
             incomplete.remove(at);
-            assert!(verify(&frames((incomplete.clone(), last, hash))).is_err(), "without record {at}");
-            assert!(verify(&frames((incomplete, last, None))).is_err(), "without record {at} and a hash chain");
+            assert!(verify(&frames((incomplete.clone(), last, hash))).is_err(), "without section {at}");
+            assert!(verify(&frames((incomplete, last, None))).is_err(), "without section {at} and a hash chain");
         }
         let mixed = [&good[..4], &other[4..5], &good[5..]].concat();
         let error = verify(&frames((mixed, last, hash))).unwrap_err().to_string();
@@ -373,7 +373,7 @@ mod tests {
 
     #[test]
     fn d16_a_changed_byte_is_reported_as_damage() {
-        let good = frames(records(7, 1)).concat();
+        let good = frames(sections(7, 1)).concat();
         for at in 0..good.len() {
             let mut changed = good.clone();
             changed[at] ^= 0x10;
@@ -383,16 +383,16 @@ mod tests {
 
     #[test]
     fn d16_a_stream_has_the_trailer_of_etcd_and_is_checked_like_a_file() {
-        let (records, last, hash) = records(7, 1);
-        let encode = |records: &[BackupRecord]| {
+        let (sections, last, hash) = sections(7, 1);
+        let encode = |sections: &[BackupSection]| {
             let mut encoder = StreamEncoder::new().unwrap();
-            let bytes: Vec<u8> = records.iter().flat_map(|record| encoder.encode(record).unwrap()).collect();
+            let bytes: Vec<u8> = sections.iter().flat_map(|section| encoder.encode(section).unwrap()).collect();
             encoder
                 .finish(EndMark { group: GroupId(0), last, hash, may_be_old: false })
                 .map(|(end, checksum)| [[bytes, end].concat(), checksum.0.into()])
         };
-        assert!(encode(&records[..5]).is_err());
-        let parts = encode(&records).unwrap();
+        assert!(encode(&sections[..5]).is_err());
+        let parts = encode(&sections).unwrap();
         assert_eq!((parts[0].len() % 512, &Sha256::digest(&parts[0])[..]), (0, &parts[1][..]));
         assert_eq!(verify(&parts).unwrap(), last);
         let good = parts.concat();
@@ -408,7 +408,7 @@ mod tests {
     fn a_backup_of_an_older_format_is_refused() {
         let mut bytes = Vec::new();
         BackupWriter { out: &mut bytes, checksum: Checksum::default() }
-            .write(&BackupRecord::Begin { format: 1 })
+            .write(&BackupSection::Begin { format: 1 })
             .unwrap();
         assert!(matches!(verify(&[bytes]), Err(BackupError::Format { format: 1 })));
     }

@@ -10,7 +10,7 @@ use raft_core::storage::SnapshotMeta;
 use raft_core::{Configuration, GroupId, LogIndex, StateMachine};
 
 use super::BackupError;
-use super::file::{BackupRecord, EndMark, link, read, read_snapshot};
+use super::file::{BackupSection, EndMark, link, read, read_snapshot};
 
 /// The description of a complete backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,15 +54,15 @@ impl BackupInfo {
         let Contents { end, snapshot, .. } = Contents::check(file, &mut machine)?;
         let mut replay = Replay::new(machine, snapshot.map_or_else(ApplyState::new, |meta| meta.apply_state));
         file.rewind()?;
-        read(file, |record| {
-            if let BackupRecord::Entries { entries, .. } = record {
+        read(file, |section| {
+            if let BackupSection::Entries { entries, .. } = section {
                 entries.iter().for_each(|entry| replay.preview(entry));
             }
             Ok(())
         })?;
         file.rewind()?;
-        read(file, |record| {
-            let BackupRecord::Entries { previous, entries } = record else { return Ok(()) };
+        read(file, |section| {
+            let BackupSection::Entries { previous, entries } = section else { return Ok(()) };
             // Without a hash in the end mark, the storage has no chain, or one that `link` cannot continue.
             let mut hash = end.hash.and(previous);
             for entry in entries {
@@ -85,8 +85,8 @@ impl Contents {
     /// only at that start, because a trial would change it.
     pub(crate) fn check<M: StateMachine>(mut file: &File, machine: &mut M) -> Result<Self, BackupError> {
         let versions = machine.versions();
-        let contents = Self::read(file, |record| match record {
-            BackupRecord::Entries { entries, .. } => {
+        let contents = Self::read(file, |section| match section {
+            BackupSection::Entries { entries, .. } => {
                 let check = |entry| check_entry::<M>(entry, versions);
                 entries.iter().try_for_each(check).map_err(BackupError::OtherCommands)
             }
@@ -108,15 +108,18 @@ impl Contents {
         Ok(contents)
     }
 
-    fn read(file: &File, mut check: impl FnMut(&BackupRecord) -> Result<(), BackupError>) -> Result<Self, BackupError> {
+    fn read(
+        file: &File,
+        mut check: impl FnMut(&BackupSection) -> Result<(), BackupError>,
+    ) -> Result<Self, BackupError> {
         let mut snapshot = None;
         let mut members = Configuration::new([]);
-        let end = read(file, |record| {
-            check(&record)?;
-            if let Some(newer) = record.newest_members() {
+        let end = read(file, |section| {
+            check(&section)?;
+            if let Some(newer) = section.newest_members() {
                 members = newer;
             }
-            if let BackupRecord::Snapshot(chunk) = record {
+            if let BackupSection::Snapshot(chunk) = section {
                 snapshot = Some(chunk.meta);
             }
             Ok(())

@@ -197,7 +197,7 @@ impl<S: OpenStorage> RecoveryDriver<S> {
                 break Err(ServerError::ShutDown);
             }
             while self.context.ticks.get() == tick && self.shared.queues().messages.is_empty() {
-                self.context.next_visit().await;
+                self.context.next_poll().await;
             }
         };
         self.shared.on_storage_pool(move || drop(recovery)).await?;

@@ -174,7 +174,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         self.policy.clone().after_fault(fault).is_some()
     }
 
-    /// Runs one iteration per visit, and begins with a tick.
+    /// Runs one iteration per poll, and begins with a tick.
     async fn run_until<R>(
         &mut self,
         context: &LoopContext,
@@ -183,7 +183,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         let mut ticks = 1;
         loop {
             if ticks > 0 {
-                context.scheduler.borrow_mut().visit(self.shared.options.group, &mut self.replica);
+                context.scheduler.borrow_mut().poll(self.shared.options.group, &mut self.replica);
                 if let count @ 1.. = context.skipped_ticks.get() {
                     self.replica.skip_ticks(count);
                 }
@@ -195,7 +195,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
             }
             context.needs_pause.set(self.batch.needs_pause());
             context.end_of_rest.set(self.end_of_rest(context));
-            ticks = context.next_visit().await;
+            ticks = context.next_poll().await;
         }
     }
 
@@ -246,7 +246,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         self.replica.prefer_as_leader(is_preferred.then(|| self.shared.options.ticks(PREFERRED_AFTER)));
     }
 
-    /// Call this before all other events, so that a lease ends in time.
+    /// Call this before all other events, so that a leader lease ends in time.
     fn count_lease_ticks(&mut self) {
         let ticks = self.clocks.lease_ticks().unwrap_or(0);
         (0..ticks).for_each(|_| self.replica.tick());
@@ -260,7 +260,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         let [monotonic, unix] = self.clocks.read(now);
         self.replica.set_time(monotonic, unix);
         if self.batch.stays_open(self.replica.poll_writes(), now) {
-            self.shared.request_visit();
+            self.shared.request_poll();
         } else {
             self.replica.poll();
         }

@@ -154,6 +154,6 @@ impl<T: Send + 'static> TaskQueue<T> {
         if let Some(outputs) = &mut lock(&self.state).outputs {
             outputs.push_back(output);
         }
-        self.shared.request_visit();
+        self.shared.request_poll();
     }
 }

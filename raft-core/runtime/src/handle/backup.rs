@@ -56,7 +56,7 @@ impl LocalSource {
             sleep(SNAPSHOT_PAUSE).await;
         }
         let mut encoder = StreamEncoder::new()?;
-        let end = copy_state(&mut self, end, async |record| send(encoder.encode(&record)?).await).await?;
+        let end = copy_state(&mut self, end, async |section| send(encoder.encode(&section)?).await).await?;
         let (last_part, checksum) = encoder.finish(end)?;
         send(last_part).await.map(|()| checksum)
     }

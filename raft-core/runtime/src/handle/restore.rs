@@ -17,7 +17,7 @@ use raft_core::storage::{HardState, SnapshotChunk, SnapshotMeta, Write, WriteId,
 use raft_core::{Bytes, Configuration, Entry, GroupId, LogIndex, Payload, StateMachine, Storage, Term};
 use raft_typed::Replicated;
 
-use crate::backup::file::{BackupRecord, EndMark, damaged, has_known_chain, read};
+use crate::backup::file::{BackupSection, EndMark, damaged, has_known_chain, read};
 use crate::backup::info::Contents;
 use crate::backup::{BackupError, check_not_restoring, on_thread};
 use crate::error::{Cause, ServerError};
@@ -167,11 +167,11 @@ fn create_storage<S: OpenStorage>(
 
 fn write_backup(storage: &mut impl Storage, file: &File, verified: EndMark) -> Result<(), BackupError> {
     let is_same_chain = verified.hash.is_some() && has_known_chain(storage);
-    let end = read(file, |record| {
-        let written = match record {
-            BackupRecord::Snapshot(chunk) => write_chunk(storage, chunk),
-            BackupRecord::Entries { entries, .. } => write_entries(storage, entries, is_same_chain),
-            BackupRecord::Begin { .. } | BackupRecord::End(..) => Ok(()),
+    let end = read(file, |section| {
+        let written = match section {
+            BackupSection::Snapshot(chunk) => write_chunk(storage, chunk),
+            BackupSection::Entries { entries, .. } => write_entries(storage, entries, is_same_chain),
+            BackupSection::Begin { .. } | BackupSection::End(..) => Ok(()),
         };
         Ok(written.map_err(storage_error)?)
     })?;

@@ -134,7 +134,7 @@ async fn hand_over(shared: Arc<Shared>) {
         shared.collecting.notified().await;
         yield_now().await;
         if shared.queues().handover.finish() {
-            shared.request_visit();
+            shared.request_poll();
         }
     }
 }

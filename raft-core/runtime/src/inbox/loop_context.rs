@@ -14,7 +14,7 @@ use crate::error::ServerError;
 use crate::threads::busy_warning::BusyWarning;
 use crate::transport::{HostTransport, Outbox, SharedTransport};
 
-/// The parts of the event loop that a group uses during a visit.
+/// The parts of the event loop that a group uses during a poll.
 pub(crate) struct LoopContext {
     pub(crate) transport: RefCell<SharedTransport>,
     pub(crate) scheduler: RefCell<Scheduler>,
@@ -24,9 +24,9 @@ pub(crate) struct LoopContext {
     pub(crate) skipped_ticks: Cell<u32>,
     /// A group sets this if it waits for more writes for its batch (`policy/open_batch.rs`).
     pub(crate) needs_pause: Cell<bool>,
-    /// A group sets this if it needs no visit before that tick, unless it is woken.
+    /// A group sets this if it needs no poll before that tick, unless it is woken.
     pub(crate) end_of_rest: Cell<Option<u64>>,
-    pub(crate) is_last_visit: Cell<bool>,
+    pub(crate) is_last_poll: Cell<bool>,
     pub(crate) busy: RefCell<BusyWarning>,
 }
 
@@ -45,13 +45,13 @@ impl LoopContext {
             skipped_ticks: 0.into(),
             needs_pause: false.into(),
             end_of_rest: None.into(),
-            is_last_visit: false.into(),
+            is_last_poll: false.into(),
             busy: BusyWarning::new().into(),
         }
     }
 
-    /// Ends this visit, and waits for the next one. Returns the number of ticks between them.
-    pub(crate) async fn next_visit(&self) -> u64 {
+    /// Ends this poll, and waits for the next one. Returns the number of ticks between them.
+    pub(crate) async fn next_poll(&self) -> u64 {
         let ticks = self.ticks.get();
         let mut has_waited = false;
         poll_fn(|_| if replace(&mut has_waited, true) { Poll::Ready(()) } else { Poll::Pending }).await;
@@ -60,7 +60,7 @@ impl LoopContext {
 
     pub(crate) async fn wait_ticks(&self, count: u32) {
         for _ in 0..count {
-            while self.next_visit().await == 0 {}
+            while self.next_poll().await == 0 {}
         }
     }
 
@@ -75,7 +75,7 @@ impl LoopContext {
     pub(crate) fn send(&self, group: GroupId, outbox: &mut Outbox) {
         let mut transport = self.transport.borrow_mut();
         transport.send(group, outbox);
-        if self.is_last_visit.get() {
+        if self.is_last_poll.get() {
             transport.flush();
         }
     }

@@ -37,7 +37,7 @@ pub(crate) type Serve<'a> = &'a mut dyn FnMut(SnapshotRequest) -> Result<Bytes, 
 pub(crate) struct MachineLock<M: ?Sized = dyn AnyMachine> {
     pub(crate) reads: Reads,
     /// Set while a task replays entries whose result it has not checked yet (fault A1). Readers wait.
-    is_doubtful: AtomicBool,
+    is_unverified: AtomicBool,
     /// Set when the state is wrong, or when the run has ended and its database is closed.
     is_closed: AtomicBool,
     /// The number of applied commands, which shows the progress within a slow batch.
@@ -99,12 +99,12 @@ impl<M: ?Sized> MachineLock<M> {
     /// Runs a task of the state machine, and wakes the readers afterwards.
     pub(crate) fn run_task<N: StateMachine>(&self, task: MachineTask<N>, serve: Serve<'_>) -> MachineTask<N> {
         let result = self.reads.run_task(|| {
-            self.is_doubtful.store(task.is_state_doubtful(), Release);
+            self.is_unverified.store(task.is_state_unverified(), Release);
             let result = catch_unwind(AssertUnwindSafe(|| task.run(serve)));
-            if result.as_ref().is_ok_and(MachineTask::is_state_doubtful) {
+            if result.as_ref().is_ok_and(MachineTask::is_state_unverified) {
                 self.is_closed.store(true, Relaxed);
             }
-            self.is_doubtful.store(false, Release);
+            self.is_unverified.store(false, Release);
             result
         });
         result.unwrap_or_else(|panic| resume_unwind(panic))
@@ -113,7 +113,7 @@ impl<M: ?Sized> MachineLock<M> {
     /// Returns `None` if the reader must wait, because the state is being changed.
     fn try_lock(&self) -> Option<Result<RwLockReadGuard<'_, M>, Error>> {
         match self.machine.try_read() {
-            Ok(_) if self.is_doubtful.load(Acquire) => None,
+            Ok(_) if self.is_unverified.load(Acquire) => None,
             Ok(_) if self.is_closed.load(Relaxed) => Some(Err(Rejection::Recovering.into())),
             Ok(machine) => Some(Ok(machine)),
             Err(TryLockError::Poisoned(_)) => Some(Err(ServerError::Panicked.into())),
@@ -170,7 +170,7 @@ impl<M: StateMachine> SharedMachine<M> {
         let is_durable = machine.durable().is_some();
         let lock = Arc::new(MachineLock {
             reads: Reads::default(),
-            is_doubtful: false.into(),
+            is_unverified: false.into(),
             is_closed: false.into(),
             applied: 0.into(),
             has_fast_queries: machine.has_fast_queries(),

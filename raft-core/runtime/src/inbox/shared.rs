@@ -30,8 +30,8 @@ pub(crate) struct Shared {
     pub(crate) options: RaftOptions,
     pub(crate) host: Arc<HostShared>,
     pub(super) queues: Mutex<Queues>,
-    /// Whether the next pass of the event loop visits this group.
-    is_visit_requested: AtomicBool,
+    /// Whether the next pass of the event loop polls this group.
+    is_poll_requested: AtomicBool,
     is_stopping: AtomicBool,
     /// Whether a run has opened or created the storage.
     pub(crate) has_storage: AtomicBool,
@@ -94,8 +94,8 @@ pub(crate) struct Queues {
     pub(crate) handover: Handover,
     pub(crate) availability: Availability,
     pub(super) last_write: u64,
-    /// Whether the server stops without a record of its state, as in a crash.
-    pub(crate) skips_record: bool,
+    /// Whether the server stops without a digest entry of its state, as in a crash.
+    pub(crate) skips_digest_entry: bool,
     /// Is added to the clocks: see [`TestCluster::advance`](crate::TestCluster::advance).
     pub(crate) clock_offset: Duration,
     /// The error for new requests, during a shutdown and between runs.
@@ -109,7 +109,7 @@ impl Shared {
             options,
             host,
             queues: Mutex::default(),
-            is_visit_requested: true.into(),
+            is_poll_requested: true.into(),
             is_stopping: false.into(),
             has_storage: false.into(),
             may_be_deleted: false.into(),
@@ -129,15 +129,15 @@ impl Shared {
         })
     }
 
-    pub(crate) fn request_visit(&self) {
-        if !self.is_visit_requested.swap(true, AcqRel) {
+    pub(crate) fn request_poll(&self) {
+        if !self.is_poll_requested.swap(true, AcqRel) {
             self.host.wake_group(self.options.group);
         }
     }
 
-    /// The swap makes the inputs of all earlier requests visible. A later input requests another visit.
-    pub(crate) fn begin_visit(&self) {
-        self.is_visit_requested.swap(false, AcqRel);
+    /// The swap makes the inputs of all earlier requests visible. A later input requests another poll.
+    pub(crate) fn begin_poll(&self) {
+        self.is_poll_requested.swap(false, AcqRel);
     }
 
     pub(crate) fn receive(&self, message: Message) {
@@ -160,7 +160,7 @@ impl Shared {
 
     pub(super) fn push<R>(&self, push: impl FnOnce(&mut Queues) -> R) -> R {
         let result = push(&mut self.queues());
-        self.request_visit();
+        self.request_poll();
         result
     }
 
@@ -172,7 +172,7 @@ impl Shared {
         drop(queues);
         match wake {
             Some(handover::Wake::Collector) => self.collecting.notify_one(),
-            Some(handover::Wake::EventLoop) => self.request_visit(),
+            Some(handover::Wake::EventLoop) => self.request_poll(),
             None => {}
         }
         result
@@ -195,7 +195,7 @@ impl Shared {
 
     pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Release);
-        self.request_visit();
+        self.request_poll();
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -268,11 +268,11 @@ impl Shared {
 
 impl Wake for Shared {
     fn wake(self: Arc<Self>) {
-        self.request_visit();
+        self.request_poll();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.request_visit();
+        self.request_poll();
     }
 }
 

@@ -40,7 +40,7 @@ impl Drop for UnreadReply {
     fn drop(&mut self) {
         let unread = self.shared.unread_reply_bytes.fetch_sub(self.reply.len(), Relaxed);
         if unread > self.shared.host.share(CommandNeeds::WORK_MAX) {
-            self.shared.request_visit();
+            self.shared.request_poll();
         }
     }
 }
@@ -82,7 +82,7 @@ mod tests {
             let mut replies: Vec<Bytes> = Vec::new();
             for (dropped, length) in steps {
                 let had_room = shared.has_room_for_replies();
-                shared.begin_visit();
+                shared.begin_poll();
                 match dropped {
                     Some(index) if !replies.is_empty() => drop(replies.swap_remove(index.index(replies.len()))),
                     _ => replies.push(shared.count_reply(zeros.slice(..length))),

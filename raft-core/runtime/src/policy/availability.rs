@@ -1,4 +1,4 @@
-//! Decides when a server lets its remote clients go (fault K3). They turn to another server only after an error.
+//! Decides when a server lets its remote clients go (fault K3). They switch to another server only after an error.
 //!
 //! A server is *unavailable* once it has been [not ready](Readiness) for some seconds, and has applied nothing in that time. So neither
 //! an election nor a backlog under load counts. The event loop reports at each tick, but the client thread counts the time. A server

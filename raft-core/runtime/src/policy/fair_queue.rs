@@ -1,7 +1,7 @@
 //! The order of the writes for which the replica has no room yet (fault P8).
 //!
-//! A *lane* has the writes of one client, in their order. It belongs to the *class* of its first write: the loads in a class differ by at
-//! most a factor of four. All classes get the same share of the load (start-time fair queueing), and the lanes of a class take turns.
+//! A *lane* has the writes of one client, in their order. It belongs to the *class* of its first write: the costs in a class differ by at
+//! most a factor of four. All classes get the same share of the cost (start-time fair queueing), and the lanes of a class are served round-robin.
 //!
 //! So a client gains nothing from a long pipeline. With many connections it gains only within a class: a cheap write never waits for
 //! more than a few costly ones. [Urgent](raft_core::machine::CommandNeeds::is_urgent) writes have lanes and a class of their own.
@@ -9,11 +9,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 
-/// Invariant: no lane is empty, and each is in the `turns` of one class.
+/// Invariant: no lane is empty, and each is in the `round_robin` of one class.
 pub(crate) struct FairQueue<T> {
-    /// Each write with its load.
+    /// Each write with its cost.
     lanes: BTreeMap<Lane, VecDeque<(u64, T)>>,
-    /// Ordered by load. `None` is the urgent class.
+    /// Ordered by cost. `None` is the urgent class.
     classes: BTreeMap<Option<u32>, Class>,
     /// The `start` of the last write that has left.
     virtual_time: u128,
@@ -28,9 +28,9 @@ pub(crate) struct Lane {
 
 #[derive(Default)]
 struct Class {
-    /// The virtual time of its next write. Each write adds its load.
+    /// The virtual time of its next write. Each write adds its cost.
     start: u128,
-    turns: VecDeque<Lane>,
+    round_robin: VecDeque<Lane>,
 }
 
 impl<T> Default for FairQueue<T> {
@@ -44,9 +44,9 @@ impl<T> FairQueue<T> {
         self.lanes.is_empty()
     }
 
-    pub(crate) fn push(&mut self, lane: Lane, load: u64, write: T) {
+    pub(crate) fn push(&mut self, lane: Lane, cost: u64, write: T) {
         let writes = self.lanes.entry(lane).or_default();
-        writes.push_back((load, write));
+        writes.push_back((cost, write));
         if writes.len() == 1 {
             self.schedule(lane);
         }
@@ -55,12 +55,12 @@ impl<T> FairQueue<T> {
     /// Removes the next write, if it `fits`. No other one overtakes it: cheap writes would starve a costly one.
     pub(crate) fn pop_if(&mut self, fits: impl FnOnce(&T) -> bool) -> Option<T> {
         let class =
-            self.classes.values_mut().filter(|class| !class.turns.is_empty()).min_by_key(|class| class.start)?;
-        let lane = *class.turns.front()?;
-        let (load, write) = self.lanes.get_mut(&lane)?.pop_front_if(|(_, write)| fits(write))?;
-        class.turns.pop_front();
+            self.classes.values_mut().filter(|class| !class.round_robin.is_empty()).min_by_key(|class| class.start)?;
+        let lane = *class.round_robin.front()?;
+        let (cost, write) = self.lanes.get_mut(&lane)?.pop_front_if(|(_, write)| fits(write))?;
+        class.round_robin.pop_front();
         self.virtual_time = class.start;
-        class.start = class.start.saturating_add(load.into());
+        class.start = class.start.saturating_add(cost.into());
         self.schedule(lane);
         Some(write)
     }
@@ -76,17 +76,17 @@ impl<T> FairQueue<T> {
     pub(crate) fn remove_if(&mut self, is_removed: impl Fn(&T) -> bool) -> Vec<T> {
         let mut removed = Vec::new();
         for writes in self.lanes.values_mut().filter(|writes| writes.iter().any(|(_, write)| is_removed(write))) {
-            for (load, write) in take(writes) {
-                if is_removed(&write) { removed.push(write) } else { writes.push_back((load, write)) }
+            for (cost, write) in take(writes) {
+                if is_removed(&write) { removed.push(write) } else { writes.push_back((cost, write)) }
             }
         }
         if !removed.is_empty() {
             let mut displaced = Vec::new();
             for (key, class) in &mut self.classes {
-                for lane in take(&mut class.turns) {
+                for lane in take(&mut class.round_robin) {
                     let first = self.lanes.get(&lane).and_then(VecDeque::front);
-                    let stays = first.is_some_and(|(load, _)| lane.class(*load) == *key);
-                    if stays { class.turns.push_back(lane) } else { displaced.push(lane) }
+                    let stays = first.is_some_and(|(cost, _)| lane.class(*cost) == *key);
+                    if stays { class.round_robin.push_back(lane) } else { displaced.push(lane) }
                 }
             }
             // These come last. Otherwise a client could overtake the others again and again, by abandoning a cheap write.
@@ -95,23 +95,23 @@ impl<T> FairQueue<T> {
         removed
     }
 
-    /// Gives a lane its next turn, or removes it if it is empty.
+    /// Puts a lane at the end of its class, or removes it if it is empty.
     fn schedule(&mut self, lane: Lane) {
-        let Some((load, _)) = self.lanes.get(&lane).and_then(VecDeque::front) else {
+        let Some((cost, _)) = self.lanes.get(&lane).and_then(VecDeque::front) else {
             self.lanes.remove(&lane);
             return;
         };
-        let class = self.classes.entry(lane.class(*load)).or_default();
+        let class = self.classes.entry(lane.class(*cost)).or_default();
         // An idle class saves no credit.
         class.start = class.start.max(self.virtual_time);
-        class.turns.push_back(lane);
+        class.round_robin.push_back(lane);
     }
 }
 
 impl Lane {
-    /// The class of this lane while its first write has this load.
-    const fn class(self, load: u64) -> Option<u32> {
-        if self.is_urgent { None } else { load.checked_ilog(4) }
+    /// The class of this lane while its first write has this cost.
+    const fn class(self, cost: u64) -> Option<u32> {
+        if self.is_urgent { None } else { cost.checked_ilog(4) }
     }
 }
 
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn p8_clients_take_turns_and_keep_their_order() {
+    fn p8_clients_are_served_round_robin_and_keep_their_order() {
         let mut queue = FairQueue::default();
         "abcde".chars().for_each(|write| queue.push(lane(1), 1, write));
         "XY".chars().for_each(|write| queue.push(lane(2), 1, write));
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn p8_cheap_and_costly_writes_share_the_load_with_any_number_of_connections() {
+    fn p8_cheap_and_costly_writes_get_equal_shares_with_any_number_of_connections() {
         let mut queue = FairQueue::default();
         (1..1000).for_each(|client| queue.push(lane(client), 4, 'C'));
         pop(&mut queue, 700);
@@ -168,7 +168,7 @@ mod tests {
         assert_eq!(pop(&mut queue, 2), "ab");
     }
 
-    /// A write of one of three clients: its lane, its load, and whether its caller leaves before the next write is taken.
+    /// A write of one of three clients: its lane, its cost, and whether its caller leaves before the next write is taken.
     fn arrival() -> impl Strategy<Value = (Lane, u64, bool)> {
         let lane = (1..=3_u64, any::<bool>()).prop_map(|(client, is_urgent)| Lane { client: Some(client), is_urgent });
         (lane, 1..=16_u64, any::<bool>())
@@ -181,10 +181,10 @@ mod tests {
             let mut expected = Vec::new();
             let mut taken = Vec::new();
             for arrivals in rounds {
-                for (lane, load, leaves) in arrivals {
+                for (lane, cost, leaves) in arrivals {
                     let write = if leaves { None } else { Some((lane, expected.len())) };
                     expected.extend(write);
-                    queue.push(lane, load, write);
+                    queue.push(lane, cost, write);
                 }
                 queue.remove_if(Option::is_none);
                 taken.extend(queue.pop_if(|_| true).map(Option::unwrap));
@@ -194,14 +194,14 @@ mod tests {
             taken.sort_by_key(|(lane, _)| *lane);
             expected.sort();
             prop_assert_eq!(taken, expected);
-            prop_assert!(queue.is_empty() && queue.classes.values().all(|class| class.turns.is_empty()));
+            prop_assert!(queue.is_empty() && queue.classes.values().all(|class| class.round_robin.is_empty()));
         }
 
         #[test]
-        fn p8_no_pattern_of_other_writes_starves_a_write(load in 1..=16_u64, pattern in vec(arrival(), 1..6)) {
+        fn p8_no_pattern_of_other_writes_starves_a_write(cost in 1..=16_u64, pattern in vec(arrival(), 1..6)) {
             let round = |queue: &mut FairQueue<char>| {
-                for (lane, load, leaves) in &pattern {
-                    queue.push(*lane, *load, if *leaves { '-' } else { '.' });
+                for (lane, cost, leaves) in &pattern {
+                    queue.push(*lane, *cost, if *leaves { '-' } else { '.' });
                 }
                 queue.remove_if(|write| *write == '-');
                 queue.pop_if(|_| true)
@@ -210,9 +210,9 @@ mod tests {
             for _ in 0..10 {
                 round(&mut queue);
             }
-            queue.push(lane(0), load, 'w');
-            // It waits for the last write of its class and for three lanes, with a load of at most 16 each. Meanwhile, each of
-            // the four classes gets that load too.
+            queue.push(lane(0), cost, 'w');
+            // It waits for the last write of its class and for three lanes, with a cost of at most 16 each. Meanwhile, each of
+            // the four classes gets that cost too.
             let rounds_max = 4 * 16 * 4;
             prop_assert!((0..rounds_max).any(|_| round(&mut queue) == Some('w')));
         }

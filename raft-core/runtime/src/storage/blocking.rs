@@ -150,7 +150,7 @@ impl<B: BlockingBackend> Storage for BlockingStorage<B> {
         let mut bytes = 0_usize;
         for key in (first.0..=last.0).map(|index| Key::Entry(LogIndex(index))) {
             let entry: Entry = codec::decode(&self.value(key)?).map_err(|error| key.damaged(error))?;
-            bytes = bytes.saturating_add(entry.cost());
+            bytes = bytes.saturating_add(entry.counted_bytes());
             entries.push(entry);
             if bytes >= max_bytes {
                 break;

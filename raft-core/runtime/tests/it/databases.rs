@@ -9,8 +9,8 @@ use raft_core::error::{Fault, Refusal, StartError};
 use raft_core::machine::ApplyStep;
 use raft_core::{MemStorage, NodeId};
 use raft_runtime::{
-    Cause, Database, Error, OnDisk, OpenStorage, Raft, RaftOptions, Record, Rejection, ServerError, StorageContext,
-    TestCluster,
+    Cause, Database, Error, MetadataRow, OnDisk, OpenStorage, Raft, RaftOptions, Rejection, ServerError,
+    StorageContext, TestCluster,
 };
 use raft_typed::codec;
 
@@ -21,7 +21,7 @@ use crate::support::{HangingRead, PATIENCE, TAIL_ENTRIES, next, status, wait_unt
 #[derive(Default)]
 struct File {
     rows: Vec<u64>,
-    records: BTreeMap<u32, Vec<u8>>,
+    metadata_rows: BTreeMap<u32, Vec<u8>>,
     is_open: bool,
     is_full: bool,
     has_reader: bool,
@@ -68,8 +68,8 @@ impl Database for Table {
     type Command = u64;
     type Reply = ();
 
-    fn records(&self) -> Result<Vec<Record>, Cause> {
-        Ok(self.file.lock().unwrap().records.clone().into_iter().collect())
+    fn metadata_rows(&self) -> Result<Vec<MetadataRow>, Cause> {
+        Ok(self.file.lock().unwrap().metadata_rows.clone().into_iter().collect())
     }
 
     fn begin(&mut self) -> Result<(), Cause> {
@@ -87,12 +87,12 @@ impl Database for Table {
         if file.is_full { Err("the disk is full".into()) } else { Ok(()) }
     }
 
-    fn commit(&mut self, records: impl Iterator<Item = Record>) -> Result<(), Cause> {
+    fn commit(&mut self, metadata_rows: impl Iterator<Item = MetadataRow>) -> Result<(), Cause> {
         let mut file = self.file.lock().unwrap();
         for row in self.uncommitted.drain(..) {
             if row == DELETE { file.rows.clear() } else { file.rows.push(row) }
         }
-        file.records.extend(records);
+        file.metadata_rows.extend(metadata_rows);
         Ok(())
     }
 
@@ -105,11 +105,15 @@ impl Database for Table {
         Ok(move |out: &mut dyn Write| Ok(out.write_all(&codec::encode(&rows))?))
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read, records: impl Iterator<Item = Record>) -> Result<(), Cause> {
+    fn restore(
+        &mut self,
+        snapshot: &mut dyn Read,
+        metadata_rows: impl Iterator<Item = MetadataRow>,
+    ) -> Result<(), Cause> {
         let mut bytes = Vec::new();
         snapshot.read_to_end(&mut bytes)?;
         self.file.lock().unwrap().rows = codec::decode(&bytes)?;
-        self.commit(records)
+        self.commit(metadata_rows)
     }
 
     fn reader(&self) -> Result<Option<Self>, Cause> {
@@ -346,7 +350,7 @@ async fn a_delete_clears_the_database_of_an_open_or_a_closed_group() {
         }
         host.force_delete(id).await.unwrap();
         let file = file.lock().unwrap();
-        assert!(file.rows.is_empty() && file.records.is_empty() && !file.is_open);
+        assert!(file.rows.is_empty() && file.metadata_rows.is_empty() && !file.is_open);
     }
 }
 

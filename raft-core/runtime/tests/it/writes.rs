@@ -90,7 +90,7 @@ async fn a_reader_does_not_starve_behind_slow_commands() {
     let cluster = TestCluster::start(1, Journal::default).await;
     let raft = cluster.leader().await.with_timeout(PATIENCE);
     assert_eq!(journal(&raft).await, []);
-    // The two writers take turns, so that a batch is always waiting.
+    // The two writers alternate, so that a batch is always waiting.
     let write = async || loop {
         raft.write(Command::Sleep(SHORT / 5)).await.unwrap();
     };

@@ -138,8 +138,8 @@ impl<'a, M: SequentialModel> LinearizationSearch<'a, M> {
     /// Returns `None` if there is no reason to place the operation now.
     fn state_after_pending(&self, at: usize) -> Option<M::State> {
         let pending = self.history.pending.get(at)?;
-        let in_turn = pending.previous_equal.is_none_or(|earlier| self.placed_pending.contains(earlier));
-        if self.placed_pending.contains(at) || !in_turn {
+        let is_next = pending.previous_equal.is_none_or(|earlier| self.placed_pending.contains(earlier));
+        if self.placed_pending.contains(at) || !is_next {
             return None;
         }
         self.state_after(NextCall::Pending(at)).filter(|state| *state != self.state)

@@ -29,7 +29,7 @@ pub(super) fn check_status<S: Storage, T: Transport, M: StateMachine>(
     let is_idle = status.commit_index == status.last_index;
     let what = || format!("server {id} has committed its whole log, but counts {bytes} uncommitted bytes");
     check(!is_idle || bytes == 0, "budgets", what)?;
-    let queued = replica.queued_commands().map(Batch::cost).fold(0, usize::saturating_add);
+    let queued = replica.queued_commands().map(Batch::counted_bytes).fold(0, usize::saturating_add);
     let most = raft_core::replica::Limits::default().max_queued_bytes;
     check(queued <= most, "budgets", || format!("server {id} has {queued} queued bytes; the limit is {most}"))
 }

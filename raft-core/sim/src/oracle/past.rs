@@ -112,7 +112,12 @@ impl ClusterPast {
     }
 
     /// Invariant 12: all servers have the same state.
-    pub(super) fn record_state(&mut self, server: NodeId, checkpoint: u64, state: Digest) -> Result<(), Failure> {
+    pub(super) fn request_digest_entry(
+        &mut self,
+        server: NodeId,
+        checkpoint: u64,
+        state: Digest,
+    ) -> Result<(), Failure> {
         let (other, first) = *self.states.entry(checkpoint).or_insert((server, state));
         let stride = super::tap::STRIDE;
         let what = || {

@@ -61,7 +61,7 @@ impl OwnState {
         }
     }
 
-    pub(super) const fn is_doubtful(&self) -> bool {
+    pub(super) const fn is_unverified(&self) -> bool {
         self.has_changed_past || self.disputed.is_some()
     }
 
@@ -86,8 +86,8 @@ impl Oracle {
         before: &NodeView,
         now: &NodeView,
     ) -> Result<(), Failure> {
-        let has_passed_record = tap.state.changed_until.is_some_and(|recorded| now.applied >= recorded);
-        check(!(tap.state.has_changed_past && has_passed_record), "the past stays", || {
+        let has_passed_digest_entry = tap.state.changed_until.is_some_and(|recorded| now.applied >= recorded);
+        check(!(tap.state.has_changed_past && has_passed_digest_entry), "the past stays", || {
             format!(
                 "server {} has replayed its log up to {} with a changed `apply`, and continues",
                 tap.server, now.applied

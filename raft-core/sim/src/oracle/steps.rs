@@ -202,7 +202,7 @@ impl Oracle {
                 first_seen = Some((index, mark));
             }
         }
-        // A restarted leader may find in its database, or in a record, that an entry was committed before.
+        // A restarted leader may find in its database, or in a digest entry, that an entry was committed before.
         if before.leads() && now.leads() && before.term == now.term && now.commit > known {
             let is_own = log.get(now.commit).is_none_or(|mark| mark.term == now.term);
             let what = || {
@@ -267,7 +267,7 @@ impl Oracle {
             self.past.record_execution(id, *index, *sum)?;
         }
         for (group, state) in &changes.states {
-            self.past.record_state(id, *group, *state)?;
+            self.past.request_digest_entry(id, *group, *state)?;
         }
         for (index, mark, state) in &changes.snapshots {
             self.check_committed(id, *index, *mark)?;

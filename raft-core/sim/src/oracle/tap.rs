@@ -257,7 +257,7 @@ impl Tap {
         self.changes.appended = Some(self.changes.appended.map_or(first.index, |lowest| lowest.min(first.index)));
         let mut bytes = 0_usize;
         for entry in entries {
-            bytes = bytes.saturating_add(entry.cost());
+            bytes = bytes.saturating_add(entry.counted_bytes());
             self.changes.majority_states.extend(MajorityState::from_entry(entry));
             if let Payload::Configuration(held) = &entry.payload {
                 self.check_configuration(entry.index, held);

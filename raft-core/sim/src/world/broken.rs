@@ -32,7 +32,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 server.stalls = STALLED_FOREVER;
                 "has a disk that stays stalled"
             }
-            // Leases require correct clocks.
+            // Leader leases require correct clocks.
             3 if server.process.is_some() && !has_leases => {
                 server.clock = if id.0.is_multiple_of(2) { 200 } else { 3000 };
                 "has a clock that stays wrong"

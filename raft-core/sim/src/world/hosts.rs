@@ -122,7 +122,7 @@ fn tick_host<M: StateMachine, S: Storage, W>(host: &mut SimHost, id: NodeId, wor
     host.scheduler.tick(open_groups);
     for world in running(worlds) {
         if let Some(process) = world.servers.process_mut(id).filter(|process| process.held.is_none()) {
-            host.scheduler.visit(world.group, &mut process.replica);
+            host.scheduler.poll(world.group, &mut process.replica);
         }
     }
 }

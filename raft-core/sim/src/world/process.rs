@@ -230,7 +230,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             ServerInput::Unreachable(peer) => process.replica.unreachable(peer),
             ServerInput::Resign => {
                 process.replica.prefer_as_leader(None);
-                process.replica.record_state();
+                process.replica.request_digest_entry();
                 process.replica.resign_leadership();
             }
             ServerInput::PeerCannotGreet => process.replica.peer_cannot_greet(),

@@ -64,9 +64,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
 /// The last entry whose digest a log records.
 pub(super) fn last_recorded(storage: &impl Storage) -> Option<LogIndex> {
     let entries = storage.entries(storage.first_index(), storage.last_index(), usize::MAX).ok()?;
-    let records = entries.iter().filter_map(|entry| match &entry.payload {
+    let digest_entries = entries.iter().filter_map(|entry| match &entry.payload {
         Payload::StateDigest(bytes) => StateDigest::from_bytes(bytes),
         _ => None,
     });
-    records.filter(|record| !record.is_dispute()).map(|record| record.index).max()
+    digest_entries.filter(|digest_entry| !digest_entry.is_dispute()).map(|digest_entry| digest_entry.index).max()
 }

@@ -18,7 +18,7 @@ use crate::workload::Workload;
 
 /// The committed configurations and the leaders that the servers have had after their steps.
 #[derive(Debug, Default)]
-pub(super) struct MembershipRecord {
+pub(super) struct ObservedMembership {
     /// Without joint configurations. A configuration is also recorded at the index of a snapshot that contains it.
     configurations: BTreeMap<LineageId, BTreeMap<LogIndex, Configuration>>,
     /// The last time at which each server was a leader.

@@ -9,7 +9,7 @@
 //!   receiver:    ──┴───────────┴───────────┴───────────┴──> handles the message
 //! ```
 //!
-//! Between a leader and its follower, both count as signs of life. They confirm no read and extend no lease, so safety does not
+//! Between a leader and its follower, both count as signs of life. They confirm no read and extend no leader lease, so safety does not
 //! depend on this file.
 //!
 //! A saturated link also loses packets, and nothing arrives until the transport has repeated them. So for some time after a slow

@@ -2,9 +2,9 @@
 //! release that applies old commands differently (fault A1).
 //!
 //! The servers report the digests of their states after the same entry (`replica/apply/comparison.rs` decides when). The leader
-//! appends the result to the log, as a *record*:
+//! appends the result to the log, as a *digest entry*:
 //!
-//! | the reports show | the leader | each server that applies the record |
+//! | the reports show | the leader | each server that applies the digest entry |
 //! |---|---|---|
 //! | a majority with the leader's state | records that digest | halts if it had another state, also in a later replay |
 //! | a majority with another state | halts | |
@@ -14,7 +14,7 @@
 //!
 //! # The weight of a report
 //!
-//! Servers with a common cause for a wrong state must not outvote the others. Until a record confirms its state, a server
+//! Servers with a common cause for a wrong state must not outvote the others. Until a digest entry confirms its state, a server
 //! therefore reports its [`StateSource`]:
 //!
 //! * A *restored* state is a copy, and does not count for a majority. It counts only if all voters agree, which a cluster that
@@ -83,7 +83,7 @@ impl<S: Storage> Node<S> {
         let is_overdue = digests.age(index, self.now) >= u64::from(self.config.election_timeout_ticks);
         // A missing voter may be the other party of a dispute.
         let is_final = tally.is_complete || (is_overdue && !own.is_disputed && digests.disputed.is_none());
-        let record = match tally.majority(is_final) {
+        let digest_entry = match tally.majority(is_final) {
             Some(state) if state.agrees_with(own.digest.state) => StateDigest { index, state },
             Some(_) if own.source == StateSource::Replayed => return Err(Fault::ReplayDiffers { index }),
             Some(_) => return Err(Fault::StateDiverged { index }),
@@ -97,8 +97,8 @@ impl<S: Storage> Node<S> {
             return Ok(());
         }
         mark!(StateDecided);
-        leader.state_digests.record(&record);
-        let payload = Payload::StateDigest(record.to_bytes());
+        leader.state_digests.record(&digest_entry);
+        let payload = Payload::StateDigest(digest_entry.to_bytes());
         let entry = Entry { index: self.log.last().index.next(), term: self.current_term, payload };
         self.append_as_leader([entry].into())
     }

@@ -115,7 +115,7 @@ impl<S: Storage> Node<S> {
         self.send(from, Body::RequestVoteResponse(RequestVoteResponse { vote_granted }));
     }
 
-    /// Our further reasons to refuse a vote. No new vote is cast against a known leader (§6), or against a lease unless its
+    /// Our further reasons to refuse a vote. No new vote is cast against a known leader (§6), or against a leader lease unless its
     /// leader has invited the candidate.
     fn must_withhold_vote(&self, candidate: NodeId, request: &RequestVote) -> bool {
         let is_new_vote = self.voted_for != Some(candidate);

@@ -58,7 +58,7 @@ impl<S: Storage> Node<S> {
         }
         leader.heartbeat_elapsed = 0;
         if let Some(window) = self.config.lease_window() {
-            // A lease is measured from the send time of a heartbeat, which is recorded per round.
+            // A leader lease is measured from the send time of a heartbeat, which is recorded per round.
             leader.reads.start_round(self.now, Some(window));
         }
         true

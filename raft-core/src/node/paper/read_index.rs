@@ -8,7 +8,7 @@
 //! 3. the state machine has applied everything that was committed when that heartbeat was sent (fault R3).
 //!
 //! Reads that arrive during a heartbeat round wait for the next one (`state/read_rounds.rs`). Reads of followers take
-//! part in the rounds (`follower_read.rs`). A valid lease replaces step 2 (`lease.rs`). A busy leader sends most rounds
+//! part in the rounds (`follower_read.rs`). A valid leader lease replaces step 2 (`lease.rs`). A busy leader sends most rounds
 //! to a quorum only (`state/fastest_quorum.rs`).
 //!
 //! Invariant: a quorum confirms a pair of term and round, both of which only this leader assigns. An old response
@@ -25,7 +25,7 @@ use crate::types::message::{Body, ReadIndex, ReadIndexResponse, ReadToken};
 use crate::types::{LogIndex, NodeId, ReadId};
 
 impl<S: Storage> Node<S> {
-    /// A lease confirms the leadership without a round.
+    /// A leader lease confirms the leadership without a round.
     pub(in crate::node) fn read_as_leader(&mut self, read: ReadId, has_lease: bool) {
         let index = self.log.commit_index();
         let since = self.now;

@@ -41,7 +41,7 @@ pub(crate) enum AppendOutcome {
     Compacted,
 }
 
-/// An append and the cost of its entries. Followers with the same `next_index` share it.
+/// An append and the size of its entries. Followers with the same `next_index` share it.
 pub(crate) type PreparedAppend = (AppendEntries, usize);
 
 /// Result of comparing a leader's entries with this server's log.
@@ -69,7 +69,7 @@ enum InvalidAppend {
 impl<S: Storage> Node<S> {
     /// Leaders 2 (Figure 2): append a client's commands to the log. The caller responds once it has applied them.
     pub(in crate::node) fn on_propose(&mut self, payloads: Vec<Bytes>) -> Result<(), Fault> {
-        let bytes = payloads.iter().map(|payload| Entry::cost_of(payload)).fold(0, usize::saturating_add);
+        let bytes = payloads.iter().map(|payload| Entry::counted_bytes_of(payload)).fold(0, usize::saturating_add);
         if let Some(refusal) = self.proposal_refusal(payloads.is_empty(), bytes) {
             self.actions.push(Action::ProposalRefused(refusal));
             return Ok(());

@@ -132,7 +132,7 @@ impl Log {
         Ok((low, self.term(storage, low)?))
     }
 
-    /// Entries from `first` on, at least one, and their total cost. The entries of one earlier append are shared
+    /// Entries from `first` on, at least one, and their total size. The entries of one earlier append are shared
     /// instead of copied.
     pub(crate) fn slice(
         &self,
@@ -270,7 +270,7 @@ impl Log {
     }
 
     fn last_within(&self, first: LogIndex, to: LogIndex, max_bytes: usize) -> LogIndex {
-        /// Limits entries that are not in memory by number, because their cost is unknown.
+        /// Limits entries that are not in memory by number, because their size is unknown.
         const STORED_ENTRIES_MAX: u64 = 4096;
         if first <= self.cache_base.index {
             return to.min(self.cache_base.index).min(LogIndex(first.0.saturating_add(STORED_ENTRIES_MAX)));
@@ -289,7 +289,7 @@ impl Log {
                 if entry.index >= to {
                     return to;
                 }
-                bytes = bytes.saturating_add(entry.cost());
+                bytes = bytes.saturating_add(entry.counted_bytes());
                 if bytes >= max_bytes {
                     mark!(ApplyLimit);
                     return entry.index;
@@ -391,12 +391,12 @@ impl Log {
     }
 }
 
-/// The number of entries that fit into `max_bytes`, but at least one, and their cost.
+/// The number of entries that fit into `max_bytes`, but at least one, and their size.
 fn count_within<'a>(entries: impl Iterator<Item = &'a Entry>, max_bytes: usize) -> (usize, usize) {
     let mut count = 0_usize;
     let mut bytes = 0_usize;
-    for cost in entries.map(Entry::cost) {
-        let with_entry = bytes.saturating_add(cost);
+    for entry_bytes in entries.map(Entry::counted_bytes) {
+        let with_entry = bytes.saturating_add(entry_bytes);
         if count > 0 && with_entry > max_bytes {
             break;
         }

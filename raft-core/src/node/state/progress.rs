@@ -36,7 +36,7 @@ pub struct Progress {
     state: ProgressState,
     /// Nothing is sent until the follower responds.
     paused: bool,
-    /// Last index and cost of each append in flight, ascending.
+    /// Last index and size of each append in flight, ascending.
     in_flight: VecDeque<(LogIndex, usize)>,
     in_flight_bytes: usize,
     /// Limits the number of appends in flight after a rejection. `Config::max_inflight` applies too.

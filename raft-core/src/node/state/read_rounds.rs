@@ -74,7 +74,7 @@ impl ReadRounds {
         !self.unconfirmed.is_empty()
     }
 
-    /// Starts a round. All heartbeats from now on have its number. Its send time is recorded only if leases are on;
+    /// Starts a round. All heartbeats from now on have its number. Its send time is recorded only if leader leases are on;
     /// they need it for `lease_window` ticks.
     pub(crate) fn start_round(&mut self, now: u64, lease_window: Option<u64>) {
         self.round = self.round.saturating_add(1);
@@ -100,7 +100,7 @@ impl ReadRounds {
         Some((index, self.reads.drain(..reads.min(self.reads.len()))))
     }
 
-    /// The tick at which this round was sent, if a lease may still count from it.
+    /// The tick at which this round was sent, if a leader lease may still count from it.
     pub(crate) fn sent_at(&self, round: u64) -> Option<u64> {
         self.times.of(round)
     }

@@ -56,10 +56,10 @@ impl StateDigests {
         self.reports.get(&index).map_or(0, |(first, _)| now.saturating_sub(*first))
     }
 
-    pub(crate) fn record(&mut self, record: &StateDigest) {
-        self.disputed = record.dispute_after(self.disputed);
-        if !record.is_dispute() {
-            self.last_decided = record.index;
+    pub(crate) fn record(&mut self, digest_entry: &StateDigest) {
+        self.disputed = digest_entry.dispute_after(self.disputed);
+        if !digest_entry.is_dispute() {
+            self.last_decided = digest_entry.index;
         }
     }
 }
@@ -82,13 +82,13 @@ impl<'a> Tally<'a> {
     pub(crate) fn majority(&self, is_final: bool) -> Option<Digest> {
         let exact = self.states().find(|state| self.is_majority(|other| other == *state, is_final));
         // During an upgrade, a majority may have only the first half in common.
-        let is_common = |history: &Digest| {
-            let has_history = |state: Digest| state.history() == *history;
+        let is_common = |commands: &Digest| {
+            let has_commands = |state: Digest| state.command_half() == *commands;
             is_final
-                && self.is_majority(has_history, is_final)
-                && all_agree(self.states().filter(|it| has_history(*it)))
+                && self.is_majority(has_commands, is_final)
+                && all_agree(self.states().filter(|it| has_commands(*it)))
         };
-        exact.or_else(|| self.states().map(Digest::history).find(is_common))
+        exact.or_else(|| self.states().map(Digest::command_half).find(is_common))
     }
 
     pub(crate) fn has_difference(&self) -> bool {
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a2_an_upgraded_server_confirms_the_history_but_no_state() {
+    fn a2_an_upgraded_server_confirms_the_command_digest_but_no_state() {
         let majority = |states: &[Digest]| {
             let of = |state| StateReport { digest: StateDigest { index: LogIndex(8), state }, ..report(8, 0) };
             let reports = (1..).map(NodeId).zip(states.iter().copied().map(of));
@@ -152,8 +152,8 @@ mod tests {
         };
         let [old, mut altered] = [Digest([1; 32]); 2];
         altered.0[31] = 2;
-        assert_eq!(majority(&[old, old.history(), old]), Some(old));
-        assert_eq!(majority(&[old, old.history()]), Some(old.history()));
-        assert_eq!(majority(&[old, old.history(), altered]), None);
+        assert_eq!(majority(&[old, old.command_half(), old]), Some(old));
+        assert_eq!(majority(&[old, old.command_half()]), Some(old.command_half()));
+        assert_eq!(majority(&[old, old.command_half(), altered]), None);
     }
 }

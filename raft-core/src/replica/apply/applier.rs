@@ -112,8 +112,8 @@ impl<M: StateMachine> Applier<M> {
         }
         self.are_timers_suspended = skipped.contains(&MachineCall::Advance);
         self.check_replay(entry.index.prev())?;
-        if let Some((digests, record)) = self.digests.as_mut().zip(StateDigest::of_entry(entry)) {
-            digests.apply_record(&record)?;
+        if let Some((digests, digest_entry)) = self.digests.as_mut().zip(StateDigest::of_entry(entry)) {
+            digests.apply_digest_entry(&digest_entry)?;
         }
         if let (Payload::Command(payload), Some(batch)) = (&entry.payload, batch) {
             self.begin_batch(&batch, entry.index, Commands::of(payload).next().is_some())?;
@@ -197,18 +197,20 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Call this before these entries are applied.
-    pub(crate) fn expect_last_record(&mut self, entries: &[CommittedEntry]) {
-        let mut records = entries.iter().filter_map(|committed| StateDigest::of_entry(&committed.entry));
-        if let Some((digests, record)) = self.digests.as_mut().zip(records.rfind(|record| !record.is_dispute())) {
-            digests.expect(record);
+    pub(crate) fn expect_last_digest_entry(&mut self, entries: &[CommittedEntry]) {
+        let mut digest_entries = entries.iter().filter_map(|committed| StateDigest::of_entry(&committed.entry));
+        if let Some((digests, digest_entry)) =
+            self.digests.as_mut().zip(digest_entries.rfind(|digest_entry| !digest_entry.is_dispute()))
+        {
+            digests.expect(digest_entry);
         }
     }
 
-    /// Compares the state, which is that after `applied`, with the record that is expected for it (fault A1).
+    /// Compares the state, which is that after `applied`, with the digest entry that is expected for it (fault A1).
     fn check_replay(&mut self, applied: LogIndex) -> Result<(), Fault> {
-        while let Some(record) = self.digests.as_mut().and_then(|digests| digests.take_expected(applied)) {
+        while let Some(digest_entry) = self.digests.as_mut().and_then(|digests| digests.take_expected(applied)) {
             let own = self.digest(applied)?;
-            self.digests.as_mut().map_or(Ok(()), |digests| digests.check_replay(&record, own))?;
+            self.digests.as_mut().map_or(Ok(()), |digests| digests.check_replay(&digest_entry, own))?;
         }
         Ok(())
     }

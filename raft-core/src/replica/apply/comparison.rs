@@ -8,7 +8,7 @@
 //! * the log has passed a multiple of [`state_digest_every`](crate::replica::Limits::state_digest_every).
 //!
 //! A digest may read the whole state. It is therefore a task of its own, after which the leader pauses [`PAUSE_FACTOR`] times as
-//! long. Only a server that *needs* a record ends that pause: it stops, has a dispute, or has an unconfirmed state from a replay,
+//! long. Only a server that *needs* a digest entry ends that pause: it stops, has a dispute, or has an unconfirmed state from a replay,
 //! a database or another server.
 
 use alloc::collections::BTreeSet;
@@ -37,33 +37,33 @@ pub(crate) struct Comparisons {
     last_report: Option<StateReport>,
     digest_began: u64,
     pause_end: u64,
-    /// The first change since the last round or record.
+    /// The first change since the last round or digest entry.
     first_change: Option<u64>,
     last_change: u64,
     /// Leader only: the entry of its last round, and the beginning of that round.
     round: Option<(LogIndex, u64)>,
     /// The end of the log when this server began to stop.
     stops_after: LogIndex,
-    /// The time for which this server has waited for a record while its state machine had no work.
+    /// The time for which this server has waited for a digest entry while its state machine had no work.
     waited: u64,
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Asks the cluster to record a digest that covers all commands in this server's log, unless there is one. The next start
     /// checks its replay against it. Call it before a planned shutdown, and continue while
-    /// [`is_recording_state`](Self::is_recording_state).
-    pub fn record_state(&mut self) {
+    /// [`awaits_digest_entry`](Self::awaits_digest_entry).
+    pub fn request_digest_entry(&mut self) {
         self.comparisons.stops_after = self.node.log().last().index;
         self.comparisons.waited = 0;
-        self.ask_for_record();
+        self.ask_for_digest_entry();
     }
 
-    /// Whether this server waits for the entry that [records](Self::record_state) the digest of its state. It gives up after
+    /// Whether this server waits for the [digest entry](Self::request_digest_entry) for its state. It gives up after
     /// three election timeouts, not counting the time in
     /// which its state machine works.
     #[must_use]
-    pub fn is_recording_state(&self) -> bool {
-        self.lacks_record() && self.comparisons.waited < self.election_timeouts(WAIT_TIMEOUTS)
+    pub fn awaits_digest_entry(&self) -> bool {
+        self.lacks_digest_entry() && self.comparisons.waited < self.election_timeouts(WAIT_TIMEOUTS)
     }
 
     /// `Some` while the servers have different states, and none has a majority. This server then refuses reads and writes, and
@@ -81,14 +81,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(crate) fn tick_comparisons(&mut self) {
-        if self.lacks_record() && !self.is_machine_away() {
+        if self.lacks_digest_entry() && !self.is_machine_away() {
             self.comparisons.waited = self.comparisons.waited.saturating_add(1);
         }
         if self.node.now().is_multiple_of(self.election_timeouts(1).div_ceil(ATTEMPTS_PER_TIMEOUT)) {
             if let Some((index, _)) = self.open_round() {
                 self.ask_for_digests(index);
             }
-            self.ask_for_record();
+            self.ask_for_digest_entry();
         }
     }
 
@@ -109,8 +109,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// A member needs a record that covers the entry at `index`.
-    pub(crate) fn on_ask_record(&mut self, index: LogIndex) {
+    /// A member needs a digest entry that covers the entry at `index`.
+    pub(crate) fn on_ask_digest_entry(&mut self, index: LogIndex) {
         let Comparisons { progress, round, pause_end, .. } = self.comparisons;
         let last = self.node.log().last().index;
         let may_repeat = self.is_round_outdated() && (progress.disputed.is_some() || self.node.now() >= pause_end);
@@ -189,8 +189,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    fn lacks_record(&self) -> bool {
-        let is_lacking = self.needed_record().is_some() || self.node.last_applied() < self.comparisons.stops_after;
+    fn lacks_digest_entry(&self) -> bool {
+        let is_lacking =
+            self.needed_digest_entry().is_some() || self.node.last_applied() < self.comparisons.stops_after;
         is_lacking
             && self.limits.compares_states()
             && self.dispute().is_none()
@@ -198,7 +199,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             && self.blocked_at().is_none()
     }
 
-    fn needed_record(&self) -> Option<LogIndex> {
+    fn needed_digest_entry(&self) -> Option<LogIndex> {
         let DigestProgress { loaded, restored, changed, replayed, recorded, disputed } = self.comparisons.progress;
         if let Some(disputed) = disputed {
             return Some(disputed.max(recorded.next()));
@@ -209,16 +210,16 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         (needed > recorded).then_some(needed)
     }
 
-    fn ask_for_record(&mut self) {
-        match self.needed_record().zip(self.node.leader()).filter(|_| !self.is_halted()) {
-            Some((index, leader)) if leader == self.node.id() => self.on_ask_record(index),
-            Some((index, leader)) => self.send_cluster_message(leader, None, Content::AskRecord(index)),
+    fn ask_for_digest_entry(&mut self) {
+        match self.needed_digest_entry().zip(self.node.leader()).filter(|_| !self.is_halted()) {
+            Some((index, leader)) if leader == self.node.id() => self.on_ask_digest_entry(index),
+            Some((index, leader)) => self.send_cluster_message(leader, None, Content::AskDigestEntry(index)),
             None => {}
         }
     }
 
     fn begin_comparison(&mut self) {
-        // The entries of earlier terms may contain a record.
+        // The entries of earlier terms may contain a digest entry.
         if self.has_applied_as_leader(LogIndex(0)) && self.has_free_space() {
             let index = self.node.log().last().index;
             self.comparisons.round = Some((index, self.node.now()));
@@ -251,7 +252,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             && self.open_round().is_none_or(|(_, began)| self.is_older(began, ROUND_TIMEOUTS))
     }
 
-    /// Includes the records that this leader has appended, but not applied yet.
+    /// Includes the digest entries that this leader has appended, but not applied yet.
     fn last_recorded(&self) -> LogIndex {
         let decided = self.node.as_leader().map(|leader| leader.state_digests.last_decided);
         self.comparisons.progress.recorded.max(decided.unwrap_or_default())
@@ -271,7 +272,7 @@ const UNRECORDED_TIMEOUTS: u64 = 16;
 /// After this number of election timeouts, a new round may replace one without a result.
 const ROUND_TIMEOUTS: u64 = 3;
 
-/// A server waits this number of election timeouts for a record that it needs.
+/// A server waits this number of election timeouts for a digest entry that it needs.
 const WAIT_TIMEOUTS: u64 = 3;
 
 const ATTEMPTS_PER_TIMEOUT: u64 = 3;

@@ -164,7 +164,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Reports the last entry of the database, and the last one with a recorded digest, until the node has committed them. The log
-    /// may receive the former only later. A record proves that its entry was applied, even if the record is not committed.
+    /// may receive the former only later. A digest entry proves that the entry that it describes was applied, even if it is not committed itself.
     pub(crate) fn report_stored(&mut self) {
         for (index, term) in [self.stored, self.recorded_at_start] {
             if index > self.node.commit_index() {

@@ -29,7 +29,7 @@ pub(crate) fn check_configurations<M: StateMachine>(
 }
 
 /// The results of comparisons and the recoveries in a log, committed or not.
-pub(crate) struct LogRecords {
+pub(crate) struct LogFindings {
     pub(crate) last_digest: Option<StateDigest>,
     /// The last digest with [both halves](crate::Digest::comparable).
     pub(crate) last_whole_digest: Option<StateDigest>,
@@ -44,8 +44,8 @@ pub(crate) fn check_log<M: StateMachine>(
     applied: LogIndex,
     mut state: ApplyState,
     versions: Versions,
-    mut visit: impl FnMut(&Entry),
-) -> Result<LogRecords, StartError> {
+    mut on_entry: impl FnMut(&Entry),
+) -> Result<LogFindings, StartError> {
     let mut last_recovery = LogIndex(0);
     let mut last_digest = None;
     let mut last_whole_digest = None;
@@ -61,16 +61,18 @@ pub(crate) fn check_log<M: StateMachine>(
                 }
             }
             check_entry::<M>(entry, versions)?;
-            let is_usable =
-                |record: &StateDigest| !record.is_dispute() && (applied..entry.index).contains(&record.index);
+            let is_usable = |digest_entry: &StateDigest| {
+                !digest_entry.is_dispute() && (applied..entry.index).contains(&digest_entry.index)
+            };
             last_digest = StateDigest::of_entry(entry).filter(is_usable).or(last_digest);
-            last_whole_digest =
-                last_digest.filter(|record| record.state != record.state.history()).or(last_whole_digest);
-            visit(entry);
+            last_whole_digest = last_digest
+                .filter(|digest_entry| digest_entry.state != digest_entry.state.command_half())
+                .or(last_whole_digest);
+            on_entry(entry);
         }
         next = entries.last().ok_or(StorageError::OutOfRange { index: next, last })?.index.next();
     }
-    Ok(LogRecords { last_digest, last_whole_digest, disputed: state.disputed, last_recovery })
+    Ok(LogFindings { last_digest, last_whole_digest, disputed: state.disputed, last_recovery })
 }
 
 /// `version` is active at the entry `index`. It is 0 before the first batch.

@@ -1,8 +1,8 @@
 //! Checks the state of this server against the digests that the log records (`state_digest.rs`).
 //!
-//! A record follows the entry that it describes. A server that has taken part in the comparison still has its own digest then. A
+//! A digest entry follows the entry that it describes. A server that has taken part in the comparison still has its own digest then. A
 //! server that replays its log, or catches up, looks ahead instead. A digest is expensive and covers all earlier commands, so it
-//! *expects* only the last record of the log at its start, and after that the last record of each task.
+//! *expects* only the last digest entry of the log at its start, and after that the last digest entry of each task.
 
 use alloc::collections::VecDeque;
 
@@ -15,11 +15,11 @@ pub(crate) struct OwnDigests {
     pub(crate) progress: DigestProgress,
     /// The digests that this server has reported, oldest first.
     reported: VecDeque<StateDigest>,
-    /// Records of states that this server has not reached yet, oldest first.
+    /// Digest entries for states that this server has not reached yet, oldest first.
     expected: VecDeque<StateDigest>,
     /// The state is the same after all applied entries from this one on.
     last_batch: LogIndex,
-    /// The last entry after which the state has matched a record.
+    /// The last entry after which the state has matched a digest entry.
     confirmed: Option<LogIndex>,
     /// The end of the log at the start. Another release may have applied the entries up to it.
     inherited: LogIndex,
@@ -81,12 +81,12 @@ impl OwnDigests {
         StateReport { digest, source: self.source(), is_disputed: self.progress.disputed.is_some() }
     }
 
-    /// Announces a record in an entry that is not applied yet.
-    pub(crate) fn expect(&mut self, record: StateDigest) {
+    /// Announces a digest entry that is not applied yet.
+    pub(crate) fn expect(&mut self, digest_entry: StateDigest) {
         let last = self.expected.back().map(|last| last.index).max(self.confirmed);
-        let is_new = Some(record.index) > last && self.reported_at(record.index).is_none();
-        if is_new && !self.has_passed(record.index) {
-            self.expected.push_back(record);
+        let is_new = Some(digest_entry.index) > last && self.reported_at(digest_entry.index).is_none();
+        if is_new && !self.has_passed(digest_entry.index) {
+            self.expected.push_back(digest_entry);
         }
     }
 
@@ -94,29 +94,29 @@ impl OwnDigests {
         !self.expected.is_empty()
     }
 
-    /// The expected record of the current state. Call [`check_replay`](Self::check_replay) with it.
+    /// The expected digest entry of the current state. Call [`check_replay`](Self::check_replay) with it.
     pub(crate) fn take_expected(&mut self, applied: LogIndex) -> Option<StateDigest> {
-        self.expected.pop_front_if(|record| record.index <= applied)
+        self.expected.pop_front_if(|digest_entry| digest_entry.index <= applied)
     }
 
-    pub(crate) fn check_replay(&mut self, record: &StateDigest, own: Digest) -> Result<(), Fault> {
-        self.compare(record, own, self.confirmed.is_none())
+    pub(crate) fn check_replay(&mut self, digest_entry: &StateDigest, own: Digest) -> Result<(), Fault> {
+        self.compare(digest_entry, own, self.confirmed.is_none())
     }
 
-    pub(crate) fn apply_record(&mut self, record: &StateDigest) -> Result<(), Fault> {
-        if !record.is_dispute() {
-            if let Some(own) = self.reported_at(record.index) {
-                self.compare(record, own, false)?;
+    pub(crate) fn apply_digest_entry(&mut self, digest_entry: &StateDigest) -> Result<(), Fault> {
+        if !digest_entry.is_dispute() {
+            if let Some(own) = self.reported_at(digest_entry.index) {
+                self.compare(digest_entry, own, false)?;
             }
-            self.progress.recorded = self.progress.recorded.max(record.index);
+            self.progress.recorded = self.progress.recorded.max(digest_entry.index);
         }
-        self.progress.disputed = record.dispute_after(self.progress.disputed);
+        self.progress.disputed = digest_entry.dispute_after(self.progress.disputed);
         Ok(())
     }
 
-    fn compare(&mut self, record: &StateDigest, own: Digest, is_replay: bool) -> Result<(), Fault> {
-        let index = record.index;
-        if own.agrees_with(record.state) {
+    fn compare(&mut self, digest_entry: &StateDigest, own: Digest, is_replay: bool) -> Result<(), Fault> {
+        let index = digest_entry.index;
+        if own.agrees_with(digest_entry.state) {
             self.confirmed = self.confirmed.max(Some(index));
             Ok(())
         } else if is_replay || self.source() == StateSource::Replayed {
@@ -129,7 +129,7 @@ impl OwnDigests {
     fn source(&self) -> StateSource {
         match self.confirmed {
             None if self.progress.restored > LogIndex(0) => StateSource::Restored,
-            // The server has passed a recorded state before it received the record.
+            // The server has passed a recorded state before it received the digest entry.
             None if self.progress.recorded > self.progress.loaded => StateSource::Replayed,
             confirmed if self.progress.replayed > confirmed.unwrap_or_default() => StateSource::Replayed,
             _ => StateSource::Live,
@@ -153,12 +153,15 @@ mod tests {
     fn i12_only_recent_digests_are_compared() {
         let mut digests = OwnDigests::default();
         (1..=20).for_each(|index| _ = digests.report(digest(index, 7)));
-        assert_eq!(digests.apply_record(&digest(20, 7)), Ok(()));
+        assert_eq!(digests.apply_digest_entry(&digest(20, 7)), Ok(()));
         for index in [5, 20] {
-            assert_eq!(digests.apply_record(&digest(index, 8)), Err(Fault::StateDiverged { index: LogIndex(index) }));
+            assert_eq!(
+                digests.apply_digest_entry(&digest(index, 8)),
+                Err(Fault::StateDiverged { index: LogIndex(index) })
+            );
         }
-        assert_eq!(digests.apply_record(&digest(4, 8)), Ok(()), "no longer recent");
-        assert_eq!(digests.apply_record(&digest(21, 8)), Ok(()), "not applied yet");
+        assert_eq!(digests.apply_digest_entry(&digest(4, 8)), Ok(()), "no longer recent");
+        assert_eq!(digests.apply_digest_entry(&digest(21, 8)), Ok(()), "not applied yet");
     }
 
     #[test]
@@ -166,9 +169,13 @@ mod tests {
         let mut digests = OwnDigests::default();
         digests.report(digest(4, 8));
         digests.restored(LogIndex(5), None);
-        assert_eq!(digests.apply_record(&digest(4, 7)), Ok(()), "the digest at entry 4 was of the replaced state");
+        assert_eq!(
+            digests.apply_digest_entry(&digest(4, 7)),
+            Ok(()),
+            "the digest at entry 4 was of the replaced state"
+        );
         assert_eq!(digests.report(digest(8, 7)).source, StateSource::Restored);
-        assert_eq!(digests.apply_record(&digest(8, 7)), Ok(()));
+        assert_eq!(digests.apply_digest_entry(&digest(8, 7)), Ok(()));
         assert_eq!(digests.report(digest(16, 7)).source, StateSource::Live);
     }
 }

@@ -99,7 +99,7 @@ impl<M: StateMachine> MachineTask<M> {
 
     /// Whether the state must not be read: the task has yet to check it against a recorded digest, or has found it wrong.
     #[must_use]
-    pub fn is_state_doubtful(&self) -> bool {
+    pub fn is_state_unverified(&self) -> bool {
         match &self.work {
             TaskWork::Applied(Event::MachineFailed(fault)) => {
                 matches!(**fault, Fault::ReplayDiffers { .. } | Fault::StateDiverged { .. })
@@ -167,7 +167,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                     let (last, term) = self.admit_entries(first, last, next_digest, &mut entries)?;
                     Ok(Commit { last, position: self.position_after(last, term), must_flush: task.marker.is_some() })
                 });
-                task.applier.expect_last_record(&entries);
+                task.applier.expect_last_digest_entry(&entries);
                 task.work = TaskWork::Apply(entries, commit);
             }
             Some(WaitingWork::Restore(meta)) => {
@@ -189,7 +189,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let MachineTask { applier, snapshot, frozen, work, marker, mut replies, mut events } = task;
         let work_done = applier.facts.usage.work_done.wrapping_sub(self.facts.usage.work_done);
         self.facts = applier.facts;
-        self.own_writes.load.finish_applying();
+        self.own_writes.pending_cost.finish_applying();
         self.applier = Some(applier);
         self.replies.append(&mut replies);
         self.events.append(&mut events);
@@ -258,11 +258,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                     self.own_writes.refuse_if_removed(entry.index, &self.apply_state.origins, &mut self.replies);
                 }
                 // A snapshot follows an upgrade, so that a later release need not support the previous version.
-                let cost = if batch.is_some_and(|batch| batch.is_upgrade()) { usize::MAX } else { entry.cost() };
-                self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(cost);
+                let counted_bytes =
+                    if batch.is_some_and(|batch| batch.is_upgrade()) { usize::MAX } else { entry.counted_bytes() };
+                self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(counted_bytes);
                 admitted.push(CommittedEntry { entry: entry.clone(), digest, batch, requests, skipped });
                 next = entry.index.next();
-                bytes = bytes.saturating_add(entry.cost());
+                bytes = bytes.saturating_add(entry.counted_bytes());
                 if next > last {
                     return Ok((entry.index, entry.term));
                 }

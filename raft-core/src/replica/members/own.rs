@@ -63,7 +63,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.members.has_reported_lost_disk = true;
             self.notice(Notice::DiskReplaced { id: self.node.id() });
         }
-        if self.members.removal.tick(self.is_membership_in_doubt(), self.node.now()) {
+        if self.members.removal.tick(self.is_membership_unverified(), self.node.now()) {
             let token = self.members.next_token();
             self.members.removal.begin_check(token);
             // Without a version this changes nothing. The refusal tells whether this server is a member with this disk.
@@ -72,7 +72,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    fn is_membership_in_doubt(&self) -> bool {
+    fn is_membership_unverified(&self) -> bool {
         let role = self.member_role(self.node.id());
         let is_active = self.node.leader().is_some() && role.is_some_and(|role| role != MemberRole::Replaced);
         // An empty server waits to be added. But one that was reset may have been replaced while it was down.
@@ -84,7 +84,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // A deposed leader may lack the entry that added this server.
         let is_current =
             (response.version.term, response.commit_index) >= (node.log().last().term, node.configuration_index());
-        if !self.members.removal.awaits(response.token) || !is_current || !self.is_membership_in_doubt() {
+        if !self.members.removal.awaits(response.token) || !is_current || !self.is_membership_unverified() {
             return;
         }
         let now = node.now();

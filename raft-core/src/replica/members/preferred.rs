@@ -54,7 +54,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         own.fit_ticks = own.fit_ticks.saturating_add(1);
         let wait = first_wait.saturating_mul(2_u64.saturating_pow(own.requests.min(DOUBLINGS_MAX)));
-        if own.fit_ticks >= wait && self.shares.transfer_turn.request() {
+        if own.fit_ticks >= wait && self.shares.transfer_permit.request() {
             own.fit_ticks = 0;
             own.requests = own.requests.saturating_add(1);
             self.withdraw_transfer_request();
@@ -74,7 +74,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn withdraw_transfer_request(&mut self) {
         self.members.requests.retain(|open| open.owner != Owner::PreferredLeader);
-        self.shares.transfer_turn.clear();
+        self.shares.transfer_permit.clear();
     }
 }
 

@@ -55,8 +55,8 @@ impl Removal {
     }
 
     /// Returns whether a check is due.
-    pub(super) fn tick(&mut self, is_in_doubt: bool, now: u64) -> bool {
-        if !is_in_doubt {
+    pub(super) fn tick(&mut self, is_unverified: bool, now: u64) -> bool {
+        if !is_unverified {
             self.next_check = None;
             self.check = None;
             self.since = None;

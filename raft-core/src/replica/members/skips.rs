@@ -55,7 +55,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if !self.has_free_space() {
             return Err(Refusal::DiskFull);
         }
-        self.node.proposal_refusal(false, Entry::cost_of(&[0; Batch::HEADER_LEN])).map_or(Ok(decision), Err)
+        self.node.proposal_refusal(false, Entry::counted_bytes_of(&[0; Batch::HEADER_LEN])).map_or(Ok(decision), Err)
     }
 
     fn check_skip(&self, step: ApplyStep) -> Result<(), Refusal> {

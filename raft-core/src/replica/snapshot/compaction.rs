@@ -6,7 +6,7 @@
 //! That snapshot is written to the storage, not streamed from the database. This costs disk space for one more copy. In
 //! return, storages and transfers need only one kind of snapshot, and a slow transfer holds no read transaction open.
 //!
-//! Commands wait while a state is frozen or flushed, so the servers take turns (fault A6). A server whose interval begins at the same
+//! Commands wait while a state is frozen or flushed, so the servers do so at different times (fault A6). A server whose interval begins at the same
 //! entry as that of another one shortens it once, by less than half. The offset then remains, at no further cost.
 //!
 //! Invariant: a marker is before the last applied entry. So a real snapshot is always newer, as the storage requires.
@@ -101,9 +101,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 && self.node.now() >= self.compaction.retry_at
                 && self.may_begin_snapshot();
         }
-        // Only the log can correct a doubtful state (fault A1).
-        let is_doubtful = || self.dispute().is_some() || self.is_recording_state();
-        self.needs_compaction() && self.may_compact() && self.may_begin_snapshot() && !is_doubtful()
+        // Only the log can correct an unverified state (fault A1).
+        let is_unverified = || self.dispute().is_some() || self.awaits_digest_entry();
+        self.needs_compaction() && self.may_compact() && self.may_begin_snapshot() && !is_unverified()
     }
 
     /// Whether a snapshot may delay writes. Otherwise the log could grow faster than its snapshot is written.

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::load::PendingLoad;
+use super::cost::PendingCost;
 use super::send_window::SendWindow;
 use crate::replica::request::{Limits, Outcome, Reply, RequestId};
 use crate::traits::state_machine::CommandNeeds;
@@ -34,9 +34,9 @@ pub(crate) struct OwnWrites {
     /// See [`BatchHeader::since`]. `None` until the first batch is sent.
     since: Option<LogIndex>,
     /// Oldest first. None is empty, and only the last one accepts more commands.
-    unsent: VecDeque<(Batch, Requests, Cost)>,
+    unsent: VecDeque<(Batch, Requests, Estimate)>,
     /// The payloads of the batches with the numbers from `floor` on.
-    sent: VecDeque<(Bytes, Requests, Cost)>,
+    sent: VecDeque<(Bytes, Requests, Estimate)>,
     floor: u64,
     /// Whether an unsent batch must pass a trial (`members/trials.rs`).
     pub(crate) needs_trials: bool,
@@ -49,16 +49,16 @@ pub(crate) struct OwnWrites {
     /// The next batch probably gets this size too. Growing it step by step would copy it.
     last_batch_bytes: usize,
     pub(crate) window: SendWindow,
-    pub(crate) load: PendingLoad,
+    pub(crate) pending_cost: PendingCost,
 }
 
-/// Of a command or a batch.
+/// The estimated work and cost of a command or a batch.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Cost {
+pub(crate) struct Estimate {
     /// See [`CommandNeeds::work`].
     pub(crate) work: usize,
-    /// See `load.rs`.
-    pub(crate) load: u64,
+    /// See `cost.rs`.
+    pub(crate) cost: u64,
 }
 
 impl OwnWrites {
@@ -79,7 +79,7 @@ impl OwnWrites {
             bytes: 0,
             last_batch_bytes: 0,
             window,
-            load: PendingLoad::new(limits),
+            pending_cost: PendingCost::new(limits),
         }
     }
 
@@ -96,19 +96,20 @@ impl OwnWrites {
         request: RequestId,
         condition: Option<Condition>,
         command: &[u8],
-        Cost { work, load }: Cost,
+        Estimate { work, cost }: Estimate,
         max_batch_bytes: usize,
     ) {
-        let cost = Batch::cost(command);
-        let has_room = |(batch, _, sum): &(Batch, Requests, Cost)| {
-            batch.len().saturating_add(cost) <= max_batch_bytes && sum.work.saturating_add(work) <= BATCH_WORK_MAX
+        let added_bytes = Batch::counted_bytes(command);
+        let has_room = |(batch, _, sum): &(Batch, Requests, Estimate)| {
+            batch.len().saturating_add(added_bytes) <= max_batch_bytes
+                && sum.work.saturating_add(work) <= BATCH_WORK_MAX
         };
         if self.unsent.len() == self.trials_begun || !self.unsent.back().is_some_and(has_room) {
-            self.unsent.push_back((Batch::with_capacity(self.last_batch_bytes), Vec::new(), Cost::default()));
+            self.unsent.push_back((Batch::with_capacity(self.last_batch_bytes), Vec::new(), Estimate::default()));
         }
         if let Some((batch, requests, sum)) = self.unsent.back_mut() {
-            *sum = Cost { work: sum.work.saturating_add(work), load: sum.load.saturating_add(load) };
-            self.load.add(load);
+            *sum = Estimate { work: sum.work.saturating_add(work), cost: sum.cost.saturating_add(cost) };
+            self.pending_cost.add(cost);
             let before = batch.len();
             batch.push_with(condition, command);
             requests.push(Some(request));
@@ -174,11 +175,11 @@ impl OwnWrites {
         } else if self.sendable() == 0 {
             return None;
         } else {
-            let (batch, requests, cost) = self.unsent.pop_front()?;
+            let (batch, requests, estimate) = self.unsent.pop_front()?;
             self.trials_begun = self.trials_begun.saturating_sub(1);
             self.trials_ended = self.trials_ended.saturating_sub(1);
             let payload = batch.into_numbered_payload(&header, stamp);
-            self.sent.push_back((payload.clone(), requests, cost));
+            self.sent.push_back((payload.clone(), requests, estimate));
             payload
         };
         self.since = Some(since);
@@ -214,12 +215,12 @@ impl OwnWrites {
         if let Some(batch) = BatchHeader::of_entry(entry).filter(|batch| admitted.is_some() && batch.origin == self.id)
         {
             if (batch.boot_id, batch.number) == (self.boot_id, self.floor) {
-                let (_, requests, cost) = self.pop_sent().unwrap_or_default();
-                self.load.begin_applying(batch.number, cost.load);
+                let (_, requests, estimate) = self.pop_sent().unwrap_or_default();
+                self.pending_cost.begin_applying(batch.number, estimate.cost);
                 return (admitted, requests);
             }
             if batch.boot_id == self.boot_id {
-                self.load.begin_applying(batch.number, 0);
+                self.pending_cost.begin_applying(batch.number, 0);
             }
             if self.supersede_other_start(&state.origins) {
                 self.send_all_again();
@@ -230,11 +231,11 @@ impl OwnWrites {
 
     /// Call this after a configuration was admitted. If it has removed this server, no sent batch can apply any more (`origins.rs`).
     pub(crate) fn refuse_if_removed(&mut self, index: LogIndex, origins: &Origins, replies: &mut VecDeque<Reply>) {
-        let is_removed = origins.record(self.id).is_some_and(|record| record.opened == index);
+        let is_removed = origins.state_of(self.id).is_some_and(|origin_state| origin_state.opened == index);
         if is_removed && self.supersede_other_start(origins) {
-            while let Some((_, requests, cost)) = self.pop_sent() {
+            while let Some((_, requests, estimate)) = self.pop_sent() {
                 mark!(WriteEndedByRemoval);
-                self.load.remove(cost.load);
+                self.pending_cost.remove(estimate.cost);
                 let refused = |request| Reply { request, outcome: Outcome::Refused(REMOVED) };
                 replies.extend(requests.into_iter().flatten().map(refused));
             }
@@ -244,23 +245,25 @@ impl OwnWrites {
     /// A snapshot with these origins has replaced entries that this server has not applied.
     pub(crate) fn restored(&mut self, origins: &Origins, replies: &mut VecDeque<Reply>) {
         if self.supersede_other_start(origins) {
-            // If two processes run with this id, the record no longer shows which of these batches have applied.
+            // If two processes run with this id, the state of the origin no longer shows which of these batches have applied.
             self.end_sent(u64::MAX, &Outcome::Unknown, replies);
-        } else if let Some(record) = origins.record(self.id).filter(|record| record.is_of(self.boot_id)) {
-            if record.last >= self.floor {
+        } else if let Some(origin_state) =
+            origins.state_of(self.id).filter(|origin_state| origin_state.is_of(self.boot_id))
+        {
+            if origin_state.last >= self.floor {
                 mark!(ReplyLost);
             }
-            self.end_sent(record.last, &Outcome::ReplyLost, replies);
+            self.end_sent(origin_state.last, &Outcome::ReplyLost, replies);
         }
     }
 
     /// A delayed batch of an earlier start may apply after `since`. The batches of this start are then skipped until they
     /// have a later `since`. Returns whether it was raised.
     fn supersede_other_start(&mut self, origins: &Origins) -> bool {
-        let (Some(since), Some(record)) = (&mut self.since, origins.record(self.id)) else { return false };
-        let is_raised = !record.is_of(self.boot_id) && record.opened > *since;
+        let (Some(since), Some(origin_state)) = (&mut self.since, origins.state_of(self.id)) else { return false };
+        let is_raised = !origin_state.is_of(self.boot_id) && origin_state.opened > *since;
         if is_raised {
-            *since = record.opened;
+            *since = origin_state.opened;
         }
         is_raised
     }
@@ -273,9 +276,9 @@ impl OwnWrites {
                 replies.push_back(Reply { request, outcome: Outcome::Unknown });
             }
         }
-        while let Some((_, requests, cost)) = self.sent.front()
+        while let Some((_, requests, estimate)) = self.sent.front()
             && requests.iter().all(Option::is_none)
-            && self.load.try_abandon(self.floor, cost.load)
+            && self.pending_cost.try_abandon(self.floor, estimate.cost)
         {
             self.pop_sent();
         }
@@ -289,7 +292,7 @@ impl OwnWrites {
         refusal: Refusal,
         replies: &mut VecDeque<Reply>,
     ) {
-        for (batch, requests, cost) in &mut self.unsent {
+        for (batch, requests, estimate) in &mut self.unsent {
             let refused = requests.iter_mut().filter_map(|request| request.take_if(|request| is_refused(*request)));
             replies.extend(refused.map(|request| Reply { request, outcome: Outcome::Refused(refusal) }));
             if requests.contains(&None) {
@@ -304,9 +307,9 @@ impl OwnWrites {
                 *batch = kept;
                 requests.retain(Option::is_some);
             }
-            // The load of a single command is not stored, so it counts as long as its batch.
+            // The cost of a single command is not stored, so it counts as long as its batch.
             if batch.is_empty() {
-                self.load.remove(cost.load);
+                self.pending_cost.remove(estimate.cost);
             }
         }
         for count in [&mut self.trials_begun, &mut self.trials_ended] {
@@ -324,9 +327,9 @@ impl OwnWrites {
     /// Replies to the requests of the sent batches up to the number `last`.
     fn end_sent(&mut self, last: u64, outcome: &Outcome, replies: &mut VecDeque<Reply>) {
         while self.floor <= last
-            && let Some((payload, requests, cost)) = self.pop_sent()
+            && let Some((payload, requests, estimate)) = self.pop_sent()
         {
-            self.load.remove(cost.load);
+            self.pending_cost.remove(estimate.cost);
             for (request, (condition, _)) in requests.into_iter().zip(Commands::of(&payload).with_conditions()) {
                 // A batch may apply without a command that has a condition.
                 let outcome = if condition.is_some() { Outcome::Unknown } else { outcome.clone() };
@@ -335,12 +338,12 @@ impl OwnWrites {
         }
     }
 
-    fn pop_sent(&mut self) -> Option<(Bytes, Requests, Cost)> {
+    fn pop_sent(&mut self) -> Option<(Bytes, Requests, Estimate)> {
         self.window.confirm(self.floor, self.last_number());
-        let (payload, requests, cost) = self.sent.pop_front()?;
+        let (payload, requests, estimate) = self.sent.pop_front()?;
         self.floor = self.floor.saturating_add(1);
         self.bytes = self.bytes.saturating_sub(payload.len().saturating_sub(Batch::HEADER_LEN));
-        Some((payload, requests, cost))
+        Some((payload, requests, estimate))
     }
 
     fn last_number(&self) -> u64 {
@@ -367,7 +370,7 @@ mod tests {
     /// Request `n` has the command `[n]`, and a batch has two commands.
     fn writes(boot_id: u64, requests: u8) -> OwnWrites {
         let mut writes = OwnWrites::new(NodeId(1), boot_id, &Limits::default());
-        (1..=requests).for_each(|n| writes.push(RequestId(n.into()), None, &[n], Cost::default(), 10));
+        (1..=requests).for_each(|n| writes.push(RequestId(n.into()), None, &[n], Estimate::default(), 10));
         writes
     }
 

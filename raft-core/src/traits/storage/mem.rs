@@ -282,7 +282,7 @@ impl Storage for MemStorage {
         let mut entries = Vec::new();
         for entry in found.take_while(|entry| entry.index <= last) {
             entries.push(entry.clone());
-            bytes = bytes.saturating_add(entry.cost());
+            bytes = bytes.saturating_add(entry.counted_bytes());
             if bytes >= max_bytes {
                 break;
             }

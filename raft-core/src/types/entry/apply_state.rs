@@ -92,8 +92,8 @@ impl ApplyState {
     }
 
     pub(crate) fn admit_batch(&mut self, entry: &Entry) -> Option<AdmittedBatch> {
-        if let Some(record) = StateDigest::of_entry(entry) {
-            self.disputed = record.dispute_after(self.disputed);
+        if let Some(digest_entry) = StateDigest::of_entry(entry) {
+            self.disputed = digest_entry.dispute_after(self.disputed);
         }
         if let Payload::Configuration(bytes) = &entry.payload
             && let Some(members) = Configuration::from_bytes(bytes)
@@ -166,7 +166,7 @@ impl ApplyState {
         let now = field()?;
         let skipped = if term & HAS_SKIPPED == 0 { Skipped::NONE } else { Skipped::decode(&mut bytes)? };
         let term = Term(term & !HAS_SKIPPED);
-        let (origins, disputed) = match bytes.as_chunks::<{ Origins::RECORD_BYTES }>() {
+        let (origins, disputed) = match bytes.as_chunks::<{ Origins::BYTES_PER_ORIGIN }>() {
             (origins, []) => (origins, None),
             (origins, index) => (origins, Some(LogIndex(u64::from_le_bytes(index.try_into().ok()?)))),
         };

@@ -84,7 +84,7 @@ impl Batch {
 
     pub(crate) fn push_with(&mut self, condition: Option<Condition>, command: &[u8]) -> bool {
         let Ok(length @ ..=Self::COMMAND_BYTES_MAX) = u32::try_from(command.len()) else { return false };
-        self.0.reserve(Self::cost(command));
+        self.0.reserve(Self::counted_bytes(command));
         match condition {
             None => self.0.extend_from_slice(&length.to_le_bytes()),
             Some(Condition { version, term }) => {
@@ -99,7 +99,7 @@ impl Batch {
 
     /// Encoded size of a command, in bytes.
     #[must_use]
-    pub const fn cost(command: &[u8]) -> usize {
+    pub const fn counted_bytes(command: &[u8]) -> usize {
         command.len().saturating_add(size_of::<u32>())
     }
 
@@ -255,19 +255,19 @@ mod tests {
             commands in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 0..10),
         ) {
             let mut batch = Batch::default();
-            let mut cost = 0;
+            let mut counted_bytes = 0;
             for command in &commands {
                 prop_assert!(batch.push(command));
-                cost += Batch::cost(command);
+                counted_bytes += Batch::counted_bytes(command);
             }
-            prop_assert_eq!((batch.len(), batch.is_empty()), (cost, commands.is_empty()));
+            prop_assert_eq!((batch.len(), batch.is_empty()), (counted_bytes, commands.is_empty()));
             prop_assert!(batch.commands().eq(&commands));
             prop_assert!(Commands::of(&batch.into_payload()).eq(&commands));
         }
 
         #[test]
         fn invalid_bytes_decode_to_commands_that_they_contain(bytes in prop::collection::vec(0_u8..2, 0..99)) {
-            let total: usize = Commands::of(&bytes).take(bytes.len() + 1).map(Batch::cost).sum();
+            let total: usize = Commands::of(&bytes).take(bytes.len() + 1).map(Batch::counted_bytes).sum();
             prop_assert!(total <= bytes.len());
         }
     }

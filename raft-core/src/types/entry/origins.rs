@@ -11,7 +11,7 @@
 //! * A configuration without the origin ends its start, as a restart would. No batch that it has sent before applies afterwards, even
 //!   if the server is added again. So a removed server can tell its clients that those writes were not applied.
 //!
-//! A counter of starts on the disk would be simpler, but an old copy of the disk would repeat it. The record of an
+//! A counter of starts on the disk would be simpler, but an old copy of the disk would repeat it. The state of an
 //! origin is small, and is never removed.
 
 use alloc::collections::BTreeMap;
@@ -26,11 +26,11 @@ use crate::types::{LogIndex, NodeId};
 
 /// The last applied batch of each server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Origins(BTreeMap<NodeId, OriginRecord>);
+pub(crate) struct Origins(BTreeMap<NodeId, OriginState>);
 
 /// The latest start of a server that is or was a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct OriginRecord {
+pub(crate) struct OriginState {
     pub(crate) boot_id: u64,
     /// The entry of the first batch of this start that applied, or of the configuration that has ended it.
     pub(crate) opened: LogIndex,
@@ -38,7 +38,7 @@ pub(crate) struct OriginRecord {
     pub(crate) last: u64,
 }
 
-impl OriginRecord {
+impl OriginState {
     /// Whether this records the start with this boot id.
     pub(crate) const fn is_of(&self, boot_id: u64) -> bool {
         self.last > 0 && self.boot_id == boot_id
@@ -47,7 +47,7 @@ impl OriginRecord {
 
 impl Origins {
     /// The encoded size of one origin.
-    pub(crate) const RECORD_BYTES: usize = 28;
+    pub(crate) const BYTES_PER_ORIGIN: usize = 28;
 
     pub(crate) const fn new() -> Self {
         Self(BTreeMap::new())
@@ -55,37 +55,41 @@ impl Origins {
 
     /// Records the batch in the entry at `index`. Returns `false` if its commands must be skipped.
     pub(crate) fn admit(&mut self, index: LogIndex, batch: &BatchHeader) -> bool {
-        let (opened, next) = match self.record(batch.origin) {
-            Some(record) if record.is_of(batch.boot_id) => (record.opened, record.last.saturating_add(1)),
-            Some(record) if batch.since < record.opened => return false,
+        let (opened, next) = match self.state_of(batch.origin) {
+            Some(origin_state) if origin_state.is_of(batch.boot_id) => {
+                (origin_state.opened, origin_state.last.saturating_add(1))
+            }
+            Some(origin_state) if batch.since < origin_state.opened => return false,
             Some(_) | None => (index, 1),
         };
         let applies = batch.number == next.max(batch.floor);
         if applies {
-            self.0.insert(batch.origin, OriginRecord { boot_id: batch.boot_id, opened, last: batch.number });
+            self.0.insert(batch.origin, OriginState { boot_id: batch.boot_id, opened, last: batch.number });
         }
         applies
     }
 
     /// Records the configuration in the entry at `index`.
     pub(crate) fn set_members(&mut self, index: LogIndex, members: &Configuration) {
-        for (_, record) in self.0.iter_mut().filter(|(origin, _)| !members.is_member(**origin)) {
-            *record = OriginRecord { opened: index, ..OriginRecord::default() };
+        for (_, origin_state) in self.0.iter_mut().filter(|(origin, _)| !members.is_member(**origin)) {
+            *origin_state = OriginState { opened: index, ..OriginState::default() };
         }
-        // A member needs a record even before its first batch, which may still be on its way when it is removed.
+        // A member needs a state even before its first batch, which may still be on its way when it is removed.
         for member in members.members() {
             self.0.entry(member).or_default();
         }
     }
 
-    pub(crate) fn record(&self, origin: NodeId) -> Option<OriginRecord> {
+    pub(crate) fn state_of(&self, origin: NodeId) -> Option<OriginState> {
         self.0.get(&origin).copied()
     }
 
     pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>) {
-        for (origin, record) in &self.0 {
+        for (origin, origin_state) in &self.0 {
             bytes.extend(origin.0.to_le_bytes());
-            bytes.extend([record.boot_id, record.opened.0, record.last].into_iter().flat_map(u64::to_le_bytes));
+            bytes.extend(
+                [origin_state.boot_id, origin_state.opened.0, origin_state.last].into_iter().flat_map(u64::to_le_bytes),
+            );
         }
     }
 
@@ -94,7 +98,7 @@ impl Origins {
         while !bytes.is_empty() {
             let origin = NodeId(bytes.try_get_u32_le().ok()?);
             let mut field = || bytes.try_get_u64_le().ok();
-            origins.0.insert(origin, OriginRecord { boot_id: field()?, opened: LogIndex(field()?), last: field()? });
+            origins.0.insert(origin, OriginState { boot_id: field()?, opened: LogIndex(field()?), last: field()? });
         }
         Some(origins)
     }

@@ -96,7 +96,7 @@ pub(crate) enum Content {
     /// The leader asks for the digest of the state after this entry (`replica/apply/comparison.rs`).
     AskDigest(LogIndex),
     /// Asks the leader to record a digest that covers this entry.
-    AskRecord(LogIndex),
+    AskDigestEntry(LogIndex),
     /// The sender awaits a decision about this step (`replica/members/skips.rs`).
     Blocked(ApplyStep),
     /// Asks an older release to decode the payload of a batch (`replica/members/trials.rs`).
@@ -227,7 +227,7 @@ impl fmt::Display for ClusterMessage {
             Content::AskHealth(token) => write!(f, "health {}?", token.sequence),
             Content::Health(health) => write!(f, "health {}", health.token.sequence),
             Content::AskDigest(index) => write!(f, "digest after {index}?"),
-            Content::AskRecord(index) => write!(f, "record a digest after {index}"),
+            Content::AskDigestEntry(index) => write!(f, "record a digest after {index}"),
             Content::Address => f.write_str("address"),
             Content::Request(Attempt { token, change, version }) => {
                 write!(f, "request {}: {}{change}", token.sequence, if version.is_some() { "" } else { "check " })

@@ -65,7 +65,7 @@ impl StateDigest {
         if let Payload::StateDigest(bytes) = &entry.payload { Self::from_bytes(bytes) } else { None }
     }
 
-    /// The entry whose state is disputed after this record, given the one before it.
+    /// The entry whose state is disputed after this digest entry, given the one before it.
     pub(crate) fn dispute_after(&self, before: Option<LogIndex>) -> Option<LogIndex> {
         if self.is_dispute() { before.max(Some(self.index)) } else { before.filter(|disputed| *disputed > self.index) }
     }
@@ -77,16 +77,16 @@ impl Digest {
     /// is `active`, that is only the first half, because older releases may represent the state differently.
     #[must_use]
     pub fn comparable(self, versions: Versions, active: u32) -> Self {
-        if versions.newest == active.max(1) { self } else { self.history() }
+        if versions.newest == active.max(1) { self } else { self.command_half() }
     }
 
     /// Whether two state digests are equal in the [parts](Self::comparable) that both have.
     #[must_use]
     pub fn agrees_with(self, other: Self) -> bool {
-        self == other || self.history() == other || self == other.history()
+        self == other || self.command_half() == other || self == other.command_half()
     }
 
-    pub(crate) fn history(mut self) -> Self {
+    pub(crate) fn command_half(mut self) -> Self {
         self.0.iter_mut().skip(16).for_each(|byte| *byte = UNKNOWN);
         self
     }
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a2_a_release_compares_only_its_history_until_its_version_is_active() {
+    fn a2_a_release_compares_only_its_command_digest_until_its_version_is_active() {
         let agrees = |changed_byte: usize, active| {
             let mut digest = Digest([0; 32]);
             digest.0[changed_byte] = 1;

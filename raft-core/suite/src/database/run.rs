@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::error::RestoreError;
 use raft_core::machine::{LogTime, SnapshotReader};
-use raft_typed::{Cause, Database, Record, encode, reply_hash};
+use raft_typed::{Cause, Database, MetadataRow, encode, reply_hash};
 
 use super::DatabaseHarness;
 use crate::{Clause, NEXT_STEP, Violation, ensure};
@@ -40,7 +40,7 @@ struct BatchResult {
     checksum: u64,
 }
 
-/// The data after a batch, with the records that a commit or a restore has stored.
+/// The data after a batch, with the metadata rows that a commit or a restore has stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Expected {
     Committed(u8),
@@ -112,10 +112,10 @@ impl<H: DatabaseHarness> Run<H> {
         let checksum = self.checksum()?;
         let previous = self.possible.last().copied();
         let next = Expected::Committed(self.batch);
-        let stored = previous.map(Expected::records).unwrap_or_default();
+        let stored = previous.map(Expected::metadata_rows).unwrap_or_default();
         self.possible.push(next);
-        let changed = next.records().into_iter().filter(|(key, value)| stored.get(key) != Some(value));
-        self.call("commit", |database| database.commit(countdown.records(changed.collect())))?;
+        let changed = next.metadata_rows().into_iter().filter(|(key, value)| stored.get(key) != Some(value));
+        self.call("commit", |database| database.commit(countdown.metadata_rows(changed.collect())))?;
         self.expect_checksum("before and after `commit`", checksum)?;
         countdown.step();
         Ok(replies)
@@ -192,8 +192,8 @@ impl<H: DatabaseHarness> Run<H> {
         });
         self.batch = batch;
         self.possible.push(Expected::Restored(batch));
-        let records = countdown.records(Expected::Restored(batch).records());
-        self.call("restore", |database| database.restore(&mut reader, records))
+        let metadata_rows = countdown.metadata_rows(Expected::Restored(batch).metadata_rows());
+        self.call("restore", |database| database.restore(&mut reader, metadata_rows))
     }
 
     pub(super) fn clear(&mut self) -> Result<(), Violation> {
@@ -213,9 +213,9 @@ impl<H: DatabaseHarness> Run<H> {
         }
         self.open()?;
         let content = self.content();
-        let records = self.records()?;
+        let metadata_rows = self.metadata_rows()?;
         let all = (0..=BATCHES).flat_map(|batch| [Expected::Committed(batch), Expected::Restored(batch)]);
-        let position = all.into_iter().find(|state| state.mismatch(&records).is_none());
+        let position = all.into_iter().find(|state| state.mismatch(&metadata_rows).is_none());
         let found = match (self.batch_with(&content), position) {
             (Some(data), Some(state)) if data == state.batch() => {
                 ensure(self.possible.contains(&state), || {
@@ -232,24 +232,28 @@ impl<H: DatabaseHarness> Run<H> {
             (None, _) => {
                 format!("a part of a batch or of a snapshot, so commands would apply twice or never: {content}")
             }
-            (_, None) => "a part of the records of a transaction, so commands would be lost or apply twice".into(),
+            (_, None) => {
+                "a part of the metadata rows of a transaction, so commands would be lost or apply twice".into()
+            }
         };
         Err(Violation::new(self.clause, event, "the data and the position of the same batch", found))
     }
 
     pub(super) fn expect(&mut self, when: &str, state: Expected) -> Result<(), Violation> {
         let content = self.content();
-        let records = self.records()?;
+        let metadata_rows = self.metadata_rows()?;
         let expected = self.batches.get(usize::from(state.batch())).map_or("", |batch| &batch.content);
         ensure(content == expected, || Violation::new(self.clause, format!("the content {when}"), expected, &content))?;
-        let Some(key) = state.mismatch(&records) else { return self.expect_checksum(when, self.recorded_checksum()) };
-        let clause = if self.clause == Clause::Clear { Clause::Clear } else { Clause::Records };
+        let Some(key) = state.mismatch(&metadata_rows) else {
+            return self.expect_checksum(when, self.recorded_checksum());
+        };
+        let clause = if self.clause == Clause::Clear { Clause::Clear } else { Clause::Metadata };
         let describe = |value: Option<&Vec<u8>>| {
             value.map_or("none".into(), |value| format!("{} bytes, beginning with {:?}", value.len(), value.first()))
         };
-        let expected = describe(state.records().get(&key));
-        let found = describe(records.get(&key));
-        Err(Violation::new(clause, format!("record {key} {when}"), expected, found))
+        let expected = describe(state.metadata_rows().get(&key));
+        let found = describe(metadata_rows.get(&key));
+        Err(Violation::new(clause, format!("metadata row {key} {when}"), expected, found))
     }
 
     pub(super) fn expect_of_reader(&self, reader: &H::Database, when: &str, batch: u8) -> Result<(), Violation> {
@@ -305,8 +309,8 @@ impl<H: DatabaseHarness> Run<H> {
         result.map_err(|cause| Violation::new(self.clause, name, "Ok", cause))
     }
 
-    fn records(&mut self) -> Result<BTreeMap<u32, Vec<u8>>, Violation> {
-        self.call("records", |database| database.records()).map(BTreeMap::from_iter)
+    fn metadata_rows(&mut self) -> Result<BTreeMap<u32, Vec<u8>>, Violation> {
+        self.call("metadata_rows", |database| database.metadata_rows()).map(BTreeMap::from_iter)
     }
 
     /// The next deadline is a part of the content.
@@ -334,9 +338,9 @@ impl Expected {
         batch
     }
 
-    /// Record 0 is the position. The others are constant, large, and empty in every other batch. A restore has other values than
+    /// Row 0 is the position. The others are constant, large, and empty in every other batch. A restore has other values than
     /// those in its snapshot.
-    fn records(self) -> BTreeMap<u32, Vec<u8>> {
+    fn metadata_rows(self) -> BTreeMap<u32, Vec<u8>> {
         let value = match self {
             Self::Committed(0) => return BTreeMap::new(),
             Self::Committed(batch) => batch,
@@ -347,7 +351,7 @@ impl Expected {
 
     /// The first key with another value.
     fn mismatch(self, found: &BTreeMap<u32, Vec<u8>>) -> Option<u32> {
-        let expected = self.records();
+        let expected = self.metadata_rows();
         expected.keys().chain(found.keys()).copied().find(|key| expected.get(key) != found.get(key))
     }
 }
@@ -385,12 +389,12 @@ impl Countdown {
         if self.is_due(Failure::ReadError) { Err(RestoreError { what: "the disk has failed".into() }) } else { Ok(()) }
     }
 
-    /// There is a step before each record, and after the last one.
-    fn records(&self, records: BTreeMap<u32, Vec<u8>>) -> impl Iterator<Item = Record> {
-        let mut records = records.into_iter();
+    /// There is a step before each row, and after the last one.
+    fn metadata_rows(&self, metadata_rows: BTreeMap<u32, Vec<u8>>) -> impl Iterator<Item = MetadataRow> {
+        let mut metadata_rows = metadata_rows.into_iter();
         std::iter::from_fn(move || {
             self.step();
-            records.next_back()
+            metadata_rows.next_back()
         })
     }
 

@@ -373,7 +373,7 @@ fn m10_before_an_incarnation_is_recorded_the_first_disk_that_responds_counts() {
 
 /// A server that lost its disk must not campaign, even if an earlier configuration did not record any disk for it.
 #[test]
-fn m10_a_server_obeys_an_uncommitted_record_of_its_old_disk() {
+fn m10_a_server_obeys_an_uncommitted_configuration_with_its_old_disk() {
     let mut cluster = Cluster::with_incarnations(3, 3, 0);
     cluster.elect(1);
     cluster.isolate(3);
@@ -392,7 +392,7 @@ fn m10_a_server_obeys_an_uncommitted_record_of_its_old_disk() {
 
 /// Server 3 is unreachable when the first incarnations are recorded. Later its incarnation is recorded too, and it
 /// commits entries with server 1 that server 2 lacks.
-fn cluster_with_a_late_record() -> Cluster {
+fn cluster_with_a_disk_recorded_late() -> Cluster {
     let mut cluster = Cluster::empty();
     for id in 1..=3 {
         let config = Config {
@@ -423,7 +423,7 @@ fn cluster_with_a_late_record() -> Cluster {
 /// its id. It must not take itself for the initial member.
 #[test]
 fn m10_a_joining_disk_does_not_vote_even_if_no_incarnation_is_recorded_for_it() {
-    let mut cluster = cluster_with_a_late_record();
+    let mut cluster = cluster_with_a_disk_recorded_late();
     cluster.wipe_to_join(3, 31);
     // A leader that has not recorded the lost disk would send these.
     let entries = all_entries(cluster.node(1))[..2].to_vec();

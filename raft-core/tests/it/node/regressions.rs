@@ -106,7 +106,7 @@ fn a_follower_that_rejects_acknowledged_entries_is_probed_once_per_heartbeat() {
 /// A single entry is always sent. Two entries that exceed the limit together are not sent together.
 #[test]
 fn an_append_from_the_storage_respects_the_size_limit() {
-    let limit = entries(&[1])[0].cost() * 2 - 1;
+    let limit = entries(&[1])[0].counted_bytes() * 2 - 1;
     let mut cluster = Cluster::empty();
     cluster.add(Config { max_append_bytes: limit, ..Config::new(NodeId(1)) }, storage(3, &[1; 5], 1));
     for id in 2..=3 {
@@ -116,7 +116,7 @@ fn an_append_from_the_storage_respects_the_size_limit() {
     while !cluster.network.is_empty() {
         let message = &cluster.network[0];
         if let Body::AppendEntries(request) = &message.body {
-            let bytes: usize = request.entries.iter().map(Entry::cost).sum();
+            let bytes: usize = request.entries.iter().map(Entry::counted_bytes).sum();
             assert!(bytes <= limit || request.entries.len() == 1, "{bytes} bytes in {}", request.entries.len());
         }
         cluster.deliver(0);

@@ -12,7 +12,7 @@ use crate::support::servers::{Server, Servers, add};
 /// Enough ticks for an election and a comparison.
 const SOON: u32 = 150;
 
-fn records(server: &Server) -> usize {
+fn digest_entries(server: &Server) -> usize {
     all_entries(server.node()).iter().filter(|entry| matches!(entry.payload, Payload::StateDigest(_))).count()
 }
 
@@ -56,11 +56,11 @@ fn a1_one_digest_follows_the_last_write_even_if_the_leader_fails() {
     servers.increment(1, 3);
     let storage = servers.stop(1);
     servers.run(SOON);
-    assert_eq!(records(&servers[2]), 1);
+    assert_eq!(digest_entries(&servers[2]), 1);
     servers.start(1, Some(storage), |_| ());
     (2..=3).for_each(|id| servers.restart(id));
     servers.run(5 * SOON);
-    assert_eq!(records(&servers[2]), 1);
+    assert_eq!(digest_entries(&servers[2]), 1);
 }
 
 #[test]
@@ -88,8 +88,8 @@ fn a1_a_server_that_stops_has_its_state_recorded_while_writes_continue() {
     for id in [1, 2] {
         let mut servers = Servers::plain(5);
         servers.increment(1, 1);
-        servers[id].record_state();
-        while servers[id].is_recording_state() {
+        servers[id].request_digest_entry();
+        while servers[id].awaits_digest_entry() {
             servers.submit(3, &[1]);
             servers.run(1);
         }
@@ -101,13 +101,13 @@ fn a1_a_server_that_stops_has_its_state_recorded_while_writes_continue() {
 }
 
 #[test]
-fn a1_a_server_without_a_quorum_gives_up_the_record() {
+fn a1_a_server_without_a_quorum_gives_up_the_digest_entry() {
     let mut servers = Servers::plain(3);
     servers.increment(1, 1);
     servers.cut = Some(1);
-    servers[1].record_state();
-    assert!(servers[1].is_recording_state());
-    servers.run_until(|servers| !servers[1].is_recording_state());
+    servers[1].request_digest_entry();
+    assert!(servers[1].awaits_digest_entry());
+    servers.run_until(|servers| !servers[1].awaits_digest_entry());
 }
 
 #[test]
@@ -219,5 +219,5 @@ fn a2_slow_digests_take_at_most_a_twentieth_of_the_time() {
         }
     };
     servers.increment(1, WRITES as u64);
-    assert!((2..=WRITES / 20).contains(&records(&servers[1])), "{}", records(&servers[1]));
+    assert!((2..=WRITES / 20).contains(&digest_entries(&servers[1])), "{}", digest_entries(&servers[1]));
 }

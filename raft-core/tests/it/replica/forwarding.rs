@@ -172,7 +172,7 @@ fn s7_a_snapshot_that_covers_a_batch_loses_its_reply_and_skips_its_copies() {
     servers.cut = None;
     assert_eq!((servers.sums(), &servers.outcomes[&request]), (vec![140; 3], &Outcome::ReplyLost));
     servers.restart(3);
-    // The leader has no record of the batch in a new term. Server 3 has it only from its snapshot.
+    // The leader does not remember the batch in a new term. Server 3 has it only from its snapshot.
     for target in [2, 1] {
         servers.request(3 - target, transfer(Some(target)));
         servers.run(6);

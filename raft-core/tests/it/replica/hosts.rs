@@ -94,14 +94,14 @@ fn run_host(scheduler: &mut Scheduler, id: u32, groups: &mut [Servers], ticks: u
     for _ in 0..ticks {
         scheduler.tick(groups.len());
         for (servers, group) in groups.iter_mut().zip(0..) {
-            scheduler.visit(GroupId(group), &mut servers[id]);
+            scheduler.poll(GroupId(group), &mut servers[id]);
             servers.run(1);
         }
     }
 }
 
 #[test]
-fn a_third_snapshot_waits_until_a_stalled_one_loses_its_turn() {
+fn a_third_snapshot_waits_until_a_stalled_one_loses_its_permit() {
     for is_received in [false, true] {
         let scheduler = &mut Scheduler::default();
         let mut groups = [(); 3].map(|()| Servers::compacting());
@@ -188,7 +188,7 @@ fn the_shares_of_the_budgets_follow_the_number_of_groups() {
     let whole = Config::new(NodeId(1));
     for groups in [2, 4, 1] {
         scheduler.tick(groups);
-        scheduler.visit(GROUP, &mut servers[1]);
+        scheduler.poll(GROUP, &mut servers[1]);
         let limits = Event::SetLimits {
             max_uncommitted_bytes: whole.max_uncommitted_bytes / groups,
             cache_bytes: whole.cache_bytes / groups,

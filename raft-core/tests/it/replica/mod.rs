@@ -3,12 +3,12 @@
 mod cluster_requests;
 mod compaction;
 mod comparisons;
+mod cost;
 mod databases;
 mod fencing;
 mod forwarding;
 mod growth;
 mod hosts;
-mod load;
 mod machine_tasks;
 mod panics;
 mod preferred_leader;

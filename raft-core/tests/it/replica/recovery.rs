@@ -251,10 +251,10 @@ fn d8_a_leader_that_depends_on_the_damaged_server_permits_no_reset() {
 #[test]
 fn d8_the_time_of_a_leader_counts_from_its_last_election() {
     let mut servers = Servers::with_leader(recovery(3, 3, files((4, 6))).with_reset("a test".into()));
-    for turn in 0..10 {
+    for transfers in 0..10 {
         assert_eq!(servers.recover(&[1, 2], T), None);
-        assert_eq!(servers[1 + turn % 2].status().role, RoleName::Leader);
-        servers.request(1 + turn % 2, transfer(Some(2 - turn % 2)));
+        assert_eq!(servers[1 + transfers % 2].status().role, RoleName::Leader);
+        servers.request(1 + transfers % 2, transfer(Some(2 - transfers % 2)));
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use raft_suite::DatabaseHarness;
-use raft_typed::{Cause, Database, Record, decode, encode};
+use raft_typed::{Cause, Database, MetadataRow, decode, encode};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,18 +18,18 @@ pub enum DatabaseFault {
     NoTransaction,
     MigratesOutsideTransaction,
     CommitsDataFirst,
-    CommitsRecordsFirst,
-    CommitsCollectedRecordsFirst,
-    DropsEmptyRecords,
+    CommitsMetadataFirst,
+    CommitsCollectedMetadataFirst,
+    DropsEmptyMetadata,
     DoesNotFlush,
     LiveSnapshot,
-    RestoreIgnoresRecords,
+    RestoreIgnoresMetadata,
     RestoreMerges,
     RestoreDeletesFirst,
     RestoreCommitsDataFirst,
     RestoreIgnoresErrors,
     ClearKeepsData,
-    ClearKeepsRecords,
+    ClearKeepsMetadata,
     ConstantChecksum,
     ChecksumOfCommittedData,
     ChecksumInMemory,
@@ -51,7 +51,7 @@ pub struct Table {
 #[derive(Clone, Debug, Default)]
 pub struct Content {
     pub data: Data,
-    records: BTreeMap<u32, Vec<u8>>,
+    metadata_rows: BTreeMap<u32, Vec<u8>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -116,8 +116,8 @@ impl Table {
         }
     }
 
-    fn store_only_records(&self) {
-        let content = Content { records: self.current.records.clone(), ..self.disk.committed() };
+    fn store_only_metadata(&self) {
+        let content = Content { metadata_rows: self.current.metadata_rows.clone(), ..self.disk.committed() };
         self.disk.lock().unflushed.push(content);
     }
 }
@@ -128,8 +128,8 @@ impl Database for Table {
 
     const VERSION: u32 = 2;
 
-    fn records(&self) -> Result<Vec<Record>, Cause> {
-        Ok(self.current.records.clone().into_iter().collect())
+    fn metadata_rows(&self) -> Result<Vec<MetadataRow>, Cause> {
+        Ok(self.current.metadata_rows.clone().into_iter().collect())
     }
 
     fn begin(&mut self) -> Result<(), Cause> {
@@ -154,18 +154,18 @@ impl Database for Table {
         })
     }
 
-    fn commit(&mut self, records: impl Iterator<Item = Record>) -> Result<(), Cause> {
+    fn commit(&mut self, metadata_rows: impl Iterator<Item = MetadataRow>) -> Result<(), Cause> {
         self.store_if(CommitsDataFirst);
-        for (key, value) in records {
-            if !(self.has(DropsEmptyRecords) && value.is_empty()) {
-                self.current.records.insert(key, value);
+        for (key, value) in metadata_rows {
+            if !(self.has(DropsEmptyMetadata) && value.is_empty()) {
+                self.current.metadata_rows.insert(key, value);
             }
-            if self.has(CommitsRecordsFirst) {
-                self.store_only_records();
+            if self.has(CommitsMetadataFirst) {
+                self.store_only_metadata();
             }
         }
-        if self.has(CommitsCollectedRecordsFirst) {
-            self.store_only_records();
+        if self.has(CommitsCollectedMetadataFirst) {
+            self.store_only_metadata();
         }
         self.store();
         Ok(())
@@ -189,7 +189,11 @@ impl Database for Table {
         Ok(move |out: &mut dyn Write| Ok(out.write_all(&encode(&live.map_or(frozen, |it| it.committed()).data)?)?))
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read, records: impl Iterator<Item = Record>) -> Result<(), Cause> {
+    fn restore(
+        &mut self,
+        snapshot: &mut dyn Read,
+        metadata_rows: impl Iterator<Item = MetadataRow>,
+    ) -> Result<(), Cause> {
         let old = std::mem::take(&mut self.current.data);
         self.store_if(RestoreDeletesFirst);
         let mut bytes = Vec::new();
@@ -202,8 +206,8 @@ impl Database for Table {
             rows.extend(old.rows.into_iter().skip(rows.len()));
         }
         self.store_if(RestoreCommitsDataFirst);
-        if !self.has(RestoreIgnoresRecords) {
-            self.current.records.extend(records);
+        if !self.has(RestoreIgnoresMetadata) {
+            self.current.metadata_rows.extend(metadata_rows);
         }
         self.store();
         Ok(())
@@ -211,8 +215,8 @@ impl Database for Table {
 
     fn clear(&mut self) -> Result<(), Cause> {
         match self.fault {
-            Some(ClearKeepsData) => self.current.records.clear(),
-            Some(ClearKeepsRecords) => self.current.data = Data::default(),
+            Some(ClearKeepsData) => self.current.metadata_rows.clear(),
+            Some(ClearKeepsMetadata) => self.current.data = Data::default(),
             _ => self.current = Content::default(),
         }
         self.store();

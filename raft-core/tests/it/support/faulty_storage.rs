@@ -337,7 +337,7 @@ impl Storage for FaultyStorage {
         let mut entries = Vec::new();
         for index in first.0..=last.0 {
             let mut entry = self.entry(LogIndex(index))?.0.clone();
-            bytes = bytes.saturating_add(entry.cost());
+            bytes = bytes.saturating_add(entry.counted_bytes());
             if bytes > max_bytes && self.is(StopsBeforeTheLimit) {
                 break;
             }

@@ -165,9 +165,9 @@ impl SessionTable {
         let shared = self.open.clone();
         let sessions = u64::try_from(shared.len()).unwrap_or(u64::MAX);
         let header = Header { format: FORMAT, limits: self.limits, opened: self.opened, sessions };
-        let records = shared.into_iter().map(|(id, session)| session.encode(id));
+        let stored_sessions = shared.into_iter().map(|(id, session)| session.encode(id));
         let hash = self.hash();
-        state.with_prefix(iter::once(codec::encode(&header)).chain(records), move |stored| {
+        state.with_prefix(iter::once(codec::encode(&header)).chain(stored_sessions), move |stored| {
             let what = "it is restored to other sessions";
             if Self::read(stored)?.hash() == hash { Ok(()) } else { Err(RestoreError { what: what.into() }) }
         })
@@ -175,7 +175,7 @@ impl SessionTable {
 
     /// Reads the sessions that [`prepend_to`](Self::prepend_to) has written.
     pub(crate) fn read(snapshot: &mut SnapshotReader<'_>) -> Result<Self, RestoreError> {
-        let Header { format, limits, opened, sessions } = snapshot.record(|bytes| codec::decode_next(bytes))?;
+        let Header { format, limits, opened, sessions } = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
         if format != FORMAT {
             let what = "it is not a snapshot of a state machine with sessions, in this version".into();
             return Err(RestoreError { what });

@@ -61,16 +61,16 @@ fn check_nothing_is_ignored<T: Serialize + DeserializeOwned>(value: &T, bytes: &
     }
     let original = Original { value, encoded: &encoded, types };
     let kept = Outline::of(&encoded)?.leaves;
-    let mut trials = (TRIED_BYTES_MAX / bytes.len()).max(1);
+    let mut attempts = (TRIED_BYTES_MAX / bytes.len()).max(1);
     for (path, leaves) in Outline::of(bytes)?.leaves {
         let kept = kept.get(&path);
         let count_kept = |leaf| kept.and_then(|kept| kept.get(leaf)).map_or(0, Vec::len);
         let lost = leaves.iter().filter(|(leaf, ranges)| ranges.len() > count_kept(*leaf));
         let lost = lost.flat_map(|(leaf, ranges)| ranges.iter().map(move |range| (*leaf, range)));
-        for (leaf, range) in lost.take(trials.min(TRIALS_PER_PATH)) {
+        for (leaf, range) in lost.take(attempts.min(ATTEMPTS_PER_PATH)) {
             // A struct with `flatten` accepts any map, so another map is no nonsense in its place.
             let nonsense = if kept.is_some() || leaf == EMPTY_MAP { UNKNOWN_VARIANT } else { UNKNOWN_TYPE };
-            trials -= 1;
+            attempts -= 1;
             if original.check_copy(&replace(bytes, [range.clone()], nonsense)).is_ok() {
                 return Err(ValueError::Ignored);
             }
@@ -155,7 +155,7 @@ const UNKNOWN_VARIANT: &[u8] = b"\x83\0?\0";
 const UNKNOWN_TYPE: &[u8] = &[MAP, NULL, NULL, END];
 
 /// A renamed field is lost in each element of a collection.
-const TRIALS_PER_PATH: usize = 16;
+const ATTEMPTS_PER_PATH: usize = 16;
 
 /// Limits the work that one command can cause.
 const TRIED_BYTES_MAX: usize = 8 << 20;

@@ -45,7 +45,7 @@ pub(super) struct HeldLease {
     pub(super) token: Option<u64>,
     pub(super) renew_every: Time,
     pub(super) renew_at: Time,
-    /// The renewals go to all servers in turn.
+    /// The renewals go to all servers, round-robin.
     pub(super) server: NodeId,
 }
 

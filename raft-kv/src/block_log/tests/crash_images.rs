@@ -28,7 +28,7 @@ struct Workload {
 
 fn workloads() -> Vec<Workload> {
     let sizes = [0, 1, 40, 300, 1_400, 9, 2_600, 511, 60];
-    let turns = vec![
+    let truncations_and_votes = vec![
         LogOperation::HardState(1, 1),
         LogOperation::Append(vec![(1, 30), (0, 600), (0, 0)]),
         LogOperation::HardState(2, 0),
@@ -53,7 +53,7 @@ fn workloads() -> Vec<Workload> {
     vec![
         workload("appends of many sizes, in one segment", 1 << 16, false, appends(&sizes)),
         workload("appends of many sizes, a segment for some", 1_500, false, appends(&sizes)),
-        workload("truncations and votes", 1_200, false, turns),
+        workload("truncations and votes", 1_200, false, truncations_and_votes),
         workload("snapshots with blocks kept", 700, false, kept.concat()),
         workload("snapshots with none kept", 700, false, replaced.concat()),
         workload("segments that are written again", 1_600, false, again.clone()),
@@ -165,8 +165,8 @@ fn d3_a_snapshot_is_deleted_only_when_the_next_install_frame_is_durable() {
     // Everything is durable except the frame of the second installation.
     let disk = &mut log_run.log.disk_mut().mem;
     disk.sync_to(disk.submitted() - 1);
-    let doubtful = disk.crash_in_doubt(0, |_, _| false);
-    let mut recovered = open(TracedDisk::new(doubtful, Spares::Never), options).unwrap();
+    let in_doubt = disk.crash_in_doubt(0, |_, _| false);
+    let mut recovered = open(TracedDisk::new(in_doubt, Spares::Never), options).unwrap();
     let [.., (before, _), (after, _)] = &log_run.past.states[..] else { panic!("there are more writes") };
     assert_eq!(LogModel::read(&recovered).as_ref(), Ok(after), "the frame is shown");
     let recovering_disk = recovered.disk_mut().recovering_disk.take().unwrap();

@@ -231,8 +231,8 @@ fn d3_opening_a_log_makes_the_data_of_a_failed_sync_durable() {
         for _ in 0..6 {
             append_blocks(&mut log, &[(1, 300)]);
         }
-        let doubtful = log.disk().crash_in_doubt(u64::MAX, |_, sector| mask & (1 << (sector % 16)) != 0);
-        let found = open(doubtful, LONG).unwrap();
+        let in_doubt = log.disk().crash_in_doubt(u64::MAX, |_, sector| mask & (1 << (sector % 16)) != 0);
+        let found = open(in_doubt, LONG).unwrap();
         let held = read(&found);
         assert_eq!(found.last_index(), LogIndex(9), "all of it is shown");
         assert_eq!(read(&reopen(&found, LONG)), held);

@@ -1,4 +1,4 @@
-//! The submitted operations of one group, and the turns in which the threads of its host perform them.
+//! The submitted operations of one group, and the jobs in which the threads of its host perform them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -38,8 +38,8 @@ pub(super) type Notify = Box<dyn Fn() + Send + Sync>;
 pub(super) struct WriteQueue {
     group: GroupId,
     queue: Mutex<QueueState>,
-    /// Signals the end of a turn while the queue is closing.
-    turn_ended: Condvar,
+    /// Signals the end of a job while the queue is closing.
+    job_ended: Condvar,
     file_system: Arc<dyn FileSystem>,
     notify: Notify,
     device: Arc<Device>,
@@ -80,7 +80,7 @@ impl WriteQueue {
         Arc::new(Self {
             group: group.group,
             queue: Mutex::default(),
-            turn_ended: Condvar::new(),
+            job_ended: Condvar::new(),
             file_system,
             notify,
             device: Arc::clone(&host.device),
@@ -115,7 +115,7 @@ impl WriteQueue {
         let mut queue = self.lock();
         queue.closing = true;
         self.device.release(queue.unprepared.take().map_or(0, |file| file.len));
-        drop(self.turn_ended.wait_while(queue, |queue| queue.is_scheduled || queue.is_preparing));
+        drop(self.job_ended.wait_while(queue, |queue| queue.is_scheduled || queue.is_preparing));
     }
 
     pub(super) fn fail(&self, error: DiskError) -> DiskError {
@@ -172,17 +172,17 @@ impl WriteQueue {
         let was_scheduled = std::mem::replace(&mut queue.is_scheduled, true);
         drop(queue);
         if !was_scheduled {
-            self.request_turn(&self.writers, Self::write_batch);
+            self.schedule_job(&self.writers, Self::write_batch);
         }
         Ok(ticket)
     }
 
-    fn request_turn(self: &Arc<Self>, pool: &Arc<Pool>, work: fn(&Arc<Self>)) {
+    fn schedule_job(self: &Arc<Self>, pool: &Arc<Pool>, work: fn(&Arc<Self>)) {
         let queue = Arc::clone(self);
         pool.run(self.group, Box::new(move || work(&queue)));
     }
 
-    /// The turn of a writer: performs all waiting operations. Later ones wait behind the other groups.
+    /// The job of a writer: performs all waiting operations. Later ones wait behind the other groups.
     fn write_batch(self: &Arc<Self>) {
         let mut queue = self.lock();
         let batch = take(&mut queue.waiting);
@@ -193,14 +193,14 @@ impl WriteQueue {
         let result = failure.map_or_else(|| catch_panic(write).flatten(), Err);
         self.device.release(batch.iter().map(|operation| operation.bytes() as u64).sum());
         if self.finish_batch(batch, ticket, result) {
-            self.request_turn(&self.writers, Self::write_batch);
+            self.schedule_job(&self.writers, Self::write_batch);
         }
         if let Err(error) = catch_panic(&self.notify) {
             self.fail(error);
         }
     }
 
-    /// Returns whether the queue needs another turn.
+    /// Returns whether the queue needs another job.
     fn finish_batch(&self, batch: Vec<QueuedOperation>, ticket: u64, result: Result<(), DiskError>) -> bool {
         let mut queue = self.lock();
         match result {
@@ -220,7 +220,7 @@ impl WriteQueue {
             queue.spare_buffer = bytes;
         }
         if queue.closing {
-            self.turn_ended.notify_all();
+            self.job_ended.notify_all();
         }
         queue.is_scheduled = !queue.waiting.is_empty();
         queue.is_scheduled
@@ -236,10 +236,10 @@ impl WriteQueue {
     pub(super) fn prepare(self: &Arc<Self>, file: PreparedFile) {
         self.device.claim(file.len);
         self.lock().unprepared = Some(file);
-        self.request_turn(&self.preparers, Self::write_spare);
+        self.schedule_job(&self.preparers, Self::write_spare);
     }
 
-    /// The turn of a thread that prepares files.
+    /// The job of a thread that prepares files.
     fn write_spare(self: &Arc<Self>) {
         let mut queue = self.lock();
         let Some(spare) = queue.unprepared.take() else { return };
@@ -260,7 +260,7 @@ impl WriteQueue {
             Err(_) => {}
         }
         queue.is_preparing = false;
-        self.turn_ended.notify_all();
+        self.job_ended.notify_all();
     }
 
     fn write_zeros(&self, spare: &PreparedFile) -> Result<(), DiskError> {

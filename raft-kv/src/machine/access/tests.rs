@@ -116,8 +116,8 @@ fn commands() -> Vec<(Vec<Operation>, &'static [Access])> {
 #[test]
 fn each_operation_and_query_needs_its_permission() {
     for (command, enough) in commands() {
-        let strangers = [Caller::Anonymous, Caller::from_token(b"x"), Caller::certified("operator")];
-        let mut cases: Vec<_> = strangers.into_iter().map(|caller| (caller, Some(ReadWrite), false)).collect();
+        let unauthenticated = [Caller::Anonymous, Caller::from_token(b"x"), Caller::certified("operator")];
+        let mut cases: Vec<_> = unauthenticated.into_iter().map(|caller| (caller, Some(ReadWrite), false)).collect();
         cases.extend([(Caller::certified("ada"), None, false), (Caller::certified(ROOT), None, true)]);
         cases.extend([Read, Write, ReadWrite].map(|it| (Caller::certified("ada"), Some(it), enough.contains(&it))));
         for (caller, access, is_permitted) in cases {

@@ -134,7 +134,7 @@ fn p9_all_keys_of_a_full_store_are_deleted_in_one_revision_that_watchers_can_rea
 }
 
 #[test]
-fn p9_the_length_of_a_visited_key_counts_as_work() {
+fn p9_the_length_of_a_scanned_key_counts_as_work() {
     for (length, error) in [(1, None), (60_000, Some(StoreError::TooMuchWork))] {
         let mut run = Run::new();
         (0..10).for_each(|key| _ = run.apply(write(&vec![key + 1; length], b"", Expiry::Never)));

@@ -14,14 +14,14 @@ use super::messages::{
     UserAddRequest, UserGrantRequest, UserPasswordRequest, UserRevokeRequest, UsersResponse,
 };
 use super::{Handler, error};
-use crate::local::login::LoginOrigin;
+use crate::local::login::LoginSource;
 use crate::local::{Consistency, unexpected_reply};
 
 impl Handler {
     pub(super) async fn authenticate(&self, request: AuthenticateRequest) -> Result<AuthenticateResponse, Status> {
         let connection = &self.memory.connection;
-        let origin = LoginOrigin { connection: connection.id, host: connection.host() };
-        let token = self.store.log_in(&request.name, request.password.as_bytes(), origin).await?;
+        let source = LoginSource { connection: connection.id, host: connection.host() };
+        let token = self.store.log_in(&request.name, request.password.as_bytes(), source).await?;
         connection.count_as_client();
         Ok(AuthenticateResponse { header: self.current_header().await?, token })
     }

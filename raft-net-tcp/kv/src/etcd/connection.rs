@@ -29,7 +29,7 @@ pub(super) struct Connection {
     socket: RefCell<AcceptedSocket>,
     place: ConnectionPlace,
     /// Whether no user has called yet.
-    is_stranger: Cell<bool>,
+    is_unauthenticated: Cell<bool>,
     /// Invariant: the sum of all reservations.
     reserved_bytes: Cell<usize>,
     /// Invariant: the remaining bytes of all payloads.
@@ -59,7 +59,7 @@ pub(super) struct SharedSocket {
     repair: AuthorityRepair,
 }
 
-/// Waits for the head of the first request, and then starts the task of the connection. It counts as a stranger until a user calls
+/// Waits for the head of the first request, and then starts the task of the connection. It counts as unauthenticated until a user calls
 /// (fault N14).
 pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
     let Some(head) = read_head(&mut socket).await else { return };
@@ -72,7 +72,7 @@ pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
         id,
         socket: socket.into(),
         place,
-        is_stranger: true.into(),
+        is_unauthenticated: true.into(),
         reserved_bytes,
         unsent_bytes,
         has_sent,
@@ -139,15 +139,15 @@ impl Connection {
         self.reserved_bytes.get() == 0
     }
 
-    pub(super) fn is_stranger(&self) -> bool {
-        self.is_stranger.get()
+    pub(super) fn is_unauthenticated(&self) -> bool {
+        self.is_unauthenticated.get()
     }
 
     pub(super) fn count_as_client(&self) {
-        if self.is_stranger.get() {
-            self.is_stranger.set(false);
+        if self.is_unauthenticated.get() {
+            self.is_unauthenticated.set(false);
             self.place.authenticate();
-            self.server.stranger_bytes.update(|all| all.saturating_sub(self.reserved_bytes.get()));
+            self.server.unauthenticated_bytes.update(|all| all.saturating_sub(self.reserved_bytes.get()));
         }
     }
 
@@ -177,13 +177,13 @@ impl Connection {
         let previous = self.reserved_bytes.replace(bytes);
         self.place.set_idle_since((bytes == 0).then(Instant::now));
         let fits = self.socket.borrow_mut().count_buffers(bytes);
-        if !self.is_stranger() {
+        if !self.is_unauthenticated() {
             return fits;
         }
-        let EtcdServer { stranger_bytes, limits, .. } = &*self.server;
-        stranger_bytes.update(|all| all.saturating_sub(previous).saturating_add(bytes));
-        // Other strangers must not prevent a login.
-        fits && (bytes <= HEAD_BYTES_MAX || stranger_bytes.get() <= limits.client_buffers_bytes_max / 8)
+        let EtcdServer { unauthenticated_bytes, limits, .. } = &*self.server;
+        unauthenticated_bytes.update(|all| all.saturating_sub(previous).saturating_add(bytes));
+        // Other unauthenticated clients must not prevent a login.
+        fits && (bytes <= HEAD_BYTES_MAX || unauthenticated_bytes.get() <= limits.client_buffers_bytes_max / 8)
     }
 }
 

@@ -50,7 +50,7 @@ pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket, sto
     let socket = BufferedSocket::new(socket, connection.reservation());
     let handshake = Builder::new()
         .max_concurrent_streams(CALLS_MAX)
-        // The input per turn limits both. A client may cancel all its calls, or renew all its leases, at once (fault N16).
+        // The input per time slice limits both. A client may cancel all its calls, or renew all its leases, at once (fault N16).
         .max_pending_accept_reset_streams(usize::MAX)
         .data_frame_budget(WINDOW_BYTES as usize)
         .max_header_list_size(HEAD_BYTES_MAX as u32)
@@ -58,7 +58,7 @@ pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket, sto
         .initial_window_size(WINDOW_BYTES)
         .max_send_buffer_size(SEND_BUFFER_BYTES)
         .handshake(socket.clone());
-    connection.readable_bytes.set(INPUT_BYTES_PER_TURN);
+    connection.readable_bytes.set(INPUT_BYTES_PER_TIME_SLICE);
     let Ok(mut calls) = handshake.await else { return };
     tokio::select! {
         () = accept_all(connection, &socket, &mut calls) => return,
@@ -86,7 +86,7 @@ async fn accept_all(connection: &Rc<Connection>, socket: &BufferedSocket, calls:
         if let Poll::Ready(Err(_)) = sent {
             return Poll::Ready(None);
         }
-        if accepted.is_pending() && connection.readable_bytes.replace(INPUT_BYTES_PER_TURN) == 0 {
+        if accepted.is_pending() && connection.readable_bytes.replace(INPUT_BYTES_PER_TIME_SLICE) == 0 {
             context.waker().wake_by_ref();
         }
         accepted
@@ -247,7 +247,7 @@ const CALLS_MAX: u32 = 1 << 17;
 const WINDOW_BYTES: u32 = 16 << 20;
 
 /// `h2` holds about this much input of a connection, which the budget does not count.
-const INPUT_BYTES_PER_TURN: usize = 64 << 10;
+const INPUT_BYTES_PER_TIME_SLICE: usize = 64 << 10;
 
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 

@@ -118,10 +118,10 @@ impl Route {
 }
 
 impl Handler {
-    /// The first call of a user takes its connection out of the budget for strangers. A probe must not wait for the state.
+    /// The first call of a user takes its connection out of the budget for unauthenticated clients. A probe must not wait for the state.
     pub(super) async fn recognize(&self, guard: Guard) {
         let connection = &self.memory.connection;
-        if connection.is_stranger() && guard != Guard::Open && !Box::pin(self.store.is_stranger()).await {
+        if connection.is_unauthenticated() && guard != Guard::Open && !Box::pin(self.store.is_unauthenticated()).await {
             connection.count_as_client();
         }
     }

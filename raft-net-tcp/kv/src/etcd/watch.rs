@@ -160,7 +160,7 @@ impl WatchStream<'_> {
 
     /// Sends the events of this watch, and of some others that have changed.
     async fn send_changes(&mut self, first: (i64, u64)) -> Result<(), Status> {
-        let others = std::iter::from_fn(|| self.changed.next().now_or_never().flatten()).take(WATCHES_PER_TURN);
+        let others = std::iter::from_fn(|| self.changed.next().now_or_never().flatten()).take(WATCHES_PER_TIME_SLICE);
         for (id, number) in [first].into_iter().chain(others).collect::<Vec<_>>() {
             if self.watches.get(&id).is_some_and(|watch| watch.number == number) {
                 self.send_page(id, u64::MAX).await?;
@@ -331,7 +331,7 @@ fn event(KeyEvent { revision, key, new, previous }: KeyEvent) -> Event {
 /// The id of a response that concerns all watches, or none.
 const NO_ID: i64 = -1;
 
-const WATCHES_PER_TURN: usize = 32;
+const WATCHES_PER_TIME_SLICE: usize = 32;
 const UNSENT_BYTES_MAX: usize = 16 << 10;
 
 /// The memory of a watch without its keys.

@@ -37,7 +37,7 @@ pub(super) struct HashQueue {
 
 /// The sender of a login.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LoginOrigin {
+pub(crate) struct LoginSource {
     pub(crate) connection: u64,
     pub(crate) host: IpAddr,
 }
@@ -61,22 +61,22 @@ enum Line {
 
 impl LocalStore {
     /// Returns a token.
-    pub(crate) async fn log_in(&self, name: &str, password: &[u8], origin: LoginOrigin) -> Result<String, LocalError> {
+    pub(crate) async fn log_in(&self, name: &str, password: &[u8], source: LoginSource) -> Result<String, LocalError> {
         let users = self.users_for_login().await?;
         if !users.is_enabled() {
             return Err(UserError::NotEnabled.into());
         }
-        let turn = self.hashes.turn(origin, name).await;
+        let permit = self.hashes.acquire(source, name).await;
         let name = name.to_owned();
         let password = password.to_vec();
         let hashes = self.hashes.clone();
         let span = Span::current();
         let checked = spawn_blocking(move || {
-            // The turn lasts until the hash is complete, and a failure is logged, even if the client has left.
-            let _turn = turn;
+            // The permit is held until the hash is complete, and a failure is logged, even if the client has left.
+            let _permit = permit;
             let token = hashes.check(&users, &name, &password);
             if token.is_none() {
-                span.in_scope(|| hashes.log_failure(&users, &name, origin));
+                span.in_scope(|| hashes.log_failure(&users, &name, source));
             }
             token
         });
@@ -99,10 +99,10 @@ impl LocalStore {
     #[cfg(feature = "etcd")]
     pub(crate) async fn hash_password(&self, password: &[u8]) -> Result<PasswordHash, LocalError> {
         self.authorize(raft_kv::users::Right::Root, Consistency::Local).await?;
-        let turn = self.hashes.wait_in(Line::Server).await;
+        let permit = self.hashes.wait_in(Line::Server).await;
         let password = password.to_vec();
         let hashed = spawn_blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             PasswordHash::new(&password, PasswordHash::COST, rand::random())
         });
         Ok(hashed.await.ok().flatten().ok_or(Error::from(ServerError::ShutDown))?)
@@ -110,7 +110,7 @@ impl LocalStore {
 }
 
 impl HashQueue {
-    /// Returns the token. Call it only during a turn, so that each wrong guess takes the time of a hash.
+    /// Returns the token. Call it only with a permit, so that each wrong guess takes the time of a hash.
     fn check(&self, users: &Users, name: &str, password: &[u8]) -> Option<String> {
         let hash = users.password(name).unwrap_or(PasswordHash::UNKNOWN);
         let mut logins = lock(&self.last_logins);
@@ -124,10 +124,10 @@ impl HashQueue {
         Some(token)
     }
 
-    fn log_failure(self: Arc<Self>, users: &Users, name: &str, origin: LoginOrigin) {
+    fn log_failure(self: Arc<Self>, users: &Users, name: &str, source: LoginSource) {
         // An unknown name may be a password that was typed into the wrong field.
         let user = if users.password(name).is_some() { format!("user {name:?}") } else { "an unknown user".into() };
-        let host = origin.host;
+        let host = source.host;
         if let Some(line) = lock(&self.failures).admit(format_args!("a login of {user} from {host} has failed")) {
             return warn!("{line}");
         }
@@ -139,7 +139,7 @@ impl HashQueue {
         tokio::spawn(flush.in_current_span());
     }
 
-    async fn turn(&self, LoginOrigin { connection, host }: LoginOrigin, name: &str) -> [OwnedMutexGuard<()>; 5] {
+    async fn acquire(&self, LoginSource { connection, host }: LoginSource, name: &str) -> [OwnedMutexGuard<()>; 5] {
         let name = lock(&self.lines).hasher().hash_one(name);
         [
             self.wait_in(Line::Connection(connection)).await,
@@ -181,18 +181,18 @@ mod tests {
     /// The number of hashes for which `other` waits behind 100 logins.
     fn hashes_before(flood: impl Fn(u8) -> Login, other: Login) -> usize {
         let queue = &HashQueue::default();
-        let turn = |(host, connection, name): Login| async move {
-            queue.turn(LoginOrigin { connection, host: [10, 0, 0, host].into() }, &name).await
+        let acquire = |(host, connection, name): Login| async move {
+            queue.acquire(LoginSource { connection, host: [10, 0, 0, host].into() }, &name).await
         };
-        let mut waiting: Vec<_> = (1..=100).map(flood).chain([other]).map(|it| Some(Box::pin(turn(it)))).collect();
+        let mut waiting: Vec<_> = (1..=100).map(flood).chain([other]).map(|it| Some(Box::pin(acquire(it)))).collect();
         let mut hashes = 0;
         loop {
-            // The turn that begins in this round lasts until all others have advanced.
+            // The permit that is granted in this round is held until all others have advanced.
             let mut running = Vec::new();
             for login in &mut waiting {
                 let context = &mut Context::from_waker(Waker::noop());
-                if let Some(Poll::Ready(turn)) = login.as_mut().map(|login| login.as_mut().poll(context)) {
-                    running.push(turn);
+                if let Some(Poll::Ready(permit)) = login.as_mut().map(|login| login.as_mut().poll(context)) {
+                    running.push(permit);
                     *login = None;
                 }
             }

@@ -18,7 +18,7 @@ impl LocalStore {
 
     /// Whether the state of this server shows that the caller must log in. This selects the budget of a connection (fault N14), and
     /// permits nothing.
-    pub(crate) async fn is_stranger(&self) -> bool {
+    pub(crate) async fn is_unauthenticated(&self) -> bool {
         let is_denied = |store: &KvMachine| store.users().authorize(&self.caller, Right::User).is_err();
         self.read(Consistency::Local, is_denied).await.unwrap_or(false)
     }

@@ -12,7 +12,7 @@ use raft_typed::codec;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::local::login::LoginOrigin;
+use crate::local::login::LoginSource;
 use crate::local::{Consistency, LocalError, LocalStore};
 use crate::native::long_poll::poll;
 use crate::native::request::StoreRequest;
@@ -48,8 +48,8 @@ impl ClientService for StoreService {
         match codec::decode(request) {
             Ok(StoreRequest::Poll(request)) => Box::pin(async move { encode_result(poll(&store, request).await) }),
             Ok(StoreRequest::LogIn { name, password }) => {
-                let origin = LoginOrigin { connection, host };
-                Box::pin(async move { encode_result(store.log_in(&name, &password, origin).await) })
+                let source = LoginSource { connection, host };
+                Box::pin(async move { encode_result(store.log_in(&name, &password, source).await) })
             }
             Ok(StoreRequest::Summary { revision }) => {
                 Box::pin(async move { encode_result(store.summarize(revision).await) })
@@ -117,5 +117,5 @@ async fn require_root(store: &LocalStore, reads_data: bool) -> Result<(), LocalE
     Ok(newest.authorize(&store.caller, Right::Root)?)
 }
 
-/// Below the time after which a client turns to another server.
+/// Below the time after which a client switches to another server.
 const USERS_WAIT: Duration = Duration::from_millis(800);

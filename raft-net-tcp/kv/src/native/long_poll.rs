@@ -25,7 +25,7 @@ pub(super) async fn poll(store: &LocalStore, request: PollRequest) -> Result<Eve
     }
     match timeout(POLL_WAIT, watcher.next()).await {
         Ok(page) => page,
-        // A server that is cut off from the leader has no events either. The client must turn to another one.
+        // A server that is cut off from the leader has no events either. The client must switch to another one.
         Err(_) if !is_ready(store) => Err(Error::from(Rejection::Timeout).into()),
         Err(_) => watcher.read().await,
     }

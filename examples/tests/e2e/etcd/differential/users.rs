@@ -126,7 +126,7 @@ fn administration() -> impl Strategy<Value = UserStep> {
 }
 
 fn caller() -> impl Strategy<Value = Name> {
-    prop_oneof![8 => user(), 1 => Just("stranger")]
+    prop_oneof![8 => user(), 1 => Just("unknown")]
 }
 
 fn user() -> impl Strategy<Value = Name> {

@@ -1,7 +1,7 @@
-//! The clocks of a replica, and the ticks of one with leases ([`raft_core::config::LeaderLease`]).
+//! The clocks of a replica, and the ticks of one with leader leases ([`raft_core::config::LeaderLease`]).
 //!
-//! Without leases, a server skips the ticks that it has missed while its process was stopped, so that it reads the waiting
-//! messages before it starts an election (fault P1). With leases, the pause must count, or a lease would be used after its end
+//! Without leader leases, a server skips the ticks that it has missed while its process was stopped, so that it reads the waiting
+//! messages before it starts an election (fault P1). With leader leases, the pause must count, or a leader lease would be used after its end
 //! (fault R4). The ticks then follow a clock that also runs while the machine is suspended, and missed ticks come before
 //! every other event.
 
@@ -21,7 +21,7 @@ pub(super) struct Clocks {
 #[derive(Debug)]
 struct LeaseClock {
     tick: Duration,
-    /// Limit per call. Every lease has expired after fewer ticks.
+    /// Limit per call. Every leader lease has expired after fewer ticks.
     ticks_max: u64,
     start: Duration,
     ticks: u64,
@@ -39,7 +39,7 @@ impl Clocks {
         [now - self.start, unix].map(|time| time.saturating_add(self.offset))
     }
 
-    /// The number of ticks since the last call. `None` without leases: the ticks of the event loop count then.
+    /// The number of ticks since the last call. `None` without leader leases: the ticks of the event loop count then.
     pub(super) fn lease_ticks(&mut self) -> Option<u64> {
         self.lease.as_mut().map(|lease| lease.ticks_until(uptime()))
     }

@@ -44,7 +44,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
             self.clocks.offset = queues.clock_offset;
             (take(&mut queues.jobs), queues.inspections.pop_front())
         };
-        // After the reads have begun: they must not use a lease that ended before.
+        // After the reads have begun: they must not use a leader lease that ended before.
         self.count_lease_ticks();
         messages.iter().for_each(|message| self.activity.receive(message));
         for task in messages.drain(..).filter_map(|message| self.replica.begin_receive(message)) {
@@ -54,7 +54,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         if let Some(look) = inspection {
             look(&mut self.replica);
             self.activity.record();
-            self.shared.request_visit();
+            self.shared.request_poll();
         }
         if self.replica.blocking_panic().is_some() || self.has_initial_state(!writes.is_empty()) {
             self.submit(&mut writes);
@@ -110,8 +110,8 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
             self.submit_one(write);
         }
         for write in arrived.drain(..) {
-            let load = write.needs.map_or(1, |needs| self.replica.load_of(write.command.len(), &needs));
-            self.shared.queues().deferred.push(write.lane, load, write);
+            let cost = write.needs.map_or(1, |needs| self.replica.cost_of(write.command.len(), &needs));
+            self.shared.queues().deferred.push(write.lane, cost, write);
             self.inputs.has_deferred = true;
         }
         while self.inputs.has_deferred

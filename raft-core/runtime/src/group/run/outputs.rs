@@ -198,7 +198,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         // The replica may have room again.
         if (has_applied || has_confirmed) && (self.shared.queues().has_writes() || !self.callers.unconfirmed.is_empty())
         {
-            self.shared.request_visit();
+            self.shared.request_poll();
         }
     }
 

@@ -16,13 +16,13 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
     pub(super) async fn prepare_shutdown(&mut self, context: &LoopContext) -> Result<(), ServerError> {
         self.drain_connections(context).await?;
         self.complete_requests(context).await?;
-        if self.shared.queues().skips_record {
+        if self.shared.queues().skips_digest_entry {
             return Ok(());
         }
         let start = Instant::now();
-        self.replica.record_state();
+        self.replica.request_digest_entry();
         self.run_until(context, |this| {
-            (!this.replica.is_recording_state() || start.elapsed() > STALL_MAX).then_some(())
+            (!this.replica.awaits_digest_entry() || start.elapsed() > STALL_MAX).then_some(())
         })
         .await
     }

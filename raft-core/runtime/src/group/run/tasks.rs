@@ -62,7 +62,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
             || self.inputs.has_deferred()
             || self.ready_at.is_some()
             || self.shared.has_watchers()
-            || self.replica.is_recording_state();
+            || self.replica.awaits_digest_entry();
         let Tasks { machine, snapshot, pace, .. } = &mut self.tasks;
         if pace.is_due(is_awaited, now)
             && let Some(task) = self.replica.take_task()
@@ -75,7 +75,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         }
         // Both may wait for a chunk of a snapshot, so `||` would not do.
         if machine.serve(&mut self.replica) | snapshot.serve(&mut self.replica) {
-            self.shared.request_visit();
+            self.shared.request_poll();
         }
     }
 }

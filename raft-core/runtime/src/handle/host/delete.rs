@@ -102,7 +102,7 @@ impl<S: HostStorage> Host<S> {
 
     async fn stop_and_erase(&self, group: GroupId, replica: Option<Arc<Shared>>) -> Result<(), ServerError> {
         if let Some(replica) = replica {
-            replica.queues().skips_record = true;
+            replica.queues().skips_digest_entry = true;
             replica.stop();
             replica.stopped().await;
             replica.workers.closed().await;

@@ -128,7 +128,7 @@ impl Model {
 }
 
 #[test]
-fn p8_clients_take_turns_with_costly_reads() {
+fn p8_costly_reads_of_clients_run_round_robin() {
     let mut model = Model::after_task([1, 1, 1, 1, 2, 2, 3], 3000, Duration::ZERO);
     model.poll_all();
     // Read 0 is the first round, so clients 2 and 3 join the second one.

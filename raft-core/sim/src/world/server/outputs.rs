@@ -177,11 +177,11 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 notice => self.record(|| TraceEvent::Server { server: id, words: format!("{notice:?}") }),
             }
         }
-        self.record_state(id);
+        self.request_digest_entry(id);
         Ok(())
     }
 
-    pub(in crate::world) fn record_state(&mut self, id: NodeId) {
+    pub(in crate::world) fn request_digest_entry(&mut self, id: NodeId) {
         let (Some(_), Some(process)) = (&self.trace, self.servers.process_mut(id)) else { return };
         let node = process.replica.node();
         let role = node.role();

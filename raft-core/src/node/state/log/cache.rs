@@ -28,7 +28,7 @@ impl EntryCache {
         self.bytes
     }
 
-    /// Returns the cost of the entries.
+    /// Returns the size of the entries.
     pub(super) fn push(&mut self, first: LogIndex, entries: Entries, digests: Option<Arc<[Digest]>>) -> usize {
         let bytes = total_cost(&entries);
         self.bytes = self.bytes.saturating_add(bytes);
@@ -116,5 +116,5 @@ impl CachedAppend {
 }
 
 fn total_cost(entries: &[Entry]) -> usize {
-    entries.iter().map(Entry::cost).fold(0, usize::saturating_add)
+    entries.iter().map(Entry::counted_bytes).fold(0, usize::saturating_add)
 }

@@ -69,7 +69,7 @@ impl Storage for PlainLog {
         let mut more = true;
         let range = &self.entries[first.0 as usize - 1..last.0 as usize];
         let fits = |entry: &&Entry| {
-            bytes += entry.cost();
+            bytes += entry.counted_bytes();
             core::mem::replace(&mut more, bytes < max_bytes)
         };
         Ok(range.iter().take_while(fits).cloned().collect())
@@ -157,20 +157,23 @@ fn perform(log: &mut Log, model: &mut PlainLog, operation: &LogOperation, term: 
                 assert_eq!(next, last.next());
                 let before_last = &model.entries[first.0 as usize - 1..last.0 as usize - 1];
                 let in_memory = first > log.cache_base.index;
-                let cost: usize = before_last.iter().map(Entry::cost).sum();
-                assert!(!in_memory || before_last.is_empty() || cost < max_bytes, "the range exceeds max_bytes");
+                let counted_bytes: usize = before_last.iter().map(Entry::counted_bytes).sum();
+                assert!(
+                    !in_memory || before_last.is_empty() || counted_bytes < max_bytes,
+                    "the range exceeds max_bytes"
+                );
                 assert!(last.0 <= model.durable_index(), "{last} is applied but not durable");
                 log.applied(last, cache_bytes);
             }
         }
         LogOperation::Slice { first, max_bytes } => {
             let first = first % (model.entries.len() as u64 + 1) + 1;
-            let (slice, cost) = log.slice(model, LogIndex(first), max_bytes).unwrap();
+            let (slice, counted_bytes) = log.slice(model, LogIndex(first), max_bytes).unwrap();
             let rest = &model.entries[first as usize - 1..];
             assert_eq!(&slice[..], &rest[..slice.len()]);
             assert_eq!(slice.is_empty(), rest.is_empty());
-            let bytes: usize = slice.iter().map(Entry::cost).sum();
-            assert_eq!(cost, bytes);
+            let bytes: usize = slice.iter().map(Entry::counted_bytes).sum();
+            assert_eq!(counted_bytes, bytes);
             assert!(bytes <= max_bytes || slice.len() == 1, "{bytes} bytes, limit {max_bytes}");
         }
     }
@@ -203,16 +206,16 @@ fn check(log: &Log, model: &PlainLog) {
         "an entry is neither applied nor in memory"
     );
     let cached: usize =
-        log.cache.appends_from(LogIndex(0)).flat_map(|append| append.entries.iter()).map(Entry::cost).sum();
+        log.cache.appends_from(LogIndex(0)).flat_map(|append| append.entries.iter()).map(Entry::counted_bytes).sum();
     assert_eq!(log.cache.bytes(), cached);
 }
 
 /// A durable and committed log. `batches` has the number of entries of each append.
-fn log_of(batches: &[usize], cost: usize) -> Log {
+fn log_of(batches: &[usize], counted_bytes: usize) -> Log {
     let model = PlainLog::default();
     let mut log = Log::open(&model, TailSizes::new(usize::MAX)).unwrap();
     for (entries, id) in batches.iter().zip(1..) {
-        let payload = || Payload::Command(Bytes::from(alloc::vec![0; cost - Entry::cost_of(&[])]));
+        let payload = || Payload::Command(Bytes::from(alloc::vec![0; counted_bytes - Entry::counted_bytes_of(&[])]));
         let first = log.last().index.0 + 1;
         let entry = |index| Entry { index: LogIndex(index), term: Term(1), payload: payload() };
         log.append(&model, &(first..).take(*entries).map(entry).collect()).unwrap();

@@ -439,7 +439,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("EarlierStartAccepted", "C10")
             .effect("A delayed batch of a crashed process applies after those of its successor, perhaps a second time.")
             .in_file("raft-core/src/types/entry/origins.rs")
-            .replace("if batch.since < record.opened =>", "if batch.since < record.opened && index.0 == 0 =>"),
+            .replace("if batch.since < origin_state.opened =>", "if batch.since < origin_state.opened && index.0 == 0 =>"),
         SeededBug::new("SnapshotLacksOrigins", "C8")
             .effect("A snapshot lacks the last batch of each server: replicas skip different batches.")
             .in_file("raft-core/src/replica/snapshot/compaction.rs")
@@ -505,7 +505,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace(".. }) in self.iter() {", ".. }) in self.iter().take(0) {"),
         SeededBug::new("RepliesNotInSnapshot", "C3")
             .effect("Snapshots contain the sessions without their replies: a server that starts from one applies a retried write again.")
-            .in_file("raft-core/typed/src/session/record.rs")
+            .in_file("raft-core/typed/src/session/stored.rs")
             .replace("let replies = session.replies.iter();", "let replies = session.replies.iter().take(0);")
             .in_file("raft-core/typed/src/session.rs")
             .replace("acknowledged, replies.len())", "acknowledged)"),
@@ -619,15 +619,15 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .in_file("raft-core/src/node/extensions/state_digest.rs")
             .replace("Some(state) if state.agrees_with(own.digest.state) =>", "Some(state) if index > LogIndex(0) =>")
             .in_file("raft-core/src/replica/apply/digests.rs")
-            .replace("self.compare(record, own, false)?;", "drop(self.compare(record, own, false));"),
+            .replace("self.compare(digest_entry, own, false)?;", "drop(self.compare(digest_entry, own, false));"),
         SeededBug::new("ReplayNotChecked", "A1")
             .effect("A server does not compare its replay with the recorded digests: a changed `apply` rewrites the past.")
             .in_file("raft-core/src/replica/apply/digests.rs")
-            .replace("self.expected.push_back(record);", ""),
+            .replace("self.expected.push_back(digest_entry);", ""),
         SeededBug::new("DisputeIgnored", "A2")
             .effect("The servers answer although their states are known to differ, and none has a majority.")
             .in_file("raft-core/src/replica/apply/digests.rs")
-            .replace("self.progress.disputed = record.dispute_after(self.progress.disputed);", "self.progress.disputed = None;"),
+            .replace("self.progress.disputed = digest_entry.dispute_after(self.progress.disputed);", "self.progress.disputed = None;"),
         SeededBug::new("AnswersCrossed", "I14")
             .effect("The commands of one log entry get each other's replies: the history is not linearizable.")
             .in_file("raft-core/src/replica/apply/applier.rs")
@@ -709,8 +709,8 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("0 if self.is_timer_due() =>", "0 if self.is_timer_due() && false =>"),
         SeededBug::new("AbandonedWritesNotCounted", "P8")
             .effect("A write stops counting when its client hangs up: the state grows far beyond its quota.")
-            .in_file("raft-core/src/replica/writes/load.rs")
-            .replace("let abandoned = self.abandoned.saturating_add(load);", "self.remove(load);\n        let abandoned = 0;"),
+            .in_file("raft-core/src/replica/writes/cost.rs")
+            .replace("let abandoned = self.abandoned.saturating_add(cost);", "self.remove(cost);\n        let abandoned = 0;"),
         SeededBug::new("WatchWokenLate", "P9")
             .effect("An idle watch continues after the change that wakes it: its client misses that event.")
             .in_file("raft-kv/src/watch.rs")

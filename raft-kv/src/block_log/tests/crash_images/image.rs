@@ -88,10 +88,10 @@ impl Images {
             self.torn += 1;
             self.check(crashed, past, all.clone());
         }
-        let doubtful = disk.crash_in_doubt(units, |_, _| reached());
-        if self.is_new(&doubtful, past) {
+        let in_doubt = disk.crash_in_doubt(units, |_, _| reached());
+        if self.is_new(&in_doubt, past) {
             self.in_doubt += 1;
-            self.check(doubtful, past, all);
+            self.check(in_doubt, past, all);
         }
     }
 

@@ -60,7 +60,7 @@ impl KvClient {
         tokio::select! {
             biased;
             error = lease.lost() => return Err(error),
-            turn = self.wait_for_turn(name, token) => turn?,
+            waited = self.wait_until_first(name, token) => waited?,
         }
         Ok(Lock { key, token, lease, template: self.clone() })
     }
@@ -89,7 +89,7 @@ impl KvClient {
         }
     }
 
-    async fn wait_for_turn(&mut self, name: &[u8], token: u64) -> Result<(), KvError> {
+    async fn wait_until_first(&mut self, name: &[u8], token: u64) -> Result<(), KvError> {
         let own_and_previous =
             RangeQuery { create_revisions: 0..=token, is_descending: true, limit: 2, ..contenders(name) };
         loop {

@@ -65,7 +65,7 @@ impl ReadCommand {
         }
     }
 
-    /// Whether other tasks need a turn after the reply, which can take a few milliseconds (fault P4).
+    /// Whether other tasks need a time slice after the reply, which can take a few milliseconds (fault P4).
     pub(in crate::resp) const fn is_slow(&self) -> bool {
         use ReadReplyForm::{Keys, Lcs, Page};
         matches!(self.form, Page { pattern: Some(_), .. } | Keys(_) | Lcs(_))

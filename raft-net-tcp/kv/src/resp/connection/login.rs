@@ -7,7 +7,7 @@ use tokio::task::{spawn_local, yield_now};
 
 use super::{ConnectionClosed, RedisConnection};
 use crate::local::LocalError;
-use crate::local::login::LoginOrigin;
+use crate::local::login::LoginSource;
 use crate::resp::command_table::CommandSpec;
 use crate::resp::reply_buffer::ReplyBuffer;
 use crate::resp::server_commands::Hello;
@@ -41,7 +41,7 @@ impl RedisConnection {
     async fn authenticate(&mut self) -> Result<(), ConnectionClosed> {
         let mut commands = 0;
         let mut received_bytes = 0;
-        while self.store.is_stranger().await {
+        while self.store.is_unauthenticated().await {
             if let Some(command) = self.next_command().transpose() {
                 commands += 1;
                 self.execute(command).await?;
@@ -72,8 +72,8 @@ impl RedisConnection {
             _ => None,
         };
         let Some((user, password)) = credentials else { return Ok(()) };
-        let origin = LoginOrigin { connection: self.id, host: self.socket.host() };
-        match self.store.log_in(str::from_utf8(user).unwrap_or_default(), password, origin).await {
+        let source = LoginSource { connection: self.id, host: self.socket.host() };
+        match self.store.log_in(str::from_utf8(user).unwrap_or_default(), password, source).await {
             Ok(token) => {
                 self.store = self.store.for_socket(&self.socket, Some(token.as_bytes()));
                 self.cursors = self.cursors.of_user(self.store.caller.name());

@@ -1,8 +1,8 @@
-//! The library's records in a [`Database`](super::Database).
+//! The library's metadata rows in a [`Database`](super::Database).
 //!
-//! Record 0 is the [`Head`], which each commit replaces. Each of the next records is a *slot* with one session, or empty. A commit
-//! writes only the slots that have changed. Slots are reused, so no record is ever deleted. The head has their number: later
-//! records may be left from before a restore, and are ignored.
+//! Row 0 is the [`Head`], which each commit replaces. Each further row is a *slot* with one session, or empty. A commit
+//! writes only the slots that have changed. Slots are reused, so no row is ever deleted. The head has their number: later
+//! rows may be left from before a restore, and are ignored.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use raft_core::machine::SnapshotReader;
 use serde::{Deserialize, Serialize};
 
-use super::Record;
+use super::MetadataRow;
 use crate::codec;
 use crate::session::{SessionChange, SessionLimits, SessionTable};
 
@@ -26,7 +26,7 @@ pub(super) struct Head {
 
 /// The sessions as the database has them.
 #[derive(Debug, Default)]
-pub(super) struct SessionRecords {
+pub(super) struct SessionSlots {
     /// By the id of the session: its slot, and its last stored change.
     stored: BTreeMap<u64, (u32, SessionChange)>,
     free: Vec<u32>,
@@ -34,12 +34,12 @@ pub(super) struct SessionRecords {
 }
 
 impl Head {
-    pub(super) fn record(
+    pub(super) fn to_row(
         position: &[u8],
         command_digest: u128,
         sessions: &SessionTable,
-        stored: &SessionRecords,
-    ) -> Record {
+        stored: &SessionSlots,
+    ) -> MetadataRow {
         let position = Bytes::copy_from_slice(position);
         let limits = sessions.limits();
         let opened = sessions.opened();
@@ -47,9 +47,9 @@ impl Head {
     }
 }
 
-impl SessionRecords {
+impl SessionSlots {
     /// Returns the slots that must be written, and assumes that they will be.
-    pub(super) fn changes(&mut self, sessions: &SessionTable) -> Vec<Record> {
+    pub(super) fn changes(&mut self, sessions: &SessionTable) -> Vec<MetadataRow> {
         let mut changed = BTreeMap::new();
         for (_, (slot, _)) in self.stored.extract_if(.., |id, _| !sessions.contains(*id)) {
             self.free.push(slot);
@@ -72,31 +72,32 @@ impl SessionRecords {
 }
 
 /// The head is `None` in a new database.
-pub(super) fn decode(records: Vec<Record>) -> Result<(Option<Head>, SessionTable, SessionRecords), String> {
-    let mut records = BTreeMap::from_iter(records);
-    if records.is_empty() {
-        return Ok((None, SessionTable::new(SessionLimits::default()), SessionRecords::default()));
+pub(super) fn decode(metadata_rows: Vec<MetadataRow>) -> Result<(Option<Head>, SessionTable, SessionSlots), String> {
+    let mut metadata_rows = BTreeMap::from_iter(metadata_rows);
+    if metadata_rows.is_empty() {
+        return Ok((None, SessionTable::new(SessionLimits::default()), SessionSlots::default()));
     }
-    let mut take = |key| records.remove(&key).ok_or_else(|| format!("the library's record {key} is missing"));
+    let mut take =
+        |key| metadata_rows.remove(&key).ok_or_else(|| format!("the library's metadata row {key} is missing"));
     let head = codec::decode::<Head>(&take(0)?).ok().filter(|head| head.format == FORMAT);
-    let head = head.ok_or("the library's records have another format: start the release that wrote them")?;
+    let head = head.ok_or("the library's metadata rows have another format: start the release that wrote them")?;
     let mut by_id = BTreeMap::new();
     let mut free = Vec::new();
     for slot in 1..=head.slots {
-        let record = take(slot)?;
-        match record.first_chunk() {
-            Some(id) => drop(by_id.insert(u64::from_le_bytes(*id), (slot, record))),
+        let row = take(slot)?;
+        match row.first_chunk() {
+            Some(id) => drop(by_id.insert(u64::from_le_bytes(*id), (slot, row))),
             None => free.push(slot),
         }
     }
-    let mut encoded = by_id.values().map(|(_, record)| Bytes::copy_from_slice(record));
+    let mut encoded = by_id.values().map(|(_, row)| Bytes::copy_from_slice(row));
     let mut reader = SnapshotReader::new(|| Ok(encoded.next().unwrap_or_default()));
     let sessions = SessionTable::decode(head.limits, head.opened, by_id.len() as u64, &mut reader);
-    let sessions = sessions.map_err(|error| format!("a record of the library is damaged: {}", error.what))?;
+    let sessions = sessions.map_err(|error| format!("a metadata row of the library is damaged: {}", error.what))?;
     let slots = sessions.iter().zip(by_id.values());
     let stored = slots.map(|((id, session), (slot, _))| (id, (*slot, session.last_change()))).collect();
     let slots = head.slots;
-    Ok((Some(head), sessions, SessionRecords { stored, free, slots }))
+    Ok((Some(head), sessions, SessionSlots { stored, free, slots }))
 }
 
 const FORMAT: u32 = 3;
@@ -115,7 +116,7 @@ mod tests {
     #[test]
     fn c3_only_changed_slots_are_written_and_those_of_expired_sessions_are_reused() {
         let mut sessions = SessionTable::new(SessionLimits { sessions_max: 3, ..SessionLimits::default() });
-        let mut stored = SessionRecords::default();
+        let mut stored = SessionSlots::default();
         let mut database = BTreeMap::from([(4, b"from before a restore".to_vec())]);
         let snapshot = |table: &SessionTable| table.prepend_to(FrozenState::stream(|_| Ok(()))).into_bytes().unwrap();
         for client in 1..10 {
@@ -124,7 +125,7 @@ mod tests {
             sessions.apply_once(&at(2 * client + 1), &request, 0, || Some(client.to_string().into()));
             let changes = stored.changes(&sessions);
             assert_eq!(changes.len() as u64, client.min(2), "the new session, and the one that has written");
-            database.extend(changes.into_iter().chain([Head::record(b"position", 7, &sessions, &stored)]));
+            database.extend(changes.into_iter().chain([Head::to_row(b"position", 7, &sessions, &stored)]));
 
             let (head, decoded, reloaded) = decode(database.clone().into_iter().collect()).unwrap();
             assert_eq!((snapshot(&decoded), u64::from(head.unwrap().slots)), (snapshot(&sessions), client.min(3)));
@@ -132,6 +133,6 @@ mod tests {
             stored = reloaded;
         }
         database.remove(&2);
-        assert_eq!(decode(database.into_iter().collect()).unwrap_err(), "the library's record 2 is missing");
+        assert_eq!(decode(database.into_iter().collect()).unwrap_err(), "the library's metadata row 2 is missing");
     }
 }

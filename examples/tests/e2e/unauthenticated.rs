@@ -40,28 +40,28 @@ fn start() -> (Cluster, Process, u16) {
 }
 
 #[test]
-fn n14_idle_strangers_on_all_ports_lock_out_nobody() {
+fn n14_idle_unauthenticated_clients_on_all_ports_lock_out_nobody() {
     raise_open_files_max();
     let (cluster, server, http_port) = start();
     let known = connect(cluster.redis_port(1));
     assert_eq!(first_line(&known, "AUTH secret\r\n"), "+OK\r\n");
 
     let ports = [cluster.base_port + 1, cluster.redis_port(1), http_port];
-    let strangers = ports.map(|port| (0..FILES_MAX).map(|_| connect(port)).collect::<Vec<_>>());
+    let idle_sockets = ports.map(|port| (0..FILES_MAX).map(|_| connect(port)).collect::<Vec<_>>());
     cluster.client(1, &["--user=root:secret", "put", "1", "1"]).ok();
     assert_eq!(first_line(&known, "PING\r\n"), "+PONG\r\n");
     assert_eq!(first_line(&connect(cluster.redis_port(1)), "AUTH secret\r\n"), "+OK\r\n");
     assert_eq!(first_line(&http(http_port, "GET /livez", "", "").unwrap(), ""), "HTTP/1.1 200 OK\r\n");
     assert_eq!(server.log_line_count("cannot accept"), 0);
 
-    strangers.into_iter().flatten().for_each(|mut stranger| drop(stranger.write_all(&[0xff; 64])));
+    idle_sockets.into_iter().flatten().for_each(|mut socket| drop(socket.write_all(&[0xff; 64])));
     server.wait_for_log("refused a connection");
     cluster.client(1, &["--user=root:secret", "put", "2", "2"]).ok();
     assert!(server.log_line_count("refused a connection") < 20);
 }
 
 #[test]
-fn n14_a_stranger_can_send_only_small_requests() {
+fn n14_an_unauthenticated_client_can_send_only_small_requests() {
     let (cluster, _server, http_port) = start();
     let head = format!("GET /livez HTTP/1.1\r\nCookie: {}", "x".repeat(33 << 10));
     assert!(first_line(&connect(http_port), &head).starts_with("HTTP/1.1 431"));

@@ -1,4 +1,4 @@
-//! The record of a session in a snapshot.
+//! The stored form of a session in a snapshot.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -7,7 +7,7 @@ use super::stored_reply::StoredReply;
 use super::{CommandPosition, OUTSTANDING_MAX, Session, SessionLimits, reply_bytes_max};
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct SessionRecord {
+pub(super) struct StoredSession {
     pub(super) id: u64,
     client: u64,
     last_used: CommandPosition,
@@ -15,7 +15,7 @@ pub(super) struct SessionRecord {
     replies: Vec<(u64, Option<Bytes>)>,
 }
 
-impl SessionRecord {
+impl StoredSession {
     pub(super) fn of(id: u64, session: &Session) -> Self {
         let replies = session.replies.iter();
         Self {
@@ -30,8 +30,8 @@ impl SessionRecord {
 
 impl Session {
     /// Checks the invariants of the session under these limits.
-    pub(super) fn from_record(limits: SessionLimits, record: SessionRecord) -> Result<Self, String> {
-        let SessionRecord { id, client, last_used, acknowledged, replies } = record;
+    pub(super) fn from_stored(limits: SessionLimits, stored: StoredSession) -> Result<Self, String> {
+        let StoredSession { id, client, last_used, acknowledged, replies } = stored;
         let mut session = Self::new(client, last_used, acknowledged);
         for (number, reply) in replies {
             let previous = session.replies.back().map_or(acknowledged, |(number, _)| *number);

@@ -1,6 +1,6 @@
 //! Bounds the work and the growth that the log holds unapplied (fault P8).
 //!
-//! Each command has a *load*: one number for its work, its size and its growth. It counts at the origin of the command, from the
+//! Each command has a *cost*: one number for its work, its size and its growth. It counts at the origin of the command, from the
 //! submission until that server has applied the command, or a later one. Neither a caller that leaves nor a new leader changes this.
 //! An origin accepts commands only up to its *capacity*. So the log holds at most one capacity per server, and the other writes wait
 //! outside of it, where they can be reordered and taken back.
@@ -20,13 +20,13 @@ use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::entry::batch::Batch;
 
-/// The load of the commands that this server has accepted, and that it may still have to apply.
+/// The cost of the commands that this server has accepted, and that it may still have to apply.
 #[derive(Debug, Default)]
-pub(crate) struct PendingLoad {
+pub(crate) struct PendingCost {
     capacity: u64,
-    /// The load for a byte of a command, or of its growth, if the state has a size.
+    /// The cost for a byte of a command, or of its growth, if the state has a size.
     per_byte: u64,
-    /// Invariant: the load of the unsent and sent batches, plus `abandoned` and `applying`.
+    /// Invariant: the cost of the unsent and sent batches, plus `abandoned` and `applying`.
     total: u64,
     /// The batches that are not sent again, but may be in a log, and the number of the last one.
     abandoned: u64,
@@ -39,30 +39,30 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether this server can accept a command with this size and these needs. Otherwise [`submit`](Self::submit) refuses it as
     /// [`Overloaded`](crate::error::Refusal::Overloaded). Always `true` once the submitted commands are applied.
     ///
-    /// This limits the [size](Limits::max_queued_bytes) of the unapplied commands, and their [load](Self::load_of).
+    /// This limits the [size](Limits::max_queued_bytes) of the unapplied commands, and their [cost](Self::cost_of).
     #[must_use]
     pub fn has_room(&self, bytes: usize, needs: &CommandNeeds) -> bool {
         let waiting = self.own_writes.bytes();
-        let fits = waiting.saturating_add(Batch::cost(&[])).saturating_add(bytes) <= self.shares.queued_bytes;
-        (waiting == 0 || fits) && self.own_writes.load.has_room(self.load_of(bytes, needs))
+        let fits = waiting.saturating_add(Batch::counted_bytes(&[])).saturating_add(bytes) <= self.shares.queued_bytes;
+        (waiting == 0 || fits) && self.own_writes.pending_cost.has_room(self.cost_of(bytes, needs))
     }
 
-    /// The *load* of a command: one number for its work, its size and its growth, in the units of [`CommandNeeds::work`]. It
+    /// The *cost* of a command: one number for its work, its size and its growth, in the units of [`CommandNeeds::work`]. It
     /// counts until the command
     /// is applied, also after it was [cancelled](Self::cancel).
     #[must_use]
-    pub fn load_of(&self, bytes: usize, needs: &CommandNeeds) -> u64 {
-        let pending = &self.own_writes.load;
+    pub fn cost_of(&self, bytes: usize, needs: &CommandNeeds) -> u64 {
+        let pending = &self.own_writes.pending_cost;
         let per_byte = if self.facts.usage.size.is_some() { pending.per_byte } else { 1 };
         let memory = length_of(bytes.saturating_add(needs.growth)).saturating_mul(per_byte);
-        let load = length_of(needs.work).saturating_add(COMMAND_WORK).saturating_add(memory);
+        let cost = length_of(needs.work).saturating_add(COMMAND_WORK).saturating_add(memory);
         // Most commands stay far below their estimate, but a scan of many keys reaches the limit. Only a few of those fit.
         let least = if needs.work >= CommandNeeds::WORK_MAX { pending.capacity / 8 } else { 0 };
-        load.max(least).min(pending.command_max())
+        cost.max(least).min(pending.command_max())
     }
 }
 
-impl PendingLoad {
+impl PendingCost {
     /// The work of a command includes its reply, which needs memory. So a small quota lowers the capacity.
     pub(crate) fn new(limits: &Limits) -> Self {
         let quota = limits.max_state_bytes.unwrap_or(u64::MAX);
@@ -70,18 +70,18 @@ impl PendingLoad {
         Self { capacity, per_byte: capacity.div_ceil((quota / QUOTA_SHARES).max(1)), ..Self::default() }
     }
 
-    pub(super) const fn add(&mut self, load: u64) {
-        self.total = self.total.saturating_add(load);
+    pub(super) const fn add(&mut self, cost: u64) {
+        self.total = self.total.saturating_add(cost);
     }
 
-    pub(super) const fn remove(&mut self, load: u64) {
-        self.total = self.total.saturating_sub(load);
+    pub(super) const fn remove(&mut self, cost: u64) {
+        self.total = self.total.saturating_sub(cost);
     }
 
     /// Returns `false` if the batch must be sent until it applies. Only a later batch shows that an abandoned one will not apply, so
     /// there must remain room for any command.
-    pub(super) fn try_abandon(&mut self, number: u64, load: u64) -> bool {
-        let abandoned = self.abandoned.saturating_add(load);
+    pub(super) fn try_abandon(&mut self, number: u64, cost: u64) -> bool {
+        let abandoned = self.abandoned.saturating_add(cost);
         if abandoned > self.command_max() / 2 {
             return false;
         }
@@ -90,21 +90,21 @@ impl PendingLoad {
         true
     }
 
-    /// The batch with this number is passed to the state machine. `load` is 0 if it was abandoned.
-    pub(super) fn begin_applying(&mut self, number: u64, load: u64) {
+    /// The batch with this number is passed to the state machine. `cost` is 0 if it was abandoned.
+    pub(super) fn begin_applying(&mut self, number: u64, cost: u64) {
         let abandoned = if number >= self.last_abandoned { core::mem::take(&mut self.abandoned) } else { 0 };
-        self.applying = self.applying.saturating_add(load).saturating_add(abandoned);
+        self.applying = self.applying.saturating_add(cost).saturating_add(abandoned);
     }
 
     pub(crate) fn finish_applying(&mut self) {
         self.total = self.total.saturating_sub(core::mem::take(&mut self.applying));
     }
 
-    const fn has_room(&self, load: u64) -> bool {
-        self.total.saturating_add(load.saturating_mul(2)) <= self.capacity
+    const fn has_room(&self, cost: u64) -> bool {
+        self.total.saturating_add(cost.saturating_mul(2)) <= self.capacity
     }
 
-    /// A command counts with at most this load. Only one such command fits at a time.
+    /// A command counts with at most this cost. Only one such command fits at a time.
     const fn command_max(&self) -> u64 {
         self.capacity / 5 * 2
     }
