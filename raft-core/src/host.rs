@@ -1,10 +1,12 @@
 //! The decisions of a *host*, which runs the replicas of several groups in one process.
 //!
-//! A *group* has its own members, log and state. Groups share only the resources of their hosts, so a [`Node`](crate::Node) is
-//! independent of all other groups. Like the rest of this crate, this module does no I/O.
+//! A *group* is one instance of Raft, with its own members, log and state. Groups share only the resources of their
+//! hosts, so a [`Node`](crate::Node) is independent of all other groups. Like the rest of this crate, this module does
+//! no I/O: the event loop of the host calls it, and carries out its decisions.
 //!
 //! * [`Groups`] decides which group receives a message, and which groups may be opened and deleted.
-//! * [`Scheduler`] divides the budgets, and grants the groups permits for snapshots and leadership transfers.
+//! * [`Scheduler`] divides the host's limits of memory between the groups, and decides which of them may work on a
+//!   snapshot or a leadership transfer now.
 //! * [`Activity`] detects an idle group, which needs fewer ticks.
 //! * [`StopProbe`] asks whether another host runs a group, before this one restores it.
 

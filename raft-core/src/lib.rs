@@ -6,8 +6,8 @@
 //!
 //! This crate does no I/O and has no clock, no threads and no random source. It works without the standard library.
 //!
-//! **New to Raft?** Read the introduction in [`paper`] (`node/paper.rs`). If you know the paper, go to [the function for each
-//! rule](#the-rules-of-figure-2).
+//! **New to Raft?** Read the introduction in [`paper`] (`node/paper.rs`). If you know the paper, go to [the function
+//! for each rule](#the-rules-of-figure-2).
 //!
 //! # Two ways to use it
 //!
@@ -15,8 +15,8 @@
 //! and a [`StateMachine`].
 //!
 //! [`Node`] is the protocol alone: [`Node::step`] takes an [`Event`] and returns [`Action`]s. The contract is one
-//! sentence: **perform each action as soon as you like, in the order given, and report each [`Write`](storage::Write) once it is
-//! durable.**
+//! sentence: **perform each action as soon as you like, in the order given, and report each [`Write`](storage::Write)
+//! once it is durable.**
 //!
 //! ```
 //! use raft_core::{Action, Config, Configuration, Event, MemStorage, Node, NodeId, Storage};

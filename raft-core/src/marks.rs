@@ -1,9 +1,13 @@
 //! Coverage marks (feature `marks`): count how often each subtle branch is taken, in this crate and in `raft-kv`.
 //!
+//! A branch calls `mark!(Name)`, and the list in this file describes each name. An id in parentheses, such as "D1", is
+//! a fault in `docs/FAULTS.md`.
+//!
 //! A count of 0 after a simulation shows that it no longer reaches that branch. The counts are global to the process.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 
+/// One count per mark, in the order of `Mark::ALL`.
 static COUNTS: [AtomicU64; Mark::ALL.len()] = [const { AtomicU64::new(0) }; Mark::ALL.len()];
 
 /// Counts one execution of a marked branch.
@@ -31,6 +35,7 @@ impl Mark {
     }
 }
 
+// Defines the enum `Mark` from a list of names, each with its description.
 macro_rules! marks {
     ($($name:ident $what:literal)*) => {
         /// A subtle branch.

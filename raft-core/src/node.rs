@@ -1,10 +1,14 @@
 //! One Raft server as a deterministic state machine: [`Node::step`] takes an event and returns actions.
 //!
-//! This file has the state of Figure 2 and passes each event to the file of its section of the paper: `election.rs`,
-//! `replication.rs` and so on. These section files never call each other. Their shared code is in the folder `node/`:
+//! A node does no I/O and has no clock. Its caller, usually a `Replica`, reports ticks, messages and completed writes
+//! as events, and performs the actions.
 //!
-//! * `roles.rs`: the only code that changes the role.
-//! * `log_changes.rs`: the only code that changes the log, and with it the configuration in effect.
+//! This file has the state of Figure 2 of the Raft paper, and passes each event to the file of its section of the
+//! paper: `election.rs`, `replication.rs` and so on. These section files never call each other. Their shared code is in
+//! the folder `node/`:
+//!
+//! * `roles.rs`: the transitions between the roles.
+//! * `log_changes.rs`: changes of the log, and with it of the configuration in effect.
 //! * `output.rs`: messages and writes. No message leaves before the writes that it depends on are durable.
 //! * `settle.rs`: follow-ups across sections, in a fixed order. For example, a commit releases reads that wait for it.
 //! * `status.rs`: conditions that several sections test, and the status for operators.
@@ -56,12 +60,17 @@ mod view;
 pub struct Node<S> {
     config: Config,
     storage: S,
+    /// This server's id and disk (`incarnation.rs`).
     identity: DiskIdentity,
+    /// The settings that must be equal on all servers (`greeting.rs`).
     settings: OwnSettings,
+    /// The peers that this server waits for, or refuses (`greeting.rs`).
     peers: KnownPeers,
-    /// `Some` during the step for a message.
+    /// The sender of the message that the current step handles, so that a response goes to the same disk. `None` for
+    /// other events.
     handled: Option<HandledMessage>,
-    /// The sender of the last message from a leader, and its disk. Valid only while it leads: afterwards it may be replaced.
+    /// The sender of the last message from a leader, and its disk. Valid only while it leads: afterwards it may be
+    /// replaced.
     leader_disk: (NodeId, Incarnation),
     /// Whether this server is empty, and its cluster expects another disk under its id (`incarnation.rs`).
     has_lost_disk: bool,
@@ -70,15 +79,16 @@ pub struct Node<S> {
     current_term: Term,
     voted_for: Option<NodeId>,
     log: Log,
-    /// Also persistent (`lineage.rs`).
+    /// Identifies the origin of the log (`lineage.rs`). Also persistent.
     lineage: LineageId,
     /// Also persistent: see [`HardState::has_joined`].
     has_joined: bool,
-    /// Whether `current_term` or `voted_for` has changed and is not written yet.
+    /// Whether the persistent state besides the log, the *hard state*, has changed and is not written yet.
     hard_state_changed: bool,
 
     /// Follower, candidate or leader, with the volatile state that belongs to the role.
     role: Role,
+    /// The members of the cluster, now and as of earlier entries.
     configurations: Configurations,
     /// Messages that wait for writes.
     gate: WriteGate,
@@ -91,6 +101,7 @@ pub struct Node<S> {
     now: u64,
     /// Ticks since this server last received a leader's message, granted a vote or started an election.
     election_elapsed: u32,
+    /// The value of `election_elapsed` at which this server starts an election.
     randomized_election_timeout: u32,
     rng: ChaCha8Rng,
     /// Tick before which this server does not vote, because a leader's lease may rely on it (`lease.rs`).
@@ -100,7 +111,7 @@ pub struct Node<S> {
 
     /// The peers from which a part of a message has arrived since the last tick (`slow_link.rs`).
     receiving_from: Vec<NodeId>,
-    /// See [`is_transferring`](Self::is_transferring).
+    /// Tick before which [`is_transferring`](Self::is_transferring) holds.
     transferring_until: u64,
     slow_transfers: SlowTransfers,
 
@@ -134,17 +145,24 @@ impl<S: Storage> Node<S> {
     pub fn new(config: Config, storage: S) -> Result<Self, StartError> {
         config.validate()?;
         let HardState { current_term, voted_for, lineage, has_joined } = storage.hard_state()?;
-        let lineage = config.rejoin.filter(|_| !lineage.is_known()).map_or(lineage, |former| former.lineage);
+        // A reset has emptied the storage, but the server still belongs to its former lineage.
+        let lineage = match config.rejoin {
+            Some(former) if !lineage.is_known() => former.lineage,
+            _ => lineage,
+        };
         let configurations = Configurations::open(&storage)?;
         let log = Log::open(&storage, TailSizes::new(config.tail_bytes))?;
         check_log(&log, current_term)?;
-        // A storage that was created to join a cluster has no initial members.
+
+        // A server that joins a cluster must never create one. A storage that was created to join has no initial
+        // members.
         let joins = has_joined || config.rejoin.is_some() || configurations.current().voters().is_empty();
         let identity = DiskIdentity {
             id: config.id,
             incarnation: storage.incarnation(),
             is_initial_member: config.is_initial_member && !joins,
         };
+
         let mut node = Self {
             rng: ChaCha8Rng::seed_from_u64(config.seed),
             settings: OwnSettings::new(shared_settings(&config, &storage)),
@@ -185,6 +203,7 @@ impl<S: Storage> Node<S> {
             reported_role: (RoleName::Follower, current_term, None),
             fault: None,
         };
+
         node.record_join();
         node.reset_election_timer();
         if node.current_term > Term(0) {
@@ -204,6 +223,7 @@ impl<S: Storage> Node<S> {
     /// Handles one event. Appends the actions to the caller's buffer, which can be reused.
     pub fn step_into(&mut self, event: impl Into<Event>, actions: &mut Vec<Action>) {
         self.handle(event.into());
+        // Swapping the buffers saves the copy, and both keep their capacity.
         if actions.is_empty() {
             core::mem::swap(actions, &mut self.actions);
         } else {
@@ -238,7 +258,10 @@ impl<S: Storage> Node<S> {
         &self.storage
     }
 
+    /// Runs one step. A fault halts the node. Debug builds then check the invariants of the protocol.
     fn handle(&mut self, event: Event) {
+        // A halted node takes no part in the protocol. It still refuses requests, so that no caller waits forever. It
+        // also answers greetings and recovery messages, because it may have the only copy of the data.
         if self.fault.is_some() {
             self.actions.extend(event.refused_by_halted());
             if let Event::Message(message) = &event {
@@ -247,6 +270,7 @@ impl<S: Storage> Node<S> {
             }
             return;
         }
+
         #[cfg(debug_assertions)]
         let before = paper::invariants::Summary::of(self);
         match self.dispatch(event) {
@@ -261,11 +285,13 @@ impl<S: Storage> Node<S> {
         }
     }
 
+    /// Passes an event to its handler.
     fn dispatch(&mut self, event: Event) -> Result<(), Fault> {
         match event {
             Event::Tick => self.on_tick()?,
             Event::Message(message) => {
                 let result = self.on_message(message);
+                // This precedes the `?`, so that `handled` does not outlive a step that fails.
                 self.handled = None;
                 result?;
             }
@@ -308,13 +334,18 @@ impl<S: Storage> Node<S> {
         Ok(())
     }
 
+    /// Advances all timers by one tick.
     fn on_tick(&mut self) -> Result<(), Fault> {
         self.now = self.now.saturating_add(1);
-        self.disk.tick(self.gate.is_idle());
-        self.disk.set_queue_position(if self.gate.is_idle() { None } else { self.storage.queue_position() });
+        let is_disk_idle = self.gate.is_idle();
+        self.disk.tick(is_disk_idle);
+        let queue_position = if is_disk_idle { None } else { self.storage.queue_position() };
+        self.disk.set_queue_position(queue_position);
+
         self.tick_forwarded_reads();
         self.tick_discovery();
         self.tick_receiving();
+
         if !matches!(self.role, Role::Leader(_)) {
             return self.tick_election();
         }
@@ -333,22 +364,31 @@ impl<S: Storage> Node<S> {
             self.drop_message(message.from, PeerFault::Misrouted);
             return Ok(());
         }
+        // A server that repairs its storage may have lost its term and its settings, so the checks below do not apply.
         if self.answer_recovery(&message) {
             return Ok(());
         }
-        // Terms and logs can only be compared within one lineage.
+
+        // Terms and logs can only be compared within one lineage, and between servers with equal settings.
         self.adopt_lineage(&message)?;
         if !self.admit(&message) {
             return Ok(());
         }
+
         let Message { from, term, from_incarnation, to_incarnation, body, .. } = message;
         self.handled = Some(HandledMessage { from, from_incarnation, names_this_disk: to_incarnation.is_known() });
-        // A response counts only if it comes from the disk that the configuration records: a new disk has lost its votes.
-        if !self.adopt_term(from, term, &body) || !self.recognize_sender(from, from_incarnation, &body) {
+        if !self.adopt_term(from, term, &body) {
             return Ok(());
         }
+        // A response counts only if it comes from the disk that the configuration records: a new disk has lost its
+        // votes.
+        if !self.recognize_sender(from, from_incarnation, &body) {
+            return Ok(());
+        }
+
         match body {
-            // Two leaders in one term are impossible, so such a message is dropped.
+            // A leader's message first makes this server its follower. That fails if the term has another leader, which
+            // only a faulty server can cause. The message is then dropped.
             _ if body.is_from_leader() && !self.follow(from) => {}
             Body::PreVote(request) => self.on_pre_vote(from, request),
             Body::PreVoteResponse(response) => self.on_pre_vote_response(from, response)?,
@@ -370,18 +410,23 @@ impl<S: Storage> Node<S> {
             Body::Forward(request) => self.on_forward(from, *request),
             Body::ForwardResponse(response) => self.on_forward_response(from, *response),
         }
+
+        // The message may have shown the leader a disk that the configuration does not record yet.
         self.record_incarnations()
     }
 
-    /// Only committed entries are applied. A restarted leader may have no other evidence of their commit: it must apply them before
-    /// it can create a snapshot, and may commit nothing in its term before a follower has that snapshot.
+    /// Commits an entry that the state machine had applied before the restart, if the log has it. Only committed
+    /// entries are applied, so this is safe.
+    ///
+    /// A restarted leader may have no other evidence of that commit. It must apply the entries before it can create a
+    /// snapshot, and it may be unable to commit anything in its term before a follower has that snapshot.
     fn on_applied_before_restart(&mut self, index: LogIndex, term: Term) {
         if self.log.term(&self.storage, index) == Ok(term) {
             self.log.commit(index);
         }
     }
 
-    /// A leader confirms its leadership; a follower asks its leader.
+    /// Starts a linearizable read. A leader confirms its leadership, and any other server asks its leader.
     fn on_read(&mut self, read: crate::types::ReadId) {
         if matches!(self.role, Role::Leader(_)) {
             self.read_as_leader(read, self.lease_remaining().is_some());
@@ -391,6 +436,8 @@ impl<S: Storage> Node<S> {
     }
 }
 
+/// Checks that the log, the snapshot and the term of a storage fit together. No crash can separate them, so a violation
+/// means damage.
 fn check_log(log: &Log, current_term: Term) -> Result<(), StorageError> {
     let start = log.compacted_index();
     let snapshot = log.snapshot_index();
@@ -407,9 +454,11 @@ fn check_log(log: &Log, current_term: Term) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// The settings that a node with this storage compares with its peers.
+/// Returns the settings that a node with this storage compares with its peers: the application's, and those on which
+/// the safety of the protocol depends.
 fn shared_settings(config: &Config, storage: &impl Storage) -> SharedSettings {
     let mut settings = config.shared_settings.clone();
+    // A voter with a shorter timeout could elect a new leader while the lease of the old one is still valid.
     if let Some(LeaderLease { drift_ticks }) = config.lease {
         let timeout = config.election_timeout_ticks;
         let lease = format_args!("a drift of {drift_ticks} in an election timeout of {timeout} ticks");

@@ -1,4 +1,8 @@
-//! Recovery of a server after damage to its storage, or a wrong state (faults D2, D8, M10).
+//! Recovery of a server whose storage is damaged, or whose state machine has a wrong state.
+//!
+//! Such a server must not take part in Raft: it may have forgotten a vote, or an entry that it has acknowledged (faults
+//! D2, M10). But the other servers have copies of its data, so it rarely needs an operator. The program around the
+//! replica runs this loop, in which [`RecoveryPolicy`] chooses the remedy, and [`Recovery`] carries it out:
 //!
 //! ```text
 //!     ┌──> open the storage ──> run a Replica
@@ -10,14 +14,18 @@
 //!     └── Recovery: repair the storage, or reset it
 //! ```
 //!
-//! * **Repair.** The server fetches the damaged entries from the other servers, and its storage verifies them. Several
-//!   damaged servers can repair each other, as long as each gap has an intact copy (fault D14).
+//! * **Repair.** The server fetches the damaged entries from the other servers, and its storage verifies them. A *gap*
+//!   is a range of damaged entries. Several damaged servers can repair each other, as long as each gap has an intact
+//!   copy (fault D14).
 //! * **Reset.** If damage may hide its vote or an entry that it has acknowledged, or no other server has the missing
-//!   entries, the server discards its log and creates an empty one. This is a new disk (fault M10), which counts towards
-//!   no quorum until the server has rejoined the cluster. A reset waits until the other servers have a leader that does
-//!   not depend on this server.
+//!   entries, the server discards its log and creates an empty one. This is a new disk, which counts towards no quorum
+//!   until the server has rejoined the cluster. A reset waits until the other servers have a leader that does not
+//!   depend on this server.
 //!
-//! The storage stays closed meanwhile, so the server neither votes nor acknowledges entries.
+//! The storage stays closed meanwhile, so the server neither votes nor acknowledges entries. It accepts data only from
+//! its own *lineage*: the logs that grew from the same creation, restore or forced recovery of the cluster.
+//!
+//! If a majority of the disks is lost, neither remedy works. An operator then needs [`force_new_cluster`].
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -54,11 +62,15 @@ pub use crate::types::config::FormerMembership;
 /// until there is an [outcome](Self::take_outcome). It waits for the other servers without a time limit.
 pub struct Recovery<S: ?Sized = dyn DamagedStorage> {
     config: Config,
+    /// The length of one tick.
     tick: Duration,
     storage: Box<S>,
+    /// The lineage of the last run, or else the one that the storage shows. It may stay unknown.
     lineage: LineageId,
-    /// Read only for a reset, because that may take long.
+    /// The id of the disk, by which a leader recognizes the old machine of a replaced server. Reading it may take long,
+    /// so it stays unknown until a reset needs it.
     incarnation: Incarnation,
+    /// The servers to ask. Never includes this one.
     peers: BTreeMap<NodeId, PeerAddress>,
     /// Set if the storage is reset even though it may be intact.
     reset_reason: Option<String>,
@@ -70,18 +82,18 @@ pub struct Recovery<S: ?Sized = dyn DamagedStorage> {
     outcome: Option<Result<RecoveryOutcome, RecoveryError>>,
 }
 
+/// The progress of a recovery. A repair runs `Begin`, `Fetch` for each gap, and `Ended`. A reset follows `Begin` or
+/// `Fetch`, and runs `ResetDelay` if necessary, `AwaitLeader` and `Ended`.
 enum Phase {
     /// The work begins, or begins again, at this tick.
-    Begin {
-        at: u64,
-    },
+    Begin { at: u64 },
+    /// Fetches the entries of one gap (`fetch.rs`).
     Fetch(GapFetch),
-    /// The server was reset a short time ago.
-    ResetDelay {
-        reason: String,
-        until: u64,
-    },
+    /// Waits until this tick, because the server was already reset a short time ago (`reset.rs`).
+    ResetDelay { reason: String, until: u64 },
+    /// Waits until the other servers have a leader, so that a reset is safe (`reset.rs`).
     AwaitLeader(LeaderWatch),
+    /// There is an outcome. All further inputs are ignored.
     Ended,
 }
 
@@ -121,7 +133,7 @@ pub enum RecoveryError {
         /// The storage.
         place: String,
     },
-    /// A reset must not undo the removal of this server.
+    /// This server needs a reset, but is no longer a member. The rejoin after a reset would undo its removal.
     #[error(
         "{what}, and this server is no longer a member. To use it again, delete {place}, and let it join the cluster"
     )]
@@ -137,14 +149,16 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
     /// Prepares a repair, which becomes a reset if it is impossible. The work begins with the first tick.
     ///
     /// `peers` are those of the last run. Without any, the server asks the members in its
-    /// [address book](DamagedStorage::address_book), or all [listed servers](Config::addresses). `tick` is the length of a tick. [`Config::boot_id`] or
-    /// [`Config::seed`] must differ from that of earlier recoveries, so that responses to them are recognized.
+    /// [address book](DamagedStorage::address_book), or all [listed servers](Config::addresses). `tick` is the length
+    /// of a tick. [`Config::boot_id`] or [`Config::seed`] must differ from that of earlier recoveries, so that
+    /// responses to them are recognized.
     #[must_use]
     pub fn new(config: Config, tick: Duration, mut peers: BTreeMap<NodeId, PeerAddress>, storage: Box<S>) -> Self {
         if peers.is_empty() {
             peers = AddressBook::open(&storage.address_book(), &config.addresses).probable_members();
         }
         peers.remove(&config.id);
+
         Self {
             config,
             tick,
@@ -161,8 +175,8 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
         }
     }
 
-    /// The lineage that the server had in its last run, which the damaged storage may no longer show. Servers of other
-    /// lineages are ignored (fault M13).
+    /// Sets the lineage that the server had in its last run, which the damaged storage may no longer show. Servers of
+    /// other lineages are ignored, because their logs are not copies of this one (fault M13).
     #[must_use]
     pub const fn with_lineage(mut self, lineage: LineageId) -> Self {
         self.lineage = lineage;
@@ -195,25 +209,34 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
     /// Handles a message from another server. The messages of the Raft protocol are dropped.
     pub fn receive(&mut self, message: Message) {
         let Message { from, to, term, lineage, body, .. } = message;
-        if to != self.config.id || from == to || matches!(self.phase, Phase::Ended) {
+        let is_misrouted = to != self.config.id || from == to;
+        if is_misrouted || matches!(self.phase, Phase::Ended) {
             return;
         }
+
         let RecoveryMessage { run, content } = match body {
             Body::Recovery(message) => *message,
-            // This server may have the only copy of the data, so an empty one must not create a cluster (fault M12).
+            // An empty server greets the others before it creates a cluster. This server may have the only copy of the
+            // data, so it must prevent that (fault M12).
             Body::Greeting(greeting) if !greeting.is_response => return self.send(from, 0, Content::Closed),
             _ => return,
         };
+
         let result = match content {
+            // Another damaged server needs entries, which may be intact here.
             Content::Fetch { first, last } => {
                 let entries = self.intact_entries(lineage, first, last);
                 return self.send(from, run, Content::Entries { first, entries });
             }
+            // Another host is about to begin a new lineage of this group. It must not, because this server will run the
+            // old one again.
             Content::AskOpen => return self.send(from, run, Content::Open),
-            _ if run != self.run() => return,
+            // Only responses matter from here on. One to an earlier recovery of this server is out of date.
+            _ if run != self.run_id() => return,
             Content::Entries { first, entries } => self.on_entries(from, lineage, first, entries),
             Content::Leading(leading) => self.on_leading(from, lineage, term, leading),
             Content::Following { leader, address } => return self.on_following(lineage, leader, address),
+            // This server has no leader to name, and has not asked for the other three.
             Content::WhoLeads | Content::Closed | Content::GroupClosed | Content::Open => return,
         };
         self.check(result);
@@ -240,13 +263,17 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
         self.outcome.take()
     }
 
+    /// Chooses between a repair and a reset, and begins it.
     fn begin(&mut self) -> Result<(), RecoveryError> {
         if !self.lineage.is_known() {
             self.lineage = self.storage.lineage();
         }
+
+        // The reason is cloned, because a lack of resources makes the work begin again.
         if let Some(reason) = self.reset_reason.clone() {
             return self.begin_reset(reason);
         }
+
         match self.storage.diagnose()? {
             Damage::Repairable { findings } => {
                 let places = findings.len();
@@ -259,7 +286,8 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
         }
     }
 
-    /// After a lack of resources the work begins again (fault D13). Any other error ends it.
+    /// Handles the result of a step. A lack of resources, such as file descriptors, may pass, so the work begins again
+    /// after a pause (fault D13). Any other error ends it.
     fn check(&mut self, result: Result<(), RecoveryError>) {
         match result {
             Ok(()) => {}
@@ -276,6 +304,7 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
         self.outcome = Some(outcome);
     }
 
+    /// Fails if there is no other server, from which the data could come back. `what` describes the damage.
     fn check_peers(&self, what: &str) -> Result<(), RecoveryError> {
         if self.peers.is_empty() {
             return Err(RecoveryError::NoPeers { what: what.into(), place: self.storage.place() });
@@ -283,17 +312,19 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
         Ok(())
     }
 
+    /// Queues a message. `run` identifies the recovery that has asked: this one in a request, the peer's in a response.
     /// The term and the settings of this server are unknown, and no receiver compares them.
     fn send(&mut self, to: NodeId, run: u64, content: Content) {
         let message = Message::new(self.config.id, to, Term(0), content.into_body(run));
         self.messages.push_back(Message { lineage: self.lineage, from_incarnation: self.incarnation, ..message });
     }
 
-    fn run(&self) -> u64 {
+    /// Returns the id of this recovery, which its requests carry and the responses repeat.
+    fn run_id(&self) -> u64 {
         self.config.boot_id.unwrap_or(self.config.seed)
     }
 
-    /// This number of election timeouts, in ticks.
+    /// Converts a number of election timeouts to ticks.
     fn timeouts(&self, count: u64) -> u64 {
         count.saturating_mul(self.config.election_timeout_ticks.into())
     }

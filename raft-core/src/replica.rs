@@ -1,4 +1,21 @@
-//! The connection between a [`Node`], its storage, its state machine and its clients.
+//! [`Replica`]: a whole server without network and clock. It connects a [`Node`] with its storage, its state machine
+//! and its clients.
+//!
+//! A `Node` only decides: it takes an event, and returns actions such as "send this" or "apply that". The replica
+//! performs these actions, and adds what a server needs besides the protocol. An event loop, or the simulator, calls
+//! its inputs and takes its outputs.
+//!
+//! This file has the type, its start, and the general inputs and outputs. The submodules add the other methods:
+//!
+//! | module | content |
+//! |---|---|
+//! | `actions` | passes events to the node, and performs its actions |
+//! | `writes`, `reads` | the requests of clients |
+//! | `apply` | the *tasks* that run the state machine on another thread, and the comparison of the servers' states |
+//! | `members` | membership requests and versions |
+//! | `snapshot`, `disk` | log compaction, free space and the quota |
+//! | `readiness` | whether this server has caught up |
+//! | `shares` | its part of the resources of a process with several groups |
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -34,6 +51,7 @@ pub use crate::types::message::cluster_request::ClusterRequest;
 use actions::StepObserver;
 use apply::applier::{Applier, MachineFacts};
 use apply::comparison::Comparisons;
+use apply::decoding::LogFindings;
 pub use apply::decoding::check_entry;
 use apply::digests::OwnDigests;
 pub use apply::machine_task::MachineTask;
@@ -122,18 +140,19 @@ use writes::timers::LeaderClock;
 pub struct Replica<S, T, M> {
     node: Node<S>,
     transport: T,
-    /// `None` while a [`MachineTask`] has it.
+    /// The state machine. `None` while a [`MachineTask`] has it.
     applier: Option<Applier<M>>,
-    /// As of the last finished task.
+    /// A copy of the state machine's properties, as of the last finished task.
     facts: MachineFacts,
-    /// For the next tasks.
+    /// The entries to apply and the snapshots to restore in the next tasks, in order.
     waiting_work: VecDeque<WaitingWork>,
     panics: Panics,
     limits: Limits,
     pub(crate) shares: Shares,
-    /// As of the last entry that was passed to a task.
+    /// The library's part of the replicated state, as of the last entry that was passed to a task.
     apply_state: ApplyState,
-    /// The last entry that the state had at the start, with its term. A database may be ahead of the snapshot.
+    /// The last entry that the state had at the start, with its term. A database may be ahead of the snapshot. Index 0
+    /// once a received snapshot has replaced that state.
     stored: (LogIndex, Term),
     /// The last entry whose digest the log had at the start, with its term.
     recorded_at_start: (LogIndex, Term),
@@ -144,30 +163,36 @@ pub struct Replica<S, T, M> {
     own_writes: OwnWrites,
     forwarded_writes: ForwardedWrites,
     catch_up: CatchUp,
-    /// The role at the last change of the leader.
+    /// Whether this server was the leader after the last change of its role or its leader.
     was_leader: bool,
     lag: LagMonitor,
     reads: WaitingReads,
     members: Members,
     /// The last write that has begun. Equal to `durable` when the disk is idle.
     begun: WriteId,
+    /// The last write that the storage has reported as durable.
     durable: WriteId,
+    /// The buffer for the actions of one step. It is empty between steps, and only kept to save allocations.
     actions: Vec<Action>,
+    /// The events that wait for the node.
     events: VecDeque<Event>,
     replies: VecDeque<Reply>,
     notices: VecDeque<Notice>,
+    /// Whether this server has tried to give up its leadership since its disk became full.
     transferred_when_full: bool,
     /// Whether the last message with entries or a chunk was dropped for lack of space.
     is_dropping_data: bool,
     growth: Growth,
     compaction: Compaction,
+    /// The snapshot that this server is creating.
     snapshot: Option<NewSnapshot>,
-    /// They free the states of cancelled snapshots, which takes long (fault P9).
+    /// Tasks that free the states of cancelled snapshots. That takes too long for the event loop (fault P9).
     discard_tasks: Vec<SnapshotTask>,
+    /// The number of snapshots begun since the start. It tells apart two attempts at the same index.
     snapshot_attempts: u64,
-    /// A snapshot was requested while it could not begin.
+    /// Whether a snapshot was requested while it could not begin.
     is_snapshot_requested: bool,
-    /// The progress of the current restore.
+    /// The bytes of the received snapshot that the current restore has read.
     restored_bytes: u64,
     seal: SealTimer,
     observer: Option<StepObserver<S>>,
@@ -179,8 +204,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// it, or opens its [database](crate::machine::DurableState), and applies the later log entries again.
     ///
     /// # Errors
-    /// The configuration is invalid or has no [`boot_id`](Config::boot_id), the storage cannot be read, the database does not
-    /// fit the log, or this program cannot apply the snapshot or an entry after it.
+    /// The configuration is invalid or has no [`boot_id`](Config::boot_id), the storage cannot be read, the database
+    /// does not fit the log, or this program cannot apply the snapshot or an entry after it.
     pub fn new(config: Config, limits: Limits, storage: S, transport: T, machine: M) -> Result<Self, StartError> {
         let own_writes = OwnWrites::new(config.id, config.boot_id.ok_or(ConfigError::NoBootId)?, &limits);
         let versions = machine.versions();
@@ -188,27 +213,31 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return Err(ConfigError::Versions.into());
         }
         decoding::check_configurations::<M>(&storage, versions)?;
+
         let node = Node::new(node_config(config, &limits, &storage, &machine), storage)?;
         let mut applier = Applier::new(machine, node.config().skippable);
         let (stored, snapshot_bytes) = database::load_state(&node, &mut applier)?;
         let mut panics = Panics::new(node.config().panic.clone());
+        // An entry that this program cannot apply must stop it now, before it votes or writes anything. The same pass
+        // finds the operators' decisions to skip a step.
         let findings =
             decoding::check_log::<M>(node.storage(), stored.index, stored.apply_state.clone(), versions, |entry| {
                 panics.record(entry)
             })?;
         members::check_initial_member(&node)?;
-        if let Some(version) = node.config().initial_version.filter(|it| node.is_empty() && !versions.contains(*it)) {
+        // The initial version matters only for a new cluster. A later release need not support it any more.
+        if let Some(version) = node.config().initial_version
+            && node.is_empty()
+            && !versions.contains(version)
+        {
             return Err(ConfigError::InitialVersion { version, supported: versions }.into());
         }
-        let mut recorded_at_start = Default::default();
-        if limits.compares_states() {
-            let digests =
-                applier.digests.insert(OwnDigests::new(stored.index, node.log().last().index, findings.disputed));
-            for digest_entry in findings.last_whole_digest.into_iter().chain(findings.last_digest) {
-                digests.expect(digest_entry);
-                recorded_at_start = (digest_entry.index, node.storage().term(digest_entry.index)?);
-            }
-        }
+        let recorded_at_start = if limits.compares_states() {
+            prepare_replay_check(&node, &mut applier, stored.index, &findings)?
+        } else {
+            Default::default()
+        };
+
         let mut replica = Self {
             recorded_at_start,
             last_recovery: findings.last_recovery,
@@ -258,6 +287,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.pace.tick();
         }
+
         self.clock.has_ticked = true;
         self.tick_writes();
         self.report_stored();
@@ -266,12 +296,15 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.tick_readiness();
         self.tick_members();
         self.tick_comparisons();
-        // After all steps that can make this server ready: an `add` that follows its readiness must be newer than its list.
+        // This follows all steps that can make this server ready. An `add` that follows its readiness must count as
+        // newer than its list of addresses, so that list must be recorded by then.
         if !self.is_halted() {
             self.update_address_book();
         }
+
         let is_writing = self.is_writing() || self.shares.is_disk_busy;
-        if self.seal.tick((self.durable, self.node.commit_index()), is_writing) && !self.is_halted() {
+        let is_seal_due = self.seal.tick((self.durable, self.node.commit_index()), is_writing);
+        if is_seal_due && !self.is_halted() {
             self.seal();
         }
     }
@@ -290,18 +323,28 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// Passes a message to the node, unless this server lacks the disk space or the permit for its data.
     fn handle_message(&mut self, message: Message) {
+        // This takes out the messages that are not for the node, such as membership requests.
         let Some(message) = self.admit(message) else { return };
+        // The leader is still receiving a large batch from this server. Sending it again would only slow the link.
         if matches!(message.body, Body::Receiving) && self.node.leader() == Some(message.from) {
             self.own_writes.window.data_arrives();
         }
+
         let has_space = self.has_space_for(&message);
-        if has_space && !self.take_permit_for(&message.body) {
-            return;
+        if has_space {
+            // Only a few groups of a host may work on snapshots at once. The leader repeats a dropped chunk.
+            let has_permit = self.take_permit_for(&message.body);
+            if !has_permit {
+                return;
+            }
         }
+
         match &message.body {
+            // An append without entries does not show whether entries would fit.
             Body::AppendEntries(append) if append.entries.is_empty() => {}
-            // It follows a gap, so it does not replace the dropped entries.
+            // This append fits, but follows a gap in the log. So it does not replace the dropped entries.
             Body::AppendEntries(append) if has_space && append.prev_log_index > self.node.log().last().index => {}
             body if body.carries_data() => self.is_dropping_data = !has_space,
             _ => {}
@@ -316,6 +359,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Reports that the transport has lost messages to `peer`.
     pub fn unreachable(&mut self, peer: NodeId) {
+        // Forwarded batches may be among them, so they are sent again without waiting for their timeout.
         if self.node.leader() == Some(peer) {
             self.own_writes.window.messages_lost();
         }
@@ -335,7 +379,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Reports that a part of a message from `peer` has arrived: see [`Event::Receiving`].
     pub fn receiving(&mut self, peer: NodeId) {
-        // Data that will be dropped is no progress. The leader would keep its log for this server.
+        // Data that will be dropped must not count as progress. Otherwise the leader would keep its log for this
+        // server.
         if !self.is_dropping_data {
             self.handle(Event::Receiving(peer));
         }
@@ -362,10 +407,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub fn poll(&mut self) {
         self.check_overdue_timer();
         self.release_held_reads();
+
+        // Each pass may begin a write, which the storage may complete at once. So the loop continues until nothing is
+        // due, or the storage has failed.
         while self.check_writes() {
             self.poll_panic();
             self.start_catch_up();
             self.poll_trial();
+            // Commands have priority over the chunks of a snapshot, because clients wait for them.
             if self.due_bytes() > 0 {
                 self.send_batches();
             } else if self.may_continue_snapshot() {
@@ -377,15 +426,16 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// The first part of [`poll`](Self::poll): handles the writes that have become durable, but proposes nothing. Returns
-    /// the size in bytes of the commands that are ready to be sent. The caller may send replies and submit more
+    /// The first part of [`poll`](Self::poll): handles the writes that have become durable, but proposes nothing.
+    /// Returns the size in bytes of the commands that are ready to be sent. The caller may send replies and submit more
     /// commands before it calls `poll`, for a larger batch. If the result is 0, call `poll` at once.
     pub fn poll_writes(&mut self) -> usize {
         if self.check_writes() { self.due_bytes() } else { 0 }
     }
 
-    /// Returns `false` if the storage has failed.
+    /// Reports the writes that have become durable to the node. Returns `false` if the storage has failed.
     fn check_writes(&mut self) -> bool {
+        // The node may react with another write, so the storage is asked until it reports no progress.
         loop {
             match self.node.storage_mut().persisted() {
                 Ok(durable) if durable > self.durable => {
@@ -468,12 +518,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.own_writes.unsent_commands()
     }
 
-    /// Whether no write is in progress, no command is ready to be sent, and the state machine has no work. Always `true`
-    /// once the server has halted.
+    /// Whether no write is in progress, no command is ready to be sent, and the state machine has no work. Always
+    /// `true` once the server has halted.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        let machine_is_idle = !self.is_machine_away() && (self.waiting_work.is_empty() || self.blocked_at().is_some());
-        self.is_halted() || (self.durable == self.begun && self.due_bytes() == 0 && machine_is_idle)
+        // The work of a blocked server waits for an operator, so it does not count.
+        let has_runnable_work = !self.waiting_work.is_empty() && self.blocked_at().is_none();
+        let is_machine_idle = !self.is_machine_away() && !has_runnable_work;
+        self.is_halted() || (self.durable == self.begun && self.due_bytes() == 0 && is_machine_idle)
     }
 
     /// Whether the server has stopped after the error in [`Status::fault`]. It then refuses every request.
@@ -483,14 +535,40 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 }
 
-/// The configuration with which a [`Replica`] runs its node. `machine` is in its initial state.
+/// Makes the state machine check its replay against the last digests in the log. The state is that after the entry
+/// `loaded`. Returns the index and the term of the last entry that will be checked, or zeros if there is none.
+fn prepare_replay_check<S: Storage, M: StateMachine>(
+    node: &Node<S>,
+    applier: &mut Applier<M>,
+    loaded: LogIndex,
+    findings: &LogFindings,
+) -> Result<(LogIndex, Term), StartError> {
+    let digests = applier.digests.insert(OwnDigests::new(loaded, node.log().last().index, findings.disputed));
+    let mut last_checked = (LogIndex(0), Term(0));
+    // During an upgrade, the last digest may cover only the commands. The last one that also covers the state is then
+    // checked as well.
+    for digest_entry in findings.last_whole_digest.into_iter().chain(findings.last_digest) {
+        digests.expect(digest_entry);
+        last_checked = (digest_entry.index, node.storage().term(digest_entry.index)?);
+    }
+    Ok(last_checked)
+}
+
+/// Returns the configuration with which a [`Replica`] runs its node. `machine` is in its initial state.
+///
+/// It adds *shared settings*: values that must be equal on all servers, which otherwise refuse each other.
 fn node_config(mut config: Config, limits: &Limits, storage: &impl Storage, machine: &impl StateMachine) -> Config {
+    // The entries that a compaction keeps for lagging followers must not exceed the interval between two snapshots.
     config.tail_bytes = config.tail_bytes.min(limits.snapshot_every_bytes.unwrap_or(usize::MAX));
-    // The second half may differ between releases.
+
+    // Only the first half of the digest (32 hex digits) is compared. The second half may differ between releases.
     config.shared_settings.set("initial state", format_args!("{:.32}", machine.digest()));
     if let Some(every) = limits.state_digest_every.filter(|every| *every > 0) {
         config.shared_settings.set("state digest interval", every);
     }
+
+    // Servers compare the hashes of their logs, so their storages must compute them in the same way. The hash of a
+    // fixed entry identifies the method.
     let sample = Entry { index: LogIndex(1), term: Term(1), payload: Payload::Noop };
     if let Some(digest) = storage.link(&Digest([0; 32]), &sample) {
         config.shared_settings.set("hash chain of the storage", format_args!("on ({digest:.8})"));

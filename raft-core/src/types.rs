@@ -1,4 +1,7 @@
-//! Basic types of the protocol.
+//! The vocabulary of the crate: identifiers, log positions and log entries. Nothing here depends on `Node`.
+//!
+//! The submodules have the larger types: the inputs of a node (`event.rs`), its outputs (`action.rs`), the messages
+//! between servers (`message.rs`), the members of a cluster (`quorum.rs`), and the errors (`error.rs`).
 //!
 //! An entry is identified by its index and term: two logs that contain an entry with the same index and term are
 //! identical up to that entry (§5.3).
@@ -31,19 +34,22 @@ pub(crate) mod version;
 #[serde(transparent)]
 pub struct NodeId(pub u32);
 
-/// Identifies a group among those of a [host](crate::host). A server with only one group uses 0.
+/// Identifies a *group*, one instance of Raft, among those of a [host](crate::host). A server with only one group
+/// uses 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct GroupId(pub u64);
 
-/// Identifies the disk of a server. A storage draws it at random when it is created. It reveals a server that has lost its disk,
-/// and so its votes (fault M10).
+/// Identifies the disk of a server. A storage draws it at random when it is created.
+///
+/// Raft assumes that a server never forgets its vote or its log. A server that has lost its disk returns with another
+/// incarnation, so the others can tell that it has forgotten both (fault M10).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Incarnation(pub u64);
 
-/// Identifies a *lineage*: all logs that grew from one beginning. A new cluster, a forced recovery and a restore each begin a
-/// lineage with a random id. Servers with data of different lineages refuse each other.
+/// Identifies a *lineage*: all logs that grew from one beginning. A new cluster, a forced recovery and a restore each
+/// begin a lineage with a random id. Servers with data of different lineages refuse each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct LineageId(pub u64);
@@ -53,7 +59,7 @@ pub struct LineageId(pub u64);
 #[serde(transparent)]
 pub struct Term(pub u64);
 
-/// Position of an entry in the log, from 1.
+/// Position of an entry in the log, from 1. 0 is the position before the first entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct LogIndex(pub u64);
@@ -66,7 +72,7 @@ pub struct WriteId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
 
-/// A 32-byte hash. That of a log entry also covers everything before it.
+/// A 32-byte hash of a log entry or of a state. The digest of an entry also covers all entries before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Digest(pub [u8; 32]);
@@ -91,10 +97,12 @@ pub enum Payload {
     Command(Bytes),
     /// The members of the cluster from this entry on (§6), [encoded](crate::Configuration::to_bytes).
     Configuration(Bytes),
-    /// The state that a majority had after an earlier entry, or a dispute about it, [encoded](crate::message::StateDigest::to_bytes).
+    /// The state that a majority had after an earlier entry, or a dispute about it,
+    /// [encoded](crate::message::StateDigest::to_bytes).
     StateDigest(Bytes),
 }
 
+/// Identifies an entry without its payload. `digest` is `None` if the storage computes no digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EntryMeta {
     pub(crate) index: LogIndex,
@@ -106,12 +114,14 @@ pub(crate) struct EntryMeta {
 pub type Entries = Arc<[Entry]>;
 
 impl Entry {
-    /// Size that all limits use, in bytes: the payload plus 24 for the header.
+    /// Returns the size that all limits use, in bytes: the payload plus 24 for the header.
     #[must_use]
     pub fn counted_bytes(&self) -> usize {
         Self::counted_bytes_of(self.payload.bytes())
     }
 
+    /// Returns the [`counted_bytes`](Self::counted_bytes) of an entry with this payload. Thanks to the fixed part, a
+    /// limit in bytes also bounds the number of empty entries.
     pub(crate) const fn counted_bytes_of(payload: &[u8]) -> usize {
         payload.len().saturating_add(24)
     }
@@ -127,7 +137,8 @@ impl Payload {
         }
     }
 
-    /// Part of the hashed data: 0 no-op, 1 command, 2 configuration, 3 state digest.
+    /// Returns the number that stands for the variant in the digest of an entry: 0 no-op, 1 command, 2 configuration, 3
+    /// state digest.
     #[must_use]
     pub const fn kind(&self) -> u8 {
         match self {
@@ -162,7 +173,7 @@ impl LogIndex {
 }
 
 impl Incarnation {
-    /// No incarnation.
+    /// Stands for a disk that is not recorded yet, or for a storage without incarnations.
     pub const UNKNOWN: Self = Self(0);
 
     /// Whether this is not [`UNKNOWN`](Self::UNKNOWN).
@@ -194,6 +205,7 @@ impl LineageId {
         self.is_known() && other.is_known() && self != other
     }
 
+    /// Makes a known id from random bits. It avoids 0, which is [`UNKNOWN`](Self::UNKNOWN).
     pub(crate) fn from_random(bits: u64) -> Self {
         Self(bits.max(1))
     }
@@ -257,21 +269,23 @@ impl fmt::Display for LogIndex {
 
 #[cfg(feature = "std")]
 impl Digest {
-    /// The digest of the entry that follows the one with this digest, in the hash chain that backups verify:
+    /// Returns the digest of the entry that follows the one with this digest, in the hash chain that backups verify:
     /// `SHA-256(self || index || term || kind || payload)`. Index and term have 8 bytes each, little-endian.
     #[must_use]
     pub fn link(&self, index: LogIndex, term: Term, kind: u8, payload: &[u8]) -> Self {
-        let numbers = u128::from(index.0) | u128::from(term.0) << 64;
-        Self(sha256([&self.0, &numbers.to_le_bytes(), &[kind], payload]))
+        let index_and_term = u128::from(index.0) | (u128::from(term.0) << 64);
+        Self(sha256([&self.0, &index_and_term.to_le_bytes(), &[kind], payload]))
     }
 }
 
+/// Hashes the concatenation of `parts`.
 #[cfg(all(feature = "std", not(feature = "ring")))]
 fn sha256(parts: [&[u8]; 4]) -> [u8; 32] {
     use sha2::{Digest as _, Sha256};
     parts.into_iter().fold(Sha256::new(), Sha256::chain_update).finalize().into()
 }
 
+/// Hashes the concatenation of `parts` with `ring`, which is faster on processors without SHA instructions.
 #[cfg(feature = "ring")]
 fn sha256(parts: [&[u8]; 4]) -> [u8; 32] {
     let mut context = ring::digest::Context::new(&ring::digest::SHA256);
@@ -287,6 +301,7 @@ impl fmt::Display for Digest {
             if at.saturating_add(2) <= digits {
                 write!(f, "{byte:02x}")?;
             } else if at < digits {
+                // An odd number of digits ends in the middle of this byte.
                 write!(f, "{:x}", byte >> 4)?;
             }
         }

@@ -1,7 +1,10 @@
 //! Detects an idle group, which may *rest*: its host skips some ticks, and delivers them together with the next input.
 //!
-//! Most of the cost of an idle group is to load its memory into the cache. With rests, that happens once per heartbeat instead of
-//! once per tick.
+//! A host may run many groups, of which most only exchange heartbeats. Most of the cost of ticking such a group is to
+//! load its memory into the CPU cache. With rests, that happens once per heartbeat instead of once per tick.
+//!
+//! A rest delays the timers of the group, so it ends when the next heartbeat is due, and none begins while a heartbeat
+//! is late. The host reports each message and tick to an [`Activity`], and its scheduler asks for the end of the rest.
 
 use alloc::collections::BTreeMap;
 
@@ -16,8 +19,8 @@ use crate::types::{LogIndex, NodeId};
 
 /// The recent activity of one replica, for [`Scheduler::end_of_rest`](super::Scheduler::end_of_rest).
 ///
-/// A group is *idle* once it has been ready for two election timeouts, in which it has only exchanged heartbeats, and always with the same
-/// peers. Only the timers in its status change then.
+/// A group is *idle* once it has been ready for two election timeouts, in which it has only exchanged heartbeats, and
+/// always with the same peers. Only the timers in its status change then.
 #[derive(Debug)]
 pub struct Activity {
     election_ticks: u64,
@@ -26,12 +29,13 @@ pub struct Activity {
     indexes: (LogIndex, LogIndex),
     /// The ticks since the last activity.
     quiet_ticks: u64,
-    /// The ticks since the last heartbeat or response of each peer, up to an election timeout.
+    /// The ticks since the last heartbeat or response of each peer. A peer is removed after an election timeout, so a
+    /// server that stays down does not prevent rests forever.
     silences: BTreeMap<NodeId, u64>,
 }
 
 impl Activity {
-    /// For a replica with this configuration that has just started.
+    /// Begins to track a replica with this configuration that has just started.
     #[must_use]
     pub fn new(config: &Config) -> Self {
         Self {
@@ -52,6 +56,7 @@ impl Activity {
     pub fn receive(&mut self, message: &Message) {
         match message.body {
             Body::Heartbeat(_) | Body::HeartbeatResponse(..) => {
+                // A peer that appears or returns changes the status, and may have to catch up.
                 let is_new_peer = self.silences.insert(message.from, 0).is_none();
                 if is_new_peer {
                     self.record();
@@ -69,19 +74,20 @@ impl Activity {
         self.count_tick(replica.readiness(), (node.storage().last_index(), node.last_applied()));
     }
 
-    /// For how many ticks the group has had no activity; `None` unless that makes it idle.
+    /// Returns for how many ticks the group has had no activity; `None` unless that makes it idle.
     #[must_use]
     pub const fn idle_ticks(&self) -> Option<u64> {
         if self.quiet_ticks > self.election_ticks.saturating_mul(2) { Some(self.quiet_ticks) } else { None }
     }
 
-    /// The tick of the host until which the group may rest, or `None` if it needs the tick after `now`.
+    /// Returns the tick of the host until which the group may rest, or `None` if it needs the tick after `now`.
     pub(super) fn end_of_rest(&self, now: u64, is_leader: bool) -> Option<u64> {
         // A late heartbeat may be the beginning of a failure, whose timers must not be late.
         let is_peer_late = self.silences.values().any(|ticks| *ticks > self.heartbeat_ticks);
         if self.idle_ticks().is_none() || is_peer_late {
             return None;
         }
+
         mark!(GroupRests);
         if is_leader {
             // All leaders of the host choose the same tick, so that their heartbeats share a write.
@@ -92,11 +98,14 @@ impl Activity {
         }
     }
 
+    /// Advances the counters by one tick, and records an activity if the replica has changed since the last one.
     fn count_tick(&mut self, readiness: Readiness, indexes: (LogIndex, LogIndex)) {
         self.quiet_ticks = self.quiet_ticks.saturating_add(1);
         self.silences.values_mut().for_each(|ticks| *ticks = ticks.saturating_add(1));
         let lost_peers = self.silences.extract_if(.., |_, ticks| *ticks > self.election_ticks).count();
-        if self.indexes != indexes || readiness != Readiness::Ready || lost_peers > 0 {
+
+        let has_log_progress = self.indexes != indexes;
+        if has_log_progress || readiness != Readiness::Ready || lost_peers > 0 {
             self.record();
         }
         self.indexes = indexes;

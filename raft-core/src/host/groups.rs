@@ -1,13 +1,18 @@
-//! The life cycle of the groups of a host.
+//! The life cycle of the groups of a host. The host asks [`Groups`] before it opens or deletes a group, and for the
+//! destination of each message.
 //!
 //! ```text
 //!   unknown ──create, open──> open <──open, close──> closed ──delete──> deleted ──open──> open
 //! ```
 //!
-//! Three rules prevent a second lineage of a group (fault M12):
+//! The main danger is that a group is created twice. Servers with empty storages *greet* the other initial members, and
+//! create the group if none has data. If the data is only out of sight, they begin a second *lineage*: an unrelated log
+//! under the same group id (fault M12). Three rules prevent that:
 //!
-//! 1. Only a *create* gives a replica initial members. One that is merely opened waits to be added, and no message opens one.
-//! 2. A closed or deleted group responds to greetings that it cannot greet. Empty servers then create no group.
+//! 1. Only a *create* gives a replica initial members. One that is merely opened waits to be added, and no message
+//!    opens one.
+//! 2. The host answers the greetings for a closed or deleted group ([`cannot_greet`]). Empty servers then create no
+//!    group.
 //! 3. A group that is or was stored cannot be created. Otherwise two former members could create it again.
 
 use alloc::collections::BTreeMap;
@@ -21,17 +26,20 @@ use crate::types::{GroupId, Term};
 #[derive(Debug)]
 pub struct Groups<G> {
     open: BTreeMap<GroupId, G>,
+    /// Has an entry for each open, closed and deleted group.
     lifecycles: BTreeMap<GroupId, GroupLifecycle>,
 }
 
+/// The facts that decide whether a group may be created, opened or deleted.
 #[derive(Clone, Copy, Debug, Default)]
 struct GroupLifecycle {
     /// The group has files from an earlier run.
     is_stored: bool,
     /// Its replica has left the members since it was last opened.
     is_removed: bool,
+    /// A delete has begun, and is not durable yet. The group cannot be opened, because its data may be partly gone.
     is_deleting: bool,
-    /// Never reset.
+    /// The group was deleted at some time. This stays set if it is opened again, so that it is never created again.
     was_deleted: bool,
 }
 
@@ -82,7 +90,8 @@ pub enum GroupError {
 }
 
 impl<G> Groups<G> {
-    /// The groups that a host finds at its start. A group that has joined again after a delete is in both lists.
+    /// Begins with the groups that a host finds at its start, none of which is open. A group that has joined again
+    /// after a delete is in both lists.
     pub fn new(stored: impl IntoIterator<Item = GroupId>, deleted: impl IntoIterator<Item = GroupId>) -> Self {
         let mut lifecycles = BTreeMap::<GroupId, GroupLifecycle>::new();
         for group in stored {
@@ -94,15 +103,21 @@ impl<G> Groups<G> {
         Self { open: BTreeMap::new(), lifecycles }
     }
 
-    /// Decides on a message that has arrived for `group`.
+    /// Returns the destination of a message that has arrived for `group`.
     pub fn route(&mut self, group: GroupId, message: &Message) -> Route<'_, G> {
         if let Some(open) = self.open.get_mut(&group) {
             return Route::Deliver(open);
         }
+
+        // The group may have data, here or on other servers, so an empty sender must not create it (rule 2).
         let has_existed =
             self.lifecycles.get(&group).is_some_and(|lifecycle| lifecycle.is_stored || lifecycle.was_deleted);
-        let response = cannot_greet(message).filter(|_| has_existed).or_else(|| answer_probe(message, false));
-        response.map_or(Route::Drop, Route::Respond)
+        if has_existed && let Some(response) = cannot_greet(message) {
+            return Route::Respond(response);
+        }
+
+        // A host that restores the group waits until this one confirms that it does not run it.
+        answer_probe(message, false).map_or(Route::Drop, Route::Respond)
     }
 
     /// Opens a group. Call it before the first access to its files.
@@ -116,10 +131,14 @@ impl<G> Groups<G> {
         } else if self.open.contains_key(&group) {
             return Err(GroupError::AlreadyOpen { group });
         } else if mode != OpenMode::Open && lifecycle.is_stored {
+            // A create or a restore begins a new lineage, and must not replace the stored one.
             return Err(GroupError::Exists { group });
         } else if mode == OpenMode::Create && lifecycle.was_deleted {
+            // The group may continue on other servers (rule 3).
             return Err(GroupError::Deleted { group });
         }
+
+        // The server may be added to the group again, so an earlier removal no longer allows a delete.
         self.lifecycles.entry(group).or_default().is_removed = false;
         self.open.insert(group, state);
         Ok(())
@@ -146,12 +165,18 @@ impl<G> Groups<G> {
     /// [`finish_delete`](Self::finish_delete).
     ///
     /// # Errors
-    /// The host does not have the group, or no [removal](Self::record_removal) is recorded and the delete is not forced.
+    /// The host does not have the group, or no [removal](Self::record_removal) is recorded and the delete is not
+    /// forced.
     pub fn begin_delete(&mut self, group: GroupId, is_forced: bool) -> Result<(), GroupError> {
-        let lifecycle =
-            self.lifecycles.get_mut(&group).filter(|lifecycle| lifecycle.is_stored || self.open.contains_key(&group));
-        let lifecycle = lifecycle.ok_or(GroupError::NotFound { group })?;
-        if !(lifecycle.is_removed || lifecycle.is_deleting || is_forced) {
+        let is_open = self.open.contains_key(&group);
+        let lifecycle = match self.lifecycles.get_mut(&group) {
+            Some(lifecycle) if lifecycle.is_stored || is_open => lifecycle,
+            _ => return Err(GroupError::NotFound { group }),
+        };
+
+        // The delete of a member is a lost disk for its group. A repeated delete has already passed this check.
+        let may_delete = lifecycle.is_removed || lifecycle.is_deleting || is_forced;
+        if !may_delete {
             return Err(GroupError::StillMember { group });
         }
         lifecycle.is_deleting = true;
@@ -187,9 +212,14 @@ impl<G> Groups<G> {
     }
 }
 
-/// The response for a group that may have data but has no running replica. Only a [greeting](crate::message::Greeting) gets one.
+/// Returns the response for a group that may have data but has no running replica. It keeps an empty sender from
+/// creating the group. Only a [greeting](crate::message::Greeting) gets one.
 #[must_use]
 pub fn cannot_greet(message: &Message) -> Option<Message> {
-    matches!(&message.body, Body::Greeting(greeting) if !greeting.is_response)
-        .then(|| Message::new(message.to, message.from, Term(0), Content::GroupClosed.into_body(0)))
+    match &message.body {
+        Body::Greeting(greeting) if !greeting.is_response => {
+            Some(Message::new(message.to, message.from, Term(0), Content::GroupClosed.into_body(0)))
+        }
+        _ => None,
+    }
 }

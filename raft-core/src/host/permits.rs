@@ -1,91 +1,123 @@
-//! Limits how many groups do one kind of work at once.
+//! Limits how many groups of a host do one kind of work at once, such as snapshots.
+//!
+//! This is a semaphore that works by polling. Each replica has a [`Permit`] field, in which it requests the permit. The
+//! scheduler passes that field to [`Permits::poll`] before each tick, which queues the request as a *claim*, and later
+//! writes the grant into the field. The replica clears the field when its work begins.
+//!
+//! No replica has to return a permit. A claim ends when its work is over or makes no progress, or when its group is no
+//! longer polled. So a group that hangs or stops cannot block the others.
 
 use alloc::collections::{BTreeMap, VecDeque};
 
 use crate::replica::shares::Permit;
 use crate::types::GroupId;
 
-/// Grants `MAX` permits in the order of the requests, except for urgent ones. A value of `P` describes the progress of the work.
+/// Grants `MAX` permits in the order of the requests, except for urgent ones. A value of `P` describes the progress of
+/// the work.
 ///
 /// Work that has lost its permit continues, but no longer delays other groups.
 #[derive(Debug)]
 pub(super) struct Permits<P, const MAX: usize> {
     /// Whether there are more groups than permits.
     is_limited: bool,
-    /// The groups with a claim. The first `MAX` have a permit.
+    /// The keys of `claims`, in the order of service. The first `MAX` have a permit, or get it at their next poll.
     queue: VecDeque<GroupId>,
     claims: BTreeMap<GroupId, Claim<P>>,
 }
 
+/// The request of one group, from the poll that finds it until the end of the work.
 #[derive(Debug)]
 struct Claim<P> {
+    /// Whether the group was polled in the current tick of the host.
     was_polled: bool,
     is_granted: bool,
+    /// Whether the claim has moved forward in the queue, which it does only once.
     is_urgent: bool,
+    /// The progress at the last poll since the grant. `None` while the group does no such work.
     progress: Option<P>,
+    /// The consecutive ticks since the grant in which `progress` has not changed.
     ticks_without_progress: u64,
 }
 
 impl<P: PartialEq, const MAX: usize> Permits<P, MAX> {
+    /// Begins a tick of a host with this number of open groups. Ends the claims of the groups that were not polled in
+    /// the previous tick, such as those that have stopped.
     pub(super) fn tick(&mut self, groups: usize) {
         self.is_limited = groups > MAX;
-        self.claims.retain(|_, claim| core::mem::take(&mut claim.was_polled));
+        self.claims.retain(|_, claim| claim.was_polled);
+        self.claims.values_mut().for_each(|claim| claim.was_polled = false);
         self.queue.retain(|group| self.claims.contains_key(group));
     }
 
-    /// `progress` is `None` while the group does no such work. Only the first poll of a claim in each tick counts.
+    /// Queues, grants or ends the claim of a group, according to its `permit`. `progress` is `None` while the group
+    /// does no such work. A granted claim ends after `stall_ticks` without progress.
     pub(super) fn poll(&mut self, group: GroupId, permit: &mut Permit, progress: Option<P>, stall_ticks: u64) {
+        // There is a permit for each group, so none has to ask and wait for a tick.
         if !self.is_limited {
             *permit = Permit::Unlimited;
             return;
         }
+        // The replica is new, or the host has opened more groups. It has to ask from now on.
         if *permit == Permit::Unlimited {
             *permit = Permit::Idle;
         }
+
         if permit.is_waiting() && !self.claims.contains_key(&group) {
             self.queue.push_back(group);
-            let claim = Claim {
-                was_polled: false,
-                is_granted: false,
-                is_urgent: false,
-                progress: None,
-                ticks_without_progress: 0,
-            };
-            self.claims.insert(group, claim);
+            self.claims.insert(group, Claim::new());
         }
         let Some(claim) = self.claims.get_mut(&group) else { return };
-        if core::mem::replace(&mut claim.was_polled, true) {
+        // A group may be polled again in the same tick of the host, for example when its replica starts again. Only the
+        // first poll counts, because a stall is measured in ticks.
+        if claim.was_polled {
             return;
         }
+        claim.was_polled = true;
+
         let has_ended = if claim.is_granted {
             claim.record(progress);
-            (*permit != Permit::Granted && claim.progress.is_none()) || claim.ticks_without_progress >= stall_ticks
+            // While the field still has the grant, the work has not begun.
+            let is_finished = *permit != Permit::Granted && claim.progress.is_none();
+            let is_stalled = claim.ticks_without_progress >= stall_ticks;
+            is_finished || is_stalled
         } else {
+            // The replica may have withdrawn its request.
             !permit.is_waiting()
         };
+
         if has_ended {
             self.claims.remove(&group);
             self.queue.retain(|other| *other != group);
         } else if !claim.is_granted && self.queue.iter().take(MAX).any(|first| *first == group) {
             claim.is_granted = true;
             *permit = Permit::Granted;
-        } else if *permit == Permit::Urgent && !core::mem::replace(&mut claim.is_urgent, true) {
+        } else if *permit == Permit::Urgent && !claim.is_urgent {
+            claim.is_urgent = true;
             self.move_forward(group);
         }
     }
 
-    /// One routine claim stays behind the previous urgent one, so that routine work does not starve.
+    /// Lets an urgent claim pass the routine ones that wait before it.
     fn move_forward(&mut self, group: GroupId) {
         let Some(from) = self.queue.iter().position(|other| *other == group) else { return };
         let is_urgent = |other| self.claims.get(other).is_some_and(|claim| claim.is_urgent);
-        let previous = self.queue.iter().take(from).rposition(is_urgent);
-        let to = previous.map_or(0, |position| position.saturating_add(2)).max(MAX).min(from);
+        let previous_urgent = self.queue.iter().take(from).rposition(is_urgent);
+
+        // One routine claim stays between this one and the previous urgent one, so that routine work does not starve.
+        let earliest = previous_urgent.map_or(0, |position| position.saturating_add(2));
+        // The claim displaces none that has a permit, and never moves backwards.
+        let to = earliest.max(MAX).min(from);
         self.queue.remove(from);
         self.queue.insert(to, group);
     }
 }
 
 impl<P: PartialEq> Claim<P> {
+    const fn new() -> Self {
+        Self { was_polled: false, is_granted: false, is_urgent: false, progress: None, ticks_without_progress: 0 }
+    }
+
+    /// Records the progress of the work at one tick.
     fn record(&mut self, progress: Option<P>) {
         let is_unchanged = progress == self.progress;
         self.ticks_without_progress = if is_unchanged { self.ticks_without_progress.saturating_add(1) } else { 0 };

@@ -1,4 +1,9 @@
 //! Shares the resources of a host between its groups.
+//!
+//! The groups of a host use the same memory and the same disk. If each used the configured limits for itself, or all
+//! wrote a snapshot at once, the needs of the host would grow with the number of groups. So the event loop calls
+//! [`Scheduler::tick`] once per tick, and [`Scheduler::poll`] for each replica, which gives it its part. A *budget* is
+//! a configured limit of bytes that is divided in this way. `replica/shares.rs` is the replica's side.
 
 use super::activity::Activity;
 use super::permits::Permits;
@@ -10,28 +15,32 @@ use crate::traits::transport::Transport;
 use crate::types::GroupId;
 use crate::types::action::RoleName;
 
-/// Gives the replicas of a host their permits, and their shares of its budgets. A *permit* is the right to do work that only a few
-/// groups may do at once.
+/// Gives the replicas of a host their permits, and their shares of its budgets. A *permit* is the right to do work that
+/// only a few groups may do at once.
 ///
-/// * Each group gets an equal [share](super::share) of the queued and uncommitted bytes, of the cache, and of the size of log after which
-///   a snapshot is due. Start each replica with the limits of the whole host.
-/// * A group is *heavy* while its commands fill a quarter of its equal share. If less than half of the groups are heavy, these share one
-///   half of the queued and uncommitted bytes. The shares of the others are halved.
-/// * Two groups at once create or receive a snapshot. A sender needs no permit, so hosts never wait for each other in a cycle.
-///   A snapshot that is received, or that a caller has requested, passes those that only compact a log.
+/// * Each group gets an equal [share](super::share) of the queued and uncommitted bytes, of the cache, and of the size
+///   of log after which a snapshot is due. Start each replica with the limits of the whole host.
+/// * A group is *heavy* while its commands fill a quarter of its equal share. If less than half of the groups are
+///   heavy, these share one half of the queued and uncommitted bytes. The shares of the others are halved.
+/// * Two groups at once create or receive a snapshot. A sender needs no permit, so hosts never wait for each other in a
+///   cycle. A snapshot that is received, or that a caller has requested, passes those that only compact a log.
 /// * Sixteen [preferred leaders](crate::Replica::prefer_as_leader) at once ask for a transfer.
-/// * While several groups write, all groups delay their [seals](Replica::seal) as a busy group does. Otherwise each batch would cost up to
-///   three syncs once the disk is overloaded, because the pauses between the batches of a group grow.
+/// * While several groups write, all groups delay their [seals](Replica::seal) as a busy group does. Otherwise each
+///   batch would cost up to three syncs once the disk is overloaded, because the pauses between the batches of a group
+///   grow.
 #[derive(Debug, Default)]
 pub struct Scheduler {
+    /// The number of open groups.
     groups: usize,
+    /// Incomplete until all groups have been polled, so decisions use `previous_tick`.
     this_tick: Demand,
     previous_tick: Demand,
     snapshots: Permits<SnapshotProgress, SNAPSHOTS_MAX>,
+    /// A transfer has no measure of progress, so it keeps its permit for `STALL_TIMEOUTS` at most.
     transfers: Permits<(), TRANSFERS_MAX>,
 }
 
-/// Numbers of groups, as of their polls during one tick.
+/// The numbers of groups that were writing, and that were heavy, at their polls during one tick.
 #[derive(Debug, Default)]
 struct Demand {
     writing: usize,
@@ -49,20 +58,27 @@ impl Scheduler {
 
     /// Updates the permits and shares of a replica. Call it before each [`Replica::tick`].
     pub fn poll<S: Storage, T: Transport, M: StateMachine>(&mut self, group: GroupId, replica: &mut Replica<S, T, M>) {
+        // The divisor uses the previous count of heavy groups, so it also needs the previous state of this group.
         replica.share_budgets(self.groups, self.write_divisor(replica.shares.was_heavy));
         replica.shares.was_heavy = replica.is_heavy(self.groups);
-        self.this_tick.heavy = self.this_tick.heavy.saturating_add(replica.shares.was_heavy.into());
+        if replica.shares.was_heavy {
+            self.this_tick.heavy = self.this_tick.heavy.saturating_add(1);
+        }
+
         replica.shares.is_disk_busy = self.previous_tick.writing > 1;
-        self.this_tick.writing = self.this_tick.writing.saturating_add(replica.is_writing().into());
+        if replica.is_writing() {
+            self.this_tick.writing = self.this_tick.writing.saturating_add(1);
+        }
+
         let stall_ticks = replica.election_timeouts(STALL_TIMEOUTS);
         let snapshot = replica.snapshot_progress();
         self.snapshots.poll(group, &mut replica.shares.snapshot_permit, snapshot, stall_ticks);
-        let transfer = replica.is_seeking_leadership().then_some(());
+        let transfer = if replica.is_seeking_leadership() { Some(()) } else { None };
         self.transfers.poll(group, &mut replica.shares.transfer_permit, transfer, stall_ticks);
     }
 
-    /// Lets an [idle](Activity) replica *rest*: returns the tick of the host until which it needs no ticks, or `None` if it needs the one
-    /// after `now`. Deliver the missed ticks at that tick, or before any earlier input.
+    /// Lets an [idle](Activity) replica *rest*: returns the tick of the host until which it needs no ticks, or `None`
+    /// if it needs the one after `now`. Deliver the missed ticks at that tick, or before any earlier input.
     #[must_use]
     pub fn end_of_rest<S: Storage, T: Transport, M: StateMachine>(
         &self,
@@ -70,25 +86,34 @@ impl Scheduler {
         activity: &Activity,
         now: u64,
     ) -> Option<u64> {
-        // A single group would save nothing, because its host wakes at each tick anyway. Timers, leader leases and permits need each tick on time.
+        // A single group would save nothing, because its host wakes at each tick anyway. Timers, leader leases and
+        // permits need each tick on time.
         if self.groups <= 1 || !replica.is_idle() || replica.needs_each_tick() {
             return None;
         }
         activity.end_of_rest(now, replica.node().role() == RoleName::Leader)
     }
 
+    /// Returns the number by which a group's budgets for queued and uncommitted bytes are divided.
     fn write_divisor(&self, was_heavy: bool) -> usize {
-        let for_heavy = self.previous_tick.heavy.saturating_mul(2);
-        if !(1..self.groups).contains(&for_heavy) {
+        // The heavy groups divide one half of the budget. If they are half of all groups or more, that would give them
+        // no more than equal shares.
+        let heavy_divisor = self.previous_tick.heavy.saturating_mul(2);
+        if self.previous_tick.heavy == 0 || heavy_divisor >= self.groups {
             return self.groups;
         }
-        if was_heavy { for_heavy } else { self.groups.saturating_mul(2) }
+        if was_heavy { heavy_divisor } else { self.groups.saturating_mul(2) }
     }
 }
 
+/// The groups that create or receive a snapshot at once. Snapshots compete with the logs for the disk, so they are few.
+/// With two, one long snapshot does not delay all others.
 const SNAPSHOTS_MAX: usize = 2;
 
+/// The groups that ask for a leadership transfer at once. A transfer is cheap, but interrupts the writes of its group.
+/// The limit keeps a host that returns from interrupting all of its groups together.
 const TRANSFERS_MAX: usize = 16;
 
-/// A group loses its permit after this number of election timeouts without progress.
+/// A group loses its permit after this number of election timeouts without progress: 3 s by default. A shorter time
+/// would let slow work exceed the limits, and a longer one would let a group that hangs delay the others.
 const STALL_TIMEOUTS: u64 = 10;

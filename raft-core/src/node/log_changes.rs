@@ -2,6 +2,9 @@
 //!
 //! "A server always uses the latest configuration in its log, regardless of whether the entry is committed" (§6). So
 //! appending or removing entries may change the members of the cluster at the same moment.
+//!
+//! The handlers therefore change the log through these functions. They update the log in memory, start the write, and
+//! keep the configuration in line with it.
 
 use super::Node;
 use crate::node::paper::replication::{AppendOutcome, PreparedAppend};
@@ -15,9 +18,10 @@ use crate::types::{Entries, Entry, LogIndex, NodeId, Payload};
 
 impl<S: Storage> Node<S> {
     /// Leaders 2 (Figure 2): append the entries to the local log, and send them to all followers at once. The leader
-    /// counts itself only when the entries are durable (fault L13).
+    /// counts itself only when the entries are durable, because a crash could still lose its copy (fault L13).
     pub(super) fn append_as_leader(&mut self, entries: Entries) -> Result<(), Fault> {
         self.append_to_log(entries);
+        // Followers with the same `next_index` get the same request, which is built only once.
         let mut shared = None;
         for at in 0.. {
             let Some(follower) = self.follower_at(at) else { break };
@@ -26,7 +30,8 @@ impl<S: Storage> Node<S> {
         Ok(())
     }
 
-    /// Appends a configuration entry, with the incarnations that this leader has seen (fault M10).
+    /// Appends a configuration entry as the leader. It also records the disks that this leader has seen, so that a
+    /// member that loses its disk is recognized (`incarnation.rs`).
     pub(super) fn append_configuration(&mut self, configuration: Configuration) -> Result<(), Fault> {
         let index = self.log.last().index.next();
         let payload = Payload::Configuration(self.with_incarnations(configuration).to_bytes().into());
@@ -65,12 +70,13 @@ impl<S: Storage> Node<S> {
         self.notify(Notice::SnapshotInstalled { index: snapshot_index, first_index: first_kept });
     }
 
-    /// Brings everything that depends on the members in line with the current configuration.
+    /// Updates all state that depends on the members, after another configuration has taken effect.
     pub(super) fn on_configuration_changed(&mut self) {
         let index = self.configurations.index();
         let now = self.now;
         let id = self.config.id;
         let configuration = self.configurations.current();
+
         if let Role::Leader(leader) = &mut self.role {
             leader.set_followers(configuration.members().into_iter().filter(|member| *member != id), index, now);
             // A learner need not have responded. As a new voter it has an election timeout to do so, before the leader
@@ -82,14 +88,17 @@ impl<S: Storage> Node<S> {
                 }
             }
         }
+
         self.notify(Notice::MembershipChanged(configuration.clone().into()));
         self.must_check_replacement = true;
         self.abort_transfer_to_non_voter();
+        // The responses so far may be a quorum of the new voters.
         self.confirm_reads();
     }
 
     /// Sends a follower the entries that it lacks, up to the limits for appends in flight, or the next snapshot chunk
-    /// if the entries are compacted. An empty append is sent only if `allow_empty` is set.
+    /// if the entries are compacted. An empty append is sent only if `allow_empty` is set. `shared` keeps the last
+    /// request, so that the next follower can reuse it.
     pub(super) fn replicate(
         &mut self,
         follower: NodeId,

@@ -1,7 +1,11 @@
-//! Messages and writes of a node.
+//! The outputs of a node: messages, writes and notices. The handlers call these functions, which turn them into
+//! actions.
 //!
-//! A message waits in the [write gate](crate::node::state::write_gate) until the current term, the vote and the write that it
-//! depends on are durable.
+//! A node does not wait for its disk, but a message must not promise what a crash could undo. So it waits in the [write
+//! gate](crate::node::state::write_gate) until the current term, the vote and the write that it depends on are durable.
+//!
+//! The term and the vote are part of the *hard state*. A handler only sets `hard_state_changed`. The write starts
+//! before the next message or write, or at the end of the step, so several changes share it.
 
 use super::Node;
 use crate::node::state::role::Role;
@@ -28,7 +32,7 @@ impl<S: Storage> Node<S> {
         self.gate.send(message, write, &mut self.actions);
     }
 
-    /// A message from this server, for any disk of the receiver.
+    /// Builds a message from this server, for any disk of the receiver.
     pub(crate) fn message(&self, to: NodeId, term: Term, body: Body) -> Message {
         Message {
             from: self.config.id,
@@ -49,8 +53,8 @@ impl<S: Storage> Node<S> {
         id
     }
 
-    /// Returns the id of the next write. A changed term or vote is written first, so that an entry is never durable in a
-    /// term that is not.
+    /// Returns the id of the next write. A changed term or vote is written first, so that an entry is never durable in
+    /// a term that is not.
     pub(super) fn start_write(&mut self) -> WriteId {
         if self.hard_state_changed {
             self.persist_hard_state();
@@ -63,12 +67,12 @@ impl<S: Storage> Node<S> {
         self.actions.extend(core::iter::once_with(action));
     }
 
-    /// Reports an event that needs no action.
+    /// Reports a notice to the caller, who need not act on it.
     pub(super) fn notify(&mut self, notice: Notice) {
         self.actions.push(Action::Notice(notice));
     }
 
-    /// Writes `current_term` and `voted_for`.
+    /// Starts a write of the hard state. All later messages wait for it.
     pub(super) fn persist_hard_state(&mut self) -> WriteId {
         self.hard_state_changed = false;
         let id = self.gate.start_hard_state_write();
@@ -103,7 +107,9 @@ impl<S: Storage> Node<S> {
     /// Reports to the leader that its log differs from this one at an entry with the same index and term. One of the
     /// logs is damaged, so nothing is acknowledged.
     pub(super) fn report_divergence(&mut self, leader: NodeId, index: LogIndex) {
-        if self.diverged_leader.replace(leader) != Some(leader) {
+        // The leader repeats its request, but one notice is enough.
+        if self.diverged_leader != Some(leader) {
+            self.diverged_leader = Some(leader);
             self.notify(Notice::PeerDiverged { peer: leader, index });
         }
         let response = AppendEntriesResponse::Diverged { prev_log_index: index };
@@ -115,8 +121,8 @@ impl<S: Storage> Node<S> {
         self.notify(Notice::MessageDropped { from, reason });
     }
 
-    /// The follower at this position of the leader's list; `None` after the last. It allows to iterate over the
-    /// followers while the node changes.
+    /// Returns the follower at this position of the leader's list, or `None` after the last. Unlike an iterator, it
+    /// does not borrow the node, so a loop can send to each follower.
     pub(crate) fn follower_at(&self, position: usize) -> Option<NodeId> {
         let Role::Leader(leader) = &self.role else { return None };
         leader.followers().get(position).map(|(id, _)| *id)

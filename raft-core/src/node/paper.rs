@@ -40,9 +40,9 @@
 //! * The votes are split, and it tries again after a timeout (Candidates 4: `tick_election`). Timeouts are random, so
 //!   one server usually asks first and wins.
 //!
-//! A server has one vote per term, so two candidates cannot both collect a majority in one term. It also refuses a candidate whose
-//! log is behind its own: it compares the terms of the two last entries, and then their indexes (RequestVote 2:
-//! `on_request_vote`).
+//! A server has one vote per term, so two candidates cannot both collect a majority in one term. It also refuses a
+//! candidate whose log is behind its own: it compares the terms of the two last entries, and then their indexes
+//! (RequestVote 2: `on_request_vote`).
 //!
 //! A vote must outlive a crash, or the server could cast it twice. A message therefore waits until the term, the vote
 //! and the entries that it acknowledges are on disk (State: `send_after`).
@@ -69,19 +69,19 @@
 //! 4. It appends the entries that it lacks.
 //! 5. It adopts the leader's commit index (see below), but only as far as this request has shown the logs to be equal.
 //!
-//! After a refusal, the leader retries from an earlier index: B accepts once the preceding entry is number 2. After a success, the
-//! leader records how much of its log the follower has (Leaders 3: `on_append_entries_response`).
+//! After a refusal, the leader retries from an earlier index: B accepts once the preceding entry is number 2. After a
+//! success, the leader records how much of its log the follower has (Leaders 3: `on_append_entries_response`).
 //!
 //! # Committing
 //!
 //! An entry of the leader's own term is **committed** once a majority has it on disk, and so are all entries before it.
-//! The **commit index** marks the last one (Leaders 4: `update_commit_index`). Each server executes the committed commands
-//! in order (All Servers 1: `apply_committed`). Only then does the client get its reply, so B's entries were never
-//! promised to anybody.
+//! The **commit index** marks the last one (Leaders 4: `update_commit_index`). Each server executes the committed
+//! commands in order (All Servers 1: `apply_committed`). Only then does the client get its reply, so B's entries were
+//! never promised to anybody.
 //!
 //! A committed entry is never lost. A majority has it, and the next leader needs the vote of at least one server of
-//! that majority. That server refuses a candidate whose log is behind its own. So the next leader has the entry, and passes
-//! it on.
+//! that majority. That server refuses a candidate whose log is behind its own. So the next leader has the entry, and
+//! passes it on.
 //!
 //! Why only the leader's own term? Suppose that a leader of term 4 copies an old entry of term 2 to a majority. Another
 //! server may have an entry of term 3 at that index. Its log counts as newer, so it can still win, and replace all the
@@ -132,8 +132,8 @@
 //! (`compact_log`). A follower that needs a removed entry gets the snapshot instead (Figure 13: `on_install_snapshot`).
 //!
 //! **Reads** need no entry (§8). But the leader may have been replaced, as server 1 was above. Once its empty entry is
-//! committed, it notes its commit index. It answers when a majority has responded to a new heartbeat and that index is applied
-//! (`read_as_leader`).
+//! committed, it notes its commit index. It answers when a majority has responded to a new heartbeat and that index is
+//! applied (`read_as_leader`).
 //!
 //! # Reading the handlers
 //!

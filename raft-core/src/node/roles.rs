@@ -1,4 +1,9 @@
-//! Transitions between the roles: Figure 4 of the Raft paper, with the pre-vote. No other code changes the role.
+//! Transitions between the roles: Figure 4 of the Raft paper, with the pre-vote.
+//!
+//! A follower whose leader is silent becomes a pre-candidate, then a candidate, and with the votes of a quorum the
+//! leader (`state/role.rs` has the diagram). The handlers decide when a transition happens. These functions perform it,
+//! together with the changes of the term, the vote and the election timer. Apart from a halt, no other code changes the
+//! role.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -15,8 +20,8 @@ use crate::types::notice::{Notice, StepDownReason};
 use crate::types::{Entry, NodeId, Payload, Term};
 
 impl<S: Storage> Node<S> {
-    /// Becomes a follower of `leader`, or of nobody yet. The vote is cleared only if the term increases. Otherwise a candidate
-    /// that steps down within its term could vote in it a second time (fault E1).
+    /// Becomes a follower of `leader`, or of nobody yet. The vote is cleared only if the term increases. Otherwise a
+    /// candidate that steps down within its term could vote in it a second time (fault E1).
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         if term > self.current_term {
             self.current_term = term;
@@ -27,6 +32,7 @@ impl<S: Storage> Node<S> {
         }
         self.reset_election_timer();
         let former_role = core::mem::replace(&mut self.role, Role::Follower { leader });
+        // No quorum will confirm the reads of a former leader.
         if let Role::Leader(deposed) = former_role {
             let reason = Refusal::LeadershipLost;
             self.actions.extend(deposed.reads.into_reads().map(|read| Action::ReadFailed { read, reason }));
@@ -45,10 +51,12 @@ impl<S: Storage> Node<S> {
     /// another leader, drops the message and returns `false`: only a faulty server can send it.
     pub(super) fn follow(&mut self, from: NodeId) -> bool {
         match &mut self.role {
+            // The usual case: a message from the known leader, or the first one of this term.
             Role::Follower { leader } if leader.is_none_or(|leader| leader == from) => {
                 *leader = Some(from);
                 self.election_elapsed = 0;
             }
+            // The term has a leader, so the campaign ends.
             Role::PreCandidate { .. } | Role::Candidate { .. } => self.become_follower(self.current_term, Some(from)),
             Role::Follower { .. } | Role::Leader(_) => {
                 self.drop_message(from, PeerFault::SecondLeader);
@@ -59,8 +67,8 @@ impl<S: Storage> Node<S> {
         true
     }
 
-    /// Starts a pre-vote, in the same term. The server forgets its leader, which has probably failed: while it has one, it
-    /// refuses pre-votes to others (fault E6).
+    /// Starts a pre-vote, in the same term. The server forgets its leader, which has probably failed: while it has one,
+    /// it refuses pre-votes to others (fault E6).
     pub(super) fn become_pre_candidate(&mut self) {
         self.reset_election_timer();
         self.role = Role::PreCandidate { votes: Votes::default() };
@@ -75,8 +83,8 @@ impl<S: Storage> Node<S> {
         self.role = Role::Candidate { votes: Votes::default(), own_vote, disks: BTreeMap::new() };
     }
 
-    /// Leaders 1 (Figure 2): appends a no-op, which is then sent to each follower. Entries of earlier terms commit
-    /// together with it (§5.4.2), and reads wait for it (§8).
+    /// Leaders 1 (Figure 2): becomes the leader and appends a no-op, which is then sent to each follower. Entries of
+    /// earlier terms commit together with it (§5.4.2), and reads wait for it (§8).
     pub(super) fn become_leader(&mut self) -> Result<(), Fault> {
         let id = self.config.id;
         let last = self.log.last().index;
@@ -85,7 +93,9 @@ impl<S: Storage> Node<S> {
         let mut leader = Leader::new(others, last, self.now);
         // If the disk of this server is new, the leader records it in the configuration (`incarnation.rs`).
         leader.has_unrecorded_incarnation = self.identity.incarnation.is_known() && !current.incarnation(id).is_known();
-        // In a new cluster, a configuration may take the place of the no-op (`lineage.rs`).
+
+        // In a new cluster, a configuration may take the place of the no-op (`lineage.rs`). It is built from the
+        // candidate's votes, so before the role changes.
         let overdue = self.overdue_configuration();
         self.role = Role::Leader(Box::new(leader));
         if let Some(configuration) = overdue {
@@ -95,14 +105,15 @@ impl<S: Storage> Node<S> {
         self.append_as_leader(Arc::new([noop]))
     }
 
+    /// Casts the vote of the current term. A repeated vote needs no write.
     pub(super) fn vote_for(&mut self, candidate: NodeId) {
         self.hard_state_changed |= self.voted_for != Some(candidate);
         self.voted_for = Some(candidate);
     }
 
-    /// Restarts the election timer with a new random timeout, so that servers rarely campaign at the same time (§5.2). It is
-    /// between 1 and 1.75 times the configured timeout. This must be much longer than a round trip with its disk write
-    /// (§5.6), so it grows with the latency of the disk (fault E15).
+    /// Restarts the election timer with a new random timeout, so that servers rarely campaign at the same time (§5.2).
+    /// It is between 1 and 1.75 times the configured timeout. This must be much longer than a round trip with its disk
+    /// write (§5.6), so it grows with the latency of the disk (fault E15).
     pub(super) fn reset_election_timer(&mut self) {
         let shortest = self.disk.timeout(self.config.election_timeout_ticks);
         let spread = (shortest.saturating_mul(3) / 4).saturating_sub(1);
@@ -110,8 +121,8 @@ impl<S: Storage> Node<S> {
         self.randomized_election_timeout = self.rng.random_range(shortest..=shortest.saturating_add(spread));
     }
 
-    /// With leader leases, a server that receives a message from its leader grants no vote during the next election timeout
-    /// (`lease.rs`).
+    /// Promises to grant no vote during the next election timeout, if leader leases are on. The lease of a leader
+    /// relies on this promise of each server that receives its messages (`lease.rs`).
     pub(super) fn renew_lease_promise(&mut self) {
         if let Some(window) = self.config.lease_window() {
             self.lease_promise_end = self.now.saturating_add(window);

@@ -1,7 +1,11 @@
 //! The consequences that progress in one section of the protocol has in the others.
 //!
-//! A section file changes its own state, then calls a function of this file. The order of the follow-ups is therefore in
-//! one place. The consequences of a change of the log are in `log_changes.rs`.
+//! One event may enable a chain of steps. An acknowledgement, for example, may commit an entry, which may end a
+//! membership change and let reads continue. The files for the sections of the paper (`election.rs`, `replication.rs`
+//! and so on) do not call each other for that. Each changes its own state, then calls a function of this file, so the
+//! order of the follow-ups is in one place.
+//!
+//! The consequences of a change of the log are in `log_changes.rs`.
 
 use super::Node;
 use crate::node::paper::membership::MembershipStep;
@@ -14,39 +18,45 @@ use crate::types::notice::Notice;
 use crate::types::{LogIndex, NodeId, WriteId};
 
 impl<S: Storage> Node<S> {
-    /// Writes have become durable on this server.
+    /// Runs the steps that have waited until `write` and all earlier writes are durable.
     pub(super) fn on_persisted(&mut self, write: WriteId) -> Result<(), Fault> {
-        if !self.gate.persisted(write) {
+        let is_new = self.gate.persisted(write);
+        if !is_new {
             return Ok(());
         }
         self.log.persisted(write);
         self.disk.write_completed();
+
         // The candidate's vote for itself counts once it is durable. It may win the election.
         self.count_own_vote()?;
+        // The leader's own copy of the entries may complete a quorum.
         if matches!(self.role, Role::Leader(_)) {
             self.settle(self.log.persisted_index(), None)?;
         }
         // A received snapshot is restored once its last chunk is durable.
         self.start_restore();
+        // A commit above may allow the leader to record the disks of its members.
         self.record_incarnations()?;
         // Messages that waited for these writes leave.
         self.gate.release(&mut self.actions);
         Ok(())
     }
 
-    /// Runs what has become possible for a leader because a server has all entries up to `match_index`: this one, or a
-    /// `follower`. Each step may enable the ones after it:
+    /// Runs the steps that have become possible for a leader because a server has all entries up to `match_index`. That
+    /// server is `follower`, or the leader itself for `None`. Each step may enable the ones after it.
     pub(super) fn settle(&mut self, match_index: LogIndex, follower: Option<NodeId>) -> Result<(), Fault> {
         // 1. Entries commit once a quorum has them.
         if match_index > self.log.commit_index() {
             self.advance_commit_index();
         }
-        // 2. The follower gets the next entries, with the new commit index. Followers that need it sooner get a heartbeat.
+        // 2. The follower gets the next entries, with the new commit index. Followers that need it sooner get a
+        //    heartbeat.
         if let Some(follower) = follower {
             self.replicate(follower, false, &mut None)?;
         }
         self.announce_commit_index();
-        // 3. A committed configuration may have removed servers or have a successor, and an up-to-date server may be promoted.
+        // 3. A committed configuration may have removed servers or have a successor, and an up-to-date server may be
+        //    promoted.
         self.dismiss_departing()?;
         self.advance_membership()?;
         // 4. Leadership is transferred to the follower once its log is complete.
@@ -56,22 +66,23 @@ impl<S: Storage> Node<S> {
         Ok(())
     }
 
-    /// Runs what waited for a response from a follower: it has answered the heartbeats of this round.
+    /// Runs the steps that have waited for a follower's response to a heartbeat of this round.
     pub(super) fn settle_heartbeat(&mut self, follower: NodeId, round: u64) -> Result<(), Fault> {
         self.advance_transfer(follower);
         self.confirm_round(follower, round);
-        // The follower may have reported a new watcher.
+        // The response may have reported that clients of the follower now wait for each commit.
         self.announce_commit_index();
         self.advance_membership()
     }
 
-    /// Commits what a quorum has. Reads that waited for the first commit of this term continue (fault R1).
+    /// Commits the entries that a quorum has.
     fn advance_commit_index(&mut self) {
         let is_first_of_term = !self.has_committed_in_term();
         let committed = self.update_commit_index();
         if committed {
             self.commit_lineage();
         }
+        // Reads have waited for the first commit of this term: until then, the commit index may be too low (§8).
         if committed && is_first_of_term {
             self.start_read_round();
         }
@@ -89,7 +100,7 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    /// Serves the confirmed reads whose index is applied (fault R3).
+    /// Serves the confirmed reads whose index is applied. An earlier state could lack a completed write.
     pub(super) fn release_reads(&mut self) {
         let applied = self.log.last_applied();
         while let Some(confirmed) = self.confirmed_reads.pop_front_if(|confirmed| confirmed.index <= applied) {
@@ -98,7 +109,8 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    /// The end of each step.
+    /// Does the work that any event may cause, at the end of each step: writes a changed term or vote, hands out the
+    /// committed entries, and reports changes.
     pub(super) fn finish_step(&mut self) {
         if self.hard_state_changed {
             self.persist_hard_state();
@@ -106,6 +118,8 @@ impl<S: Storage> Node<S> {
         self.fail_reads_of_former_leader();
         self.apply_committed();
         self.report_replacement();
+
+        // A step may pass through several roles. Only the result is reported.
         let role = self.role.name();
         let term = self.current_term;
         let leader = self.leader();
@@ -134,7 +148,11 @@ impl<S: Storage> Node<S> {
         }
         self.actions.extend(self.confirmed_reads.drain(..).map(|confirmed| failed(confirmed.read)));
         self.actions.extend(self.forwarded_reads.take_all().map(failed));
-        self.actions.extend(self.own_snapshot.take().map(|_| Action::Notice(Notice::SnapshotRefused(reason))));
+        if self.own_snapshot.is_some() {
+            self.own_snapshot = None;
+            self.notify(Notice::SnapshotRefused(reason));
+        }
+
         self.fault = Some(fault.clone());
         self.actions.push(Action::Halt(fault));
     }

@@ -1,4 +1,7 @@
-//! Small state machines of the protocol. They know nothing of `Node`, so each can be read and tested on its own.
+//! The parts of a node's state, such as its log and the progress of each follower.
+//!
+//! Each is a small state machine that does not depend on `Node`, so it can be read and tested on its own. The handlers
+//! in `node/` connect them.
 
 pub(crate) mod chunk_window;
 pub(crate) mod configurations;

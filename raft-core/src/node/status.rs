@@ -1,4 +1,7 @@
-//! The status, and conditions that several sections of the protocol use.
+//! The status of a server, and conditions that several sections of the protocol use.
+//!
+//! `Status` is a copy of a server's state for operators, metrics and tests. A `Node` fills in the fields that the
+//! protocol has, and a `Replica` adds those about its state machine, its members and its readiness.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -24,11 +27,11 @@ use crate::types::{Digest, Incarnation, LineageId, LogIndex, NodeId, Term, mix};
 pub struct Status {
     /// This server.
     pub id: NodeId,
-    /// Incarnation of its disk.
+    /// The random identifier of its disk.
     pub incarnation: Incarnation,
-    /// Whether the cluster has recorded another disk for this server (fault M10). It then does not vote or lead.
+    /// Whether the cluster has recorded another disk for this server. It then does not vote or lead.
     pub is_replaced: bool,
-    /// The lineage of its log.
+    /// The lineage of its log: a random id that all logs with the same origin share.
     pub lineage: LineageId,
     /// The peers whose messages it drops, with the reason.
     pub refused: Vec<(NodeId, Mismatch)>,
@@ -46,8 +49,8 @@ pub struct Status {
     pub configuration_index: LogIndex,
     /// The members of that configuration. Empty in the status of a [`Node`].
     pub members: Vec<MemberStatus>,
-    /// Whether a membership change is in progress. Only on the leader does this include the time in which new voters catch
-    /// up. `false` in the status of a [`Node`].
+    /// Whether a membership change is in progress. Only on the leader does this include the time in which new voters
+    /// catch up. `false` in the status of a [`Node`].
     pub is_changing: bool,
     /// Last entry of the snapshot; 0 without one.
     pub snapshot_index: LogIndex,
@@ -83,11 +86,11 @@ pub struct Status {
     pub promotion: Option<MembershipChange>,
     /// Leader only: the progress of the others.
     pub followers: Vec<(NodeId, Progress)>,
-    /// Whether there is enough disk space for all commands (faults D6, D17).
+    /// Whether there is enough disk space for all commands.
     pub has_free_space: bool,
     /// The [size](crate::machine::MachineUsage::size) of the state, if a [`Replica`](crate::Replica) has it.
     pub state_bytes: Option<u64>,
-    /// Why a `Replica` refuses the commands that may grow the state (fault D17).
+    /// Why a `Replica` refuses the commands that may grow the state, if it does.
     pub growth_refusal: Option<Refusal>,
     /// Why the server has halted.
     pub fault: Option<Fault>,
@@ -158,7 +161,7 @@ impl fmt::Display for MemberRole {
 }
 
 impl<S: Storage> Node<S> {
-    /// The status.
+    /// Returns the current status of this node.
     #[must_use]
     pub fn status(&self) -> Status {
         let leader = self.as_leader();
@@ -200,8 +203,8 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    /// Ticks since this server last received a message from a leader, granted a vote or asked for votes; and the number at
-    /// which it asks for votes again.
+    /// Returns the election timer as `(elapsed, timeout)`, in ticks. It counts since this server last received a
+    /// message from a leader, granted a vote or asked for votes. At `timeout`, the server asks for votes.
     #[must_use]
     pub fn election_timer(&self) -> (u32, u32) {
         (self.election_elapsed, self.randomized_election_timeout.saturating_add(self.extra_silence_ticks()))
@@ -226,17 +229,24 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    /// The readiness without a measurement of the lag, which is never `Ready`.
+    /// Returns the readiness as far as a node can determine it. It is never `Ready`, because that needs the lag, which
+    /// a `Replica` measures.
     pub(crate) fn unmeasured_readiness(&self) -> Readiness {
-        match () {
-            () if self.is_halted() => Readiness::Halted,
-            () if self.has_lost_disk => Readiness::NoMember,
-            () if !self.has_active_leader() => Readiness::NoLeader,
-            () if !self.configuration().is_member(self.config.id) || self.is_replaced() => Readiness::NoMember,
-            () => Readiness::CatchingUp,
+        if self.is_halted() {
+            Readiness::Halted
+        } else if self.has_lost_disk {
+            // The leader's messages are for the lost disk, so this server has no leader either. Report the cause.
+            Readiness::NoMember
+        } else if !self.has_active_leader() {
+            Readiness::NoLeader
+        } else if !self.configuration().is_member(self.config.id) || self.is_replaced() {
+            Readiness::NoMember
+        } else {
+            Readiness::CatchingUp
         }
     }
 
+    /// Whether this server leads, or has received a message from its leader within the election timeout.
     pub(crate) fn has_active_leader(&self) -> bool {
         match self.role {
             Role::Leader(_) => true,
@@ -245,6 +255,8 @@ impl<S: Storage> Node<S> {
         }
     }
 
+    /// Whether this server leads, and has committed an entry of its term. Until then, its commit index may miss entries
+    /// that earlier leaders have committed (§8).
     pub(crate) fn has_committed_in_term(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if self.log.commit_index() >= leader.first_index)
     }
@@ -287,6 +299,7 @@ impl<S: Storage> Node<S> {
         if self.is_empty() || self.awaits_lineage() { self.configurations.current().voters() } else { &[] }
     }
 
+    /// Whether the cluster expects another disk under this server's id (`incarnation.rs`).
     pub(crate) fn is_replaced(&self) -> bool {
         self.has_lost_disk || self.identity.is_replaced_in(self.configurations.current())
     }

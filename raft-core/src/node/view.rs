@@ -1,4 +1,7 @@
 //! The parts of a node that a [`Replica`](crate::Replica) reads, besides its status.
+//!
+//! The fields of a node are private to the folder `node/`, so that only a step changes them. These accessors give the
+//! rest of the crate read access.
 
 use super::Node;
 use super::state::forwarded_reads::ForwardedReads;
@@ -32,7 +35,7 @@ impl<S> Node<S> {
         &self.log
     }
 
-    /// `None` unless this server leads.
+    /// Returns the state of the leadership, or `None` unless this server leads.
     pub(crate) fn as_leader(&self) -> Option<&Leader> {
         if let Role::Leader(leader) = &self.role { Some(leader) } else { None }
     }

@@ -1,4 +1,8 @@
 //! Decides what a server does after a fault, before its next run.
+//!
+//! A *run* is the life of one replica, from opening the storage until a fault or a shutdown. The program around the
+//! replica reports each start, fault and recovery to the policy. The policy chooses the cheapest remedy first, and
+//! remembers it. A *reset*, which discards the server's files, comes last, and only if the files can be the cause.
 
 use alloc::format;
 use alloc::string::String;
@@ -9,7 +13,8 @@ use crate::replica::request::Limits;
 use crate::types::LogIndex;
 use crate::types::error::{Fault, StartError, StorageError};
 
-/// Chooses the step after a fault. A step that did not help is not repeated, so keep one policy for all runs of a server.
+/// Chooses the step after a fault. A step that did not help is not repeated, so keep one policy for all runs of a
+/// server.
 ///
 /// | fault | first | if that did not help |
 /// |---|---|---|
@@ -20,17 +25,19 @@ use crate::types::error::{Fault, StartError, StorageError};
 /// | the same in a database, which cannot be rebuilt | reset the server | the same |
 /// | the replay differs from the recorded past (fault A1) | nothing: the files stay for the previous release | |
 ///
-/// A new release that computes other replies or digests also differs from the majority, but its files are intact (fault V3). So
-/// the server is only reset if its snapshot or database can be the cause, and the program is unlikely to be.
+/// A new release that computes other replies or digests also differs from the majority, but its files are intact
+/// (fault V3). So the server is only reset if its snapshot or database can be the cause, and the program is unlikely to
+/// be.
 #[derive(Clone, Debug, Default)]
 pub struct RecoveryPolicy {
     previous: PreviousStep,
     /// After this entry, the servers have compared their states at least once since the start of the run.
     first_comparison: LogIndex,
-    /// The end of the log at the first run. Another program may have applied the entries up to it.
+    /// The end of the log at the first run; `None` before that. Another release may have applied the entries up to it.
     inherited: Option<LogIndex>,
     /// Whether a reset could correct a wrong state of this run.
     may_reset: bool,
+    /// Whether the state machine keeps its own files, so that a new run continues with the same state.
     has_database: bool,
 }
 
@@ -47,46 +54,62 @@ pub enum RecoveryStep {
     Reset(String),
 }
 
+/// The step after the previous fault, as far as it affects the next one.
 #[derive(Clone, Debug, Default)]
 enum PreviousStep {
+    /// There was none, or it does not matter.
     #[default]
     Other,
+    /// The state was wrong, and was rebuilt from the storage.
     StateRebuilt,
-    /// Damage was reported at this place.
+    /// A repair has begun, because damage was reported at this place.
     Repairing(String),
     /// The repair found no damage, although it was reported at this place.
     NoDamageFound(String),
 }
 
 impl RecoveryPolicy {
-    /// Records the status with which a run has started. `has_database` is whether its state machine keeps its own files.
+    /// Records the status with which a run has started. `has_database` is whether its state machine keeps its own
+    /// files.
     pub fn run_started(&mut self, status: &Status, limits: &Limits, has_database: bool) {
         self.first_comparison = LogIndex(status.last_index.0.saturating_add(limits.state_digest_every.unwrap_or(0)));
         self.inherited.get_or_insert(status.last_index);
         self.has_database = has_database;
-        self.may_reset = (has_database || status.snapshot_index > LogIndex(0)) && status.upgrade.is_none();
+
+        // A state that comes from the log alone would be the same after a reset. And while an upgrade is pending, this
+        // server runs a new release, which is the likelier cause.
+        let has_stored_state = has_database || status.snapshot_index > LogIndex(0);
+        self.may_reset = has_stored_state && status.upgrade.is_none();
     }
 
-    /// The step after a halt, or after a storage has reported an error. `None` if only an operator can help.
+    /// Returns the step after a halt, or after a storage has reported an error. `None` if only an operator can help.
     pub fn after_fault(&mut self, fault: &Fault) -> Option<RecoveryStep> {
-        Some(match (fault, core::mem::take(&mut self.previous)) {
+        let previous = core::mem::take(&mut self.previous);
+        match (fault, previous) {
+            // A second repair would find nothing either, and the server would alternate between halts and repairs.
             (Fault::Storage(StorageError::Damaged { place, .. }), PreviousStep::NoDamageFound(before))
                 if *place == before =>
             {
-                RecoveryStep::Reset(format!("damage was reported twice ({place}), but the repair found none"))
+                Some(RecoveryStep::Reset(format!("damage was reported twice ({place}), but the repair found none")))
             }
             (Fault::Storage(StorageError::Damaged { place, .. }), _) => {
                 self.previous = PreviousStep::Repairing(place.clone());
-                RecoveryStep::Repair
+                Some(RecoveryStep::Repair)
             }
+            // The data is unharmed, and the lack may pass.
             (Fault::Storage(StorageError::Exhausted { what }), _) => {
-                RecoveryStep::Retry(format!("{what}; trying again"))
+                Some(RecoveryStep::Retry(format!("{what}; trying again")))
             }
-            (Fault::StateDiverged { index }, _) if Some(*index) <= self.inherited => return None,
+
+            // The entry was in the log before this process started. Probably a new release applies it differently, and
+            // the previous release needs the files.
+            (Fault::StateDiverged { index }, _) if self.inherited.is_some_and(|last| *index <= last) => None,
+            // A new run would open the same wrong database, so only a reset replaces it.
             (Fault::StateDiverged { index } | Fault::StateCorrupted { index }, _) if self.has_database => {
-                return self
-                    .may_reset
-                    .then(|| RecoveryStep::Reset(format!("the database was wrong after block {index}")));
+                if !self.may_reset {
+                    return None;
+                }
+                Some(RecoveryStep::Reset(format!("the database was wrong after block {index}")))
             }
             // No comparison has shown that the rebuilt state was ever right, so the storage may be the cause.
             (
@@ -94,24 +117,31 @@ impl RecoveryPolicy {
                 PreviousStep::StateRebuilt,
             ) if *index <= self.first_comparison => {
                 let reason = format!("the state rebuilt from its files was also wrong after block {index}");
-                return self.may_reset.then_some(RecoveryStep::Reset(reason));
+                if self.may_reset { Some(RecoveryStep::Reset(reason)) } else { None }
             }
+            // The state may have gone wrong only in memory.
             (Fault::StateDiverged { index } | Fault::StateCorrupted { index }, _) => {
                 self.previous = PreviousStep::StateRebuilt;
                 let line = format!("the state was wrong after block {index}; rebuilding it from the files");
-                RecoveryStep::RebuildState(line)
+                Some(RecoveryStep::RebuildState(line))
             }
+
+            // The state has a part of a step that has panicked, or a step that an operator has decided to skip. The
+            // files have neither.
             (Fault::Panicked(_) | Fault::SkipMissed { is_stored: false, .. }, _) => {
-                RecoveryStep::RebuildState("rebuilding the state from the files after a panic".into())
+                Some(RecoveryStep::RebuildState("rebuilding the state from the files after a panic".into()))
             }
+            // The snapshot or the database has the effect of the skipped step, so a rebuilt state would have it too.
             (Fault::SkipMissed { step, .. }, _) => {
-                RecoveryStep::Reset(format!("its files include the skipped step {step}"))
+                Some(RecoveryStep::Reset(format!("its files include the skipped step {step}")))
             }
-            _ => return None,
-        })
+
+            // For example, the device has failed, or the log needs another release.
+            _ => None,
+        }
     }
 
-    /// The step after a failed start. `None` if only an operator can help.
+    /// Returns the step after a failed start. `None` if only an operator can help.
     pub fn after_start_error(&mut self, error: &StartError) -> Option<RecoveryStep> {
         let StartError::Storage(error) = error else { return None };
         self.after_fault(&Fault::Storage(error.clone()))
@@ -119,9 +149,10 @@ impl RecoveryPolicy {
 
     /// Records the result of a repair or a reset.
     pub fn recovered(&mut self, outcome: &RecoveryOutcome) {
-        if let (PreviousStep::Repairing(place), RecoveryOutcome::Repaired { places: 0, .. }) =
-            (core::mem::take(&mut self.previous), outcome)
-        {
+        let previous = core::mem::take(&mut self.previous);
+        // If the repair has changed nothing, the same damage may be reported again. That then leads to a reset.
+        let found_no_damage = matches!(outcome, RecoveryOutcome::Repaired { places: 0, .. });
+        if found_no_damage && let PreviousStep::Repairing(place) = previous {
             self.previous = PreviousStep::NoDamageFound(place);
         }
     }

@@ -1,4 +1,11 @@
 //! The optional extension of a storage that a [`Recovery`](super::Recovery) works on.
+//!
+//! The recovery talks to the other servers, but only the storage can find damage and verify entries. The recovery first
+//! calls `diagnose`, and then does one of two things:
+//!
+//! * A *repair* fills each *gap*, a range of damaged entries. It calls `missing` and `add_entries` until no gap is
+//!   left, and then `finish`.
+//! * A *reset* replaces the storage by an empty one. It calls `reset`.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -10,7 +17,8 @@ use crate::types::config::FormerMembership;
 use crate::types::error::StorageError;
 use crate::types::{Entry, Incarnation, LineageId, LogIndex};
 
-/// A closed storage that may be damaged. No other process may open it while this value exists (fault D7).
+/// A closed storage that may be damaged. No other process may open it while this value exists, because a recovery
+/// replaces its data.
 ///
 /// A storage that can only be reset implements [`place`](Self::place) and [`reset`](Self::reset). A repair needs the
 /// other methods too, and a way to verify fetched entries, such as a hash chain.
@@ -55,8 +63,8 @@ pub trait DamagedStorage {
         Ok(Damage::Unrepairable { what: "the storage is damaged".into() })
     }
 
-    /// A *gap* is a range of damaged entries. Returns the first and the last entry that the first gap still lacks; `None` if the
-    /// log is complete.
+    /// Returns the first and the last entry that the first gap still lacks; `None` if the log is complete. A *gap* is a
+    /// range of damaged entries.
     fn missing(&self) -> Option<(LogIndex, LogIndex)> {
         None
     }
@@ -77,7 +85,8 @@ pub trait DamagedStorage {
         Ok(())
     }
 
-    /// The entry at `index`, if this storage has an intact copy. It is sent to other damaged servers (fault D14).
+    /// Returns the entry at `index`, if this storage has an intact copy. It is sent to other damaged servers, so that
+    /// servers with different damage can repair each other (fault D14).
     fn intact_entry(&mut self, index: LogIndex) -> Result<Option<Entry>, StorageError> {
         let _ = index;
         Ok(None)
@@ -92,7 +101,7 @@ pub enum Damage {
         /// One line per damaged place.
         findings: Vec<String>,
     },
-    /// The server's promises are lost.
+    /// The damage may hide a vote or an acknowledged entry, so only a reset is safe.
     Unrepairable {
         /// The reason.
         what: String,

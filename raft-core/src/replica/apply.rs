@@ -1,4 +1,17 @@
-//! Applies committed entries to the state machine. Begin with `machine_task.rs`, and continue with `applier.rs`.
+//! Applies committed entries to the state machine, and checks that the result is the same on all servers.
+//!
+//! Begin with `machine_task.rs`, and continue with `applier.rs`.
+//!
+//! | file | content |
+//! |---|---|
+//! | `machine_task.rs` | hands the work of the state machine to another thread, and takes back the results |
+//! | `applier.rs` | calls the state machine for one entry or snapshot |
+//! | `decoding.rs` | checks that this program can decode an entry |
+//! | `database.rs` | loads the state at the start, from a snapshot or a database |
+//! | `comparison.rs` | decides when the servers compare the digests of their states |
+//! | `digests.rs` | checks this server's state against the results in the log |
+//! | `panics.rs` | lets an operator skip a step in which the state machine panics |
+//! | `replay.rs` | applies a log without a server |
 
 pub(crate) mod applier;
 pub(crate) mod comparison;

@@ -1,6 +1,12 @@
 //! Membership requests, leadership transfers and activations of versions, on any server.
 //!
-//! The server that has a request is its *origin*. It repeats an [`Attempt`] until the leader's response ends the request:
+//! Only the leader can make such a change, but an operator may ask any server. That server is the *origin* of the
+//! request. Messages may be lost, delayed or duplicated, and the leader may fail at any time. Yet a late copy of
+//! "remove 4" must not remove server 4 after it was added again.
+//!
+//! So each change is conditional on the leader's [version](crate::types::message::cluster_request::Version): a value
+//! that increases with every election and with every change that begins. It is unrelated to the versions of the state
+//! machine. The origin repeats an [`Attempt`] until the leader's response ends the request:
 //!
 //! ```text
 //!   origin                                   leader
@@ -12,14 +18,17 @@
 //!                               <───────     Unchanged: the change is committed
 //! ```
 //!
-//! * A delayed or duplicated copy has no effect, because its [version](crate::types::message::cluster_request::Version) has ended.
+//! * A delayed or duplicated copy has no effect, because its version has ended.
 //! * A request is reported as refused only if no attempt has named a version. Otherwise its outcome is unknown.
 //! * After a failover or a concurrent change, the leader responds with its new version, and the origin continues with
 //!   that. The leader first checks in its log that this would not undo a later change.
 //!
-//! `members/leader.rs` has the leader's side, and `members/origin.rs` the origin's. A server also sends such requests for
-//! itself: to find out whether it was removed (`members/removal.rs`), to rejoin after a reset (`members/rejoin.rs`), and to lead
-//! if it is preferred (`members/preferred.rs`).
+//! `members/leader.rs` has the leader's side, and `members/origin.rs` the origin's. A server also sends such requests
+//! for itself: to find out whether it was removed (`members/removal.rs`), to rejoin after a reset
+//! (`members/rejoin.rs`), and to lead if it is preferred (`members/preferred.rs`).
+//!
+//! This file keeps the open requests. It also sends and dispatches all *cluster messages*: those that one `Replica`
+//! sends to another, outside the Raft protocol.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -66,25 +75,31 @@ use stop_check::StopCheck;
 use trials::Trial;
 use versions::VersionReports;
 
+/// The state of this module and its submodules. It is not stored, so it begins anew at each start.
 #[derive(Debug)]
 pub(super) struct Members {
     /// The requests of which this server is the origin.
     requests: Vec<OpenRequest>,
+    /// The open checks whether a server may be stopped.
     stop_checks: Vec<StopCheck>,
+    /// The last token that this server has issued. A response repeats the token of its question.
     last_token: Token,
     addresses: Addresses,
     versions: VersionReports,
+    /// The batch of this server that an older release must decode before it enters the log.
     trial: Option<Trial>,
     panics: PanicReports,
     /// Leader only: a change to repeat as soon as the current one is committed, and the term in which it was deferred.
     deferred: Option<(Term, MembershipChange)>,
-    /// The number of changes that this server has begun as a leader.
+    /// The number of changes that this server has begun as a leader. It is a part of the leader's version.
     changes: u64,
     preference: Preference,
     removal: Removal,
+    /// `Some` while this server rejoins its cluster after a reset.
     rejoin: Option<Rejoin>,
     has_reported_lost_disk: bool,
-    /// Whether a configuration has recorded this disk since the start. A new server replays older ones, which have not removed *it*.
+    /// Whether a configuration has recorded this disk since the start. A new server replays older configurations that
+    /// lack it, and must not take them for its removal.
     was_member: bool,
     task: TaskTimer,
 }
@@ -93,6 +108,8 @@ impl Members {
     pub(super) fn new<S: Storage>(node: &Node<S>) -> Self {
         let Config { boot_id, election_timeout_ticks, rejoin, .. } = *node.config();
         let was_member = records_own_disk(node.configuration(), node);
+        // This only matters for a rejoin: if the log already records the new disk, the old member was removed before
+        // this start.
         let was_added_again = was_member && node.incarnation().is_known();
         Self {
             requests: Vec::new(),
@@ -113,6 +130,7 @@ impl Members {
         }
     }
 
+    /// Returns a token that this server has never used, also not before a restart.
     const fn next_token(&mut self) -> Token {
         self.last_token.sequence = self.last_token.sequence.saturating_add(1);
         self.last_token
@@ -125,12 +143,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// * [`Outcome::Done`] when the change is committed, or the target leads. A member waits a few election timeouts
     ///   longer if its own status does not show this yet.
     /// * [`Outcome::Refused`] if the change is impossible or changes nothing.
-    /// * [`Outcome::Blocked`] if the leader refuses a new voter, or if the request is cancelled while the leader knows another obstacle.
+    /// * [`Outcome::Blocked`] if the leader refuses a new voter, or if the request is cancelled while the leader knows
+    ///   another obstacle.
     /// * [`Outcome::Unknown`] if the change may have begun, and cannot continue: another change has cancelled it, the
     ///   target of a transfer has not taken over in time, or this server has halted.
     ///
-    /// The request waits while there is no leader, another change is in progress, a new voter catches up, or a member blocks
-    /// an activation. It has no timeout: use [`cancel`](Self::cancel).
+    /// The request waits while there is no leader, another change is in progress, a new voter catches up, or a member
+    /// blocks an activation. It has no timeout: use [`cancel`](Self::cancel).
     pub fn request(&mut self, request: RequestId, change: ClusterRequest) {
         if self.is_halted() {
             self.reply(request, Outcome::Refused(Refusal::Halted));
@@ -141,21 +160,26 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// Ends the requests that their callers have cancelled. This does not undo a change that has begun.
     pub(super) fn cancel_cluster_requests(&mut self, is_cancelled: impl Fn(RequestId) -> bool) {
-        self.end_requests(|open| {
-            matches!(open.owner, Owner::Caller(id) if is_cancelled(id)).then(|| open.cancelled(None))
+        self.end_requests(|open| match open.owner {
+            Owner::Caller(id) if is_cancelled(id) => Some(open.cancelled(None)),
+            _ => None,
         });
     }
 
+    /// Ends all requests and stop checks, because this server has halted.
     pub(super) fn abort_cluster_requests(&mut self) {
         self.end_requests(|open| Some(open.cancelled(Some(Refusal::Halted))));
         self.abort_stop_checks();
     }
 
+    /// Advances the timers of all submodules, and repeats the attempts of the open requests.
     pub(super) fn tick_members(&mut self) {
         if self.is_halted() {
             return;
         }
+
         self.resume_deferred_change();
         self.tick_addresses();
         self.tick_versions();
@@ -165,9 +189,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.tick_stop_checks();
         self.tick_stall();
         self.tick_panic_reports();
+
         if self.members.requests.is_empty() {
             return;
         }
+        // An origin only learns of progress by asking again. A leader needs no message for that, so it asks at each
+        // tick.
         if self.is_heartbeat_due() || self.node.role() == RoleName::Leader {
             let attempts: Vec<Attempt> = self.members.requests.iter().filter_map(OpenRequest::attempt).collect();
             attempts.into_iter().for_each(|attempt| self.send_attempt(attempt));
@@ -175,10 +202,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.end_confirmed_requests();
     }
 
-    /// Handles the messages of this module, and drops those that must not reach the node. Returns all others.
+    /// Returns the message if the node should handle it. Handles cluster messages here, and drops the messages that
+    /// must not reach the node.
     pub(super) fn admit(&mut self, message: Message) -> Option<Message> {
         let from = message.from;
         let node = &self.node;
+        // The node would adopt this term, and a term never decreases.
         if message.term.0.saturating_sub(node.current_term().0) > TERM_JUMP_MAX {
             self.notice(Notice::MessageDropped { from, reason: PeerFault::TermTooHigh });
             return None;
@@ -187,50 +216,63 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.on_cluster_message(message);
             return None;
         }
+
         self.members.addresses.contacts.confirm(from, node.now());
         if self.declines_election(&message.body) {
             return None;
         }
-        // While there is a leader, a non-member can only get a greeting or data for a repair (fault N6). Without a leader,
-        // this server's configuration may be outdated.
-        let is_admitted = node.leader().is_none_or(|leader| leader == from)
-            || node.configuration().is_member(from)
-            || matches!(message.body, Body::Greeting(_) | Body::Recovery(_))
-            || (node.lineage().is_known() && message.lineage != node.lineage());
-        is_admitted.then_some(message)
+
+        // A non-member must not depose a working leader (fault N6). But the leader itself may be missing in this
+        // server's configuration, and without a leader that configuration may be outdated.
+        let may_be_member = node.leader().is_none_or(|leader| leader == from) || node.configuration().is_member(from);
+        // Any server may exchange greetings, and get data for a repair.
+        let is_open_to_all = matches!(message.body, Body::Greeting(_) | Body::Recovery(_));
+        // The node refuses a server of another lineage by itself (`greeting.rs`).
+        let is_other_lineage = node.lineage().is_known() && message.lineage != node.lineage();
+        if may_be_member || is_open_to_all || is_other_lineage { Some(message) } else { None }
     }
 
+    /// Records the address and the versions in a cluster message, checks its sender, and dispatches its content.
     fn on_cluster_message(&mut self, message: Message) {
         let Body::Cluster(body) = &message.body else { return };
         let from = message.from;
         let node = &self.node;
+        // The message is for another server, or its sender has this server's id. The node reports that.
         if message.to != node.id() || from == node.id() {
-            return self.handle(Event::Message(message)); // The node reports it.
+            return self.handle(Event::Message(message));
         }
-        // An empty server has no data to protect, and may ask to be added to any lineage.
+
+        // Two servers only work together if they have the same settings and the same lineage: their logs grew from the
+        // same beginning. An empty server has no data to protect, and may ask to be added to any lineage.
         let has_same_lineage = message.lineage == node.lineage() || node.may_change_lineage();
         let is_request = matches!(body.content, Content::Request(_));
         let agrees = message.settings == node.settings_digest()
             && (has_same_lineage || (is_request && !message.lineage.is_known()));
         if let Some(contact) = &body.contact {
-            self.members.addresses.contacts.insert(contact, contact.id == from && has_same_lineage, node.now());
+            let is_firsthand = contact.id == from && has_same_lineage;
+            self.members.addresses.contacts.insert(contact, is_firsthand, node.now());
         }
-        // The node adopts the lineage. Otherwise, it could create a second cluster (fault M12).
+
+        // The message shows that a cluster exists. The node must adopt its lineage, or it could create a second cluster
+        // (fault M12).
         if node.awaits_lineage() && message.lineage.is_known() {
             self.handle(Event::Message(message.clone()));
         }
+
         // A process with the id of a member but another disk must not report in its name.
         let is_other_disk = !self.node.incarnation_of(from).matches(message.from_incarnation);
         if !is_other_disk {
             self.record_versions(from, body.versions);
         }
+
+        // The order of the arms matters: each guard protects all arms below it.
         match &body.content {
-            // `finish_receive` responds to a trial.
+            // The address is recorded above, and `finish_receive` responds to a trial.
             Content::Address | Content::Trial(..) => {}
             Content::AskVersions => self.send_cluster_message(from, None, Content::Address),
             Content::Tried(..) | Content::Blocked(_) | Content::Shortage(_) | Content::Health(_) if is_other_disk => {}
             Content::Tried(token, failed) => self.on_tried(from, *token, failed),
-            // The node responds with a greeting.
+            // The settings or the lineages differ. The node responds with a greeting.
             _ if !agrees => self.handle(Event::Message(message)),
             _ if self.is_halted() => {}
             Content::Request(attempt) => self.on_attempt(from, is_other_disk, attempt),
@@ -247,6 +289,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// Handles the attempt of another origin. The leader responds to it, and a follower sends the address of its
+    /// leader.
     fn on_attempt(&mut self, from: NodeId, is_other_disk: bool, attempt: &Attempt) {
         match self.node.leader() {
             Some(leader) if leader == self.node.id() => {
@@ -259,44 +303,63 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                     self.send_cluster_message(from, Some(contact), Content::Address);
                 }
             }
+            // The origin repeats its attempt, so it need not be kept until there is a leader.
             None => {}
         }
     }
 
+    /// Passes the leader's response to the request that awaits it, and takes the next step of that request.
     fn on_response(&mut self, from: NodeId, response: &Response) {
+        // The check whether this server was removed uses attempts too, but is no open request.
         self.on_removal_response(response);
+
         let deadline = self.node.now().saturating_add(self.election_timeouts(OWN_STATUS_TIMEOUTS));
         let token = self.members.next_token();
         let Some(open) = self.members.requests.iter_mut().find(|open| open.awaits(response)) else { return };
         match open.on_response(from, response, token, deadline) {
+            // The response may have confirmed the change.
             Next::Wait => self.end_confirmed_requests(),
             Next::Send(attempt) => self.send_attempt(attempt),
-            Next::End(outcome) => self.end_requests(|open| open.awaits(response).then(|| outcome.clone())),
+            Next::End(outcome) => {
+                self.end_requests(|open| if open.awaits(response) { Some(outcome.clone()) } else { None });
+            }
         }
     }
 
+    /// Begins a request with this server as its origin. The first attempt has no version, so it only checks the change.
     fn open_request(&mut self, owner: Owner, change: ClusterRequest) {
         let attempt = Attempt { token: self.members.next_token(), change, version: None };
         self.members.requests.push(OpenRequest::new(owner, attempt.clone()));
         self.send_attempt(attempt);
     }
 
+    /// Ends the requests that the leader has confirmed, once this server's own status shows their change or they have
+    /// waited too long for that.
     fn end_confirmed_requests(&mut self) {
         let now = self.node.now();
         let commit_index = self.node.commit_index();
         let led_term = self.node.leader().map(|_| self.node.current_term());
         let version = self.active_version();
-        self.end_requests(|open| open.is_done(led_term, commit_index, version, now).then_some(Outcome::Done));
+        self.end_requests(|open| {
+            let is_done = open.is_done(led_term, commit_index, version, now);
+            if is_done { Some(Outcome::Done) } else { None }
+        });
     }
 
-    /// Ends each request for which `outcome` returns one.
-    fn end_requests(&mut self, outcome: impl Fn(&OpenRequest) -> Option<Outcome>) {
+    /// Ends each request for which `outcome_of` returns an outcome, and passes that to its owner.
+    fn end_requests(&mut self, outcome_of: impl Fn(&OpenRequest) -> Option<Outcome>) {
         let mut ended = Vec::new();
-        self.members.requests.retain(|open| outcome(open).map(|outcome| ended.push((open.owner, outcome))).is_none());
+        self.members.requests.retain(|open| {
+            let Some(outcome) = outcome_of(open) else { return true };
+            ended.push((open.owner, outcome));
+            false
+        });
+
         for (owner, outcome) in ended {
             match owner {
                 Owner::Caller(request) => self.reply(request, outcome),
                 Owner::Rejoin => self.on_rejoin_outcome(&outcome),
+                // The preferred leader asks again after its wait, unless it leads by then.
                 Owner::PreferredLeader => {}
             }
         }
@@ -306,6 +369,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn send_attempt(&mut self, attempt: Attempt) {
         let id = self.node.id();
         let receivers = match self.node.leader() {
+            // The leader is the origin itself, so the exchange needs no messages.
             Some(leader) if leader == id => {
                 let response = self.respond(id, false, &attempt);
                 return self.on_response(id, &response);
@@ -318,24 +382,26 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Like a greeting, the message has no term and promises nothing, so it waits for no write.
+    /// Sends a cluster message at once. Like a greeting, it has no term and promises nothing, so it waits for no write.
     pub(super) fn send_cluster_message(&mut self, to: NodeId, contact: Option<Contact>, content: Content) {
+        // An empty server names no lineage, so that it can ask to be added to any.
         let lineage = if self.node.may_change_lineage() { LineageId::UNKNOWN } else { self.node.lineage() };
         let body = Body::Cluster(Box::new(ClusterMessage { contact, versions: self.facts.versions, content }));
         self.transport.send(Message { lineage, ..self.node.message(to, Term(0), body) });
     }
 
+    /// Returns `true` in one tick per heartbeat interval, in any role.
     fn is_heartbeat_due(&self) -> bool {
         self.node.now().is_multiple_of(self.node.config().heartbeat_ticks.into())
     }
 
-    /// This number of election timeouts, in ticks.
+    /// Converts a number of election timeouts to ticks.
     pub(crate) fn election_timeouts(&self, count: u64) -> u64 {
         count.saturating_mul(self.node.config().election_timeout_ticks.into())
     }
 }
 
-/// An empty server that does not join a cluster must be one of the initial members.
+/// Checks at the start that an empty server is one of the initial members, unless it joins an existing cluster.
 pub(super) fn check_initial_member<S: Storage>(node: &Node<S>) -> Result<(), StartError> {
     let id = node.id();
     if node.is_empty() && !node.hard_state().has_joined && !node.configuration().is_member(id) {
@@ -344,10 +410,14 @@ pub(super) fn check_initial_member<S: Storage>(node: &Node<S>) -> Result<(), Sta
     Ok(())
 }
 
+/// The limit of open requests, and that of open stop checks. Requests have no timeout, and each one is repeated with
+/// every heartbeat, so their memory and their traffic need a bound.
 const REQUESTS_MAX: usize = 256;
 
-/// For this number of election timeouts, a completed request waits until the origin's own status shows the change.
+/// For this number of election timeouts, a completed request waits until the origin's own status shows the change. The
+/// caller then usually sees its own change, and a lagging origin still replies.
 const OWN_STATUS_TIMEOUTS: u64 = 4;
 
-/// More than the date in milliseconds, to which a recovery raises the term. A much higher term would leave too few for later elections.
+/// The most by which a message may raise the term. It exceeds the date in milliseconds, to which a recovery raises the
+/// term. A much higher term would leave too few for later elections.
 const TERM_JUMP_MAX: u64 = 1 << 48;

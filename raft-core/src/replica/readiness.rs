@@ -1,14 +1,17 @@
-//! Decides whether this server is ready: it has a leader, and has caught up (fault P7).
+//! Decides whether this server is ready: it has a leader, and has caught up. A rolling restart waits for that before it
+//! stops the next server, so a premature answer could cost the cluster its quorum (fault P7).
 //!
-//! A follower cannot see in a heartbeat how far it is behind, because the commit index there is limited to the entries that it
-//! has acknowledged. So it measures its lag in *rounds*. A round asks the leader for a read index, and ends when that entry is
-//! applied. The state then has everything that was committed when the round began. A leader uses its own commit index.
+//! A follower cannot see in a heartbeat how far it is behind, because the commit index there is limited to the entries
+//! that it has acknowledged. So it measures its lag in *rounds*. A round asks the leader for a read index, and ends
+//! when that entry is applied. The state then has everything that was committed when the round began. A leader uses its
+//! own commit index.
 //!
-//! The server has caught up once a round is short. It has fallen behind once the last complete round began long ago. The second
-//! limit is much higher than the first, so that the result does not alternate under a steady load.
+//! The server has caught up once a round is short. It has fallen behind once the last complete round began long ago.
+//! The second limit is much higher than the first, so that the result does not alternate under a steady load.
 //!
-//! A server that has replayed unrecorded commands also waits for their comparison, so that a rolling restart ends at the first
-//! server with a changed `apply` (fault A1).
+//! After a restart, a server may have replayed commands that no digest in the log covers. It then also waits until the
+//! servers have compared their states. So a rolling restart ends at the first server whose release applies these
+//! commands differently (fault A1).
 
 use core::time::Duration;
 
@@ -21,33 +24,40 @@ use crate::types::action::RoleName;
 use crate::types::event::Event;
 use crate::types::readiness::Readiness;
 
+/// Measures how far the state of this server is behind the cluster.
 #[derive(Debug, Default)]
 pub(super) struct LagMonitor {
-    /// The last monotonic time.
+    /// The monotonic time from the last call of `set_time`.
     pub(super) time: Duration,
     /// The monotonic time at the last tick.
     ticked_at: Duration,
+    /// The round in progress.
     round: Option<Round>,
-    /// The beginning of the last complete round. `None` unless the server has caught up.
+    /// The beginning of the last complete round: the state has all that was committed then. `None` unless the server
+    /// has caught up.
     current_at: Option<Moment>,
 }
 
+/// One measurement of the lag.
 #[derive(Clone, Copy, Debug)]
 struct Round {
     began: Moment,
-    /// The sequence number of the last request for a read index before that.
+    /// The sequence number of the last request for a read index before the round. Only the response to a later request
+    /// counts.
     sequence: u64,
-    /// The entry to apply, once it is known.
+    /// The entry that ends the round when it is applied. `None` until the leader has named it.
     target: Option<LogIndex>,
 }
 
+/// A point in time, by the ticks of the node and by the monotonic clock.
 #[derive(Clone, Copy, Debug)]
 struct Moment {
     tick: u64,
     time: Duration,
 }
 
-/// The longer of a time and a number of election timeouts, which grow with the delays of the network.
+/// A duration: the longer of a fixed time and a number of election timeouts. Those are longer on a slow network, where
+/// a fixed time might never be enough.
 #[derive(Clone, Copy, Debug)]
 struct Span {
     time: Duration,
@@ -55,6 +65,7 @@ struct Span {
 }
 
 impl LagMonitor {
+    /// Discards all measurements, so that the server must catch up again.
     pub(super) const fn reset(&mut self) {
         self.round = None;
         self.current_at = None;
@@ -76,32 +87,45 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// Begins, continues or ends a round, and decides whether this server has caught up.
     pub(super) fn tick_readiness(&mut self) {
         // A process that was paused has missed its ticks, so only the clock shows how old its state is.
-        let pause = self.lag.time.saturating_sub(core::mem::replace(&mut self.lag.ticked_at, self.lag.time));
+        let pause = self.lag.time.saturating_sub(self.lag.ticked_at);
+        self.lag.ticked_at = self.lag.time;
         if !self.may_be_ready() || pause > LAG_MAX.time {
             return self.lag.reset();
         }
-        self.lag.current_at = self.lag.current_at.filter(|at| !self.has_passed(LAG_MAX, *at));
-        let Some(round @ Round { began, sequence, target }) = self.lag.round.or_else(|| self.begin_round()) else {
-            return;
-        };
-        let target = target.or_else(|| self.find_target(sequence));
-        if target.is_none_or(|target| target > self.node.last_applied()) {
-            self.lag.round = Some(Round { target, ..round });
+        let has_fallen_behind = self.lag.current_at.is_some_and(|at| self.has_passed(LAG_MAX, at));
+        if has_fallen_behind {
+            self.lag.current_at = None;
+        }
+
+        let Some(mut round) = self.lag.round.or_else(|| self.begin_round()) else { return };
+        if round.target.is_none() {
+            round.target = self.find_target(round.sequence);
+        }
+        let is_complete = round.target.is_some_and(|target| target <= self.node.last_applied());
+        if !is_complete {
+            self.lag.round = Some(round);
             return;
         }
+
+        // Only a short round makes a server ready. To stay ready, any complete round is enough.
         self.lag.round = None;
-        if self.lag.current_at.is_some() || !self.has_passed(SHORT_ROUND, began) {
-            self.lag.current_at = Some(began);
+        let was_ready = self.lag.current_at.is_some();
+        if was_ready || !self.has_passed(SHORT_ROUND, round.began) {
+            self.lag.current_at = Some(round.began);
         }
     }
 
+    /// Whether only its lag can keep this server from being ready: it is a member, has a leader, and is not receiving a
+    /// snapshot.
     fn may_be_ready(&self) -> bool {
         self.node.unmeasured_readiness() == Readiness::CatchingUp && self.node.active_incoming_snapshot().is_none()
     }
 
-    /// A server that has caught up begins one round per election timeout.
+    /// Returns a new round, or `None` if it is too early. A server that has caught up begins only one round per
+    /// election timeout, because each costs a request to the leader.
     fn begin_round(&self) -> Option<Round> {
         let began = Moment { tick: self.node.now(), time: self.lag.time };
         if self.lag.current_at.is_some_and(|at| began.tick.saturating_sub(at.tick) < self.election_timeouts(1)) {
@@ -110,10 +134,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         Some(Round { began, sequence: self.node.forwarded_reads().sequence(), target: None })
     }
 
+    /// Returns an index that covers all entries that were committed when the round began, or `None` if that is not
+    /// known yet. A follower then asks the leader for it.
     fn find_target(&mut self, sequence: u64) -> Option<LogIndex> {
         if self.node.role() == RoleName::Leader {
-            return self.node.has_committed_in_term().then(|| self.node.commit_index());
+            // The commit index of a new leader may be too low until an entry of its own term is committed (§8).
+            return if self.node.has_committed_in_term() { Some(self.node.commit_index()) } else { None };
         }
+
         let index = self.node.forwarded_reads().index_after(sequence);
         if index.is_none() {
             self.handle(Event::RequestReadIndex);
@@ -121,14 +149,17 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         index
     }
 
+    /// Whether more than `span` has passed, both by the clock and in ticks.
     fn has_passed(&self, span: Span, since: Moment) -> bool {
         self.lag.time.saturating_sub(since.time) > span.time
             && self.node.now().saturating_sub(since.tick) > self.election_timeouts(span.election_timeouts)
     }
 }
 
-/// A server has caught up after a round that took no longer.
+/// A server has caught up after a round that took at most this long. Two such rounds stay below `LAG_MAX`, so a server
+/// that keeps this pace stays ready.
 const SHORT_ROUND: Span = Span { time: Duration::from_millis(1500), election_timeouts: 1 };
 
-/// A server has fallen behind if its state may be older. Just before a round ends, this age includes two rounds.
+/// A server has fallen behind if its last complete round began longer ago than this. Just before a round ends, that age
+/// includes two rounds, so this limit is about three times `SHORT_ROUND`.
 const LAG_MAX: Span = Span { time: Duration::from_secs(5), election_timeouts: 3 };

@@ -1,7 +1,12 @@
 //! Linearizable reads (§8). The replica confirms that its state is recent enough, and the caller then reads that state.
 //!
-//! Dates pass while there is no leader. If a timer is pending, a read therefore also waits for the first entry with the time of the new
-//! leader (fault K4). That wait is limited, because reads must work even if the leader cannot write.
+//! `read` passes the request to the node. The node confirms the leader, waits until the state has all entries that were
+//! committed before, and then returns `ReadReady`. That normally becomes the reply `Readable` at once.
+//!
+//! Timers are the exception. A state learns the date only from log entries, and dates also pass while there is no
+//! leader. After an election, a read could therefore see a key that has long expired (fault K4). If a timer is pending,
+//! the read is *held* until the first entry with the time of the new leader is applied. That wait is limited, because
+//! reads must work even if the leader cannot write.
 
 use alloc::collections::{BTreeMap, VecDeque};
 
@@ -18,62 +23,84 @@ use crate::types::event::Event;
 /// The reads that have no reply yet.
 #[derive(Debug, Default)]
 pub(super) struct WaitingReads {
+    /// The caller's id for each read, including the held ones.
     requests: BTreeMap<ReadId, RequestId>,
+    /// The id of the newest read.
     last: ReadId,
-    /// The confirmed reads that wait for the time of the leader, each until a tick.
-    held: VecDeque<(ReadId, ReadKind, u64)>,
+    /// Oldest first, so the deadlines are in order.
+    held: VecDeque<HeldRead>,
+}
+
+/// A confirmed read that waits for the time of the leader.
+#[derive(Clone, Copy, Debug)]
+struct HeldRead {
+    read: ReadId,
+    kind: ReadKind,
+    /// The tick at which the wait ends in any case.
+    until: u64,
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Begins a linearizable read, on any server. After the reply [`Outcome::Readable`], read the [state machine](Self::machine).
-    /// One such request serves all queries that have arrived before it.
+    /// Begins a linearizable read, on any server. After the reply [`Outcome::Readable`], read the [state
+    /// machine](Self::machine). One such request serves all queries that have arrived before it.
     ///
     /// The request is refused as [`Overloaded`](Refusal::Overloaded) while 16,384 others wait.
     pub fn read(&mut self, request: RequestId) {
-        if let Some(refusal) = self.check_not_blocked().err().or(self.dispute()).filter(|_| !self.is_halted()) {
+        // A server that is blocked after a panic cannot catch up, and a disputed state may be wrong. A halted server
+        // reports the halt instead: the node refuses the read.
+        if !self.is_halted()
+            && let Some(refusal) = self.check_not_blocked().err().or(self.dispute())
+        {
             return self.reply(request, Outcome::Refused(refusal));
         }
         if self.reads.requests.len() >= READS_MAX {
             return self.reply(request, Outcome::Refused(Refusal::Overloaded));
         }
+
         self.reads.last = ReadId(self.reads.last.0.saturating_add(1));
         self.reads.requests.insert(self.reads.last, request);
         self.handle(Event::Read(self.reads.last));
     }
 
+    /// Replies to a read that the node has confirmed, or holds it until the state has the time of the leader.
     pub(super) fn on_read_ready(&mut self, read: ReadId, kind: ReadKind) {
         if self.must_hold_reads() {
-            self.reads.held.push_back((
-                read,
-                kind,
-                self.node.now().saturating_add(self.election_timeouts(HOLD_TIMEOUTS)),
-            ));
+            let until = self.node.now().saturating_add(self.election_timeouts(HOLD_TIMEOUTS));
+            self.reads.held.push_back(HeldRead { read, kind, until });
         } else {
             self.end_read(read, Outcome::Readable { index: self.node.last_applied(), kind });
         }
     }
 
+    /// Replies to the held reads that need not wait any longer, or whose wait has timed out.
     pub(super) fn release_held_reads(&mut self) {
-        while let Some(&(read, kind, until)) = self.reads.held.front()
+        while let Some(&HeldRead { read, kind, until }) = self.reads.held.front()
             && (until <= self.node.now() || !self.must_hold_reads())
         {
             self.reads.held.pop_front();
-            let readable = Outcome::Readable { index: self.node.last_applied(), kind };
-            self.end_read(read, self.check_not_blocked().map_or_else(Outcome::Refused, |()| readable));
+            let outcome = match self.check_not_blocked() {
+                Ok(()) => Outcome::Readable { index: self.node.last_applied(), kind },
+                Err(refusal) => Outcome::Refused(refusal),
+            };
+            self.end_read(read, outcome);
         }
     }
 
+    /// Whether a timer is pending, and the entry with the time of the leader can still arrive. A server with a full
+    /// disk cannot store that entry, and a halted one does not apply it.
     fn must_hold_reads(&self) -> bool {
         self.has_time_of_earlier_term() && self.has_free_space() && !self.is_halted()
     }
 
+    /// Replies to a read with `outcome`, or with a refusal if a dispute has begun while the read was waiting.
     pub(super) fn end_read(&mut self, read: ReadId, outcome: Outcome) {
         if let Some(request) = self.reads.requests.remove(&read) {
             self.reply(request, self.dispute().map_or(outcome, Outcome::Refused));
         }
     }
 
-    /// The state may be wrong, so the confirmations that the caller has not taken yet become refusals.
+    /// Turns the confirmations that the caller has not taken yet into refusals. Call it when the state may be wrong:
+    /// the caller reads the state only after it has taken the reply.
     pub(super) fn revoke_reads(&mut self, refusal: Refusal) {
         for reply in self.replies.iter_mut().filter(|reply| matches!(reply.outcome, Outcome::Readable { .. })) {
             reply.outcome = Outcome::Refused(refusal);
@@ -81,7 +108,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 }
 
+/// Bounds the memory of the reads that cannot be confirmed. One request serves many queries, so few are normally
+/// waiting.
 const READS_MAX: usize = 16_384;
 
-/// A read waits for the time of the leader for at most this number of election timeouts.
+/// A read waits for the time of the leader for at most this number of election timeouts. A longer wait would delay
+/// reads further while the leader cannot write; after a shorter one, more reads would see an old date.
 const HOLD_TIMEOUTS: u64 = 4;

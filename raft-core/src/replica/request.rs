@@ -1,4 +1,8 @@
-//! Requests of clients to a [`Replica`](crate::Replica).
+//! The types that a caller exchanges with a [`Replica`](crate::Replica): the limits for its requests, and their
+//! replies.
+//!
+//! The caller gives each request a [`RequestId`], and later takes exactly one [`Reply`] with that id. Its [`Outcome`]
+//! tells whether the request has taken effect, and so whether a retry is safe.
 
 use alloc::boxed::Box;
 
@@ -19,16 +23,18 @@ pub struct Limits {
     /// Maximum size of the submitted commands that are not applied yet. A single larger command is accepted. A leader
     /// queues as many bytes of forwarded commands.
     pub max_queued_bytes: usize,
-    /// The quota of the state: from this [size](crate::machine::MachineUsage::size) on, the cluster refuses the commands that may grow it.
-    /// The lowest quota of the running members applies. The commands that each server has accepted before may add a 64th of its quota, and
-    /// one command. `None`: no quota.
+    /// The quota of the state: from this [size](crate::machine::MachineUsage::size) on, the cluster refuses the
+    /// commands that may grow it. The lowest quota of the running members applies. `None`: no quota.
+    ///
+    /// The quota only sees applied commands, so those in flight can exceed it: per server, by a 64th of its quota and
+    /// one command.
     pub max_state_bytes: Option<u64>,
-    /// Size of the applied entries after which a snapshot is created. The first one may come after half of this, so that the
-    /// servers do so at different times. `None`: only on request.
+    /// Size of the applied entries after which a snapshot is created. The first one may come after half of this, so
+    /// that the servers do so at different times. `None`: only on request.
     pub snapshot_every_bytes: Option<usize>,
-    /// Under load, the servers compare their states after this number of entries, or later if digests are expensive. They also
-    /// compare them soon after the last write, and at a shutdown. `None` or 0: never, and the digests in the log are ignored.
-    /// Servers with different values refuse each other.
+    /// Under load, the servers compare their states after this number of entries, or later if digests are expensive.
+    /// They also compare them soon after the last write, and at a shutdown. `None` or 0: never, and the digests in the
+    /// log are ignored. Servers with different values refuse each other.
     pub state_digest_every: Option<u64>,
 }
 
@@ -55,8 +61,8 @@ pub enum Outcome {
         /// The reply of the state machine.
         reply: Bytes,
     },
-    /// The [read](crate::Replica::read) is confirmed. From now on, the state includes every command that was committed before the
-    /// read began.
+    /// The [read](crate::Replica::read) is confirmed. From now on, the state includes every command that was committed
+    /// before the read began.
     Readable {
         /// The last entry that was applied at the confirmation.
         index: LogIndex,
@@ -65,19 +71,20 @@ pub enum Outcome {
     },
     /// The request was not executed and never will be. A retry is safe.
     Refused(Refusal),
-    /// The command may have been executed, or may be executed later, because it was cancelled after it was sent, or this
-    /// server halted or has a [dispute](crate::Replica::dispute).
+    /// The command may have been executed, or may be executed later, because it was cancelled after it was sent, or
+    /// this server halted or has a [dispute](crate::Replica::dispute).
     Unknown,
     /// The command was applied, but its reply is lost: this server received a snapshot in place of the entry.
     ReplyLost,
     /// The [`ClusterRequest`](crate::replica::ClusterRequest) has taken effect.
     Done,
-    /// The [`ClusterRequest`](crate::replica::ClusterRequest) has begun, but a new voter does not get its vote. The change
-    /// continues once the obstacle is removed.
+    /// The [`ClusterRequest`](crate::replica::ClusterRequest) has begun, but a new voter does not get its vote. The
+    /// change continues once the obstacle is removed.
     Blocked(Box<Obstacle>),
 }
 
 impl Limits {
+    /// Whether the servers compare the digests of their states.
     pub(crate) const fn compares_states(&self) -> bool {
         matches!(self.state_digest_every, Some(1..))
     }

@@ -1,4 +1,12 @@
-//! A replica's part of the resources of its [host](crate::host). Without a host, it has all of them.
+//! A replica's part of the resources of its [host](crate::host): the process in which several Raft groups share memory
+//! and a disk. Without a host, a replica has all of them.
+//!
+//! The host's scheduler divides two kinds of resources, before each tick:
+//!
+//! * A *budget* is a configured limit of bytes. Each group gets a *share* of it, so that the sum stays bounded however
+//!   many groups there are. A *heavy* group, which has many writes waiting, may get a larger share for them.
+//! * A *permit* allows work that only a few groups may do at once: a snapshot, or a leadership transfer. The replica
+//!   requests it, and the scheduler grants it later.
 
 use super::Replica;
 use crate::replica::request::Limits;
@@ -9,9 +17,12 @@ use crate::types::config::Config;
 use crate::types::event::Event;
 use crate::types::message::Body;
 
+/// The permits and the shares that one replica currently has.
 #[derive(Debug)]
 pub(crate) struct Shares {
+    /// For creating or receiving a snapshot.
     pub(crate) snapshot_permit: Permit,
+    /// For asking for the leadership, as the preferred leader.
     pub(crate) transfer_permit: Permit,
     /// Whether several groups were writing at the previous tick.
     pub(crate) is_disk_busy: bool,
@@ -21,6 +32,7 @@ pub(crate) struct Shares {
     pub(crate) was_heavy: bool,
     /// The arguments of the last call of `share_budgets`.
     divisors: (usize, usize),
+    /// The undivided budgets, from which each new share is computed.
     whole: Budgets,
 }
 
@@ -38,10 +50,13 @@ struct Budgets {
 pub(crate) enum Permit {
     /// The host has a permit for each group.
     Unlimited,
+    /// Not requested.
     Idle,
+    /// Waits for the scheduler.
     Requested,
     /// Requested for work that a caller or another server waits for.
     Urgent,
+    /// The work may begin.
     Granted,
 }
 
@@ -62,7 +77,7 @@ impl Shares {
 }
 
 impl Permit {
-    /// Returns whether the work may begin now.
+    /// Requests the permit, unless that has already happened. Returns whether the work may begin now.
     pub(super) fn request(&mut self) -> bool {
         if *self == Self::Idle {
             *self = Self::Requested;
@@ -81,7 +96,7 @@ impl Permit {
         matches!(self, Self::Requested | Self::Urgent)
     }
 
-    /// The work has begun, or is no longer needed.
+    /// Withdraws the request or the grant, because the work has begun or is no longer needed.
     pub(super) fn clear(&mut self) {
         if *self != Self::Unlimited {
             *self = Self::Idle;
@@ -90,6 +105,8 @@ impl Permit {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Whether the host must deliver each tick on time, even if the group is idle. That is so while a timer is pending,
+    /// leader leases are on, or the group waits for the leadership or has a use for a permit.
     pub(crate) fn needs_each_tick(&self) -> bool {
         let permits = [self.shares.snapshot_permit, self.shares.transfer_permit];
         self.facts.next_deadline.is_some()
@@ -100,9 +117,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Divides the queued and uncommitted bytes by `write_divisor`, and the other budgets by `groups`.
     pub(crate) fn share_budgets(&mut self, groups: usize, write_divisor: usize) {
-        if core::mem::replace(&mut self.shares.divisors, (groups, write_divisor)) == (groups, write_divisor) {
+        // The scheduler calls this before each tick, and the divisors rarely change.
+        if self.shares.divisors == (groups, write_divisor) {
             return;
         }
+        self.shares.divisors = (groups, write_divisor);
+
         let whole = self.shares.whole;
         self.shares.queued_bytes = share(self.limits.max_queued_bytes, write_divisor);
         self.limits.snapshot_every_bytes = whole.snapshot_every_bytes.map(|bytes| share(bytes, groups));
@@ -115,7 +135,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether the waiting commands fill half of the smallest share that this group can get.
     pub(crate) fn is_heavy(&self, groups: usize) -> bool {
-        self.own_writes.bytes().max(self.proposal_bytes()) > share(self.limits.max_queued_bytes, groups) / 4
+        let waiting_bytes = self.own_writes.bytes().max(self.proposal_bytes());
+        // While other groups are heavy, this one gets only half of an equal share. Half of that is a quarter.
+        let equal_share = share(self.limits.max_queued_bytes, groups);
+        waiting_bytes > equal_share / 4
     }
 
     /// Whether a write is in progress, or is about to begin.
@@ -123,22 +146,32 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         (self.durable != self.begun || self.proposal_bytes() > 0) && !self.is_halted()
     }
 
-    /// Returns whether a snapshot may begin now. A follower that awaits it may hold a permit of its own host, so it must not wait.
+    /// Requests the permit to create a snapshot, and returns whether that may begin now.
+    ///
+    /// A snapshot that a follower awaits needs no permit. That follower may hold a permit of its own host, so two hosts
+    /// could otherwise wait for each other.
     pub(super) fn request_snapshot_permit(&mut self) -> bool {
         self.is_snapshot_awaited() || self.shares.snapshot_permit.request()
     }
 
-    /// Returns `false` for a chunk of a snapshot that must wait for a permit. The leader sends it again.
+    /// Requests the permit to receive a snapshot, if `body` is a chunk that needs one. Returns `false` if the chunk
+    /// must be dropped until the permit is granted. The leader sends it again.
     pub(super) fn take_permit_for(&mut self, body: &Body) -> bool {
         let Body::InstallSnapshot(chunk) = body else { return true };
         // A snapshot of one chunk costs no more than an append.
         let is_small = chunk.offset == 0 && chunk.done;
+        // The node does not store a snapshot whose entries are already committed here.
         let is_obsolete = chunk.meta.last_included_index <= self.node.commit_index();
-        if is_small || is_obsolete || self.snapshot_progress().is_some() {
+        // A group needs the permit only to begin, and not for each chunk.
+        let has_begun = self.snapshot_progress().is_some();
+        if is_small || is_obsolete || has_begun {
             return true;
         }
+
         let has_permit = self.shares.snapshot_permit.request();
+        // The leader is waiting, so this request overtakes routine snapshots.
         self.shares.snapshot_permit.make_urgent();
+        // Only the first chunk begins a transfer. After any other one, the grant is kept until that chunk arrives.
         if has_permit && chunk.offset == 0 {
             self.shares.snapshot_permit.clear();
         }

@@ -1,5 +1,9 @@
 //! Creates a snapshot of the state machine (§7), while it continues to apply commands.
 //!
+//! A large state takes long to encode, and may not fit into memory twice. So the state machine only *freezes* it: it
+//! captures a view that later commands do not change. A *task* on another thread encodes that view, and the event loop
+//! writes the chunks to the storage.
+//!
 //! ```text
 //!   Freezing ─────────────> Producing ───────────> Writing ──────────> Verifying ─────────────> installed
 //!   the state machine       a task encodes the     the last chunks     a task reads all bytes
@@ -7,7 +11,10 @@
 //!                           the storage
 //! ```
 //!
-//! A snapshot replaces the log, so it is verified first (fault S11). Only then does an empty last chunk install it.
+//! A snapshot replaces the log, so an unreadable one would lose the data (fault S11). It is therefore verified first.
+//! Only then does an empty last chunk install it.
+//!
+//! `compaction.rs` decides when a snapshot begins, `pace.rs` how fast it is written, and `task.rs` has the tasks.
 
 use alloc::collections::VecDeque;
 use core::fmt;
@@ -33,22 +40,28 @@ pub(crate) mod compaction;
 pub(crate) mod pace;
 pub(crate) mod task;
 
+/// The snapshot that this server is creating. There is at most one.
 pub(super) struct NewSnapshot {
     pub(super) id: SnapshotId,
     meta: SnapshotMeta,
     pub(super) phase: Phase,
-    /// Waits for [`Replica::take_snapshot_task`].
+    /// The next task, until [`Replica::take_snapshot_task`] takes it.
     pub(super) task: Option<SnapshotTask>,
-    /// From the end of `Freezing` to the beginning of `Verifying`.
+    /// The state machine's check of the stored bytes. It is kept from the end of `Freezing` to the beginning of
+    /// `Verifying`.
     verify: Option<VerifyState>,
+    /// The chunks that the task has produced, and that are not passed to the storage yet.
     pub(super) unwritten: VecDeque<Bytes>,
+    /// The bytes that were passed to the storage, durable or not.
     pub(super) written_bytes: u64,
+    /// The offset of the last read of the verification, for the status.
     pub(super) verified_bytes: u64,
-    /// The write of the last chunk.
+    /// The write of the most recent chunk; `None` before the first one.
     write: Option<WriteId>,
     pub(super) pace: Pace,
 }
 
+/// The phases in the diagram at the top of this file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Freezing,
@@ -67,17 +80,25 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             let refusal = if self.is_halted() { Refusal::Halted } else { Refusal::SnapshotInProgress };
             return self.notice(Notice::SnapshotRefused(refusal));
         }
-        self.is_snapshot_requested = self.is_machine_away() || self.is_starting() || !self.request_snapshot_permit();
-        if self.is_snapshot_requested {
+
+        // The snapshot must wait while a task has the state machine, while the state is still being loaded or checked
+        // after the start, or while other groups of the host hold all permits. `run` then tries again after each event.
+        let is_state_available = !self.is_machine_away() && !self.is_starting();
+        let may_begin = is_state_available && self.request_snapshot_permit();
+        if !may_begin {
+            self.is_snapshot_requested = true;
             return self.shares.snapshot_permit.make_urgent();
         }
         self.shares.snapshot_permit.clear();
+
+        // The next interval begins even if there turns out to be nothing to compact.
         self.compaction.begin_interval();
         self.compaction.discards_tail = self.growth.begin_compaction(self.facts.total_size());
         if self.node.last_applied() <= self.node.log().snapshot_index() {
             return self.notice(Notice::SnapshotRefused(Refusal::Unchanged));
         }
-        // `snapshot_frozen` sets the digest.
+
+        // The next task of the state machine freezes the state, and `snapshot_frozen` then adds the digest.
         let meta = match self.describe_state() {
             Ok(meta) => meta,
             Err(error) => return self.handle(Event::WriteFailed(error)),
@@ -95,10 +116,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.node.last_install() <= self.durable
     }
 
-    /// The state machine has captured the state with this digest.
+    /// Begins `Producing`, after the state machine has captured the state with this digest.
     pub(super) fn snapshot_frozen(&mut self, id: SnapshotId, state: Digest, frozen: FrozenState) {
         let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == id) else {
-            // The snapshot was cancelled meanwhile.
+            // The snapshot was cancelled meanwhile. To free a large state takes too long for the event loop, so a task
+            // does it.
             return self.discard_tasks.push(SnapshotTask::discard(id, frozen));
         };
         snapshot.meta.state = Some(state);
@@ -109,11 +131,15 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Takes back a task that has run. Call [`poll`](Self::poll) afterwards.
     pub fn finish_snapshot_task(&mut self, task: SnapshotTask) {
+        // The task may belong to a snapshot that was cancelled while it ran.
         let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == task.snapshot) else { return };
         match task.step {
+            // The task has not run, so it is handed out again.
             SnapshotStep::Write(_) | SnapshotStep::Verify(..) | SnapshotStep::Discard(_) => snapshot.task = Some(task),
             SnapshotStep::Failed(event) => self.handle(event),
+            // All chunks are produced, but some may not be durable yet.
             SnapshotStep::Done if snapshot.phase == Phase::Producing => snapshot.phase = Phase::Writing,
+            // The verification has passed, so the empty last chunk installs the snapshot.
             SnapshotStep::Done => {
                 self.compaction.snapshot_bytes = snapshot.written_bytes;
                 self.write_chunk(Bytes::new(), true);
@@ -123,24 +149,29 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether [`continue_snapshot`](Self::continue_snapshot) has work.
     pub(super) fn may_continue_snapshot(&self) -> bool {
-        let Some(snapshot) = self.snapshot.as_ref().filter(|snapshot| snapshot.write <= Some(self.durable)) else {
+        let Some(snapshot) = &self.snapshot else { return false };
+        // Each round waits until the previous one is durable, so that chunks do not pile up before the writes of the
+        // log.
+        if snapshot.write.is_some_and(|write| write > self.durable) {
             return false;
-        };
+        }
+        // Without chunks to write, the only work is to end `Writing`. In the other phases, a task is at work.
         if snapshot.unwritten.is_empty() {
             return snapshot.phase == Phase::Writing;
         }
         snapshot.pace.is_due(self.node.log().last().index, self.is_snapshot_urgent())
     }
 
+    /// Writes the next round of chunks, or begins `Verifying` once all are durable.
     pub(super) fn continue_snapshot(&mut self) {
         let is_urgent = self.is_snapshot_urgent();
         let Some(snapshot) = &mut self.snapshot else { return };
         if !snapshot.unwritten.is_empty() {
             let unit = self.node.max_chunk_bytes().min(Pace::UNIT_BYTES_MAX);
-            let bytes = snapshot.pace.next_round(self.node.log().last().index, is_urgent).saturating_mul(unit);
-            self.write_round(bytes);
+            let units = snapshot.pace.next_round(self.node.log().last().index, is_urgent);
+            self.write_round(units.saturating_mul(unit));
         } else if snapshot.write.is_none() {
-            // The storage has no snapshot before its first chunk.
+            // The state has produced no bytes. But the storage has no snapshot to verify before its first chunk.
             self.write_chunk(Bytes::new(), false);
         } else {
             snapshot.phase = Phase::Verifying;
@@ -149,14 +180,18 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// Passes up to `bytes` of the produced chunks to the storage. Cancels the snapshot if they do not fit on the disk.
     fn write_round(&mut self, mut bytes: usize) {
+        // Writing a chunk may end this snapshot and begin another one, so each pass checks the id.
         let id = self.snapshot.as_ref().map(|snapshot| snapshot.id);
-        while let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| bytes > 0 && Some(snapshot.id) == id)
+        while bytes > 0
+            && let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| Some(snapshot.id) == id)
             && let Some(next) = snapshot.unwritten.front_mut()
         {
             let data = next.split_to(next.len().min(bytes).min(self.node.max_chunk_bytes()));
             snapshot.unwritten.pop_front_if(|rest| rest.is_empty());
             bytes = bytes.saturating_sub(data.len());
+
             if !self.node.storage().has_space_for_snapshot(length_of(data.len())) {
                 // Try again after half of the usual interval.
                 self.compaction.applied_bytes = self.limits.snapshot_every_bytes.unwrap_or(0) / 2;
@@ -166,31 +201,38 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// Passes one chunk to the node, which writes it. A chunk that is `done` installs the snapshot.
     fn write_chunk(&mut self, data: Bytes, done: bool) {
         let Some(snapshot) = &mut self.snapshot else { return };
         let id = snapshot.id;
         let chunk = SnapshotChunk { meta: snapshot.meta.clone(), offset: snapshot.written_bytes, data, done };
         snapshot.written_bytes = chunk.end();
         self.handle(Event::SnapshotChunk { chunk: chunk.into(), discards_tail: self.compaction.discards_tail });
+
+        // The event may have ended the snapshot. Otherwise the next round waits for this write.
         if let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == id) {
             snapshot.write = Some(self.begun);
         }
     }
 
-    /// The snapshot is installed, or has failed.
+    /// Cleans up after the snapshot is installed, or has failed.
     pub(super) fn end_snapshot(&mut self, has_failed: bool) {
         let Some(NewSnapshot { id, task, verify, .. }) = self.snapshot.take() else { return };
+        // Both may hold a frozen state, which takes too long to free on the event loop.
         if task.is_some() || verify.is_some() {
             self.discard_tasks.push(SnapshotTask::discard(id, (task, verify)));
         }
+
         if has_failed {
             self.compaction.retry_at = self.node.now().saturating_add(self.election_timeouts(RETRY_TIMEOUTS));
         } else if self.facts.is_durable {
-            // A marker may be due at once, but the transfer begins only with the follower's next response.
+            // A database only makes a snapshot on demand. The next compaction may be due at once and would replace it,
+            // but the transfer begins only with the follower's next response.
             self.pin_snapshot(1);
         }
     }
 
+    /// Returns the progress of the snapshot that this server receives, or else of the one that it creates.
     pub(crate) fn snapshot_progress(&self) -> Option<SnapshotProgress> {
         if let Some(incoming) = self.node.active_incoming_snapshot() {
             let done = self.restored_bytes;
@@ -202,6 +244,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 SnapshotProgress::Receiving { done: total }
             });
         }
+
         self.snapshot.as_ref().map(|snapshot| match snapshot.phase {
             Phase::Verifying => {
                 SnapshotProgress::Verifying { done: snapshot.verified_bytes, total: snapshot.written_bytes }
@@ -236,5 +279,6 @@ impl fmt::Debug for NewSnapshot {
     }
 }
 
-/// The pause after a failed snapshot of a database, in election timeouts.
+/// The pause after a failed snapshot, in election timeouts. A follower that needs a snapshot of a database, or a low
+/// disk, would otherwise cause the next attempt at once.
 const RETRY_TIMEOUTS: u64 = 8;

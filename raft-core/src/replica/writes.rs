@@ -1,13 +1,18 @@
 //! The path of a write. Every server accepts writes, and each applies exactly once, in the order of the calls.
 //!
+//! The server that accepts a command is its *origin*. It collects commands in *batches*, each of which becomes one log
+//! entry. A follower forwards its batches to the leader, and sends them again if a message is lost or the leader
+//! changes. The log may therefore contain copies. The origin numbers its batches, so that all servers can skip those.
+//!
 //! ```text
 //!   submit ──> numbered batch ──> leader (as `Forward`, from a follower) ──> log ──> commit
 //!                                                                                      │
 //!   reply <── the state machine of the origin <── every server applies the batch <─────┘
 //! ```
 //!
-//! This file connects the origin's side (`writes/own.rs`), the leader's side (`writes/forwarded.rs`) and the replicated
-//! table that skips copies (`origins.rs`) with the node.
+//! The event loop calls `submit` for each command, and then `poll`, which sends the batches that are due. This file
+//! connects the origin's side (`writes/own.rs`), the leader's side (`writes/forwarded.rs`) and the replicated table
+//! that skips copies (`origins.rs`) with the node.
 
 use alloc::vec::Vec;
 
@@ -34,37 +39,43 @@ pub(crate) mod own;
 pub(crate) mod send_window;
 pub(crate) mod timers;
 
-/// Whether a follower has applied what was committed when it began to follow its leader. Until then it forwards nothing:
-/// its batches may already be in the log, and a snapshot would probably replace new ones, with their replies.
+/// Whether a follower has applied what was committed when it began to follow its leader. It finds that out with a
+/// linearizable read.
+///
+/// Until then it forwards nothing: its batches may already be in the log, and a snapshot would probably replace new
+/// ones, with their replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CatchUp {
+    /// No read has begun under this leader.
     Unknown,
     /// The read [`CATCH_UP_READ`] is in progress.
     Reading,
     /// The read has failed, and is repeated after the next tick.
     Failed,
+    /// The follower has caught up, and may forward its batches.
     Done,
 }
 
-/// The ids of the callers' reads begin at 1.
+/// The id of the read that shows whether a follower has caught up. The ids of the callers' reads begin at 1.
 pub(super) const CATCH_UP_READ: ReadId = ReadId(0);
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Submits a command, on any server. A later [`poll`](Self::poll) proposes it, or forwards it to the leader. It waits
-    /// while there is no leader, until it is [cancelled](Self::cancel).
+    /// Submits a command, on any server. A later [`poll`](Self::poll) proposes it, or forwards it to the leader. It
+    /// waits while there is no leader, until it is [cancelled](Self::cancel).
     pub fn submit(&mut self, request: RequestId, command: &[u8]) {
         self.submit_checked(request, command, M::check_command(command).ok(), None);
     }
 
-    /// Like [`submit`](Self::submit), but the command applies only in an entry of `term`, which this server must lead. Otherwise
-    /// it is refused as [`LeadershipLost`](Refusal::LeadershipLost). So it never applies after a write through a later leader
-    /// (fencing).
+    /// Like [`submit`](Self::submit), but the command applies only in an entry of `term`, which this server must lead.
+    /// Otherwise it is refused as [`LeadershipLost`](Refusal::LeadershipLost). So it never applies after a write
+    /// through a later leader (fencing).
     pub fn submit_as_leader(&mut self, request: RequestId, command: &[u8], term: Term) {
         self.submit_checked(request, command, M::check_command(command).ok(), Some(term));
     }
 
-    /// Like [`submit`](Self::submit), or with a `term` like [`submit_as_leader`](Self::submit_as_leader), but does not decode the command.
-    /// `needs` must be the result of [`check_command`](StateMachine::check_command), which may have run on another thread.
+    /// Like [`submit`](Self::submit), or with a `term` like [`submit_as_leader`](Self::submit_as_leader), but does not
+    /// decode the command. `needs` must be the result of [`check_command`](StateMachine::check_command), which may have
+    /// run on another thread.
     pub fn submit_checked(
         &mut self,
         request: RequestId,
@@ -72,46 +83,66 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         needs: Option<CommandNeeds>,
         term: Option<Term>,
     ) {
-        let leads = |term| (self.node.role(), self.node.current_term()) == (RoleName::Leader, term);
-        if !term.is_none_or(leads) && !self.is_halted() {
+        let leads = |term| self.node.role() == RoleName::Leader && self.node.current_term() == term;
+        let is_fenced = term.is_some_and(|term| !leads(term));
+        // A halted server reports the halt instead, in `check_submission`.
+        if is_fenced && !self.is_halted() {
             return self.reply(request, Outcome::Refused(Refusal::LeadershipLost));
         }
-        match self.check_submission(command, needs) {
-            Ok(needs) if !self.has_room(command.len(), &needs) => {
-                self.reply(request, Outcome::Refused(Refusal::Overloaded));
-            }
-            Ok(needs @ CommandNeeds { version, work, .. }) => {
-                // This server may not have applied an activation yet. So the log decides, in the order of the calls.
-                let is_conditional = version > self.active_version() || term.is_some();
-                let condition = is_conditional.then_some(Condition { version, term });
-                let estimate = Estimate { work, cost: self.cost_of(command.len(), &needs) };
-                self.own_writes.push(request, condition, command, estimate, self.limits.max_batch_bytes);
-            }
-            Err(refusal) => self.reply(request, Outcome::Refused(refusal)),
+
+        let needs = match self.check_submission(command, needs) {
+            Ok(needs) => needs,
+            Err(refusal) => return self.reply(request, Outcome::Refused(refusal)),
+        };
+        if !self.has_room(command.len(), &needs) {
+            return self.reply(request, Outcome::Refused(Refusal::Overloaded));
         }
+
+        // A command that needs a later version is not refused here: this server may just not have applied the
+        // activation yet. The command carries a condition instead, which every server checks when it applies the entry.
+        // The same holds for the term, because leadership may change before the batch is in the log.
+        let is_conditional = needs.version > self.active_version() || term.is_some();
+        let condition = if is_conditional { Some(Condition { version: needs.version, term }) } else { None };
+        let estimate = Estimate { work: needs.work, cost: self.cost_of(command.len(), &needs) };
+        self.own_writes.push(request, condition, command, estimate, self.limits.max_batch_bytes);
     }
 
+    /// Checks that this server can accept writes, and that this command may enter the log. `needs` is `None` if the
+    /// state machine cannot decode the command.
     fn check_submission(&mut self, command: &[u8], needs: Option<CommandNeeds>) -> Result<CommandNeeds, Refusal> {
         self.check_not_blocked()?;
-        let largest = length_of(self.limits.max_command_bytes).min(Batch::COMMAND_BYTES_MAX.into());
         if self.is_halted() {
-            Err(Refusal::Halted)
-        } else if let Some(refusal) = self.dispute() {
-            Err(refusal)
-        } else if self.has_left() {
-            Err(REMOVED)
-        } else if length_of(command.len()) > largest {
-            Err(Refusal::TooLarge { limit: largest })
-        } else if !self.has_free_space() {
-            Err(Refusal::DiskFull)
-        } else {
-            let needs = needs.filter(|it| it.version <= self.facts.versions.newest);
-            match needs.ok_or(Refusal::Undecodable)? {
-                needs if needs.work > CommandNeeds::WORK_MAX => Err(Refusal::TooMuchWork),
-                needs if needs.may_grow => self.check_growth(command.len(), &needs).map(|()| needs),
-                needs => Ok(needs),
-            }
+            return Err(Refusal::Halted);
         }
+        if let Some(refusal) = self.dispute() {
+            return Err(refusal);
+        }
+        if self.has_left() {
+            return Err(REMOVED);
+        }
+
+        let largest = length_of(self.limits.max_command_bytes).min(Batch::COMMAND_BYTES_MAX.into());
+        if length_of(command.len()) > largest {
+            return Err(Refusal::TooLarge { limit: largest });
+        }
+        if !self.has_free_space() {
+            return Err(Refusal::DiskFull);
+        }
+
+        // Every server must apply a committed command, also in each replay. So a command that cannot be decoded, or
+        // takes too long, must be refused before it enters the log.
+        let needs = needs.ok_or(Refusal::Undecodable)?;
+        if needs.version > self.facts.versions.newest {
+            return Err(Refusal::Undecodable);
+        }
+        if needs.work > CommandNeeds::WORK_MAX {
+            return Err(Refusal::TooMuchWork);
+        }
+        // The quota does not apply to other commands, so that clients can still delete data from a full state.
+        if needs.may_grow {
+            self.check_growth(command.len(), &needs)?;
+        }
+        Ok(needs)
     }
 
     /// Ends the waiting requests for which `is_cancelled` returns `true`, for example after a timeout. It scans all
@@ -120,37 +151,59 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// A command that was not sent yet is refused as [`Cancelled`](Refusal::Cancelled). The outcome of a sent one is
     /// [`Unknown`](Outcome::Unknown): it may still apply, but not after a command that was submitted later.
     ///
-    /// A [`request`](Self::request) is `Unknown` if a leader may have begun it, and `Done` if it is complete. Otherwise it
-    /// is refused with the reason for which it was waiting.
+    /// A [`request`](Self::request) is `Unknown` if a leader may have begun it, and `Done` if it is complete. Otherwise
+    /// it is refused with the reason for which it was waiting.
     pub fn cancel(&mut self, is_cancelled: impl Fn(RequestId) -> bool) {
         self.cancel_cluster_requests(&is_cancelled);
         self.own_writes.cancel(is_cancelled, &mut self.replies);
     }
 
-    /// The size of the batches that [`send_batches`](Self::send_batches) would propose or forward now.
+    /// Returns the size of the batches that are ready for [`send_batches`](Self::send_batches), or 0 if they must wait.
     pub(super) fn due_bytes(&self) -> usize {
-        if self.node.role() != RoleName::Leader {
-            // A removed server receives no more entries, so it would never learn the outcome of another batch.
-            let may_forward = self.own_writes.may_forward(self.node.config().max_inflight_bytes) && !self.is_leaving();
-            let is_due = may_forward && self.catch_up == CatchUp::Done && self.node.leader().is_some();
-            return if is_due { self.own_writes.due_sizes().sum() } else { 0 };
-        }
-        // Group commit: batches grow while the disk is busy. A new leader's log may already contain its own batches.
-        if self.durable != self.begun || !self.node.has_committed_in_term() {
+        if self.node.role() == RoleName::Leader { self.bytes_to_propose() } else { self.bytes_to_forward() }
+    }
+
+    /// The part of `due_bytes` for a server that does not lead.
+    fn bytes_to_forward(&self) -> usize {
+        // A removed server receives no more entries, so it would never learn the outcome of another batch.
+        let may_forward = self.own_writes.may_forward(self.node.config().max_inflight_bytes) && !self.is_leaving();
+        let is_due = may_forward && self.catch_up == CatchUp::Done && self.node.leader().is_some();
+        if is_due { self.own_writes.due_sizes().sum() } else { 0 }
+    }
+
+    /// The part of `due_bytes` for a leader.
+    fn bytes_to_propose(&self) -> usize {
+        // Group commit: the batches grow while the disk is busy, and then share one write.
+        if self.durable != self.begun {
             return 0;
         }
+
+        // A new leader's log may already contain the batches that it has forwarded as a follower. So it proposes
+        // nothing until that log is committed.
+        if !self.node.has_committed_in_term() {
+            return 0;
+        }
+
+        // A proposal that the node refuses would be lost, so the batches wait until the node accepts it.
         let bytes = self.proposal_bytes();
         let is_due = bytes > 0 && self.has_free_space() && self.node.proposal_refusal(false, bytes).is_none();
         if is_due { bytes } else { 0 }
     }
 
-    /// The size of the entries that wait for this leader's log.
+    /// Returns the size of the entries that wait for this leader's log, or 0 on another server.
     pub(super) fn proposal_bytes(&self) -> usize {
+        // A leader that is blocked after a panic could not apply further batches.
         if self.node.role() != RoleName::Leader || self.blocked_at().is_some() {
             return 0;
         }
-        let sizes = self.own_writes.due_sizes().chain(self.forwarded_writes.sizes().take_while(|_| !self.is_behind()));
-        match sizes.map(|size| size.saturating_add(Entry::counted_bytes_of(&[]))).sum() {
+
+        let entry_bytes = |payload_bytes: usize| payload_bytes.saturating_add(Entry::counted_bytes_of(&[]));
+        let own_bytes: usize = self.own_writes.due_sizes().map(entry_bytes).sum();
+        // Forwarded batches wait while this leader's state machine is behind (`writes/cost.rs`).
+        let forwarded_bytes: usize =
+            if self.is_behind() { 0 } else { self.forwarded_writes.sizes().map(entry_bytes).sum() };
+        match own_bytes.saturating_add(forwarded_bytes) {
+            // Every batch advances the log time. A timer needs an empty one only if there is no other.
             0 if self.is_timer_due() => Entry::counted_bytes_of(&[0; Batch::HEADER_LEN]),
             bytes => bytes,
         }
@@ -158,34 +211,51 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Proposes all batches that are due, or forwards the next one.
     pub(super) fn send_batches(&mut self) {
-        let commit_index = self.node.commit_index();
         if self.node.role() == RoleName::Leader {
-            let stamp = self.stamp();
-            let (forwarded, responses) =
-                if self.is_behind() { Default::default() } else { self.forwarded_writes.take() };
-            let mut payloads: Vec<Bytes> = forwarded.into_iter().map(|payload| stamp.put_on(payload)).collect();
-            payloads.extend(core::iter::from_fn(|| self.own_writes.next_payload(commit_index, &stamp)));
-            if payloads.is_empty() {
-                mark!(TimerEntry);
-                self.count_timer_entry();
-                payloads.push(stamp.put_on(Batch::default().into_payload()));
-            }
-            self.own_writes.confirm_all();
-            self.propose(payloads);
-            for (origin, response) in responses {
-                self.handle(Event::ConfirmForward(origin, response));
-            }
-        } else if let Some(payload) = self.own_writes.next_payload(commit_index, &Stamp::default()) {
+            self.propose_batches();
+        } else {
+            self.forward_next_batch();
+        }
+    }
+
+    /// Appends the forwarded batches and this leader's own ones to the log, in one proposal.
+    fn propose_batches(&mut self) {
+        let commit_index = self.node.commit_index();
+        // The stamp gives each batch the leader's time.
+        let stamp = self.stamp();
+        let (forwarded, responses) = if self.is_behind() { Default::default() } else { self.forwarded_writes.take() };
+        let mut payloads: Vec<Bytes> = forwarded.into_iter().map(|payload| stamp.put_on(payload)).collect();
+        payloads.extend(core::iter::from_fn(|| self.own_writes.next_payload(commit_index, &stamp)));
+        // A proposal without batches is due only for a timer. An empty batch then carries the time.
+        if payloads.is_empty() {
+            mark!(TimerEntry);
+            self.count_timer_entry();
+            payloads.push(stamp.put_on(Batch::default().into_payload()));
+        }
+
+        // No message can lose a leader's own batches, so they need no response.
+        self.own_writes.confirm_all();
+        self.propose(payloads);
+        for (origin, response) in responses {
+            self.handle(Event::ConfirmForward(origin, response));
+        }
+    }
+
+    /// Sends the next batch to the leader, which replaces the empty stamp with its own.
+    fn forward_next_batch(&mut self) {
+        let commit_index = self.node.commit_index();
+        if let Some(payload) = self.own_writes.next_payload(commit_index, &Stamp::default()) {
             self.handle(Event::Forward(payload));
         }
     }
 
+    /// Appends batches that have this leader's stamp, and records that the log has its current time.
     pub(super) fn propose(&mut self, stamped: Vec<Bytes>) {
         self.handle(Event::Propose(stamped));
         self.clock.record_entry(self.node.log().last().index);
     }
 
-    /// A follower with writes checks that it is not far behind.
+    /// Begins the read that shows when this follower has [caught up](CatchUp). A follower without writes needs none.
     pub(super) fn start_catch_up(&mut self) {
         let is_following = self.node.role() == RoleName::Follower && self.node.leader().is_some();
         if self.catch_up == CatchUp::Unknown && is_following && self.own_writes.bytes() > 0 {
@@ -194,24 +264,34 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// Advances the timeout of the forwarded batches, and allows another attempt to catch up.
     pub(super) fn tick_writes(&mut self) {
         self.own_writes.window.tick(self.node.config().retry_ticks(self.own_writes.unconfirmed_bytes()));
+        // A failed read waits for this tick. Otherwise each poll would repeat it.
         if self.catch_up == CatchUp::Failed {
             self.catch_up = CatchUp::Unknown;
         }
         if self.has_left() {
+            // A removed server forwards nothing, so these commands would wait forever.
             self.own_writes.refuse_unsent(|_| true, REMOVED, &mut self.replies);
         }
     }
 
-    /// A confirmation is valid only while its sender leads.
+    /// Resets all state that is valid only under one leader. Called when the role of this server or its leader changes.
     pub(super) fn on_leader_changed(&mut self) {
-        if core::mem::replace(&mut self.was_leader, self.node.role() == RoleName::Leader) {
+        let was_leader = self.was_leader;
+        self.was_leader = self.node.role() == RoleName::Leader;
+        // While the queued entries of a former leader still arrive, the followers would elect no new one.
+        if was_leader {
             self.transport.discard_data();
         }
+
+        // A confirmation only says that a batch is in one leader's log, and the next leader may lack it. So each origin
+        // sends its unapplied batches again, and a former leader can drop those that it has queued.
         self.own_writes.send_all_again();
         self.forwarded_writes = ForwardedWrites::default();
         self.catch_up = CatchUp::Unknown;
+
         self.lag.reset();
         self.restart_clock();
         self.renew_version_reports();
@@ -220,8 +300,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.is_dropping_data = false;
     }
 
+    /// Queues a batch that a follower has forwarded to this leader.
     pub(super) fn on_forwarded(&mut self, from: NodeId, payload: Bytes) {
+        // A server forwards only its own batches. Any other payload is ignored.
         let Some(batch) = BatchHeader::of(&payload).filter(|batch| batch.origin == from) else { return };
+        // A response at this point means that the log already has the batch: the first confirmation may have been lost.
         if let Some(response) = self.forwarded_writes.receive(batch, payload, self.limits.max_queued_bytes) {
             mark!(CopyConfirmed);
             self.events.push_back(Event::ConfirmForward(from, response));

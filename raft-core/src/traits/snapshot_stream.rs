@@ -1,9 +1,16 @@
-//! Snapshots as streams, so that none is ever in memory as a whole (fault S13).
+//! The types with which a state machine writes and reads its snapshots.
+//!
+//! A state may fill most of the memory, and may take long to encode. So a snapshot is a stream of chunks that is never
+//! in memory as a whole (fault S13). The state machine only *freezes* its state, and another thread encodes that while
+//! commands are applied.
 //!
 //! ```text
 //!   StateMachine::snapshot ──> FrozenState ── another thread ──> SnapshotWriter ──> storage
 //!   StateMachine::restore  <───────────────── SnapshotReader <───────────────────── storage
 //! ```
+//!
+//! A snapshot replaces the log, so data is lost if it cannot be restored. A [`FrozenState`] therefore also has a check,
+//! which runs on the bytes that the storage returns before the log is compacted (fault S11).
 
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
@@ -23,30 +30,36 @@ pub struct FrozenState {
     pub(crate) verify: VerifyState,
 }
 
+/// Encodes a frozen state.
 pub(crate) type WriteState = Box<dyn FnOnce(&mut SnapshotWriter<'_>) -> Result<(), SnapshotError> + Send>;
 
+/// Checks that the stored bytes are a valid snapshot of that state.
 pub(crate) type VerifyState = Box<dyn FnOnce(&mut SnapshotReader<'_>) -> Result<(), RestoreError> + Send>;
 
 /// Receives the bytes of a snapshot. With the standard library, it implements `std::io::Write`.
 pub struct SnapshotWriter<'a> {
+    /// The bytes that `sink` has not received yet; fewer than [`CHUNK_BYTES`].
     chunk: Vec<u8>,
     sink: &'a mut dyn FnMut(Bytes) -> Result<(), SnapshotError>,
 }
 
 /// Returns the bytes of a snapshot. With the standard library, it implements `std::io::Read`.
 pub struct SnapshotReader<'a> {
+    /// Bytes from `source`. An item may span chunks, so this may hold several of them.
     buffer: Vec<u8>,
     /// The bytes of `buffer` before this one are consumed.
     start: usize,
+    /// Returns the next chunk, or an empty one at the end.
     source: Box<dyn FnMut() -> Result<Bytes, RestoreError> + 'a>,
     position: &'a [u8],
+    /// Whether [`discard_state`](Self::discard_state) was called, so that a failed restore leaves no usable state.
     pub(crate) is_state_discarded: bool,
 }
 
 /// Why a snapshot could not be written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// The server keeps its log, and tries again later.
+    /// The state could not be encoded, stored or verified. The server keeps its log, and tries again later.
     #[error("{what}")]
     Failed {
         /// The reason.
@@ -58,30 +71,35 @@ pub enum SnapshotError {
 }
 
 impl FrozenState {
-    /// The state of `machine`, which is in memory and has this encoding.
+    /// Creates a snapshot from `bytes`, the complete encoding of `machine`.
     ///
-    /// The snapshot replaces the log only if a fresh state machine restores it, and then has the digest of `machine`. This also reveals
-    /// a field that [`snapshot`](StateMachine::snapshot) and [`restore`](StateMachine::restore) both omit (fault S11).
+    /// The snapshot replaces the log only if a fresh state machine restores it, and then has the digest of `machine`.
+    /// This also reveals a field that [`snapshot`](StateMachine::snapshot) and [`restore`](StateMachine::restore) both
+    /// omit.
     pub fn from_bytes<M: StateMachine + Default>(machine: &M, bytes: impl Into<Vec<u8>>) -> Self {
         let bytes = bytes.into();
         let digest = machine.digest();
         let verify = move |stored: &mut SnapshotReader<'_>| {
             let mut fresh = M::default();
             fresh.restore(stored)?;
+            if fresh.digest() == digest {
+                return Ok(());
+            }
             let what = "it is restored to another state: `snapshot` and `restore` must cover all that `digest` covers";
-            if fresh.digest() == digest { Ok(()) } else { Err(RestoreError { what: what.into() }) }
+            Err(RestoreError { what: what.into() })
         };
         Self::verified_stream(move |out| out.append(&bytes), verify)
     }
 
-    /// A state that `write` encodes on another thread, while commands are applied. `write` owns a copy-on-write clone of the
-    /// state, or a read transaction.
+    /// Creates a snapshot that `write` encodes on another thread, while commands are applied. `write` owns a
+    /// copy-on-write clone of the state, or a read transaction. The server only checks that the storage returns all
+    /// bytes.
     pub fn stream(write: impl FnOnce(&mut SnapshotWriter<'_>) -> Result<(), SnapshotError> + Send + 'static) -> Self {
         Self::verified_stream(write, |_| Ok(()))
     }
 
-    /// Like [`stream`](Self::stream), but the snapshot replaces the log only if `verify` accepts the bytes that the storage
-    /// returns (fault S11).
+    /// Like [`stream`](Self::stream), but the snapshot replaces the log only if `verify` accepts the bytes that the
+    /// storage returns.
     pub fn verified_stream(
         write: impl FnOnce(&mut SnapshotWriter<'_>) -> Result<(), SnapshotError> + Send + 'static,
         verify: impl FnOnce(&mut SnapshotReader<'_>) -> Result<(), RestoreError> + Send + 'static,
@@ -89,8 +107,9 @@ impl FrozenState {
         Self { write: Box::new(write), verify: Box::new(verify) }
     }
 
-    /// Puts these parts before this state. A state machine that wraps another one adds its own state this way. The iterator runs on
-    /// the thread that writes the snapshot. `verify_parts` reads exactly these parts from the stored snapshot, and checks them.
+    /// Puts these parts before this state. A state machine that wraps another one adds its own state this way. The
+    /// iterator runs on the thread that writes the snapshot. `verify_parts` reads exactly these parts from the stored
+    /// snapshot, and checks them.
     #[must_use]
     pub fn with_prefix(
         self,
@@ -102,7 +121,11 @@ impl FrozenState {
             parts.into_iter().try_for_each(|part| out.append(&part))?;
             write(out)
         };
-        Self::verified_stream(write, move |stored| verify_parts(stored).and_then(|()| verify(stored)))
+        let verify = move |stored: &mut SnapshotReader<'_>| {
+            verify_parts(stored)?;
+            verify(stored)
+        };
+        Self::verified_stream(write, verify)
     }
 
     /// Passes the snapshot to `sink` in chunks, without its verification.
@@ -136,9 +159,11 @@ impl SnapshotWriter<'_> {
     /// # Errors
     /// The snapshot was cancelled. Return this error.
     pub fn append(&mut self, mut bytes: &[u8]) -> Result<(), SnapshotError> {
+        // Pass on full chunks for as long as `bytes` can fill the current one.
         while let Some((filling, rest)) = bytes.split_at_checked(CHUNK_BYTES.saturating_sub(self.chunk.len())) {
             self.chunk.extend_from_slice(filling);
-            (self.sink)(core::mem::replace(&mut self.chunk, Vec::with_capacity(CHUNK_BYTES)).into())?;
+            let full_chunk = core::mem::replace(&mut self.chunk, Vec::with_capacity(CHUNK_BYTES));
+            (self.sink)(full_chunk.into())?;
             bytes = rest;
         }
         self.chunk.extend_from_slice(bytes);
@@ -152,6 +177,7 @@ impl SnapshotWriter<'_> {
     ) -> Result<(), SnapshotError> {
         let mut writer = SnapshotWriter { chunk: Vec::new(), sink };
         write(&mut writer)?;
+        // The last chunk is usually not full, so `append` has not passed it on.
         if writer.chunk.is_empty() { Ok(()) } else { (writer.sink)(writer.chunk.into()) }
     }
 }
@@ -168,33 +194,35 @@ impl<'a> SnapshotReader<'a> {
         Self { position, ..self }
     }
 
-    /// The position that a [`DurableState`](crate::machine::DurableState) stores together with the restored data. Empty while a
-    /// snapshot is verified.
+    /// Returns the position in the log that a [`DurableState`](crate::machine::DurableState) stores together with the
+    /// restored data. Empty while a snapshot is verified.
     #[must_use]
     pub const fn position(&self) -> &'a [u8] {
         self.position
     }
 
-    /// Drops the previous state, so that the memory need not hold two (fault P8). If the restore then fails, the server halts.
+    /// Drops the previous state, so that the memory need not hold two. If the restore then fails, the server has no
+    /// state left, and halts.
     pub fn discard_state(&mut self, state: &mut impl Default) {
         self.is_state_discarded = true;
         drop(core::mem::take(state));
     }
 
-    /// The next `count` bytes.
+    /// Reads the next `count` bytes.
     ///
     /// # Errors
     /// The snapshot ends before, or cannot be read.
     pub fn bytes(&mut self, count: usize) -> Result<&[u8], RestoreError> {
         while self.unread().len() < count {
-            if !self.fill()? {
+            let has_more = self.fill()?;
+            if !has_more {
                 return Err(RestoreError { what: "it ends early".into() });
             }
         }
         Ok(self.consume(count))
     }
 
-    /// All remaining bytes, for a small state.
+    /// Reads all remaining bytes into memory. Use it only for a small state.
     ///
     /// # Errors
     /// The snapshot cannot be read.
@@ -214,13 +242,19 @@ impl<'a> SnapshotReader<'a> {
     ) -> Result<T, RestoreError> {
         loop {
             let mut rest = self.unread();
-            match decode(&mut rest) {
+            let error = match decode(&mut rest) {
                 Ok(item) => {
                     self.start = self.buffer.len().saturating_sub(rest.len());
                     return Ok(item);
                 }
-                Err(_) if self.unread().len() < ITEM_BYTES_MAX && self.fill()? => {}
-                Err(error) => return Err(RestoreError { what: error.to_string() }),
+                Err(error) => error,
+            };
+
+            // An item that continues in the next chunk fails just like an invalid one. So the error is final only at
+            // the size limit, or at the end of the snapshot.
+            let has_more = if self.unread().len() < ITEM_BYTES_MAX { self.fill()? } else { false };
+            if !has_more {
+                return Err(RestoreError { what: error.to_string() });
             }
         }
     }
@@ -230,10 +264,14 @@ impl<'a> SnapshotReader<'a> {
     /// # Errors
     /// The snapshot cannot be read.
     pub fn is_at_end(&mut self) -> Result<bool, RestoreError> {
-        Ok(self.unread().is_empty() && !self.fill()?)
+        if !self.unread().is_empty() {
+            return Ok(false);
+        }
+        let has_more = self.fill()?;
+        Ok(!has_more)
     }
 
-    /// Reads and drops all remaining bytes.
+    /// Reads and drops the remaining chunks, so that the storage checks their checksums.
     pub(crate) fn drain(&mut self) -> Result<(), RestoreError> {
         while !(self.source)()?.is_empty() {}
         Ok(())
@@ -243,16 +281,19 @@ impl<'a> SnapshotReader<'a> {
         self.buffer.get(self.start..).unwrap_or_default()
     }
 
+    /// Returns up to `count_max` bytes from the buffer, and marks them as consumed.
     fn consume(&mut self, count_max: usize) -> &[u8] {
         let start = self.start;
         self.start = start.saturating_add(count_max).min(self.buffer.len());
         self.buffer.get(start..self.start).unwrap_or_default()
     }
 
-    /// Returns `false` at the end of the snapshot.
+    /// Drops the consumed bytes from the buffer, and appends the next chunk. Returns `false` at the end of the
+    /// snapshot.
     fn fill(&mut self) -> Result<bool, RestoreError> {
         let chunk = (self.source)()?;
-        self.buffer.drain(..core::mem::take(&mut self.start));
+        self.buffer.drain(..self.start);
+        self.start = 0;
         self.buffer.extend_from_slice(&chunk);
         Ok(!chunk.is_empty())
     }
@@ -288,6 +329,7 @@ mod io {
 
     impl Read for SnapshotReader<'_> {
         fn read(&mut self, mut buffer: &mut [u8]) -> Result<usize> {
+            // This refills an empty buffer. Otherwise the result would be 0, which means the end of the stream.
             self.is_at_end().map_err(Error::other)?;
             buffer.write(self.consume(buffer.len()))
         }
@@ -318,9 +360,12 @@ impl fmt::Debug for SnapshotReader<'_> {
     }
 }
 
-/// The unit in which another thread writes and reads a snapshot.
+/// The unit in which another thread writes and reads a snapshot. Larger chunks need fewer exchanges between the
+/// threads, and smaller ones less memory.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 
+/// The unread bytes at which [`SnapshotReader::next_item`] gives up. Without a limit, one invalid item would load the
+/// rest of the snapshot into memory.
 const ITEM_BYTES_MAX: usize = 64 << 20;
 
 #[cfg(test)]

@@ -1,4 +1,10 @@
 //! The part of a replicated application that you write.
+//!
+//! Raft only agrees on a sequence of commands, which are bytes to the library. A [`StateMachine`] gives them a meaning.
+//! A `Replica` calls it to apply each committed command, and to create and restore snapshots.
+//!
+//! Five methods are required. The others have defaults, and add limits, timers, upgrades, or a state that is in a
+//! database ([`DurableState`]).
 
 use core::time::Duration;
 
@@ -60,8 +66,8 @@ use crate::types::{Digest, LogIndex, Term};
 /// 3. `query` does not change the state.
 /// 4. `restore` replaces the state by the one that `snapshot` returned. It never merges them.
 /// 5. Equal states have equal digests, on every server.
-/// 6. While a [version](Self::versions) is active, all releases that support it have the same replies and the same first
-///    half of the digest, and can restore each other's snapshots.
+/// 6. While a [version](Self::versions) is active, all releases that support it have the same replies and the same
+///    first half of the digest, and can restore each other's snapshots.
 ///
 /// A state machine that wraps another one must forward all methods, also those that have a default.
 pub trait StateMachine {
@@ -71,8 +77,9 @@ pub trait StateMachine {
     /// Answers the encoded query of a remote client from the current state.
     fn query(&self, query: &[u8]) -> Bytes;
 
-    /// Whether every [`query`](Self::query) ends within a few milliseconds. Queries then run on the thread that all remote clients share,
-    /// which saves two thread switches. Default: `false`, so they run on other threads (fault A6).
+    /// Whether every [`query`](Self::query) ends within a few milliseconds. Queries then run on the thread that all
+    /// remote clients share, which saves two thread switches. Default: `false`, so they run on other threads, where a
+    /// slow one does not block the other clients (fault A6).
     fn has_fast_queries(&self) -> bool {
         false
     }
@@ -87,28 +94,28 @@ pub trait StateMachine {
     /// Replaces the state by one that [`snapshot`](Self::snapshot) returned.
     ///
     /// # Errors
-    /// The bytes are not a snapshot of this state machine, or cannot be read. The state must then be unchanged, unless it was
-    /// [discarded](SnapshotReader::discard_state).
+    /// The bytes are not a snapshot of this state machine, or cannot be read. The state must then be unchanged, unless
+    /// it was [discarded](SnapshotReader::discard_state).
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError>;
 
-    /// Digest of the state, which must cover everything that affects replies. Servers compare it to detect replicas
-    /// that have diverged.
+    /// Returns a digest of the state, which must cover everything that affects replies. Servers compare it to detect
+    /// replicas that have diverged.
     ///
     /// | bytes | content | compared |
     /// |---|---|---|
     /// | 0 to 15 | everything that all releases compute alike, such as commands and replies | always |
     /// | 16 to 31 | the state as this release represents it | while the release's newest [version](Self::versions) is active |
     ///
-    /// One hash may fill both halves if no release changes it. A wrapper must keep the halves apart. A half in which all bits are
-    /// set is reserved for "unknown".
+    /// One hash may fill both halves if no release changes it. A wrapper must keep the halves apart. A half in which
+    /// all bits are set is reserved for "unknown".
     ///
-    /// It is called for every snapshot and every [comparison](crate::replica::Limits::state_digest_every), and commands wait for it.
-    /// The longer it takes, the rarer the comparisons are.
+    /// It is called for every snapshot and every [comparison](crate::replica::Limits::state_digest_every), and commands
+    /// wait for it. The longer it takes, the rarer the comparisons are.
     fn digest(&self) -> Digest;
 
-    /// Checks that this program can decode all of a command, and returns what the command needs. The command is refused if
-    /// this fails. If a command in the log fails, another program has written it, and the server stops instead of skipping it
-    /// (fault V1). Default: all bytes are a command of version 1.
+    /// Checks that this program can decode all of a command, and returns what the command needs. The command is refused
+    /// if this fails. If a command in the log fails, another program has written it, and the server stops instead of
+    /// skipping it (fault V1). Default: all bytes are a command of version 1.
     ///
     /// # Errors
     /// `apply` would not understand the command, or only a part of it.
@@ -120,37 +127,39 @@ pub trait StateMachine {
         Ok(CommandNeeds::of_version(1))
     }
 
-    /// Reports the size of the state, and the work that commands have caused. It is called after each batch, so maintain the
-    /// numbers incrementally. Default: the size is unknown.
+    /// Reports the size of the state, and the work that commands have caused. It is called after each batch, so
+    /// maintain the numbers incrementally. Default: the size is unknown.
     fn usage(&self) -> MachineUsage {
         MachineUsage::default()
     }
 
     /// Replaces [`apply`](Self::apply) for a command that has panicked, and that an operator has
-    /// [skipped](crate::replica::ClusterRequest::Skip). Sessions record this, so that a retry does not panic again. Default: does nothing.
+    /// [skipped](crate::replica::ClusterRequest::Skip). Sessions record this, so that a retry does not panic again.
+    /// Default: does nothing.
     fn skip(&mut self, at: &Position, command: &[u8]) {
         let _ = (at, command);
     }
 
-    /// The versions that this program supports. A new cluster begins with the newest one. Later, the active version changes
-    /// only on [request](crate::replica::ClusterRequest::Activate). Default: only version 1.
+    /// Returns the versions that this program supports. A new cluster begins with the newest one. Later, the active
+    /// version changes only on [request](crate::replica::ClusterRequest::Activate). Default: only version 1.
     fn versions(&self) -> Versions {
         Versions::FIRST
     }
 
-    /// Converts the state from the previous version to this one, at the same entry on every server. A new cluster migrates its
-    /// initial state too, from version 1 on. Default: does nothing.
+    /// Converts the state from the previous version to this one, at the same entry on every server. A new cluster
+    /// migrates its initial state too, from version 1 on. Default: does nothing.
     fn migrate(&mut self, version: u32) {
         let _ = version;
     }
 
-    /// Reports the time of the entry at `index`, before its commands are applied. Timers fire here. Default: does nothing.
+    /// Reports the time of the entry at `index`, before its commands are applied. Timers fire here. Default: does
+    /// nothing.
     fn advance(&mut self, index: LogIndex, time: LogTime) {
         let _ = (index, time);
     }
 
-    /// The [log time](LogTime::now) of the next timer. The leader then appends an entry, even if there is no command.
-    /// Default: there is no timer.
+    /// Returns the [log time](LogTime::now) of the next timer. Timers fire only when an entry is applied, so the leader
+    /// appends one at that time, even if there is no command. Default: there is no timer.
     fn next_deadline(&self) -> Option<Duration> {
         None
     }
@@ -166,34 +175,40 @@ pub trait StateMachine {
 pub struct MachineUsage {
     /// An upper estimate of the state's size in bytes, both in memory and in a snapshot.
     ///
-    /// With it, a server refuses the commands that [may grow](CommandNeeds::may_grow) the state while deletes and a snapshot still
-    /// fit on its disk, and at its [quota](crate::replica::Limits::max_state_bytes) (fault D17). With `None`, all commands are
-    /// accepted until the disk is full.
+    /// With it, a server refuses the commands that [may grow](CommandNeeds::may_grow) the state while deletes and a
+    /// snapshot still fit on its disk, and at its [quota](crate::replica::Limits::max_state_bytes) (fault D17). With
+    /// `None`, all commands are accepted until the disk is full.
     pub size: Option<u64>,
-    /// The bytes besides [`size`](Self::size) that the state machine gives up by itself as its size nears the quota, such as a history.
-    /// They need space in a snapshot, but the quota refuses no command because of them (fault K1).
+    /// The bytes besides [`size`](Self::size) that the state machine gives up by itself as its size nears the quota,
+    /// such as a history. They need space in a snapshot, but the quota refuses no command because of them.
     pub reclaimable_size: u64,
-    /// The bytes that have left the state, but that a running [snapshot](StateMachine::snapshot) still holds. If they and the state
-    /// exceed the quota, the snapshot is written at full speed. Beyond a further quarter, large commands are refused (fault P8).
+    /// The bytes that have left the state, but that a running [snapshot](StateMachine::snapshot) still holds. If they
+    /// and the state exceed the quota, the snapshot is written at full speed. Beyond a further quarter, large commands
+    /// are refused.
     pub retained_size: u64,
-    /// A wrapping counter of the [work](CommandNeeds::work) that commands have really caused. A restart repeats the work since the last
-    /// snapshot, so much work causes an earlier snapshot (fault P9). If it stays 0, only the size of the log counts.
+    /// A wrapping counter of the [work](CommandNeeds::work) that commands have really caused. A restart repeats the
+    /// work since the last snapshot, so much work causes an earlier snapshot. If it stays 0, only the size of the log
+    /// counts.
     pub work_done: u64,
 }
 
 /// The needs of a command, which a server checks before the command enters the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommandNeeds {
-    /// The version that introduced the command. It is refused while that version is not active (fault V2).
+    /// The version that introduced the command. It is refused while that version is not active, because some servers
+    /// may not be able to apply it yet (fault V2).
     pub version: u32,
-    /// The most work that the command can cause in any state, besides that of reading its own bytes (fault P6). The unit is
-    /// the work of copying one byte. A command above [`WORK_MAX`](Self::WORK_MAX) is refused.
+    /// The most work that the command can cause in any state, besides that of reading its own bytes. The unit is the
+    /// work of copying one byte. A command above [`WORK_MAX`](Self::WORK_MAX) is refused: once it is in the log, every
+    /// server must do that work, and repeat it in each replay (fault P6).
     pub work: usize,
     /// Whether the command can increase the [size](MachineUsage::size) of the state. A delete cannot.
     pub may_grow: bool,
-    /// The most bytes that it adds to that size, besides as many as it has itself (fault P8).
+    /// The most bytes that it adds to that size, beyond its own length. A server counts them until the command is
+    /// applied, so that commands in flight cannot exceed the quota by much (fault P8).
     pub growth: usize,
-    /// Whether it may overtake the commands that wait for [room](crate::Replica::has_room), as the renewal of a lease does.
+    /// Whether it may overtake the commands that wait for [room](crate::Replica::has_room), as the renewal of a lease
+    /// does.
     pub is_urgent: bool,
 }
 
@@ -208,10 +223,11 @@ impl CommandNeeds {
     }
 }
 
-/// A [`StateMachine`] that keeps its state in its own database (fault S12). `raft_typed::Database` is an easier way to get one.
+/// A [`StateMachine`] that keeps its state in its own database (fault S12). `raft_typed::Database` is an easier way to
+/// get one.
 ///
-/// The database also stores a *position*: a few hundred bytes that name the last applied entry. After a restart, the server
-/// applies only later entries. It creates a snapshot only if a follower or a backup needs one.
+/// The database also stores a *position*: a few hundred bytes that name the last applied entry. After a restart, the
+/// server applies only later entries. It creates a snapshot only if a follower or a backup needs one.
 ///
 /// # Contract
 ///
@@ -220,8 +236,11 @@ impl CommandNeeds {
 /// 3. [`restore`](StateMachine::restore) is a transaction too. It stores [`SnapshotReader::position`].
 /// 4. An I/O error is never a reply. Any method of the state machine records it as the [`failure`](Self::failure).
 pub trait DurableState {
-    /// Opens the database, and returns its position; `None` if it has none. Called before all other methods that use the
-    /// database.
+    /// Opens the database, and returns its position; `None` if it has none. Called before all other methods that use
+    /// the database.
+    ///
+    /// # Errors
+    /// The database cannot be opened. The server does not start.
     fn open(&mut self) -> Result<Option<Bytes>, DatabaseError>;
 
     /// Commits the changes together with this position. It need not wait for the disk.
@@ -233,7 +252,7 @@ pub trait DurableState {
     /// Returns to the initial state without a position, atomically. Called after a reset of the server.
     fn clear(&mut self) -> Result<(), DatabaseError>;
 
-    /// The first I/O error, after which the replies and the digest are meaningless. The server then halts.
+    /// Returns the first I/O error, after which the replies and the digest are meaningless. The server then halts.
     fn failure(&self) -> Option<DatabaseError>;
 }
 

@@ -1,4 +1,12 @@
-//! Durable state of a server. [`MemStorage`] keeps it in memory, for tests and examples.
+//! The trait for the durable state of a server. [`MemStorage`] keeps it in memory, for tests and examples.
+//!
+//! Raft is safe only if a server never forgets a vote or an entry that it has acknowledged. But a server must not wait
+//! for its disk either, or its heartbeats would stop. So [`Storage::write`] only begins a write, and
+//! [`Storage::persisted`] later reports which writes are durable. A node holds back each message until the writes that
+//! it depends on are.
+//!
+//! The methods with a default are optional. They add the detection of lost disks and damaged logs, and the handling of
+//! a full disk. `raft-suite` tests an implementation against the contract.
 
 use alloc::format;
 use alloc::string::String;
@@ -41,87 +49,92 @@ pub use mem::MemStorage;
 ///    where *n* is at least the last reported write. All of them are durable. Write ids begin at 1 again, and
 ///    `persisted` returns 0.
 /// 4. **Reads never invent data.** A read succeeds for everything that is durable, unless a write that removes it has
-///    begun. It returns what was written or an error, never a default value (faults L7 and D9):
+///    begun. It returns what was written or an error, never a default value, which could seem to match another log
+///    (fault L7) or to be the end of this one (fault D9):
 ///    * [`Compacted`](StorageError::Compacted) below `first_index`. The entry directly before `first_index` still has a
 ///      term and a digest.
 ///    * [`OutOfRange`](StorageError::OutOfRange) above `last_index`.
 ///    * [`Damaged`](StorageError::Damaged) if the bytes are not those that were written.
 /// 5. **Failures are final.** After a failed write or sync, [`write`](Self::write) and `persisted` always return
 ///    [`StorageError::Poisoned`]. Never retry a failed sync: the kernel may have dropped the pages, and then it reports
-///    success (fault D3). If the write found its file deleted, they may return `Damaged` instead, so that a repair follows.
+///    success (fault D3). If the write found its file deleted, they may return `Damaged` instead, so that a repair
+///    follows.
 /// 6. **Snapshots arrive in chunks and are installed atomically.**
 ///    * A chunk either continues the previous one, or begins a snapshot at offset 0 and replaces an unfinished one. The
 ///      new snapshot covers more entries than the installed one.
-///    * Chunks do not change the log. They may be lost in a crash (fault S3), and
+///    * Chunks do not change the log. They may be lost in a crash, and
 ///      [`DiscardSnapshot`](crate::storage::WriteOp::DiscardSnapshot) removes them.
-///    * [`InstallSnapshot`](crate::storage::WriteOp::InstallSnapshot) follows the last chunk. In one atomic write, it replaces
-///      the installed snapshot and removes the entries before `keep_from`, or all entries.
+///    * [`InstallSnapshot`](crate::storage::WriteOp::InstallSnapshot) follows the last chunk. In one atomic write, it
+///      replaces the installed snapshot and removes the entries before `keep_from`, or all entries.
 pub trait Storage {
-    /// Current term, vote and lineage. [`HardState::default`] in a new storage.
+    /// Returns the current term, vote and lineage. [`HardState::default`] in a new storage.
     ///
     /// # Errors
     /// The storage cannot be read.
     fn hard_state(&self) -> Result<HardState, StorageError>;
 
-    /// Random identifier of this disk, chosen when the storage is created. It reveals a server that has lost its disk
-    /// and forgotten its votes (fault M10). The id of a new cluster's lineage is derived from it (fault M12). Default:
-    /// unknown, which disables both checks.
+    /// Returns the random identifier of this disk, chosen when the storage is created. It reveals a server that has
+    /// lost its disk and forgotten its votes (fault M10). The id of a new cluster's lineage is derived from it, so that
+    /// two clusters never mix (fault M12). Default: unknown, which disables both checks.
     fn incarnation(&self) -> Incarnation {
         Incarnation::UNKNOWN
     }
 
-    /// Description of the installed snapshot. In a new storage, this is the [genesis](SnapshotMeta::genesis).
+    /// Returns the description of the installed snapshot. In a new storage, this is the
+    /// [genesis](SnapshotMeta::genesis).
     ///
     /// # Errors
     /// The storage cannot be read.
     fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError>;
 
-    /// Index of the first entry, or of the next one if the log is empty. At most `last_included_index + 1`.
+    /// Returns the index of the first entry, or of the next one if the log is empty. At most `last_included_index + 1`.
     fn first_index(&self) -> LogIndex;
 
-    /// Index of the last entry, or `first_index - 1` if the log is empty. At least `last_included_index`.
+    /// Returns the index of the last entry, or `first_index - 1` if the log is empty. At least `last_included_index`.
     fn last_index(&self) -> LogIndex;
 
-    /// Bytes of a snapshot, from byte `offset` on: exactly `max_bytes`, or fewer at the end of the snapshot. `index` is
-    /// the last entry of the installed snapshot or of the one that is being received.
+    /// Reads bytes of a snapshot, from byte `offset` on: exactly `max_bytes`, or fewer at the end of the snapshot.
+    /// `index` is the last entry of the installed snapshot or of the one that is being received.
     ///
     /// # Errors
     /// [`NoSnapshot`](StorageError::NoSnapshot) if there is no such snapshot, or if it is shorter than `offset`.
     /// Otherwise see contract 4.
     fn snapshot_chunk(&self, index: LogIndex, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError>;
 
-    /// Term of the entry at `index`, which is at least `first_index - 1`.
+    /// Returns the term of the entry at `index`, which is at least `first_index - 1`.
     ///
     /// # Errors
     /// See contract 4.
     fn term(&self, index: LogIndex) -> Result<Term, StorageError>;
 
-    /// Chain digest of the entry at `index`, which is at least `first_index - 1`. Always `None` if this storage has no
-    /// hash chain (see [`link`](Self::link)).
+    /// Returns the chain digest of the entry at `index`, which is at least `first_index - 1`. Always `None` if this
+    /// storage has no hash chain (see [`link`](Self::link)).
     ///
     /// # Errors
     /// See contract 4.
     fn digest(&self, index: LogIndex) -> Result<Option<Digest>, StorageError>;
 
-    /// The entries from `first` to `last`, both included. The result ends early with the entry that brings the total
-    /// [size](Entry::counted_bytes) to `max_bytes` or more. It has at least one entry, unless `first > last`.
+    /// Reads the entries from `first` to `last`, both included. The result ends early with the entry that brings the
+    /// total [size](Entry::counted_bytes) to `max_bytes` or more. It has at least one entry, unless `first > last`.
     ///
     /// # Errors
     /// See contract 4.
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, StorageError>;
 
-    /// The membership entries after the snapshot, oldest first. Called when the node starts. Default: reads all entries
-    /// after the snapshot.
+    /// Returns the membership entries after the snapshot, oldest first. Called when the node starts. Default: reads all
+    /// entries after the snapshot.
     ///
     /// # Errors
     /// See contract 4. [`Damaged`](StorageError::Damaged) if such an entry contains no configuration.
     fn configurations(&self) -> Result<Vec<(LogIndex, Configuration)>, StorageError> {
+        // The log may be larger than the memory, so it is read in parts.
         const READ_BYTES: usize = 1_048_576;
         let last = self.last_index();
         let mut next = self.snapshot_meta()?.last_included_index.next();
         let mut found = Vec::new();
         while next <= last {
             let entries = self.entries(next, last, READ_BYTES)?;
+            // `entries` must return at least one entry. A storage that returns none would make this loop endless.
             let Some(end) = entries.last() else { return Err(StorageError::OutOfRange { index: next, last }) };
             next = end.index.next();
             for entry in &entries {
@@ -137,8 +150,8 @@ pub trait Storage {
         Ok(found)
     }
 
-    /// Chain digest of `entry`, which follows an entry with digest `prev`. It covers the whole entry and `prev`, so
-    /// equal digests mean equal logs. Servers compare them with every `AppendEntries`.
+    /// Computes the chain digest of `entry`, which follows an entry with digest `prev`. It covers the whole entry and
+    /// `prev`, so equal digests mean equal logs. Servers compare them with every `AppendEntries`.
     ///
     /// A storage with a hash chain returns `Some` for every entry, and its genesis has a digest. Default: no hash
     /// chain.
@@ -147,9 +160,11 @@ pub trait Storage {
         None
     }
 
-    /// If the groups of a host share their writer threads, and this storage waits for one: the number of groups that wait before it.
-    /// While that number falls, other writes complete, and the disk does not count as stalled (fault E14). Called once per tick
-    /// while a write is in progress. Default: `None`.
+    /// Returns the number of groups that wait for a writer thread before this storage, if the groups of a host share
+    /// these threads and this storage waits for one. Default: `None`.
+    ///
+    /// A leader steps down if its disk is stalled (fault E14). While this number falls, other writes complete, so the
+    /// disk does not count as stalled. Called once per tick while a write is in progress.
     fn queue_position(&self) -> Option<u64> {
         None
     }
@@ -166,36 +181,43 @@ pub trait Storage {
         true
     }
 
-    /// Whether the state may grow: a snapshot of `bytes` would fit, and the log would still have space for deletes (fault D17).
-    /// Called once per tick, if the state machine reports its [size](crate::machine::MachineUsage::size). Default: always `true`.
+    /// Whether the state may grow: a snapshot of `bytes` would fit, and the log would still have space for deletes
+    /// (fault D17). Called once per tick, if the state machine reports its [size](crate::machine::MachineUsage::size).
+    /// Default: always `true`.
     fn has_space_for_growth(&self, bytes: u64) -> bool {
         let _ = bytes;
         true
     }
 
-    /// Called some ticks after a write has become durable, and before the server stops. The storage may record where its
-    /// durable writes end, so that damage to them is not mistaken for a torn write at the next start (fault D10). That
-    /// position must not share a page with them (fault D15). It may also store `commit_index`. Later writes may be in
-    /// progress. An idle server repeats the call, so that the storage can copy or check that position; it should not write
-    /// each time. Default: does nothing.
+    /// Lets the storage record where its durable writes end. Default: does nothing.
+    ///
+    /// After a crash, a storage cuts off a torn last write. Damage to an acknowledged write looks the same, unless such
+    /// a record shows that it was complete (fault D10). The record must not share a page with the writes, because one
+    /// bad page would destroy both (fault D15). The storage may also store `commit_index`.
+    ///
+    /// Called some ticks after a write has become durable, and before the server stops. Later writes may be in
+    /// progress. An idle server repeats the call, so that the storage can copy or check the record; it should not write
+    /// each time.
     fn seal(&mut self, commit_index: LogIndex) {
         let _ = commit_index;
     }
 
-    /// The commit index of the last [`seal`](Self::seal), or any lower one. With it, a server recognizes after a restart
-    /// that a new leader lacks a committed entry (fault D10). Default: 0.
+    /// Returns the commit index of the last [`seal`](Self::seal), or any lower one. With it, a server recognizes after
+    /// a restart that a new leader lacks a committed entry. Default: 0.
     fn commit_index(&self) -> LogIndex {
         LogIndex(0)
     }
 
-    /// The bytes of the last [`store_address_book`](Self::store_address_book), or after a crash those of an earlier one. Empty if there
-    /// are none. With the default, each start counts as a change of all [listed addresses](crate::Config::addresses).
+    /// Returns the bytes of the last [`store_address_book`](Self::store_address_book), or after a crash those of an
+    /// earlier one. Empty if there are none. With the default, each start counts as a change of all [listed
+    /// addresses](crate::Config::addresses).
     fn address_book(&self) -> Bytes {
         Bytes::new()
     }
 
-    /// Begins to store a few hundred bytes that belong to this server alone. They promise nothing, so the storage may skip this, for
-    /// example while its disk is full: the server repeats it until [`address_book`](Self::address_book) returns them.
+    /// Begins to store the addresses that this server has chosen for its peers: a few hundred bytes, which are not
+    /// replicated. Safety does not depend on them, so the storage may skip this, for example while its disk is full:
+    /// the server repeats it until [`address_book`](Self::address_book) returns them.
     fn store_address_book(&mut self, bytes: Bytes) {
         let _ = bytes;
     }
@@ -207,7 +229,7 @@ pub trait Storage {
     /// is final (contract 5).
     fn write(&mut self, write: Write) -> Result<(), StorageError>;
 
-    /// The last write that is durable together with all earlier ones, or `WriteId(0)` if there is none. Returns
+    /// Returns the last write that is durable together with all earlier ones, or `WriteId(0)` if there is none. Returns
     /// immediately.
     ///
     /// # Errors

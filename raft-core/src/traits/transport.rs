@@ -1,4 +1,7 @@
-//! Sending messages to other servers.
+//! The trait through which a `Replica` sends messages to other servers.
+//!
+//! Raft tolerates lost, repeated and reordered messages, so a transport needs neither acknowledgements nor retries.
+//! Only `send` is required. `raft-net-tcp` has an implementation over TCP and TLS.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -18,8 +21,8 @@ use crate::types::message::Message;
 /// 2. Messages may be lost, delayed, duplicated and reordered. They are never modified, and reach only the server in
 ///    their `to` field.
 /// 3. The receiving side sets `from` to the peer that it has authenticated, whatever the message contains.
-/// 4. A message goes to the process at the receiver's [address](Self::set_peers). It may also go to other processes with that id,
-///    unless it [introduces a member](Message::introduces_member).
+/// 4. A message goes to the process at the receiver's [address](Self::set_peers). It may also go to other processes
+///    with that id, unless it [introduces a member](Message::introduces_member).
 ///
 /// # Narrow links
 ///
@@ -30,11 +33,13 @@ pub trait Transport {
     /// Sends `message` to the server `message.to`, or drops it.
     fn send(&mut self, message: Message);
 
-    /// No more messages follow for now. A transport that collects messages sends them here. Default: does nothing.
+    /// Reports that no more messages follow for now. A transport that collects messages sends them here. Default: does
+    /// nothing.
     fn flush(&mut self) {}
 
-    /// This server no longer leads, so its queued [data](crate::message::Body::carries_data) is useless. A transport with long queues
-    /// drops it: while it arrives, the followers elect no new leader (fault N12). Default: does nothing.
+    /// Reports that this server no longer leads, so its queued [data](crate::message::Body::carries_data) is useless. A
+    /// transport with long queues should drop it: as long as it arrives, the followers take it for a sign of life, and
+    /// elect no new leader. Default: does nothing.
     fn discard_data(&mut self) {}
 
     /// Reports the other servers and their addresses: at the start, and after each change. Messages that were sent
@@ -43,8 +48,8 @@ pub trait Transport {
         let _ = peers;
     }
 
-    /// The address under which the others reach this server, if it differs from the configured one, for example because
-    /// the operating system has chosen the port. Default: `None`.
+    /// Returns the address under which the others reach this server, if it differs from the configured one, for example
+    /// because the operating system has chosen the port. Default: `None`.
     fn address(&self) -> Option<String> {
         None
     }

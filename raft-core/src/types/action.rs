@@ -1,5 +1,9 @@
 //! Outputs of a [`Node`](crate::Node).
 //!
+//! A node does no I/O. Each step takes an `Event` and returns a list of [`Action`]s, which tell the caller what to
+//! send, write and apply. The caller reports the completion of such work with further events. It is a `Replica`, or the
+//! user's own loop.
+//!
 //! A message is returned only after the writes that it depends on were reported as durable, so a caller may send it at
 //! once.
 
@@ -22,7 +26,8 @@ pub enum Action {
     Send(Message),
     /// Start this write, and report [`Persisted`](crate::Event::Persisted) once it is durable.
     Persist(Write),
-    /// Apply these [entries](crate::Node::entries), then report [`Applied`](crate::Event::Applied).
+    /// Apply the committed [entries](crate::Node::entries) from `first` to `last`, both included. Then report
+    /// [`Applied`](crate::Event::Applied).
     Apply {
         /// The first entry.
         first: LogIndex,
@@ -33,16 +38,17 @@ pub enum Action {
     /// [`Storage::snapshot_chunk`](crate::Storage::snapshot_chunk) reads it. Then report
     /// [`Restored`](crate::Event::Restored) or [`RestoreFailed`](crate::Event::RestoreFailed).
     Restore(Box<SnapshotMeta>),
-    /// The node has stopped. It only refuses requests and answers greetings.
+    /// The node has stopped, because it cannot continue safely. From now on it refuses all requests, and only answers
+    /// greetings and servers that recover.
     Halt(Fault),
-    /// The proposal is in the log. It is lost if [`Apply`](Self::Apply) returns an entry with another term at its
-    /// index.
+    /// The proposal is in the leader's log, but not committed yet. It is lost if [`Apply`](Self::Apply) returns an
+    /// entry with another term at its index.
     ProposalAppended {
-        /// The first index.
+        /// The entry of the first payload.
         first: LogIndex,
-        /// The last index.
+        /// The entry of the last payload.
         last: LogIndex,
-        /// The term.
+        /// The term of these entries.
         term: Term,
     },
     /// The proposal was not appended.
@@ -82,7 +88,7 @@ pub enum Action {
 /// Each has one operation, which keeps that order simple to specify. A storage may still sync several together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// The id to report.
+    /// The id to report in [`Persisted`](crate::Event::Persisted).
     pub id: WriteId,
     /// The operation.
     pub op: WriteOp,
@@ -95,14 +101,14 @@ pub enum WriteOp {
     HardState(HardState),
     /// Remove this entry and all later ones.
     Truncate(LogIndex),
-    /// Append a chunk to the unfinished snapshot.
+    /// Append a chunk to the unfinished snapshot. A chunk at offset 0 begins a new one.
     SnapshotChunk(Box<SnapshotChunk>),
-    /// Install the complete snapshot.
+    /// Replace the installed snapshot by the one whose chunks are complete, and compact the log, atomically.
     InstallSnapshot {
         /// The last entry that it covers.
         index: LogIndex,
-        /// The first entry to keep. `None` removes the whole log, because it lacks the snapshot's last entry (fault
-        /// S2).
+        /// The first entry to keep. `None` removes the whole log: it lacks the snapshot's last entry, so it does not
+        /// continue the snapshot (fault S2).
         keep_from: Option<LogIndex>,
     },
     /// Append these entries. Never empty.
@@ -123,9 +129,11 @@ pub struct HardState {
     pub current_term: Term,
     /// The candidate that received the vote in that term.
     pub voted_for: Option<NodeId>,
-    /// The lineage of the log (faults M12, M13).
+    /// The [lineage](LineageId) of the log. It is stored so that a restarted server still refuses the servers of
+    /// another one.
     pub lineage: LineageId,
-    /// Whether this storage was created to join a cluster: see [`Config::is_initial_member`](crate::Config::is_initial_member).
+    /// Whether this storage was created to join a cluster: see
+    /// [`Config::is_initial_member`](crate::Config::is_initial_member).
     pub has_joined: bool,
 }
 

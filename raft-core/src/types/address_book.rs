@@ -1,7 +1,9 @@
-//! Where one server looks for the others (fault M11).
+//! The *address book*: the addresses at which one server looks for the others (fault M11). A `Replica` keeps it up to
+//! date (`replica/members/addresses.rs`), and stores it with `Storage::store_address_book`.
 //!
-//! An operator can change an address in two ways: in the list with which a server starts, or with a membership change (an *add*), which
-//! the log carries to all servers. The newer of the two wins. Each server decides that alone, so the lists may differ:
+//! An operator can change an address in two ways: in the list with which a server starts, or with a membership change
+//! (an *add*), which the log carries to all servers. The newer of the two wins. Each server decides that alone, so the
+//! lists may differ:
 //!
 //! ```text
 //!   log      ── add 3 at B ─────────────────────────── add 3 at D ──>
@@ -9,9 +11,10 @@
 //!   in use   A      B                 C                D
 //! ```
 //!
-//! Lists have no place in the log, so a server stores the list of its last start, and dates each changed entry with a log index. That is
-//! the commit index at which it has caught up after the change: every add from before the start is at or below it. Until then, the
-//! entry wins against everything. So a copy of a disk that starts with other addresses never dials the original cluster.
+//! Lists have no place in the log, so a server stores the list of its last start, and dates each changed entry with a
+//! log index. That is the commit index at which it has caught up after the change: every add from before the start is
+//! at or below it. Until then, the entry wins against everything. So a copy of a disk that starts with other addresses
+//! never dials the original cluster.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -48,28 +51,35 @@ pub enum AddressSource {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AddressBook(BTreeMap<NodeId, BookEntry>);
 
+/// The address of one server, with the facts that decide whether a later list or add replaces it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct BookEntry {
-    /// The last address that the list had for this server; empty if it never had one.
+    /// The last address that the list had for this server; empty if it never had one. A start compares it with its own
+    /// list to detect a change.
     listed: String,
-    /// The winner so far.
+    /// The newer of the listed address and the last recorded add.
     chosen: PeerAddress,
-    /// Only an add after this entry replaces it. [`UNDATED`] until the server has caught up.
+    /// The date of `chosen`: only an add after this log entry replaces it. [`UNDATED`] until the server has caught up.
     since: LogIndex,
-    /// A server whose log is damaged or empty finds its peers by this.
+    /// Whether the server was a member at the last update. A server whose log is damaged or empty finds its peers by
+    /// this.
     is_member: bool,
 }
 
-/// No add is after this index.
+/// The date of a changed entry of the list until the server has caught up. No add is after this index, so none wins.
 const UNDATED: LogIndex = LogIndex(u64::MAX);
 
 impl AddressBook {
-    /// The book for a start with this `list`. `stored` is from [`to_bytes`](Self::to_bytes), or empty.
+    /// Returns the book for a start with this `list`. `stored` is from [`to_bytes`](Self::to_bytes), or empty. A
+    /// damaged book counts as empty.
     pub(crate) fn open(stored: &[u8], list: &BTreeMap<NodeId, String>) -> Self {
         let mut book = Self::from_bytes(stored).unwrap_or_default();
+        // A member stays even if it is not listed, because the book may be the only source of its address.
         book.0.retain(|id, entry| list.contains_key(id) || entry.is_member);
         for (id, listed) in list {
             let known = book.0.get(id);
+            // Only a new or edited entry of the list is newer than the log. A restart with the same list must not undo
+            // an add.
             if known.is_none_or(|entry| entry.listed != *listed) {
                 let is_member = known.is_some_and(|entry| entry.is_member);
                 let chosen = PeerAddress { address: listed.clone(), source: AddressSource::List };
@@ -79,10 +89,12 @@ impl AddressBook {
         book
     }
 
-    /// Drops the addresses that have left the list. One that has won against the log stays, because the loser must not return.
+    /// Drops the addresses that came from the list, and have left it. One stays if the log also has an address for that
+    /// server: that older address has lost against it, and must not return.
     pub(crate) fn drop_unlisted(&mut self, list: &BTreeMap<NodeId, String>, members: &Configuration) {
         self.0.retain(|id, entry| {
-            list.contains_key(id) || entry.chosen.source != AddressSource::List || members.address(*id).is_some()
+            let has_left_list = entry.chosen.source == AddressSource::List && !list.contains_key(id);
+            !has_left_list || members.address(*id).is_some()
         });
     }
 
@@ -95,22 +107,29 @@ impl AddressBook {
         }
     }
 
-    /// The address of a server: the chosen one, unless `added` is newer. That is an address, and the entry that has set it.
+    /// Returns the address of a server: the chosen one, unless `added` is newer. `added` is the address that the log
+    /// has for it, with the entry that has set it.
     pub(crate) fn address(&self, id: NodeId, added: Option<(&str, LogIndex)>) -> Option<PeerAddress> {
         let entry = self.0.get(&id);
-        match added.filter(|(_, index)| entry.is_none_or(|entry| *index > entry.since)) {
+        let newer_add = added.filter(|(_, index)| entry.is_none_or(|entry| *index > entry.since));
+        match newer_add {
             Some((address, index)) => Some(PeerAddress { address: address.into(), source: AddressSource::Log(index) }),
             None => entry.map(|entry| entry.chosen.clone()),
         }
     }
 
-    /// Records the committed `members`, and dates the changed entries. The server must have caught up to `commit_index`.
+    /// Records the committed `members`, and dates the changed entries. The server must have caught up to
+    /// `commit_index`.
     pub(crate) fn update(&mut self, members: &Configuration, commit_index: LogIndex) {
+        // A removed server is forgotten, unless it was listed: the next start compares its list with that entry.
         self.0.retain(|id, entry| members.is_member(*id) || !entry.listed.is_empty());
         for (id, entry) in &mut self.0 {
+            // This replaces `UNDATED`. An entry that has an earlier date keeps it.
             entry.since = entry.since.min(commit_index);
             entry.is_member = members.is_member(*id);
         }
+
+        // Record each add that is newer than the chosen address.
         for id in members.members() {
             let Some((address, index)) = members.added_address(id) else { continue };
             let known = self.0.get(&id);
@@ -122,7 +141,8 @@ impl AddressBook {
         }
     }
 
-    /// The servers that were members at the last update. Without one, all servers.
+    /// Returns the servers that were members at the last update, or all servers if there was none. A server uses them
+    /// while it cannot read the members from its damaged log.
     pub(crate) fn probable_members(&self) -> BTreeMap<NodeId, PeerAddress> {
         let knows_members = self.0.values().any(|entry| entry.is_member);
         let members = self.0.iter().filter(|(_, entry)| entry.is_member || !knows_members);
@@ -133,15 +153,23 @@ impl AddressBook {
         self.0.keys().copied()
     }
 
-    /// For each server: its id (4 bytes), `since` (8), `is_member` (1), the entry of the chosen address (8; all bits are set if it is
-    /// from the list), and the listed and the chosen address, each after its length (4). All are little-endian.
+    /// Encodes the book. All numbers are little-endian. Each server has:
+    ///
+    /// | bytes | content |
+    /// |---|---|
+    /// | 4 | its id |
+    /// | 8 | `since` |
+    /// | 1 | `is_member` |
+    /// | 8 | the log entry of the chosen address; all bits are set if it is from the list |
+    /// | 4 + length, twice | the listed and the chosen address, each after its length |
     pub(crate) fn to_bytes(&self) -> Bytes {
         let mut bytes = Vec::new();
         for (id, BookEntry { listed, chosen, since, is_member }) in &self.0 {
+            let added_at = if let AddressSource::Log(index) = chosen.source { index.0 } else { u64::MAX };
             bytes.put_u32_le(id.0);
             bytes.put_u64_le(since.0);
             bytes.put_u8((*is_member).into());
-            bytes.put_u64_le(if let AddressSource::Log(index) = chosen.source { index.0 } else { u64::MAX });
+            bytes.put_u64_le(added_at);
             for text in [listed, &chosen.address] {
                 bytes.put_u32_le(u32::try_from(text.len()).unwrap_or(u32::MAX));
                 bytes.put_slice(text.as_bytes());
@@ -168,9 +196,11 @@ impl AddressBook {
     }
 }
 
+/// Takes a length (4 bytes) and as many bytes of UTF-8 from the front of `bytes`.
 fn take_text(bytes: &mut &[u8]) -> Option<String> {
     let length = usize::try_from(bytes.try_get_u32_le().ok()?).ok()?;
-    core::str::from_utf8(bytes.split_off(..length)?).ok().map(String::from)
+    let text = bytes.split_off(..length)?;
+    core::str::from_utf8(text).ok().map(String::from)
 }
 
 /// For example `db3:8001 (from the list of servers)`.

@@ -1,4 +1,6 @@
-//! Static configuration of a [`Node`](crate::Node): identity, timeouts, limits and the random seed.
+//! Static configuration of a [`Node`](crate::Node): identity, timeouts, limits and the random seed. A `Replica` takes
+//! the same [`Config`], and some fields matter only to it. The members of the cluster are not here: they are in the
+//! log.
 //!
 //! The node has no clock. Its caller decides how long a tick is, and all timeouts are numbers of ticks (§5.6).
 
@@ -15,37 +17,47 @@ use crate::types::{LineageId, NodeId};
 pub struct Config {
     /// This server.
     pub id: NodeId,
-    /// The election timeout T. A follower that receives nothing from a leader for a random time in `[T, 1.75 T)` starts
-    /// an election. A leader steps down if no quorum has responded for T, or if its disk has completed no write for T. T grows to
-    /// twice the time that the disk has needed for its last two writes, up to 8 T. A write may take three times that time.
-    /// The upper bound is below 2 T, so two survivors replace a failed leader within two election timeouts.
+    /// The election timeout T. Default: 15.
+    ///
+    /// A follower that receives nothing from a leader for a random time in `[T, 1.75 T)` starts an election. The upper
+    /// bound is below 2 T, so two survivors replace a failed leader within two election timeouts. A leader steps down
+    /// if no quorum has responded for T, or if its disk has completed no write for T.
+    ///
+    /// A vote must be durable, so a slow disk could make every election time out. T therefore grows to twice the time
+    /// that the disk has needed for its last two writes, up to 8 T. A write may take three times that time.
     pub election_timeout_ticks: u32,
-    /// Interval between heartbeats. Must be below `election_timeout_ticks`.
+    /// Interval between heartbeats. Must be below `election_timeout_ticks`. Default: 3, so that a few lost heartbeats
+    /// cause no election.
     pub heartbeat_ticks: u32,
-    /// Maximum size of the entries in one `AppendEntries`, in bytes of [`Entry::counted_bytes`](crate::Entry::counted_bytes). A single
-    /// larger entry is still sent.
+    /// Maximum size of the entries in one `AppendEntries`, in bytes of
+    /// [`Entry::counted_bytes`](crate::Entry::counted_bytes). A single larger entry is still sent. Default: 512 KiB.
     pub max_append_bytes: usize,
-    /// Maximum number of unacknowledged `AppendEntries`, or chunks of a snapshot, per follower.
+    /// Maximum number of unacknowledged `AppendEntries`, or chunks of a snapshot, per follower. Default: 32.
     pub max_inflight: usize,
-    /// Unacknowledged bytes per follower at which the leader stops sending.
+    /// Unacknowledged bytes per follower at which the leader stops sending. A follower receives at most about this much
+    /// per round trip. Default: 8 MiB.
     pub max_inflight_bytes: usize,
     /// Maximum size of the leader's uncommitted entries, in bytes. Further proposals are refused as
-    /// [`Overloaded`](crate::error::Refusal::Overloaded). A single larger proposal is still accepted.
+    /// [`Overloaded`](crate::error::Refusal::Overloaded). A single larger proposal is still accepted. This bounds the
+    /// leader's memory while it cannot commit. Default: 256 MiB.
     pub max_uncommitted_bytes: usize,
     /// Maximum size of one [`Apply`](crate::Action::Apply) action, in bytes. A single larger entry is still applied.
+    /// Default: 16 MiB.
     pub max_apply_bytes: usize,
     /// Size of the in-memory cache of durable, applied entries, in bytes. Older entries are read from the storage.
+    /// Default: 4 MiB.
     pub cache_bytes: usize,
     /// Size of the snapshot chunks that are sent to followers, in bytes. Chunks of a snapshot that is created here have
-    /// the same limit.
+    /// the same limit. Default: 256 KiB, so that `max_inflight` chunks fill `max_inflight_bytes`.
     pub max_chunk_bytes: usize,
     /// Number of entries that log compaction keeps before the snapshot's end. A follower that lags by fewer entries
-    /// needs no snapshot.
+    /// needs no snapshot. Default: 4,096.
     pub tail_entries: u64,
-    /// Maximum size of these entries in bytes (fault S10). A [`Replica`](crate::Replica) uses its interval between
-    /// snapshots if that is smaller.
+    /// Maximum size of these entries in bytes, because their number alone does not bound the log on disk (fault S10). A
+    /// [`Replica`](crate::Replica) uses its interval between snapshots if that is smaller. Default: 64 MiB.
     pub tail_bytes: usize,
-    /// Seed of the random election timeouts, the only randomness in the protocol. Use another seed on each server.
+    /// Seed of the random election timeouts, the only randomness in the protocol. Use another seed on each server:
+    /// equal timeouts cause split votes. Default: the id.
     pub seed: u64,
     /// A number that is different after every restart of this server, for example a random one. A follower needs it to
     /// serve reads: it distinguishes responses to this run's requests from responses to an earlier run's, which may be
@@ -54,44 +66,48 @@ pub struct Config {
     pub boot_id: Option<u64>,
     /// Whether this server, with its present disk, may be an initial member of the cluster. Set it to `false` for a
     /// server that joins a running cluster, also if it had the same id before it lost its disk. Such a server does not
-    /// vote before a configuration names its disk (fault M10).
+    /// vote before a configuration names its disk, because it may have voted with an earlier disk (fault M10).
     ///
-    /// A node records `false` in its empty storage, so later starts may use either value. A storage without initial members
-    /// counts as `false`. A [`Replica`](crate::Replica) does not start with `true` and other initial members that lack this server.
+    /// A node records `false` in its empty storage, so later starts may use either value. A storage without initial
+    /// members counts as `false`. A [`Replica`](crate::Replica) does not start with `true` and other initial members
+    /// that lack this server.
     pub is_initial_member: bool,
-    /// After a reset of its storage, a [`Replica`](crate::Replica) asks the cluster to remove it and to add it again as
-    /// before. Set it at each start until [`is_rejoining`](crate::Replica::is_rejoining) has become `false`. Such a server
-    /// is not an initial member.
+    /// The membership that this server had before a *reset*, in which it has discarded its damaged storage. A
+    /// [`Replica`](crate::Replica) then asks the cluster to remove it and to add it again as before. Set it at each
+    /// start until [`is_rejoining`](crate::Replica::is_rejoining) has become `false`. Such a server is not an initial
+    /// member.
     pub rejoin: Option<FormerMembership>,
-    /// The [panic](crate::error::Fault::Panicked) that has ended the previous run. A [`Replica`](crate::Replica) stops before its entry,
-    /// and awaits the [decision](crate::replica::ClusterRequest::Skip) of an operator.
+    /// The [panic](crate::error::Fault::Panicked) that has ended the previous run. A [`Replica`](crate::Replica) stops
+    /// before its entry, and awaits the [decision](crate::replica::ClusterRequest::Skip) of an operator.
     pub panic: Option<MachinePanic>,
-    /// An error of the database in this step counts as a panic, so that an operator can skip the step.
+    /// A step in which an error of the database counts as a panic, so that an operator can skip the step. The server
+    /// cannot tell by itself whether the step or the disk has caused such an error.
     pub skippable: Option<ApplyStep>,
-    /// This server's list of addresses, in the transport's format. It includes its own, and may differ between servers and between
-    /// starts. A listed address is used unless a membership change has set another one since that entry of the list last changed. See
-    /// [`Replica::peers`](crate::Replica::peers).
+    /// This server's list of addresses, in the transport's format. It includes its own, and may differ between servers
+    /// and between starts. A listed address is used unless a membership change has set another one since that entry of
+    /// the list last changed. See [`Replica::peers`](crate::Replica::peers).
     pub addresses: BTreeMap<NodeId, String>,
-    /// A server with an empty log takes part in elections only when all initial members have responded, or after this
-    /// number of ticks. If one of them has data, it creates no cluster (fault M12). A candidate that has recorded
-    /// this server's disk can have its vote earlier.
+    /// How long a server with an empty log waits for the other initial members. It takes part in elections only when
+    /// all have responded, or after this number of ticks. If one of them has data, it creates no second cluster
+    /// (fault M12). A candidate that has recorded this server's disk can have its vote earlier. Default: 100.
     pub discovery_ticks: u32,
-    /// Whether a new cluster begins only after all initial members have responded, however long that takes. A silent one may have the
-    /// data of an existing cluster (fault A7). Default: `false`.
+    /// Whether a new cluster begins only after all initial members have responded, however long that takes. A silent
+    /// one may have the data of an existing cluster (fault A7). Default: `false`.
     pub waits_for_all_members: bool,
-    /// Settings of the application that must be equal on all servers. The library adds its own (fault N10).
+    /// Settings of the application that must be equal on all servers. The library adds its own. Servers that differ in
+    /// one of them refuse each other.
     pub shared_settings: SharedSettings,
     /// Leader leases, with which a leader serves reads without contacting the other servers. Off by default.
     pub lease: Option<LeaderLease>,
-    /// The [version](crate::StateMachine::versions) with which a new cluster begins, so that an older release can still run it.
-    /// Default: the newest one that its members support.
+    /// The [version](crate::StateMachine::versions) with which a new cluster begins, so that an older release can still
+    /// run it. Default: the newest one that its members support.
     pub initial_version: Option<u32>,
 }
 
 /// Configuration of lease reads. Their safety depends on clocks: see [`drift_ticks`](Self::drift_ticks).
 ///
-/// All servers need the same leader lease and the same election timeout, because another voter could elect a leader too early.
-/// Servers that differ in one of them refuse each other.
+/// All servers need the same leader lease and the same election timeout, because another voter could elect a leader too
+/// early. Servers that differ in one of them refuse each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderLease {
     /// Bound on the clock drift between two servers within an election timeout T. **The assumption: while one server
@@ -99,23 +115,24 @@ pub struct LeaderLease {
     /// Ticks must come from a monotonic clock that also runs while the process or the machine is suspended. After a
     /// pause, the missed ticks must be delivered before any other event.
     ///
-    /// A leader lease lasts `T - drift_ticks` from the moment when a heartbeat is sent, so it is useful only if that is longer
-    /// than `heartbeat_ticks`.
+    /// A leader lease lasts `T - drift_ticks` from the moment when a heartbeat is sent, so it is useful only if that is
+    /// longer than `heartbeat_ticks`.
     pub drift_ticks: u32,
 }
 
 /// The membership of a server before its reset. It rejoins the same lineage in the same role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FormerMembership {
-    /// The lineage of its cluster (fault M13).
+    /// The lineage of its cluster. The server rejoins no other one, such as the result of a forced recovery
+    /// (fault M13).
     pub lineage: LineageId,
     /// `false` for a learner.
     pub was_voter: bool,
 }
 
 impl Config {
-    /// The default configuration: an election timeout of 15 ticks, a heartbeat every 3 ticks, no reads on followers, no
-    /// leader leases.
+    /// Returns the default configuration: an election timeout of 15 ticks, a heartbeat every 3 ticks, no reads on
+    /// followers, no leader leases. With a tick of 20 ms, these times are 300 ms and 60 ms.
     #[must_use]
     pub fn new(id: NodeId) -> Self {
         Self {
@@ -151,12 +168,14 @@ impl Config {
     /// # Errors
     /// The first invalid field.
     pub fn validate(&self) -> Result<(), ConfigError> {
+        // With heartbeats as rare as the timeout, followers would start elections against a working leader.
         if self.heartbeat_ticks == 0 || self.heartbeat_ticks >= self.election_timeout_ticks {
             return Err(ConfigError::Timeouts {
                 heartbeat: self.heartbeat_ticks,
                 election: self.election_timeout_ticks,
             });
         }
+        // Even clocks of the same rate may differ by one tick. A bound above the timeout would make the lease negative.
         if let Some(LeaderLease { drift_ticks: drift }) = self.lease
             && !(1..=self.election_timeout_ticks).contains(&drift)
         {
@@ -177,9 +196,10 @@ impl Config {
         Ok(())
     }
 
-    /// For how many ticks a heartbeat's send time may still extend a leader lease; `None` if leader leases are off.
+    /// Returns for how many ticks a heartbeat matters to leader leases: its send time may extend the lease, and its
+    /// receiver grants no vote. `None` if leader leases are off.
     pub(crate) fn lease_window(&self) -> Option<u64> {
-        self.lease.map(|_| u64::from(self.election_timeout_ticks))
+        if self.lease.is_some() { Some(u64::from(self.election_timeout_ticks)) } else { None }
     }
 }
 

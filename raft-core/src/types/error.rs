@@ -1,5 +1,16 @@
-//! Errors, separated by who can correct them: the caller ([`Refusal`], [`ConfigError`]), the storage
-//! ([`StorageError`]), a peer ([`PeerFault`]), or an operator ([`Mismatch`], [`Fault`]).
+//! The errors of this crate, separated by who can correct them.
+//!
+//! | error | meaning | next step |
+//! |---|---|---|
+//! | [`Refusal`] | a request had no effect | the caller retries or changes it |
+//! | [`ConfigError`], [`StartError`] | a server cannot start | the caller or an operator removes the cause |
+//! | [`StorageError`] | a storage cannot read or write | depends on the variant |
+//! | [`PeerFault`] | a peer has sent an invalid message | the server drops it, and continues |
+//! | [`Mismatch`], [`Obstacle`] | two servers cannot work together | an operator corrects one of them |
+//! | [`Fault`] | a server cannot continue safely | it *halts*: it refuses all requests, and keeps its files |
+//!
+//! A state machine returns [`DecodeError`], [`RestoreError`] and [`DatabaseError`] to the library. Operators read the
+//! texts of all errors, so a text names the next step where there is one.
 
 use alloc::string::String;
 
@@ -20,17 +31,18 @@ pub enum ConfigError {
     /// The heartbeat interval is zero, or not shorter than the election timeout.
     #[error("heartbeat_ticks ({heartbeat}) must be at least 1 and below election_timeout_ticks ({election})")]
     Timeouts {
-        /// The heartbeat interval.
+        /// The heartbeat interval, in ticks.
         heartbeat: u32,
-        /// The election timeout.
+        /// The election timeout, in ticks.
         election: u32,
     },
-    /// The drift bound is zero, or longer than the election timeout.
+    /// The [drift bound](crate::config::LeaderLease::drift_ticks) of leader leases is zero, or longer than the election
+    /// timeout.
     #[error("drift_ticks ({drift}) must be at least 1 and at most election_timeout_ticks ({election})")]
     Drift {
-        /// The drift bound.
+        /// The drift bound, in ticks.
         drift: u32,
-        /// The election timeout.
+        /// The election timeout, in ticks.
         election: u32,
     },
     /// A limit is zero.
@@ -39,7 +51,8 @@ pub enum ConfigError {
         /// The field.
         name: &'static str,
     },
-    /// A [`Replica`](crate::Replica) has no boot id.
+    /// A [`Replica`](crate::Replica) has no [boot id](crate::Config::boot_id), which it needs to tell its writes from
+    /// those of an earlier run.
     #[error("boot_id is missing: set it to a number that differs at each start, for example a random one")]
     NoBootId,
     /// The range of [`StateMachine::versions`](crate::StateMachine::versions) is empty, or begins at 0.
@@ -82,13 +95,14 @@ pub enum StartError {
     /// The database of the state machine cannot be opened.
     #[error(transparent)]
     Database(#[from] DatabaseError),
-    /// The database of the state machine was written together with another log (fault S12).
+    /// The database of the state machine was written together with another log, so the entries of this log do not
+    /// continue it (fault S12).
     #[error(
         "the database belongs to another log. Both are unchanged: give each server and each group a database of its own, \
          or delete both and let this server join the cluster"
     )]
     ForeignDatabase,
-    /// The database of the state machine lacks entries that the log no longer has (fault S12).
+    /// The database of the state machine lacks entries that the log no longer has, so it cannot catch up.
     #[error(
         "the database ends at entry {applied}, but the log was compacted up to entry {compacted}: use the right path of \
          the database, or delete both and let this server join the cluster"
@@ -105,7 +119,7 @@ pub enum StartError {
         /// The server.
         id: NodeId,
     },
-    /// See [`Fault::InspectionPanicked`].
+    /// The state machine has panicked while it computed its size or its digest, as in [`Fault::InspectionPanicked`].
     #[error("after entry {index}, {what}. Start a corrected release")]
     InspectionPanicked {
         /// The last entry that the state includes.
@@ -115,7 +129,8 @@ pub enum StartError {
     },
 }
 
-/// An intact entry that this program cannot decode (fault V1).
+/// An intact entry that this program cannot decode. A server that skipped it would have another state than those that
+/// apply it (fault V1).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error(
     "entry {index} cannot be decoded ({what}). This server stops instead of skipping it, and keeps its files: start a \
@@ -143,8 +158,8 @@ pub struct UnsupportedVersion {
     pub supported: Versions,
 }
 
-/// Errors of a [`Storage`](crate::Storage). A missing or damaged entry is an error, never a default value (faults L7,
-/// D9).
+/// Errors of a [`Storage`](crate::Storage). A missing or damaged entry is an error, never a default value: a default
+/// could seem to match another log (fault L7), or to be the end of this one (fault D9).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum StorageError {
@@ -186,13 +201,14 @@ pub enum StorageError {
         /// The expected write.
         what: String,
     },
-    /// An earlier write or sync failed, so the storage accepts no more writes (fault D3).
+    /// An earlier write or sync failed, so the storage accepts no more writes. A repeated sync could succeed although
+    /// the data is lost (fault D3).
     #[error("the storage is poisoned by an earlier failure: {what}")]
     Poisoned {
         /// The first failure.
         what: String,
     },
-    /// The operating system lacks a resource for now, such as file descriptors or memory (fault D13). The data is
+    /// The operating system lacks a resource for now, such as file descriptors or memory. The data is
     /// unharmed: start the server again.
     #[error("{what}")]
     Exhausted {
@@ -231,7 +247,7 @@ pub enum PeerFault {
     /// The term exceeds the receiver's by more than any cluster holds elections.
     #[error("its term is impossibly high")]
     TermTooHigh,
-    /// A forwarded command cannot be decoded here (fault V2).
+    /// A forwarded command cannot be decoded here. In the log, it would halt this server.
     #[error("it has a command that this server cannot decode: a release with new commands must raise its VERSION")]
     Undecodable,
 }
@@ -239,7 +255,8 @@ pub enum PeerFault {
 /// Why a server refuses to work with a peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Mismatch {
-    /// Their logs belong to different [lineages](LineageId) (faults M12, M13).
+    /// Their logs belong to different [lineages](LineageId), in which the same index and term name different entries. A
+    /// server that followed the other could discard acknowledged writes (faults M12, M13).
     #[error(
         "it belongs to another lineage ({other}; this server: {own}). Both keep their files. If its address is right, the \
          cluster was recovered, restored or created a second time: stop the servers of the lineage that you give up, and \
@@ -285,7 +302,7 @@ pub enum Obstacle {
     Other(Refusal),
 }
 
-/// Why a node has stopped.
+/// Why a node has halted. It then refuses all requests, and keeps its files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Fault {
     /// The storage could not be read or written.
@@ -339,10 +356,11 @@ pub enum Fault {
     /// A committed entry or a received snapshot needs another release.
     #[error(transparent)]
     Version(UnsupportedVersion),
-    /// The database of the state machine has failed (fault S12). The other servers continue.
+    /// The database of the state machine has failed. The other servers continue.
     #[error("{0}. Correct the cause, and start this server again")]
     Database(DatabaseError),
-    /// This program has replaced its state by a received snapshot, but the result is not the state of the sender (fault V3).
+    /// This program has replaced its state by a received snapshot, but the result is not the state of the sender
+    /// (fault V3).
     #[error(
         "the snapshot of entry {index} has another digest here than on the leader. This server stops, and keeps its files: \
          start the release that the leader runs"
@@ -351,8 +369,8 @@ pub enum Fault {
         /// The last entry that the snapshot covers.
         index: LogIndex,
     },
-    /// The state machine has panicked (fault A5). The server continues if an operator [skips](crate::replica::ClusterRequest::Skip) the
-    /// step.
+    /// The state machine has panicked (fault A5). The server continues if an operator
+    /// [skips](crate::replica::ClusterRequest::Skip) the step.
     #[error("{0}. {advice}", advice = .0.step.advice())]
     Panicked(MachinePanic),
     /// The state machine has panicked in an entry that other servers or an earlier release have applied.
@@ -364,12 +382,12 @@ pub enum Fault {
     /// This server has applied a step before it received the decision to skip it.
     #[error("this server has applied step {step}, which an operator has skipped, so it must discard its state")]
     SkipMissed {
-        /// The step.
+        /// The step that an operator has skipped.
         step: ApplyStep,
         /// Whether its snapshot or its database has the effect of the step.
         is_stored: bool,
     },
-    /// The state machine has panicked while it computed its size or its digest (fault A5).
+    /// The state machine has panicked while it computed its size or its digest.
     #[error("after entry {index}, {what}. Start a corrected release")]
     InspectionPanicked {
         /// The last entry that the state includes.

@@ -1,5 +1,8 @@
-//! Inputs of a [`Node`](crate::Node). The same events always give the same actions, so the simulator can repeat a
-//! run.
+//! Inputs of a [`Node`](crate::Node).
+//!
+//! A node has no clock, no sockets and no threads. Its caller turns all that happens into an [`Event`], and passes it
+//! to `Node::step`: the passing of time, a message, the request of a client, or the completion of an earlier
+//! [`Action`]. The same events always give the same actions, so the simulator can repeat a run.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -18,10 +21,11 @@ use crate::types::{LogIndex, NodeId, ReadId, Term, WriteId};
 /// An input of a [`Node`](crate::Node).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// One tick has passed.
+    /// One tick has passed. All timeouts of a [`Config`](crate::Config) are numbers of ticks.
     Tick,
-    /// The process was too busy for this number of ticks. They count only towards the next heartbeat: the timers of the followers have
-    /// run (fault P4), but messages that prevent an election may still wait here (fault P1).
+    /// The process was too busy for this number of ticks. They count towards the next heartbeat, because the election
+    /// timers of the followers have kept running (fault P4). They do not count towards an election here, because the
+    /// leader's messages may still wait to be handled.
     TicksSkipped(u32),
     /// A message from a peer.
     Message(Message),
@@ -31,13 +35,13 @@ pub enum Event {
     /// Start a linearizable read. This or a later step returns [`ReadReady`](crate::Action::ReadReady) or
     /// [`ReadFailed`](crate::Action::ReadFailed).
     Read(ReadId),
-    /// Start an election now. A leader ignores it (fault E12).
+    /// Start an election now. A leader ignores it.
     Campaign,
     /// Change the members. The same step returns [`MembershipAppended`](crate::status::Notice::MembershipAppended) or
     /// [`MembershipRefused`](crate::status::Notice::MembershipRefused).
     ChangeMembership(MembershipChange),
-    /// Transfer leadership to this voter. A failure returns [`TransferRefused`](crate::status::Notice::TransferRefused) at
-    /// once, or [`TransferAborted`](crate::status::Notice::TransferAborted) after an election timeout.
+    /// Transfer leadership to this voter. A failure returns [`TransferRefused`](crate::status::Notice::TransferRefused)
+    /// at once, or [`TransferAborted`](crate::status::Notice::TransferAborted) after an election timeout.
     TransferLeadership(NodeId),
     /// Transfer leadership to the most up-to-date voter.
     ResignLeadership,
@@ -51,13 +55,13 @@ pub enum Event {
     /// at most [`max_chunk_bytes`](crate::Config::max_chunk_bytes), and the previous chunk must be durable.
     ///
     /// A chunk at offset 0 replaces an unfinished snapshot. The last one compacts the log and returns
-    /// [`SnapshotInstalled`](crate::status::Notice::SnapshotInstalled). [`SnapshotRefused`](crate::status::Notice::SnapshotRefused), in
-    /// this step or later, ends the snapshot.
+    /// [`SnapshotInstalled`](crate::status::Notice::SnapshotInstalled).
+    /// [`SnapshotRefused`](crate::status::Notice::SnapshotRefused), in this step or later, ends the snapshot.
     SnapshotChunk {
         /// The chunk.
         chunk: Box<SnapshotChunk>,
-        /// Whether the compaction must free space, and keeps no [entries](crate::Config::tail_entries) for lagging followers
-        /// (fault D17).
+        /// Whether the compaction must free space, and keeps no [entries](crate::Config::tail_entries) for lagging
+        /// followers.
         discards_tail: bool,
     },
     /// The state machine has [restored](crate::Action::Restore) this snapshot.
@@ -70,14 +74,15 @@ pub enum Event {
     StateDigested(StateReport),
     /// The state machine cannot continue, for example because a majority had another state. The node halts.
     MachineFailed(Box<Fault>),
-    /// The disk has no space for the unfinished snapshot (fault D6). The same step returns
+    /// The disk has no space for the unfinished snapshot. The same step returns
     /// [`SnapshotRefused`](crate::status::Notice::SnapshotRefused).
     SnapshotOutOfSpace,
     /// This server's unfinished snapshot cannot be read back or restored, for this reason (fault S11). The same step
     /// returns [`SnapshotDiscarded`](crate::status::Notice::SnapshotDiscarded).
     SnapshotUnreadable(String),
-    /// The transport has reached a member that may have data but cannot respond, for example because of its version.
-    /// An empty server waits for another [`discovery_ticks`](crate::Config::discovery_ticks) (fault M12).
+    /// The transport has reached a member that may have data but cannot respond, for example because of its version. An
+    /// empty server waits for another [`discovery_ticks`](crate::Config::discovery_ticks), so that it does not create a
+    /// second cluster (fault M12).
     PeerCannotGreet,
     /// Replaces these limits of the [`Config`](crate::Config).
     #[allow(missing_docs, reason = "`Config` describes the fields")]
@@ -85,25 +90,28 @@ pub enum Event {
     /// The transport has received a part of a message from this peer. On a narrow link, this keeps a large message from
     /// causing an election, and from being sent again (fault N12). Once per tick is enough.
     Receiving(NodeId),
-    /// Send this proposal to the leader, whose node returns [`Forwarded`](crate::Action::Forwarded). It may be lost or repeated.
+    /// Send this proposal to the leader, whose node returns [`Forwarded`](crate::Action::Forwarded). It may be lost or
+    /// repeated.
     Forward(Bytes),
     /// The leader's log has the proposals that this follower has forwarded. Its node returns
     /// [`ForwardConfirmed`](crate::Action::ForwardConfirmed), and receives their commit without delay.
     ConfirmForward(NodeId, ForwardResponse),
-    /// Whether clients wait for the changes of this server's state. The leader announces each commit to a *watched* follower at once.
-    /// Any other one receives the commit index with the next append or heartbeat, unless it has forwarded the entry or a read needs it.
-    /// That saves half of the messages if clients write one after another.
+    /// Sets whether clients wait for the changes of this server's state. The leader announces each commit to a
+    /// *watched* follower at once. Any other one receives the commit index with the next append or heartbeat, unless it
+    /// has forwarded the entry or a read needs it. That saves half of the messages if clients write one after another.
     ///
-    /// A new node is watched. `false` takes effect after an election timeout, so that a client can renew its watch meanwhile.
+    /// A new node is watched. `false` takes effect after an election timeout, so that a client can renew its watch
+    /// meanwhile.
     SetWatched(bool),
-    /// Ask the leader for its commit index, as for a read. A [`Replica`](crate::Replica) measures its lag with the response.
+    /// Ask the leader for its commit index, as for a read. A [`Replica`](crate::Replica) measures its lag with the
+    /// response.
     RequestReadIndex,
-    /// A state machine had applied the entry with this index and term before the restart. If the log has that entry, the
-    /// node commits it.
+    /// A state machine had applied the entry with this index and term before the restart. If the log has that entry,
+    /// the node commits it.
     AppliedBeforeRestart(LogIndex, Term),
 }
 
-/// The members after a change.
+/// A request to change the members. It lists all members after the change, not the difference.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipChange {
     /// The voters.
@@ -111,7 +119,8 @@ pub struct MembershipChange {
     /// The learners, which do not count towards a quorum.
     pub learners: Vec<NodeId>,
     /// Whether new voters first catch up as learners, so that they do not delay commits (dissertation §4.2.1).
-    /// Otherwise they only wait until the leader knows their disks (fault M10).
+    /// Otherwise they only wait until the leader has recorded their disks, so that it can later recognize a lost one
+    /// (fault M10).
     ///
     /// Another `ChangeMembership` replaces a change that is waiting. If the leader fails meanwhile, request the change
     /// again.
@@ -121,17 +130,21 @@ pub struct MembershipChange {
 }
 
 impl MembershipChange {
-    /// The configuration after the change.
+    /// Returns the configuration after the change. A server that is in both lists is a voter.
     #[must_use]
     pub fn configuration(&self) -> Configuration {
         let learners = self.learners.iter().copied().filter(|id| !self.voters.contains(id));
-        let members = Configuration::joint(self.voters.iter().copied(), [], learners);
-        self.addresses.iter().fold(members, |members, (id, address)| members.with_address(*id, address.as_str()))
+        let mut members = Configuration::joint(self.voters.iter().copied(), [], learners);
+        for (id, address) in &self.addresses {
+            members = members.with_address(*id, address.as_str());
+        }
+        members
     }
 }
 
 impl Event {
-    /// A halted node still answers each request.
+    /// Returns the refusal with which a halted node answers this event, so that no caller waits forever. Returns `None`
+    /// if the event needs no answer.
     pub(crate) fn refused_by_halted(&self) -> Option<Action> {
         match self {
             Self::Propose(_) => Some(Action::ProposalRefused(Refusal::Halted)),

@@ -1,4 +1,7 @@
-//! The clock of a state machine. `entry/apply_state.rs` derives it from the log.
+//! The clock of a state machine.
+//!
+//! A state machine must be deterministic, so it cannot read the clock of its server. The leader puts the time into the
+//! log instead, and each server passes it to `StateMachine::advance`. `entry/apply_state.rs` has the computation.
 
 use core::time::Duration;
 
@@ -8,18 +11,19 @@ use crate::types::Term;
 ///
 /// # Bounds
 ///
-/// * **Timers are never early.** Between two entries, `now` advances by at most the time that the monotonic clocks of the
-///   leaders have measured. A clock that runs 1 % too fast therefore shortens a timer by 1 %. Wall clocks have no effect.
+/// * **Timers are never early.** Between two entries, `now` advances by at most the time that the monotonic clocks of
+///   the leaders have measured. A clock that runs 1 % too fast therefore shortens a timer by 1 %. Wall clocks have no
+///   effect.
 /// * **With a stable leader**, a timer fires at most one tick and one commit late.
-/// * **Each failover** adds the time without a leader, and the time since the last entry. While a timer is pending, that is at
-///   most one second, or a sixteenth of its remaining time if that is longer.
+/// * **Each failover** adds the time without a leader, and the time since the last entry. While a timer is pending,
+///   that is at most one second, or a sixteenth of its remaining time if that is longer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogTime {
     /// The time for which the cluster has had a leader. It never goes back and never jumps. Use it for timers.
     pub now: Duration,
     /// The leader's wall clock, since 1970. It may be wrong, and may go back. Use it only for dates.
     pub unix: Duration,
-    /// The event that has stopped `now` since the previous entry.
+    /// The event that has stopped `now` since the previous entry, or `None` if it has run without interruption.
     pub gap: Option<TimeGap>,
 }
 
@@ -28,7 +32,8 @@ pub struct LogTime {
 pub enum TimeGap {
     /// The entry is the first one of its leader. Clients may need some time to find that server.
     Election,
-    /// A restore or a [forced recovery](crate::recovery::force_new_cluster) has begun this term. Acknowledged writes may be lost, so a counter
-    /// in the state may have gone back. The term is the date in milliseconds: continue from a multiple of it.
+    /// A restore or a [forced recovery](crate::recovery::force_new_cluster) has begun this term. Acknowledged writes
+    /// may be lost, so a counter in the state may have gone back. The term is the date in milliseconds: continue from a
+    /// multiple of it.
     Recovery(Term),
 }

@@ -1,6 +1,10 @@
-//! Details of members in a [`Configuration`], and its binary encoding.
+//! Details of the members in a [`Configuration`], and its binary encoding. `quorum.rs` has the type, and counts votes.
 //!
-//! A configuration has exactly one encoding, so that equal log entries have equal hashes.
+//! The *details* of a member are its network address and its *incarnation*, the random id of its disk. They are in the
+//! log together with the ids, so every server learns where a new member is, and which disk may vote under its id.
+//!
+//! A configuration has exactly one encoding, so that equal log entries have equal hashes. For that, the details are
+//! sorted by id, are never empty, and exist only for members.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -11,10 +15,11 @@ use crate::types::quorum::{Configuration, Member};
 use crate::types::{Incarnation, LineageId, LogIndex, NodeId, mix};
 
 impl Configuration {
-    /// Details of this member, if there are any.
+    /// Returns the details of this member, or `None` if none are recorded.
     #[must_use]
     pub fn member(&self, id: NodeId) -> Option<&Member> {
-        self.position(id).ok().and_then(|at| self.details.get(at)).map(|(_, member)| member)
+        let at = self.position(id).ok()?;
+        self.details.get(at).map(|(_, member)| member)
     }
 
     /// The recorded incarnation, or [`Incarnation::UNKNOWN`].
@@ -34,7 +39,7 @@ impl Configuration {
         Some((self.address(id)?, self.member(id)?.added_at))
     }
 
-    /// Sets the address of a member.
+    /// Sets the address of a member. Does nothing if `id` is not a member.
     #[must_use]
     pub fn with_address(mut self, id: NodeId, address: impl Into<String>) -> Self {
         self.edit(id, |member| member.address = address.into());
@@ -47,27 +52,34 @@ impl Configuration {
         self
     }
 
-    /// Sets the incarnation of a member.
+    /// Sets the incarnation of a member. Does nothing if `id` is not a member.
     #[must_use]
     pub fn with_incarnation(mut self, id: NodeId, incarnation: Incarnation) -> Self {
         self.edit(id, |member| member.incarnation = incarnation);
         self
     }
 
-    /// The id of a lineage that begins with this configuration; `None` if it records no disk (`lineage.rs`).
+    /// Returns the id of a lineage (a cluster's history) that begins with this configuration; `None` if it records no
+    /// disk. The id is a hash of the incarnations, so it is random, and yet every leader computes the same one
+    /// (`lineage.rs`).
     pub(crate) fn lineage(&self) -> Option<LineageId> {
         let mut disks = self.details.iter().map(|(_, member)| member.incarnation).filter(|disk| disk.is_known());
-        let first = mix(0, disks.next()?.0);
-        Some(LineageId::from_random(disks.fold(first, |hash, disk| mix(hash, disk.0))))
+        let mut hash = mix(0, disks.next()?.0);
+        for disk in disks {
+            hash = mix(hash, disk.0);
+        }
+        Some(LineageId::from_random(hash))
     }
 
-    /// Adds the details that only `previous` has.
+    /// Adds the details that only `previous` has. A membership change names only ids and new addresses, and the members
+    /// that stay must keep the rest.
     pub(crate) fn inheriting(mut self, previous: &Self) -> Self {
         for (id, details) in &previous.details {
             self.edit(*id, |member| {
                 if !member.incarnation.is_known() {
                     member.incarnation = details.incarnation;
                 }
+                // An address that does not change keeps the entry that has set it.
                 if member.address.is_empty() || member.address == details.address {
                     member.address.clone_from(&details.address);
                     member.added_at = details.added_at;
@@ -77,6 +89,7 @@ impl Configuration {
         self
     }
 
+    /// Applies `change` to the details of a member, and keeps the list in the one form that the encoding allows.
     fn edit(&mut self, id: NodeId, change: impl FnOnce(&mut Member)) {
         if !self.is_member(id) {
             return;
@@ -91,6 +104,7 @@ impl Configuration {
         }
     }
 
+    /// Returns the position of `id` in `details`, or as an error the position at which to insert it.
     fn position(&self, id: NodeId) -> Result<usize, usize> {
         self.details.binary_search_by_key(&id, |(member, _)| *member)
     }
@@ -100,7 +114,8 @@ impl Configuration {
     /// ```text
     /// 3 lists (voters, outgoing voters, learners):  count u32, then ids u32
     /// only if any member has details:               count u32, then for each:
-    ///                                               id u32, incarnation u64, added at u64, address length u32, address (UTF-8)
+    ///                                               id u32, incarnation u64, added at u64,
+    ///                                               address length u32, address (UTF-8)
     /// ```
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
@@ -124,7 +139,8 @@ impl Configuration {
         bytes
     }
 
-    /// Decodes the result of [`to_bytes`](Self::to_bytes). `None` for any other bytes, and without voters.
+    /// Decodes the result of [`to_bytes`](Self::to_bytes). Returns `None` for any other bytes, and for a configuration
+    /// without voters.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let mut rest = bytes;
@@ -134,6 +150,8 @@ impl Configuration {
             (0..count).map(|_| rest.try_get_u32_le().ok().map(NodeId)).collect::<Option<Vec<_>>>()
         };
         let mut configuration = Self::joint(ids()?, ids()?, ids()?);
+
+        // The count is left out if no member has details.
         let detailed_members = if rest.is_empty() { 0 } else { rest.try_get_u32_le().ok()? };
         for _ in 0..detailed_members {
             let id = NodeId(rest.try_get_u32_le().ok()?);
@@ -145,8 +163,14 @@ impl Configuration {
             configuration.edit(id, |member| *member = Member { incarnation, address, added_at });
             rest = after;
         }
-        // Rejects unsorted lists, duplicates, empty details, details of non-members and trailing bytes.
-        (!configuration.voters.is_empty() && configuration.to_bytes() == bytes).then_some(configuration)
+
+        if configuration.voters.is_empty() {
+            return None;
+        }
+        // Encoding the result again reveals unsorted lists, duplicates, empty details, details of non-members and
+        // trailing bytes.
+        let is_canonical = configuration.to_bytes() == bytes;
+        if is_canonical { Some(configuration) } else { None }
     }
 }
 

@@ -1,8 +1,14 @@
 //! Messages between servers: the remote procedure calls of Figure 2 and the dissertation, and their responses.
 //!
-//! Messages may be lost, repeated, delayed or reordered. Every receiver first compares lineages, settings
-//! and disks (`greeting.rs`), and applies the term rule of §5.1 (`term.rs`). A node releases a message only when everything that
-//! it promises is durable (`state/write_gate.rs`).
+//! A [`Message`] is an envelope around a [`Body`]. A response is a message of its own, and any message may be lost,
+//! repeated, delayed or reordered. A response therefore repeats enough of its request for the receiver to recognize an
+//! outdated one.
+//!
+//! The envelope lets the receiver check that the two servers belong together (`greeting.rs`). It names the sender's
+//! *lineage* (the cluster's history, with a random id), its settings, and the *incarnations* of both servers (the
+//! random ids of their disks). The receiver then applies the term rule of §5.1 (`term.rs`), and handles the body.
+//!
+//! A node releases a message only when everything that it promises is durable (`state/write_gate.rs`).
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -42,25 +48,34 @@ pub struct Message {
     pub settings: u64,
     /// The sender's disk.
     pub from_incarnation: Incarnation,
-    /// The disk for which the message is meant, if the sender knows it. A process with the receiver's id but another disk ignores it.
+    /// The disk for which the message is meant, if the sender knows it. A process with the receiver's id but another
+    /// disk ignores it.
     pub to_incarnation: Incarnation,
     /// The content.
     pub body: Body,
 }
 
 impl Message {
-    /// A message from a server without a lineage, an incarnation and shared settings.
+    /// Creates a message from a server without a lineage, an incarnation and shared settings.
     #[must_use]
     pub const fn new(from: NodeId, to: NodeId, term: Term, body: Body) -> Self {
-        let unknown = Incarnation::UNKNOWN;
-        let lineage = LineageId::UNKNOWN;
-        Self { from, to, term, lineage, settings: 0, from_incarnation: unknown, to_incarnation: unknown, body }
+        Self {
+            from,
+            to,
+            term,
+            lineage: LineageId::UNKNOWN,
+            settings: 0,
+            from_incarnation: Incarnation::UNKNOWN,
+            to_incarnation: Incarnation::UNKNOWN,
+            body,
+        }
     }
 
-    /// Whether a leader sends this to a new member, and will record the disk that responds first. If several processes use the
-    /// receiver's id, only the one at the member's address may get it.
+    /// Whether a leader sends this to a new member, and will record the disk that responds first. If several processes
+    /// use the receiver's id, only the one at the member's address may get it.
     #[must_use]
     pub const fn introduces_member(&self) -> bool {
+        // In a cluster without incarnations, the receiver's disk is always unknown, also that of an old member.
         self.body.is_from_leader() && self.from_incarnation.is_known() && !self.to_incarnation.is_known()
     }
 }
@@ -70,21 +85,21 @@ impl Message {
 pub enum Body {
     /// Asks for a vote without changing any term (dissertation §9.6).
     PreVote(PreVote),
-    /// The response, which promises nothing.
+    /// Grants or refuses a pre-vote. It promises nothing, so it needs no disk write.
     PreVoteResponse(PreVoteResponse),
-    /// `RequestVote` (§5.2, §5.4.1).
+    /// A candidate asks for a vote (§5.2, §5.4.1).
     RequestVote(RequestVote),
-    /// The response. A granted vote is durable.
+    /// Grants or refuses a vote. A granted vote is durable.
     RequestVoteResponse(RequestVoteResponse),
-    /// `AppendEntries` (§5.3).
+    /// The leader replicates entries, or searches for the last entry that both logs share (§5.3).
     AppendEntries(AppendEntries),
-    /// The response. Accepted entries are durable.
+    /// Accepts or rejects entries. Accepted entries are durable.
     AppendEntriesResponse(AppendEntriesResponse),
     /// Heartbeat (§5.2), which also confirms the leadership for reads (§8).
     Heartbeat(Heartbeat),
-    /// The response.
+    /// Confirms a heartbeat.
     HeartbeatResponse(HeartbeatResponse),
-    /// `InstallSnapshot` (§7).
+    /// The leader sends a chunk of its snapshot to a follower that needs compacted entries (§7).
     InstallSnapshot(Box<SnapshotChunk>),
     /// Response to all chunks except the last. An [`AppendEntriesResponse`](Self::AppendEntriesResponse) reports the
     /// installation.
@@ -93,7 +108,7 @@ pub enum Body {
     TimeoutNow,
     /// A follower asks for the commit index, to serve its reads (dissertation §6.4).
     ReadIndex(ReadIndex),
-    /// The response.
+    /// Tells the follower which entry it must apply before it serves these reads.
     ReadIndexResponse(ReadIndexResponse),
     /// A follower reports the digest of its state (`state_digest.rs`).
     StateDigest(Box<StateReport>),
@@ -103,21 +118,26 @@ pub enum Body {
     Recovery(Box<RecoveryMessage>),
     /// A follower sends a batch of commands to its leader (`replica/writes.rs`).
     Forward(Box<Forward>),
-    /// The response.
+    /// The leader confirms that its log has the batch.
     ForwardResponse(Box<ForwardResponse>),
     /// Membership requests and addresses (`replica/members.rs`). A [`Node`](crate::Node) ignores it.
     Cluster(Box<ClusterMessage>),
-    /// Large data from the receiver is making progress (`slow_link.rs`).
+    /// Parts of a large message from the receiver are arriving, so the receiver need not send it again
+    /// (`slow_link.rs`).
     Receiving,
 }
 
 impl Body {
-    /// Whether this kind of message can be large. A transport should keep such messages in order, and let all others overtake
-    /// them: heartbeats and votes must not wait behind data (fault N12).
+    /// Whether this kind of message can be large. A transport should keep such messages in order, and let all others
+    /// overtake them: heartbeats and votes must not wait behind data (fault N12).
     #[must_use]
     pub const fn carries_data(&self) -> bool {
-        matches!(self, Self::AppendEntries(_) | Self::InstallSnapshot(_) | Self::Forward(_) | Self::Recovery(_))
-            || matches!(self, Self::Cluster(message) if matches!(message.content, Content::Trial(..)))
+        match self {
+            Self::AppendEntries(_) | Self::InstallSnapshot(_) | Self::Forward(_) | Self::Recovery(_) => true,
+            // A trial is the only cluster message that contains a batch of commands.
+            Self::Cluster(message) => matches!(message.content, Content::Trial(..)),
+            _ => false,
+        }
     }
 
     /// Whether only a leader sends this message.
@@ -135,7 +155,7 @@ pub struct Greeting {
     pub is_empty: bool,
     /// The servers with which the sender would create a cluster. Empty if it joins one, or has the data of one.
     pub initial_members: Vec<NodeId>,
-    /// The receiver's recorded incarnation; `None` if it is not a member.
+    /// The receiver's incarnation in the sender's configuration; `None` if the receiver is not a member there.
     pub receiver: Option<Incarnation>,
     /// The sender's settings.
     pub settings: SharedSettings,
@@ -168,7 +188,8 @@ pub struct RequestVote {
     pub last_log_index: LogIndex,
     /// Term of that entry.
     pub last_log_term: Term,
-    /// The current leader requested this election, so a voter need not protect it.
+    /// Whether the current leader has requested this election. A voter then votes although it still receives that
+    /// leader's heartbeats (dissertation §4.2.3).
     pub leadership_transfer: bool,
 }
 
@@ -186,7 +207,8 @@ pub struct AppendEntries {
     pub prev_log_index: LogIndex,
     /// Term of that entry.
     pub prev_log_term: Term,
-    /// Digest of that entry, if the storage computes digests.
+    /// Digest of that entry, if the storage computes digests. It reveals logs that differ despite equal indexes and
+    /// terms.
     pub prev_log_hash: Option<Arc<Digest>>,
     /// The leader's `commit_index`.
     pub leader_commit: LogIndex,
@@ -199,12 +221,14 @@ pub struct AppendEntries {
 pub enum AppendEntriesResponse {
     /// The follower's log equals the leader's up to `match_index`, and is durable.
     Accepted {
-        /// The last entry in the request. Later entries may differ from the leader's (fault L4).
+        /// The last entry in the request, not the last one in the follower's log: later entries may differ from the
+        /// leader's (fault L4).
         match_index: LogIndex,
     },
     /// The follower has no entry at `prev_log_index` with `prev_log_term`.
     Rejected {
-        /// Identifies the request, which may be an old one (fault L6).
+        /// Copied from the request. With it, the leader recognizes a delayed rejection, which must not reset the
+        /// follower's progress (fault L6).
         prev_log_index: LogIndex,
         /// Highest index, at most `prev_log_index`, at which the follower's term is at most `prev_log_term`. With it
         /// the leader skips a whole term per round trip instead of one entry (§5.3).
@@ -229,25 +253,29 @@ pub enum AppendEntriesResponse {
     },
 }
 
-/// A heartbeat.
+/// The leader's periodic message that keeps a follower from starting an election. Unlike in the paper, it is not an
+/// empty [`AppendEntries`], and does not compare the logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// The leader's `commit_index`, limited to the entries that the receiver has acknowledged (fault L3).
+    /// The leader's `commit_index`, limited to the entries that the receiver has acknowledged. The receiver's later
+    /// entries may differ from the leader's, and must not be committed (fault L3).
     pub leader_commit: LogIndex,
-    /// Number of the heartbeat round (`read_index.rs`).
+    /// Number of the *round*: the heartbeats that are sent together. Responses from a quorum confirm the reads that
+    /// arrived before the round began (`read_index.rs`).
     pub round: u64,
 }
 
 /// Response to [`Heartbeat`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeartbeatResponse {
-    /// `round` of the heartbeat, or 0 if that was sent in an earlier term.
+    /// `round` of the heartbeat, or 0 if that was sent in an earlier term. The same server may lead again, and its old
+    /// round must not confirm new reads.
     pub round: u64,
     /// Whether the follower needs each commit at once: see [`Event::SetWatched`](crate::Event::SetWatched).
     pub is_watched: bool,
 }
 
-/// Asks the leader for a read index.
+/// Asks the leader for a *read index*: the entry that a follower must apply before it serves its waiting reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadIndex {
     /// Identifies the request and its retries.
@@ -255,6 +283,7 @@ pub struct ReadIndex {
 }
 
 impl ReadIndex {
+    /// Returns the response that refuses this request.
     pub(crate) const fn refused(&self) -> ReadIndexResponse {
         ReadIndexResponse { token: self.token, index: None, lease: false }
     }
@@ -265,13 +294,15 @@ impl ReadIndex {
 pub struct ReadIndexResponse {
     /// Token of the request.
     pub token: ReadToken,
-    /// A commit index from after the request arrived. `None` if the receiver is not the leader.
+    /// A commit index from after the request arrived. `None` if the request is refused, for example because its
+    /// receiver is not the leader.
     pub index: Option<LogIndex>,
     /// Whether a leader lease confirmed the leadership.
     pub lease: bool,
 }
 
-/// Identifies a [`ReadIndex`] request of one server, also after a restart (fault R2).
+/// Identifies a [`ReadIndex`] request of one server, also after a restart. A delayed response to an earlier request has
+/// an outdated index, and must not confirm a new read (fault R2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadToken {
     /// [`Config::boot_id`](crate::Config::boot_id) of the sender.
@@ -307,7 +338,7 @@ pub struct SnapshotMeta {
     pub last_included_term: Term,
     /// Digest of that entry, if the storage computes digests.
     pub digest: Option<Digest>,
-    /// The configuration at that entry, not a later one (faults M8, M9).
+    /// The configuration at that entry. A later one could still be uncommitted, and be replaced (fault M8).
     pub configuration: Configuration,
     /// [`StateMachine::digest`](crate::StateMachine::digest) of the state, checked after the state is restored (fault
     /// S5). `None` if the snapshot has no bytes: for the initial state, and for a state that is in a
@@ -318,7 +349,8 @@ pub struct SnapshotMeta {
 }
 
 impl SnapshotMeta {
-    /// The initial state of a cluster. A server that joins one passes a configuration without members.
+    /// Describes the initial state of a cluster, before entry 1. A server that joins one passes a configuration without
+    /// members.
     #[must_use]
     pub const fn genesis(configuration: Configuration) -> Self {
         Self {
@@ -339,7 +371,8 @@ impl SnapshotMeta {
 /// A part of a snapshot (Figure 13).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotChunk {
-    /// The snapshot. Chunks of different snapshots are never combined (fault S4).
+    /// The snapshot to which the chunk belongs. Each chunk repeats it, so that chunks of different snapshots are never
+    /// combined (fault S4).
     pub meta: SnapshotMeta,
     /// Position of `data` in the state, in bytes.
     pub offset: u64,
@@ -350,6 +383,7 @@ pub struct SnapshotChunk {
 }
 
 impl SnapshotChunk {
+    /// Returns the offset of the next chunk.
     pub(crate) fn end(&self) -> u64 {
         self.offset.saturating_add(u64::try_from(self.data.len()).unwrap_or(u64::MAX))
     }
@@ -358,9 +392,9 @@ impl SnapshotChunk {
 /// Response to a snapshot chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstallSnapshotResponse {
-    /// Identifies the snapshot (fault S4).
+    /// Identifies the snapshot, because the leader may be sending a newer one by now.
     pub last_included_index: LogIndex,
-    /// Offset of the chunk.
+    /// Offset of the chunk that this responds to, in bytes.
     pub offset: u64,
     /// Offset of the next chunk to send.
     pub next_offset: u64,

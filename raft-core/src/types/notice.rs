@@ -1,4 +1,12 @@
-//! Events that only inform. The text of each names what happened and, if the operator must act, the next step.
+//! Notices: what a server reports to its operator, such as a new role, a refused peer or a lost disk.
+//!
+//! A `Node` returns them as `Action::Notice`, and a `Replica` adds its own. A notice only informs: the caller writes
+//! its text to a log, at the level of its [`Severity`]. That text names what happened and, if the operator must act,
+//! the next step.
+//!
+//! Several notices concern an *empty* server, which has neither an entry nor a snapshot. Such a server cannot tell
+//! whether the cluster is new, or whether its own files were lost. It creates no cluster while a peer may have data,
+//! because a second cluster would then run beside the first (fault M12).
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -25,7 +33,8 @@ pub enum Notice {
     },
     /// This server no longer leads, for this reason. [`RoleChanged`](Self::RoleChanged) follows.
     SteppedDown(StepDownReason),
-    /// The membership change is in the log, and in effect.
+    /// The first entry of a [requested](crate::Event::ChangeMembership) membership change is in the log. It is in
+    /// effect, but may not be committed yet.
     MembershipAppended {
         /// The index of its entry.
         index: LogIndex,
@@ -43,7 +52,7 @@ pub enum Notice {
         /// The reason.
         reason: Refusal,
     },
-    /// The transfer has failed. This leader continues, or steps down if it has been removed.
+    /// The leadership transfer has failed. This leader continues, or steps down if it has been removed.
     TransferAborted {
         /// The requested leader.
         target: NodeId,
@@ -61,41 +70,44 @@ pub enum Notice {
         /// The first index in the log.
         first_index: LogIndex,
     },
-    /// A snapshot was discarded.
+    /// A snapshot was not started, or was discarded before it was complete. The log is not compacted.
     SnapshotRefused(Refusal),
-    /// A peer cannot restore this leader's snapshot (fault S8). The leader sends it again later.
+    /// A peer cannot restore this leader's snapshot, for example because it runs another release (fault S8). The leader
+    /// sends it again later.
     SnapshotRejected {
         /// The peer.
         peer: NodeId,
         /// The last entry that the snapshot covers.
         index: LogIndex,
     },
-    /// This server's snapshot could not be read back or restored, for this reason. The log is kept (fault S11).
+    /// This server's snapshot could not be read back or restored, for this reason. The log is kept, because the
+    /// snapshot could not replace it (fault S11).
     SnapshotDiscarded(String),
-    /// This server is empty, and a peer has data. So this server creates no cluster, and waits for a leader (fault M12).
+    /// This server is empty, and a peer has data. So this server creates no cluster, and waits for a leader.
     ClusterFound {
         /// The peer.
         peer: NodeId,
         /// Whether the peer's configuration contains this server. Otherwise it must be added.
         is_member: bool,
     },
-    /// This server is empty, and creates no cluster before an initial member has responded (fault A7).
+    /// This server is empty, and creates no cluster before an initial member has responded. That member may have the
+    /// data of an existing cluster (fault A7).
     MemberAwaited {
         /// The member.
         peer: NodeId,
     },
-    /// This server is empty, and creates no cluster while a peer repairs its storage (fault M12).
+    /// This server is empty, and creates no cluster while a peer repairs its storage, which may have data.
     PeerRepairing {
         /// The peer.
         peer: NodeId,
     },
-    /// This server is empty, and creates no group while an initial member has closed or deleted it (fault M12).
+    /// This server is empty, and creates no group while an initial member has closed or deleted it.
     PeerClosed {
         /// The peer.
         peer: NodeId,
     },
-    /// An empty disk responds in place of a member (fault M10). It does not count towards a quorum until it is removed and added
-    /// again.
+    /// An empty disk responds in place of a member (fault M10). It does not count towards a quorum until it is removed
+    /// and added again.
     DiskReplaced {
         /// The member.
         id: NodeId,
@@ -107,14 +119,14 @@ pub enum Notice {
         /// The last entry that it still has.
         last: LogIndex,
     },
-    /// A correct peer does not send this message, so it was dropped.
+    /// A message was dropped, because a correct peer would not have sent it.
     MessageDropped {
         /// The sender.
         from: NodeId,
         /// The reason.
         reason: PeerFault,
     },
-    /// This server drops all messages of a peer, until the peer no longer differs.
+    /// A peer has another lineage or other settings. This server drops all its messages until it no longer differs.
     PeerRefused {
         /// The peer.
         peer: NodeId,
@@ -135,7 +147,8 @@ pub enum Notice {
         /// The entry.
         index: LogIndex,
     },
-    /// The server refuses reads and writes as [`StatesDiffer`](Refusal::StatesDiffer).
+    /// The servers had different states, and none had a majority. This server now refuses reads and writes as
+    /// [`StatesDiffer`](Refusal::StatesDiffer).
     Dispute {
         /// The entry after which the states differed.
         index: LogIndex,
@@ -148,16 +161,17 @@ pub enum Notice {
     /// A leader has confirmed that this server is no longer a member: see
     /// [`Replica::is_removed`](crate::Replica::is_removed).
     Removed,
-    /// This server has no leader, and cannot ask a voter for its vote.
+    /// This server has no leader, and cannot ask a voter for its vote because it has no address for it.
     AddressMissing {
         /// The voter.
         peer: NodeId,
     },
     /// The leader refuses a step of this server's [rejoin](crate::Config::rejoin). The server repeats it.
     RejoinDelayed(Refusal),
-    /// This server has begun to refuse the commands that may grow the state (fault D17).
+    /// This server has begun to refuse the commands that may grow the state, because of the quota or a nearly full
+    /// disk. Deletes still work (fault D17).
     GrowthRefused(Refusal),
-    /// This server accepts these commands again.
+    /// This server accepts the commands that may grow the state again.
     GrowthAccepted,
     /// This leader's state machine makes no progress, so it transfers its leadership (fault A6).
     MachineStalled {
@@ -166,13 +180,14 @@ pub enum Notice {
     },
     /// Several entries have not removed a timer that is due. This leader slows down to one entry per second for it.
     TimerStaysDue,
-    /// This server refuses reads and writes, and awaits the decision of an operator about this panic (fault A5).
+    /// The state machine has panicked. This server refuses reads and writes until an operator decides how to continue
+    /// (fault A5).
     Blocked(Box<MachinePanic>),
-    /// This server has received that decision, or a snapshot with the entry.
+    /// This server is no longer [blocked](Self::Blocked): it has received the decision, or a snapshot with the entry.
     Unblocked,
     /// This server has skipped a step, as an operator has decided.
     Skipped(ApplyStep),
-    /// This server votes again after a reset.
+    /// This server is a member again after a *reset*, in which it has discarded its damaged files.
     Rejoined,
     /// This leader has appended the entry that activates a version of the state machine.
     Activating {
@@ -184,7 +199,8 @@ pub enum Notice {
 /// Why a leader has become a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepDownReason {
-    /// No quorum has responded for an election timeout (fault E9).
+    /// No quorum has responded for an election timeout. Its heartbeats could keep the others from electing a leader
+    /// that can commit (fault E9).
     NoQuorum,
     /// Its disk has completed no write for at least an election timeout (fault E14).
     DiskStalled,
@@ -195,7 +211,7 @@ pub enum StepDownReason {
     },
     /// It is no longer a voter, and no voter has taken over in time (§6).
     NoVoter,
-    /// It was creating a cluster, but the others have begun another lineage (fault M12).
+    /// It was creating a cluster, but the others have created one without it.
     OtherLineage,
 }
 
@@ -211,7 +227,7 @@ pub enum Severity {
 }
 
 impl Notice {
-    /// The level at which to log this notice.
+    /// Returns the level at which to log this notice.
     #[must_use]
     pub const fn severity(&self) -> Severity {
         match self {

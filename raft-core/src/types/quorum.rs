@@ -1,8 +1,10 @@
-//! The members of the cluster, and majorities of them.
+//! The members of the cluster, and majorities of them. Elections, commits and reads all count with this file.
 //!
-//! A *quorum* is a majority of the voters, and during a membership change a majority both of the old and of the new
-//! voters (§6). Two quorums always have a voter in common, also if one belongs to a configuration and the other to its
-//! successor. All safety arguments of Raft rest on this.
+//! A *quorum* is a majority of the voters. During a membership change the configuration is *joint*, and a quorum needs
+//! a majority both of the old and of the new voters (§6). Two quorums always have a voter in common, also if one
+//! belongs to a configuration and the other to its successor. All safety arguments of Raft rest on this.
+//!
+//! `member.rs` has the other half of [`Configuration`]: the addresses and disks of the members, and the encoding.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -15,18 +17,23 @@ use crate::types::{Incarnation, LogIndex, NodeId};
 /// The members of the cluster. All lists are sorted and without duplicates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
+    /// The voters; in a joint configuration, those after the change.
     pub(crate) voters: Vec<NodeId>,
+    /// The voters before the change. Empty unless the configuration is joint.
     pub(crate) voters_outgoing: Vec<NodeId>,
+    /// The members that receive the log, but do not vote.
     pub(crate) learners: Vec<NodeId>,
+    /// The address and the disk of each member for which one of them is recorded.
     pub(crate) details: Vec<(NodeId, Member)>,
 }
 
 /// Details of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// The disk whose responses count as this member's (fault M10). Unknown until it first responds to a leader.
+    /// The disk whose responses count as this member's. Another disk lacks its votes and its entries (fault M10).
+    /// Unknown until the member first responds to a leader.
     pub incarnation: Incarnation,
-    /// The network address, in the transport's format.
+    /// The network address, in the transport's format. Empty if it is unknown.
     pub address: String,
     /// The entry in which a membership change has set the address. 0 if the cluster began with it.
     pub added_at: LogIndex,
@@ -50,7 +57,8 @@ impl Configuration {
         Self::joint(voters, [], [])
     }
 
-    /// A configuration with voters from before a membership change, and learners.
+    /// Creates a configuration from all three lists, which need not be sorted. It is joint only if `voters_outgoing`,
+    /// the voters from before a membership change, is not empty.
     #[must_use]
     pub fn joint(
         voters: impl IntoIterator<Item = NodeId>,
@@ -107,32 +115,38 @@ impl Configuration {
         sorted(self.voters.iter().chain(&self.voters_outgoing).chain(&self.learners).copied())
     }
 
-    /// Whether the voters with `condition` form a quorum.
+    /// Whether the voters for which `condition` holds form a quorum. Always `false` without voters.
     pub fn is_quorum(&self, condition: impl Fn(NodeId) -> bool) -> bool {
         let has_majority = |voters: &[NodeId]| voters.iter().filter(|id| condition(**id)).count() >= majority(voters);
         match (self.voters.is_empty(), self.voters_outgoing.is_empty()) {
+            // A server that waits to be added has no voters yet. It must not win an election or commit.
             (true, true) => false,
             (false, true) => has_majority(&self.voters),
             (true, false) => has_majority(&self.voters_outgoing),
+            // In a joint configuration, neither the old nor the new voters may decide alone.
             (false, false) => has_majority(&self.voters) && has_majority(&self.voters_outgoing),
         }
     }
 
-    /// The state of an election. `vote` returns `None` for a voter that has not responded.
+    /// Returns the state of an election. `vote` returns `None` for a voter that has not responded.
     pub(crate) fn vote_result(&self, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
         if self.is_quorum(|id| vote(id) == Some(true)) {
             VoteResult::Won
         } else if self.is_quorum(|id| vote(id) != Some(false)) {
+            // The candidate still wins if the missing voters grant their votes.
             VoteResult::Pending
         } else {
             VoteResult::Lost
         }
     }
 
-    /// Highest value that a quorum has reached, but at least `floor`. Called for each acknowledgement, so it does not
-    /// allocate.
+    /// Returns the highest value that a quorum has reached, but at least `floor`. With the `match_index` of each voter
+    /// as its `value`, that is the last entry that a quorum has stored.
+    ///
+    /// It is called for each acknowledgement, so it does not allocate.
     pub(crate) fn quorum_value<V: Ord + Copy>(&self, floor: V, value: impl Fn(NodeId) -> V) -> V {
         let sets = [&self.voters, &self.voters_outgoing].into_iter().filter(|voters| !voters.is_empty());
+        // A joint configuration needs both majorities, so the lower of their values counts.
         sets.map(|voters| majority_value(voters, floor, &value)).min().unwrap_or(floor)
     }
 }
@@ -141,24 +155,32 @@ fn majority(voters: &[NodeId]) -> usize {
     voters.len() / 2 + 1
 }
 
-/// Each pass finds the voters above the result so far. If they are a majority, the lowest of their values becomes the
-/// new result. If they are exactly a majority, no higher value is possible, which is usually so after the first pass.
+/// Returns the highest value that a majority of `voters` has reached, but at least `floor`.
+///
+/// Sorting the values would need an allocation, so this raises the result in passes. For the values 5, 7 and 9 and a
+/// floor of 4, the first pass finds three voters above 4, and reaches 5. The second finds two above 5, and reaches 7.
 fn majority_value<V: Ord + Copy>(voters: &[NodeId], floor: V, value: impl Fn(NodeId) -> V) -> V {
     let mut reached = floor;
     loop {
+        // Count the voters above the result so far, and find the lowest of their values.
         let mut count = 0;
-        let mut lowest = None;
+        let mut lowest: Option<V> = None;
         for id in voters {
             let value = value(*id);
             if value > reached {
                 count += 1;
-                lowest = lowest.filter(|lowest| *lowest < value).or(Some(value));
+                if lowest.is_none_or(|lowest| value <= lowest) {
+                    lowest = Some(value);
+                }
             }
         }
+
+        // If they are a majority, then a majority has reached that value.
         match lowest {
             Some(lowest) if count >= majority(voters) => reached = lowest,
             _ => return reached,
         }
+        // A higher value would lose one of these voters, and so the majority. This usually saves a second pass.
         if count == majority(voters) {
             return reached;
         }
@@ -171,13 +193,15 @@ impl fmt::Display for Configuration {
         for (name, ids) in [("", &self.voters), (", outgoing ", &self.voters_outgoing), (", learners ", &self.learners)]
         {
             for (at, id) in ids.iter().enumerate() {
-                write!(f, "{}{id}", if at == 0 { name } else { "," })?;
+                let prefix = if at == 0 { name } else { "," };
+                write!(f, "{prefix}{id}")?;
             }
         }
         Ok(())
     }
 }
 
+/// Collects the ids in ascending order, without duplicates.
 fn sorted(ids: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
     let mut ids: Vec<NodeId> = ids.into_iter().collect();
     ids.sort_unstable();

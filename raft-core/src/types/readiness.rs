@@ -1,4 +1,7 @@
-//! The result of the readiness check (`replica/readiness.rs`).
+//! The result of the readiness check, which `replica/readiness.rs` computes.
+//!
+//! A rolling restart uses it to wait for one server before it stops the next. A server that merely runs is not enough
+//! for that: it may still be far behind.
 
 use core::fmt;
 

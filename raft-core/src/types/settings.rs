@@ -1,5 +1,9 @@
 //! Settings that must be equal on all servers of a cluster (fault N10).
 //!
+//! Each message carries a digest of its sender's settings. If that differs from the receiver's, the two servers
+//! exchange the names and values, report the first difference, and refuse each other (`node/extensions/greeting.rs`).
+//! An application can add settings of its own to those of the library:
+//!
 //! | setting | if it differed |
 //! |---|---|
 //! | initial members, until the cluster exists | two majorities could each create a cluster |
@@ -24,7 +28,7 @@ use crate::types::mix;
 #[serde(transparent)]
 pub struct SharedSettings(BTreeMap<String, String>);
 
-/// The settings of this server, with their digest.
+/// The settings of this server, with their digest. The digest is computed once, because every message carries it.
 #[derive(Clone, Debug)]
 pub(crate) struct OwnSettings {
     values: SharedSettings,
@@ -43,13 +47,14 @@ impl SharedSettings {
         self.0.insert(name.into(), value.to_string());
     }
 
-    /// 0 without settings.
+    /// Returns a hash of all names and values, or 0 without settings.
     fn digest(&self) -> u64 {
-        // UTF-8 never contains the byte that ends each text.
+        // A byte that UTF-8 never contains ends each text. Without it, `ab = c` and `a = bc` would have the same hash.
         let texts = self.0.iter().flat_map(|(name, value)| [name, value]);
         texts.flat_map(|text| text.bytes().chain([u8::MAX])).map(u64::from).fold(0, mix)
     }
 
+    /// Returns the value to show in an error. A missing setting is shown as `off`.
     fn get(&self, name: &str) -> &str {
         self.0.get(name).map_or("off", String::as_str)
     }
@@ -68,10 +73,11 @@ impl OwnSettings {
         self.digest
     }
 
-    /// The first setting that differs.
+    /// Returns the first setting that differs from `other`, or that only one of the two servers has.
     pub(crate) fn mismatch(&self, other: &SharedSettings) -> Option<Mismatch> {
         let own = &self.values;
-        let name = own.0.keys().chain(other.0.keys()).find(|name| own.0.get(*name) != other.0.get(*name))?;
+        let mut names = own.0.keys().chain(other.0.keys());
+        let name = names.find(|name| own.0.get(*name) != other.0.get(*name))?;
         Some(Mismatch::Setting { name: name.clone(), own: own.get(name).into(), other: other.get(name).into() })
     }
 }

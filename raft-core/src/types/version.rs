@@ -1,7 +1,8 @@
 //! Versions of a state machine, which make rolling upgrades safe (faults V1 to V3).
 //!
-//! A program supports a range of versions. The cluster has one *active* version, which changes only by a committed entry.
-//! Until that entry, a new release behaves like the old one, and can be rolled back:
+//! During an upgrade, old and new releases run side by side. If they applied the same entry differently, their states
+//! would diverge. So a program supports a range of versions. The cluster has one *active* version, which changes only
+//! by a committed entry. Until that entry, a new release behaves like the old one, and can be rolled back:
 //!
 //! ```text
 //!   server 1   supports 1 ──> supports 1 to 2 ───────────────────────────────>

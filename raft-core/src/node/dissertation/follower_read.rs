@@ -1,8 +1,9 @@
 //! Linearizable reads on a follower (dissertation §6.4).
 //!
-//! The follower asks its leader for a read index (`read_index.rs`), waits until it has applied that entry, and serves
-//! the read from its own state. One request at a time confirms all reads that arrived before it. It is repeated,
-//! because messages may be lost.
+//! The state of a follower may be stale. So it asks its leader for a *read index*: a commit index from after the read
+//! arrived (`read_index.rs`). The follower waits until it has applied that entry, and serves the read from its own
+//! state. One request at a time confirms all reads that arrived before it. It is repeated, because messages may be
+//! lost.
 //!
 //! Invariant: a response confirms only reads that arrived before its request was first sent (fault R2). The request's
 //! token contains a boot id, because the sequence numbers start again after a restart.
@@ -16,6 +17,8 @@ use crate::types::message::{Body, ReadIndex, ReadIndexResponse};
 use crate::types::{NodeId, ReadId};
 
 impl<S: Storage> Node<S> {
+    /// Queues a read for the next request to the leader. It fails at once without a leader, or without a boot id for
+    /// the token.
     pub(in crate::node) fn read_as_follower(&mut self, read: ReadId) {
         if self.leader().is_none() || self.config.boot_id.is_none() {
             let reason = Refusal::NotLeader { leader: self.leader() };
@@ -43,11 +46,18 @@ impl<S: Storage> Node<S> {
         self.send(leader, Body::ReadIndex(ReadIndex { token }));
     }
 
+    /// Handles the leader's response. The reads of the request then wait until its index is applied.
     pub(in crate::node) fn on_read_index_response(&mut self, from: NodeId, response: ReadIndexResponse) {
         let ReadIndexResponse { token, index, lease } = response;
-        if let Some(index) = index.filter(|_| Some(token.boot_id) == self.config.boot_id) {
+
+        // Even a late response can measure the lag of this server, unless its request is from before a restart.
+        if let Some(index) = index
+            && Some(token.boot_id) == self.config.boot_id
+        {
             self.forwarded_reads.record_response(token.sequence, index);
         }
+
+        // The index of a response to an earlier request may be too old for the current reads.
         let is_expected = self.forwarded_reads.request().is_some_and(|request| {
             request.token == token && request.leader == from && request.term == self.current_term
         });
@@ -55,10 +65,12 @@ impl<S: Storage> Node<S> {
             mark!(ForwardedAnswerStale);
             return;
         }
+        // The peer has refused: it no longer leads, or this server is not its follower.
         let Some(index) = index else {
             self.fail_forwarded_reads(Refusal::LeadershipLost);
             return;
         };
+
         let kind = if lease { ReadKind::ForwardedLease } else { ReadKind::ForwardedQuorum };
         let since = self.now;
         let confirmed = self.forwarded_reads.end_request().map(|read| ConfirmedRead { index, read, kind, since });
@@ -67,13 +79,16 @@ impl<S: Storage> Node<S> {
         self.forward_waiting_reads();
     }
 
+    /// Fails the reads that have waited too long, and repeats the request in progress once per heartbeat interval.
     pub(in crate::node) fn tick_forwarded_reads(&mut self) {
         let now = self.now;
         let timeout = u64::from(self.config.election_timeout_ticks);
         let reason = Refusal::ReadTimeout { leader: self.leader() };
         let commit_index = self.log.commit_index();
         let is_transferring = self.is_transferring();
-        // A committed entry only waits for this server's own disk and state machine, so its reads have no timeout.
+
+        // A confirmed read fails if the commit of its entry does not arrive in time, unless large entries are on their
+        // way. A committed entry only waits for this server's own disk and state machine, so its reads have no timeout.
         let is_overdue = |read: &mut ConfirmedRead| {
             read.index > commit_index && now.saturating_sub(read.since) >= timeout && !is_transferring
         };
@@ -81,6 +96,7 @@ impl<S: Storage> Node<S> {
             mark!(ForwardedLags);
             self.actions.push(Action::ReadFailed { read, reason });
         }
+
         let Some(request) = self.forwarded_reads.request() else { return };
         let elapsed = now.saturating_sub(request.since);
         if elapsed >= timeout.saturating_mul(REQUEST_TIMEOUTS) {
@@ -93,6 +109,8 @@ impl<S: Storage> Node<S> {
         }
     }
 
+    /// Fails all unconfirmed reads if the term or the leader has changed since their request. The former leader will
+    /// probably never confirm them, and their callers can retry at once.
     pub(in crate::node) fn fail_reads_of_former_leader(&mut self) {
         if let Some(request) = self.forwarded_reads.request()
             && (request.term, Some(request.leader)) != (self.current_term, self.leader())
@@ -107,5 +125,6 @@ impl<S: Storage> Node<S> {
     }
 }
 
-/// In election timeouts. A request needs up to three round trips: its own, and two heartbeat rounds of the leader (fault N12).
+/// The election timeouts after which a request fails. It needs up to three round trips, each of which may be slow on a
+/// narrow link: its own, and two heartbeat rounds of the leader.
 const REQUEST_TIMEOUTS: u64 = 3;

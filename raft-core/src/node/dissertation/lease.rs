@@ -1,8 +1,8 @@
 //! Lease reads (dissertation §6.4.1), off by default ([`Config::lease`](crate::Config::lease)).
 //!
 //! While no other server can be elected, the leader serves reads without a heartbeat round. This depends on clocks that
-//! run at a similar rate (fault R4). T is the election timeout and D the [drift bound](crate::config::LeaderLease::drift_ticks), both
-//! in ticks.
+//! run at a similar rate (fault R4). T is the election timeout and D the [drift
+//! bound](crate::config::LeaderLease::drift_ticks), both in ticks.
 //!
 //! **The leader** serves a lease read only if
 //!
@@ -37,21 +37,29 @@ use crate::node::state::role::Role;
 use crate::traits::storage::Storage;
 
 impl<S: Storage> Node<S> {
-    /// Number of ticks, including the current one, for which this leader may serve lease reads.
+    /// Returns the number of ticks, including the current one, for which this leader may serve lease reads. Returns
+    /// `None` if it has no valid lease. The numbered rules are those of the module comment.
     pub(crate) fn lease_remaining(&self) -> Option<u64> {
         let lease = self.config.lease?;
         let Role::Leader(leader) = &self.role else { return None };
+
+        // Rules 3 and 2: the target of a transfer is elected despite the promises, and the commit index of a new leader
+        // may be too low.
         if leader.transfer.is_some() || leader.timeout_now_sent || !self.has_committed_in_term() {
             return None;
         }
+        // Rule 4: a voter with other settings may not keep its promise.
         if self.peers.refuses_any(|peer| self.configurations.current().is_voter(peer)) {
             return None;
         }
+
+        // Rule 1: the lease starts at the latest tick for which a quorum has confirmed a heartbeat.
         let lease_start = |voter| {
             if voter == self.config.id { Some(self.now) } else { leader.follower(voter)?.lease_start }
         };
         let start = self.configurations.current().quorum_value(None, lease_start)?;
         let duration = self.config.election_timeout_ticks.saturating_sub(lease.drift_ticks);
-        start.saturating_add(u64::from(duration)).checked_sub(self.now).filter(|remaining| *remaining > 0)
+        let end = start.saturating_add(u64::from(duration));
+        end.checked_sub(self.now).filter(|remaining| *remaining > 0)
     }
 }

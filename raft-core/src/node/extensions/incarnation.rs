@@ -1,17 +1,18 @@
-//! A member is an id *and* a disk (fault M10).
+//! Recognizes a server that has lost its disk: a member is an id *and* a disk (fault M10).
 //!
 //! Raft assumes that a server never forgets its vote or its log. A server that restarts with an empty disk breaks this
-//! assumption: it could vote twice in one term, or deny having an entry that it acknowledged. And after a server was replaced, its old
-//! machine may boot again, so that two processes use one id.
+//! assumption: it could vote twice in one term, or deny having an entry that it acknowledged. And after a server was
+//! replaced, its old machine may boot again, so that two processes use one id.
 //!
-//! So every disk has a random identifier, its [incarnation](crate::storage::Incarnation), and the configuration records that of each
-//! member. A message names the disks of its sender and of its receiver:
+//! So every disk has a random identifier, its [incarnation](crate::storage::Incarnation), and the configuration records
+//! that of each member. A message names the disks of its sender and of its receiver:
 //!
-//! * A process with another disk than the named one does not handle the message. It responds with a greeting (`greeting.rs`).
-//! * A leader drops the messages of another disk than the member's, and a candidate drops its votes. Other servers drop nothing: their
-//!   configuration may be older than the replacement.
-//! * If a member is silent while an *empty* disk greets under its id, the leader reports that the disk is lost. To use the new disk, an
-//!   operator removes the member and adds it again.
+//! * A process with another disk than the named one does not handle the message. It responds with a greeting
+//!   (`greeting.rs`).
+//! * A leader drops the messages of another disk than the member's, and a candidate drops its votes. Other servers drop
+//!   nothing: their configuration may be older than the replacement.
+//! * If a member is silent while an *empty* disk greets under its id, the leader reports that the disk is lost. To use
+//!   the new disk, an operator removes the member and adds it again.
 //!
 //! # Why this is sufficient
 //!
@@ -40,7 +41,8 @@ use crate::types::quorum::Configuration;
 use crate::types::{Incarnation, NodeId};
 
 impl<S: Storage> Node<S> {
-    /// A server that joins a cluster must not act as an initial member after a restart. The next step writes this to the storage.
+    /// Records that this server joins an existing cluster, so that it does not act as an initial member after a
+    /// restart. The next step writes this to the storage.
     pub(in crate::node) fn record_join(&mut self) {
         if self.is_empty() && !self.identity.is_initial_member && !self.has_joined {
             self.has_joined = true;
@@ -48,32 +50,40 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    /// The disk of a member, as far as this server knows. Until the log records it, a leader takes the first one that has responded.
+    /// Returns the disk that this server expects of a member, which may be unknown. Until the log records it, a leader
+    /// takes the first one that has responded.
     pub(crate) fn incarnation_of(&self, member: NodeId) -> Incarnation {
         let responded = self.as_leader().and_then(|leader| leader.follower(member)).map(Progress::incarnation);
         responded.filter(|disk| disk.is_known()).unwrap_or_else(|| self.configurations.current().incarnation(member))
     }
 
-    /// The disk for which a message to this server is meant.
+    /// Returns the disk for which a message to `to` is meant. An unknown incarnation means any disk.
     pub(in crate::node) fn receiving_incarnation(&self, to: NodeId, body: &Body) -> Incarnation {
+        // A leader or a candidate addresses the member, and no other process with its id.
         if body.is_from_leader() || matches!(body, Body::PreVote(_) | Body::RequestVote(_)) {
             return self.incarnation_of(to);
         }
+
         // A response is for the process that has asked. Another one with its id could take a vote for its own.
         let request = self.handled.filter(|request| request.from == to);
         match (request, self.leader_disk) {
             (Some(request), _) => request.from_incarnation,
-            // The leader's old machine would refuse each read and each forwarded write, often before the leader accepts it.
+            // A request to the leader names the disk that leads. Otherwise an old machine with the leader's id would
+            // refuse each read and each forwarded write, often before the leader accepts it.
             (None, (leader, disk)) if leader == to && self.leader() == Some(to) => disk,
             (None, _) => Incarnation::UNKNOWN,
         }
     }
 
-    /// Whether the message may be handled. If so, this records the disk of a leader, or of a server that has responded.
+    /// Checks the disk of a message's sender, and returns whether the message may be handled. Also records the disk of
+    /// a leader, or of a server that has responded.
     pub(in crate::node) fn recognize_sender(&mut self, from: NodeId, disk: Incarnation, body: &Body) -> bool {
         if body.is_from_leader() {
             self.leader_disk = (from, disk);
         }
+
+        // Only votes and the messages to a leader are checked, because they count towards a quorum. The configuration
+        // of any other receiver may be older than the sender's disk.
         let is_vote = matches!(body, Body::PreVoteResponse(_) | Body::RequestVoteResponse(_));
         if !is_vote && self.as_leader().is_none() {
             return true;
@@ -84,12 +94,15 @@ impl<S: Storage> Node<S> {
             self.drop_message(from, PeerFault::OtherIncarnation);
             return false;
         }
+
         match (&mut self.role, body) {
+            // In a new cluster, the winner may have to record the disks of its voters (`overdue_configuration`).
             (Role::Candidate { disks, .. }, Body::RequestVoteResponse(response))
                 if response.vote_granted && self.configurations.current().is_voter(from) =>
             {
                 disks.entry(from).or_insert(disk);
             }
+            // A response is a sign of life. The first one also shows the disk that the configuration must record.
             (
                 Role::Leader(leader),
                 Body::AppendEntriesResponse(_)
@@ -107,8 +120,10 @@ impl<S: Storage> Node<S> {
         true
     }
 
-    /// Whether a member may be running, so that a process with its id and another disk says nothing about it. A follower leaves that
-    /// question to its leader, because followers do not talk to each other.
+    /// Whether a member may still be running with its own disk. A process with its id and another disk is then no sign
+    /// of a lost disk.
+    ///
+    /// Followers exchange no messages, so a follower assumes that all members are running while it has a leader.
     pub(crate) fn may_be_running(&self, member: NodeId) -> bool {
         let Some(leader) = self.as_leader() else { return self.has_active_leader() };
         let silence =
@@ -116,7 +131,8 @@ impl<S: Storage> Node<S> {
         silence < self.config.election_timeout_ticks.into()
     }
 
-    /// An empty disk has greeted in place of this member, which is silent.
+    /// Handles a greeting from an empty disk under the id of a silent member. A leader forgets what that member has
+    /// acknowledged, and reports the loss once. Any other server only reports the message.
     pub(in crate::node) fn on_disk_lost(&mut self, member: NodeId) {
         let next = self.log.last().index.next();
         let Role::Leader(leader) = &mut self.role else {
@@ -129,7 +145,8 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    /// This server is empty, and a server with data has recorded another disk under its id.
+    /// Stops this server from acting as the member with its id. It is empty, and a server with data has recorded
+    /// another disk under that id.
     pub(in crate::node) fn on_own_disk_lost(&mut self) {
         // A candidate with an older log may not have recorded the lost disk, and must not get a vote either.
         self.identity.is_initial_member = false;
@@ -144,16 +161,23 @@ impl<S: Storage> Node<S> {
         if !leader.has_unrecorded_incarnation || leader.transfer.is_some() {
             return Ok(());
         }
+
+        // The rules for a membership change apply: the leader has committed an entry of its term, and the previous
+        // change is complete. The first no-op of a cluster commits only together with this configuration
+        // (`lineage.rs`), so it is enough that a quorum has it.
         let current = self.configurations.current();
         let quorum_has_noop = self.has_committed_in_term() || self.precedes_lineage(self.quorum_match_index());
         if current.is_joint() || !quorum_has_noop || self.configurations.index() > self.log.commit_index() {
             return Ok(());
         }
+
         mark!(IncarnationsRecorded);
+        // This adds the incarnations, with `with_incarnations`.
         self.append_configuration(current.clone())
     }
 
-    /// Adds the incarnations that this leader has seen. Recorded ones are not replaced.
+    /// Adds the incarnations that this leader has seen to a configuration that it is about to append. Recorded ones are
+    /// not replaced.
     pub(in crate::node) fn with_incarnations(&mut self, mut configuration: Configuration) -> Configuration {
         let Role::Leader(leader) = &mut self.role else { return configuration };
         leader.has_unrecorded_incarnation = false;
@@ -168,7 +192,8 @@ impl<S: Storage> Node<S> {
 
     /// Reports once that this server's own disk is not the recorded one.
     pub(in crate::node) fn report_replacement(&mut self) {
-        if core::mem::take(&mut self.must_check_replacement) && self.is_replaced() && !self.replacement_reported {
+        let must_check = core::mem::take(&mut self.must_check_replacement);
+        if must_check && self.is_replaced() && !self.replacement_reported {
             self.replacement_reported = true;
             self.notify(Notice::DiskReplaced { id: self.config.id });
         }

@@ -1,11 +1,11 @@
-//! Lineages (faults M12, M13): servers whose logs have different origins never work together.
+//! Lineages: servers whose logs have different origins never work together (faults M12, M13).
 //!
 //! Raft compares logs by index and term. That is only valid for logs that grew from the same votes. A majority that
 //! restarts with empty disks, a forced recovery and a restore each begin another *lineage*, in which the same indexes
 //! and terms name other entries. A server that followed a leader of another lineage would discard acknowledged writes.
 //!
-//! So each lineage has a random [id](crate::storage::LineageId). A server stores it with its term and vote, and sends it in every
-//! message. It drops messages with another id (`greeting.rs`).
+//! So each lineage has a random [id](crate::storage::LineageId). A server stores it with its term and vote, and sends
+//! it in every message. It drops messages with another id (`greeting.rs`).
 //!
 //! # How a server gets its id
 //!
@@ -14,9 +14,9 @@
 //!   others:        the first message with an id ───────────────────────────────────> id ──> commands
 //! ```
 //!
-//! The id is a hash of the random [incarnations](crate::storage::Incarnation) in the first configuration that records any. So
-//! all leaders compute the same id. It is provisional until that entry is committed, because a new leader may replace
-//! the entry. [`force_new_cluster`](crate::recovery::force_new_cluster) replaces the id by a new one.
+//! The id is a hash of the random [incarnations](crate::storage::Incarnation) in the first configuration that records
+//! any. So all leaders compute the same id. It is provisional until that entry is committed, because a new leader may
+//! replace the entry. [`force_new_cluster`](crate::recovery::force_new_cluster) replaces the id by a new one.
 //!
 //! The id is not an entry of the log. After a forced recovery, a new member first receives the old entries, and an id
 //! among them would make it refuse its leader.
@@ -42,8 +42,8 @@ use crate::types::quorum::Configuration;
 use crate::types::{LineageId, LogIndex};
 
 impl<S: Storage> Node<S> {
-    /// If the first leader has recorded no disks, the winner of an election appends this configuration in place of its
-    /// no-op. It has the same members, and the disks that have voted.
+    /// Returns the configuration that the winner of an election appends in place of its no-op, if the first leader has
+    /// recorded no disks. It has the same members, and the disks that have voted.
     ///
     /// A further no-op would not show its origin. It could have the index and term of a command in another lineage, and
     /// a server that joins that lineage would skip the command.
@@ -51,7 +51,10 @@ impl<S: Storage> Node<S> {
         let Role::Candidate { disks, .. } = &self.role else { return None };
         let current = self.configurations.current();
         let is_overdue = self.awaits_lineage() && self.log.last().index == LogIndex(1);
-        is_overdue.then(|| disks.iter().fold(current.clone(), |all, (id, disk)| all.with_incarnation(*id, *disk)))
+        if !is_overdue {
+            return None;
+        }
+        Some(disks.iter().fold(current.clone(), |all, (id, disk)| all.with_incarnation(*id, *disk)))
     }
 
     /// Whether this is the no-op before the first configuration that records disks. It commits only together with that
@@ -62,7 +65,7 @@ impl<S: Storage> Node<S> {
             && (index < self.configurations.index() || self.configurations.current().lineage().is_none())
     }
 
-    /// The leader of a new cluster fixes the id as soon as the provisional one is committed.
+    /// Makes the provisional id final once its configuration is committed. The leader calls this after each commit.
     pub(in crate::node) fn commit_lineage(&mut self) {
         if self.awaits_lineage()
             && self.configurations.index() <= self.log.commit_index()
@@ -72,35 +75,44 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    /// A server that was reset is empty too, but has acknowledged writes in its lineage.
+    /// Whether this server has no data that ties it to its lineage. A server that was reset is empty too, but it has
+    /// acknowledged writes in its lineage.
     pub(crate) fn may_change_lineage(&self) -> bool {
         self.is_empty() && self.config.rejoin.is_none_or(|former| !former.lineage.is_known())
     }
 
-    /// Takes over the id of the sender, unless this server could lose data that way.
+    /// Adopts the lineage id of a message's sender, unless this server could lose data that way. If it keeps another
+    /// id, `admit` then drops the message.
     pub(in crate::node) fn adopt_lineage(&mut self, message: &Message) -> Result<(), StorageError> {
         if message.lineage == self.lineage || !message.lineage.is_known() {
             return Ok(());
         }
-        // The data may be gone by now. Empty servers that passed the id on would never create a cluster.
+        // An empty sender is no evidence that the data of its lineage still exists. If empty servers passed the id on,
+        // they would never create a cluster.
         if matches!(&message.body, Body::Greeting(greeting) if greeting.is_empty) {
             return Ok(());
         }
+
         let provisional = self.configurations.current().lineage();
         if !self.awaits_lineage() {
-            // An empty server may be added to another cluster, for example after a forced recovery.
+            // This server has a final id, or its storage has no incarnations. It must have no data, not even a part of
+            // a snapshot. It gives up an id only for a leader that adds it to another cluster, for example after a
+            // forced recovery.
             let may_change = self.may_change_lineage() && self.incoming_snapshot.is_none();
             let is_added = message.body.is_from_leader() && message.to_incarnation.matches(self.identity.incarnation);
             if !may_change || (self.lineage.is_known() && !is_added) {
                 return Ok(());
             }
         } else if provisional.is_some_and(|provisional| provisional != message.lineage) {
+            // This log leads to another id than the sender's. If its configuration is committed, that id must stay.
             if !self.has_provisional_lineage() {
                 return Ok(());
             }
             // Another entry was committed in place of this one, perhaps with the same index and term.
             self.discard_provisional_lineage()?;
         }
+
+        // Unless the message only confirms the provisional id, this server's role and leader belong to another log.
         if provisional != Some(message.lineage) {
             mark!(LineageAdopted);
             self.step_down(self.current_term, StepDownReason::OtherLineage);
@@ -116,16 +128,18 @@ impl<S: Storage> Node<S> {
             && self.configurations.index() > self.log.commit_index()
     }
 
-    /// Removes that configuration, and the no-ops after it.
+    /// Removes the configuration with the provisional id from the log, and the no-ops after it.
     pub(in crate::node) fn discard_provisional_lineage(&mut self) -> Result<(), StorageError> {
         // The term stays, so a waiting acknowledgement of the removed entry would still be sent.
         self.gate.discard_messages();
         self.truncate_log(self.configurations.index())
     }
 
-    /// Messages need not wait for this write: it precedes all later entries, and a crash only repeats the adoption.
+    /// Sets the id, and writes it. Messages need not wait for this write: it precedes all later entries, and a crash
+    /// only repeats the adoption.
     fn persist_lineage(&mut self, lineage: LineageId) {
         self.lineage = lineage;
+        // If a write of the hard state is due anyway, it includes the id.
         if !self.hard_state_changed {
             self.persist(WriteOp::HardState(self.hard_state()));
         }

@@ -32,9 +32,9 @@ impl<S: Storage> Node<S> {
         Ok(())
     }
 
-    /// Returns whether the timeout has elapsed. It is longer on a slow link. The timer waits while the term or the vote is
-    /// being written: a server with a slow disk would otherwise start the next election before it can win this one (fault
-    /// E15).
+    /// Returns whether the timeout has elapsed. It is longer on a slow link. The timer waits while the term or the vote
+    /// is being written: a server with a slow disk would otherwise start the next election before it can win this one
+    /// (fault E15).
     fn advance_election_timer(&mut self) -> bool {
         if !self.gate.is_hard_state_persisted() {
             return false;
@@ -115,8 +115,8 @@ impl<S: Storage> Node<S> {
         self.send(from, Body::RequestVoteResponse(RequestVoteResponse { vote_granted }));
     }
 
-    /// Our further reasons to refuse a vote. No new vote is cast against a known leader (§6), or against a leader lease unless its
-    /// leader has invited the candidate.
+    /// Our further reasons to refuse a vote. No new vote is cast against a known leader (§6), or against a leader lease
+    /// unless its leader has invited the candidate.
     fn must_withhold_vote(&self, candidate: NodeId, request: &RequestVote) -> bool {
         let is_new_vote = self.voted_for != Some(candidate);
         let protects_leader = self.leader().is_some() || (self.has_lease_promise() && !request.leadership_transfer);
@@ -125,8 +125,8 @@ impl<S: Storage> Node<S> {
 
     /// Whether this disk may be the replacement of one that has voted.
     fn may_have_lost_votes(&self) -> bool {
-        // A candidate that names this very disk settles the question. This server may lag, and not know yet that it was added again
-        // (fault M5). And discovery may never end: a damaged member responds only after an election.
+        // A candidate that names this very disk settles the question. This server may lag, and not know yet that it was
+        // added again (fault M5). And discovery may never end: a damaged member responds only after an election.
         let is_named = self.handled.is_some_and(|message| message.names_this_disk);
         !is_named && (self.is_discovering() || !self.identity.is_recorded_in(self.configurations.current()))
     }

@@ -5,8 +5,9 @@
 //! for an election timeout,
 //!
 //! * no quorum has responded (check-quorum, dissertation §6.2; fault E9), or
-//! * its disk has completed no write (fault E14). A disk that has been slow gets more time (fault E15). So does one while the
-//!   followers have not stored the entries either: the servers may share a device that pauses, and an election would not help.
+//! * its disk has completed no write (fault E14). A disk that has been slow gets more time (fault E15). So does one
+//!   while the followers have not stored the entries either: the servers may share a device that pauses, and an
+//!   election would not help.
 
 use crate::node::Node;
 use crate::node::state::progress::ProgressState;
@@ -40,14 +41,16 @@ impl<S: Storage> Node<S> {
         }
     }
 
+    /// Counts ticks that a busy leader has missed towards its next heartbeat, because the timers of its followers have
+    /// run.
     pub(in crate::node) fn on_ticks_skipped(&mut self, count: u32) {
         if let Role::Leader(leader) = &mut self.role {
             leader.heartbeat_elapsed = leader.heartbeat_elapsed.saturating_add(count);
         }
     }
 
-    /// Returns whether heartbeats are due: the interval has passed, or reads wait for a round that went to some followers
-    /// only. The next interval then begins.
+    /// Returns whether heartbeats are due: the interval has passed, or reads wait for a round that went to some
+    /// followers only. The next interval then begins.
     fn advance_heartbeat_timer(&mut self) -> bool {
         let Role::Leader(leader) = &mut self.role else { return false };
         leader.heartbeat_elapsed = leader.heartbeat_elapsed.saturating_add(1);
@@ -64,6 +67,8 @@ impl<S: Storage> Node<S> {
         true
     }
 
+    /// Adopts the commit index of a heartbeat, and responds.
+    ///
     /// With an entry of the leader's own term at its end, this log is a prefix of the leader's (§5.3), so the leader's
     /// commit index applies to it. Without such an entry the log may differ from the leader's (fault L3).
     pub(in crate::node) fn on_heartbeat(&mut self, from: NodeId, request: Heartbeat) {
@@ -75,8 +80,8 @@ impl<S: Storage> Node<S> {
         self.send(from, Body::HeartbeatResponse(response));
     }
 
-    /// The commit index of a heartbeat is limited to the entries that this server has acknowledged. If its log is shorter,
-    /// it has lost some of them (fault D11).
+    /// The commit index of a heartbeat is limited to the entries that this server has acknowledged. If its log is
+    /// shorter, it has lost some of them (fault D11).
     fn report_lost_entries(&mut self, leader: NodeId, request: &Heartbeat) {
         let last_log_index = self.log.last().index;
         if request.leader_commit > last_log_index {
@@ -103,7 +108,8 @@ impl<S: Storage> Node<S> {
         self.settle_heartbeat(from, response.round)
     }
 
-    /// Sends a heartbeat to each follower that lacks the commit index, if its clients should not wait for the next regular message.
+    /// Sends a heartbeat to each follower that lacks the commit index, if its clients should not wait for the next
+    /// regular message.
     pub(in crate::node) fn announce_commit_index(&mut self) {
         for at in 0.. {
             let Role::Leader(leader) = &self.role else { return };
@@ -117,6 +123,8 @@ impl<S: Storage> Node<S> {
         }
     }
 
+    /// Records whether clients wait for each commit on this server. `false` takes effect after an election timeout, so
+    /// that a client can renew its watch meanwhile.
     pub(in crate::node) fn set_watched(&mut self, is_watched: bool) {
         let end_of_delay = self.now.saturating_add(self.config.election_timeout_ticks.into());
         self.watched_until = if is_watched { u64::MAX } else { self.watched_until.min(end_of_delay) };

@@ -5,8 +5,8 @@
 //!  follower:          written ───┘          written ────┘             written ──> state restored ──> installed ──> accepted
 //! ```
 //!
-//! Several chunks may be in flight (`chunk_window.rs`). The response to a chunk waits for the follower's disk, so that window also
-//! limits the follower's memory.
+//! Several chunks may be in flight (`chunk_window.rs`). The response to a chunk waits for the follower's disk, so that
+//! window also limits the follower's memory.
 //!
 //! The follower installs the snapshot only after its state machine has restored it, so a rejected snapshot changes
 //! nothing.
@@ -159,6 +159,7 @@ impl<S: Storage> Node<S> {
             && chunk.end() < u64::MAX
     }
 
+    /// Returns the term and the digest of the entry at `index`, or `None` if that is outside the log.
     fn entry_at(&self, index: LogIndex) -> Result<Option<EntryMeta>, StorageError> {
         let is_in_log = (self.log.compacted_index()..=self.log.last().index).contains(&index);
         is_in_log.then(|| self.log.entry_meta(&self.storage, index)).transpose()
@@ -169,6 +170,7 @@ impl<S: Storage> Node<S> {
         own.is_some_and(|own| own != expected && (own.index <= self.log.commit_index() || own.term == expected.term))
     }
 
+    /// Acknowledges the log up to `index`, like an append, once that is durable.
     fn accept_snapshot(&mut self, from: NodeId, index: LogIndex) {
         let response = AppendEntriesResponse::Accepted { match_index: index };
         let write = self.log.write_for(index);
@@ -195,8 +197,8 @@ impl<S: Storage> Node<S> {
         (next_offset, Some(write))
     }
 
-    /// We write only a chunk that begins a snapshot or continues the current one. For any other, returns the offset from
-    /// which the leader must continue.
+    /// We write only a chunk that begins a snapshot or continues the current one. For any other, returns the offset
+    /// from which the leader must continue.
     fn chunk_refusal(&self, from: NodeId, chunk: &SnapshotChunk) -> Option<u64> {
         let term = self.current_term;
         let is_same =
@@ -219,7 +221,7 @@ impl<S: Storage> Node<S> {
         None
     }
 
-    /// The storage holds only one unfinished snapshot.
+    /// Ends a snapshot that this server is creating, because the storage holds only one unfinished snapshot.
     fn abort_own_snapshot(&mut self) {
         if self.own_snapshot.take().is_some() {
             mark!(OwnSnapshotAborted);
@@ -240,6 +242,7 @@ impl<S: Storage> Node<S> {
         if incoming.phase != ReceivePhase::Writing || !self.gate.is_persisted(incoming.write) {
             return;
         }
+        // The log has caught up meanwhile, and the snapshot could take the state back.
         if incoming.index() <= commit_index {
             mark!(SnapshotOvertaken);
             self.incoming_snapshot = None;
@@ -297,6 +300,7 @@ impl<S: Storage> Node<S> {
         self.on_configuration_changed();
     }
 
+    /// Discards a snapshot that the state machine has rejected, and reports that to its sender.
     pub(in crate::node) fn on_restore_failed(&mut self, index: LogIndex) {
         let Some(incoming) = self.incoming_snapshot.take_if(|incoming| incoming.is_restoring(index)) else { return };
         self.drop_message(incoming.from, PeerFault::InvalidSnapshot);

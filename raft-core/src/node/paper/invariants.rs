@@ -1,4 +1,8 @@
 //! Invariants of a node, checked after each step in debug builds.
+//!
+//! They are the parts of Raft's safety properties (Figure 3) that one server can check alone, and the rules of its own
+//! data structures. `check_state` checks the node after a step, and `check_transition` compares it with the node
+//! before.
 
 use crate::node::Node;
 use crate::node::state::role::{Leader, Role};
@@ -7,6 +11,7 @@ use crate::types::action::RoleName;
 use crate::types::quorum::Configuration;
 use crate::types::{LogIndex, NodeId, Term};
 
+/// The values of a node that `check_transition` compares before and after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Summary {
     role: RoleName,
@@ -39,7 +44,7 @@ impl Summary {
     }
 }
 
-/// Returns the first violated rule.
+/// Checks the rules that hold after each step. Returns the first violated one.
 pub(crate) fn check_state<S: Storage>(node: &Node<S>) -> Result<(), &'static str> {
     check_log(node)?;
     check_reads(node)?;
@@ -55,7 +60,7 @@ pub(crate) fn check_state<S: Storage>(node: &Node<S>) -> Result<(), &'static str
     }
 }
 
-/// Returns the first violated rule.
+/// Checks the rules for the changes within one step. Returns the first violated one.
 pub(crate) fn check_transition(before: &Summary, after: &Summary) -> Result<(), &'static str> {
     let is_same_term = before.current_term == after.current_term;
     let has_led = before.role == RoleName::Leader && after.role == RoleName::Leader && is_same_term;

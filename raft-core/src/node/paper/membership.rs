@@ -10,8 +10,8 @@
 //! If the leader fails in between, the next leader continues (fault M3).
 //!
 //! New voters are first added as learners, which do not count. The leader promotes them when it knows their disks
-//! (`incarnation.rs`) and, if requested, when they have caught up (dissertation §4.2.1). If that is slow and the change removes
-//! no voter, it promotes each one separately, so that a failed server does not block the others (fault A8).
+//! (`incarnation.rs`) and, if requested, when they have caught up (dissertation §4.2.1). If that is slow and the change
+//! removes no voter, it promotes each one separately, so that a failed server does not block the others (fault A8).
 //!
 //! Invariants:
 //!
@@ -35,6 +35,7 @@ use crate::types::notice::Notice;
 use crate::types::quorum::Configuration;
 use crate::types::{LogIndex, NodeId};
 
+/// The next thing that a leader does to complete a membership change.
 pub(crate) enum MembershipStep {
     Append(Configuration),
     /// This leader has been removed.
@@ -42,6 +43,7 @@ pub(crate) enum MembershipStep {
 }
 
 impl<S: Storage> Node<S> {
+    /// Appends the first configuration of a membership change, or reports why the change is refused.
     pub(in crate::node) fn on_membership_change(&mut self, change: MembershipChange) -> Result<(), Fault> {
         let (configuration, must_wait) = match self.plan_change(&change) {
             Ok(plan) => plan,
@@ -85,12 +87,14 @@ impl<S: Storage> Node<S> {
         if change.addresses.iter().any(|(_, address)| address.len() > MAX_ADDRESS_LEN) {
             return Err(Refusal::TooLarge { limit: MAX_ADDRESS_LEN as u64 });
         }
+
         let target = change.configuration().inheriting(current);
-        // While a change waits for its new voters, requesting the current members cancels it. An address is recorded even if
-        // it stays the same, so that it overrides the lists of the servers again.
+        // While a change waits for its new voters, requesting the current members cancels it. An address is recorded
+        // even if it stays the same, so that it overrides the lists of the servers again.
         if target == *current && leader.promotion.is_none() && change.addresses.is_empty() {
             return Err(Refusal::Unchanged);
         }
+
         let is_new = |id| !current.is_voter(id);
         self.check_voters(leader, &target, is_new)?;
         // An acknowledgement from before the member was added may belong to a disk that is lost by now.
@@ -101,6 +105,8 @@ impl<S: Storage> Node<S> {
         if !must_wait {
             return Ok((next_configuration(current, &target), false));
         }
+
+        // The voters stay as they are, and the new ones begin as learners.
         let learners = current.learners().iter().chain(target.voters()).copied().filter(|id| is_new(*id));
         let with_learners = Configuration::joint(current.voters().iter().copied(), [], learners);
         Ok((with_learners.inheriting(&target).inheriting(current), true))
@@ -120,6 +126,7 @@ impl<S: Storage> Node<S> {
         let is_available = |id| !has_lost_disk(id) && may_respond(id);
         let has_quorum = target.is_quorum(is_available);
         let is_new = |id| !self.configurations.current().is_voter(id);
+        // Without a quorum, name a voter that is missing. With one, refuse only a vote for a disk that is lost.
         let is_obstacle = |id| if has_quorum { has_lost_disk(id) && is_new(id) } else { !is_available(id) };
         match target.voters().iter().copied().find(|id| is_obstacle(*id)) {
             Some(id) if has_lost_disk(id) => Err(Refusal::DiskLost { id }),
@@ -134,8 +141,8 @@ impl<S: Storage> Node<S> {
             || leader.follower(id).is_some_and(|progress| progress.has_responded_within(timeout, self.now))
     }
 
-    /// Once their removal is committed, sends the removed followers the entries that they lack, and the commit index. Nothing is
-    /// repeated, so an unreachable server delays nothing.
+    /// Once their removal is committed, sends the removed followers the entries that they lack, and the commit index.
+    /// Nothing is repeated, so an unreachable server delays nothing.
     pub(in crate::node) fn dismiss_departing(&mut self) -> Result<(), Fault> {
         let removal = self.configurations.index();
         let Role::Leader(leader) = &mut self.role else { return Ok(()) };
@@ -174,6 +181,7 @@ impl<S: Storage> Node<S> {
             let next = Configuration::joint(current.voters().to_vec(), [], current.learners().to_vec());
             return Some(MembershipStep::Append(next.inheriting(current)));
         }
+        // A promotion waits during a leadership transfer, because the log must not grow then.
         if let Some(promotion) = leader.promotion.take_if(|_| leader.transfer.is_none()) {
             return self.promote(promotion).map(MembershipStep::Append);
         }
@@ -192,9 +200,11 @@ impl<S: Storage> Node<S> {
         let duration = self.now.saturating_sub(promotion.round_start);
         let is_short_round = duration < u64::from(self.disk.timeout(self.config.election_timeout_ticks));
         promotion.is_slow |= !is_short_round;
+
         let partial = self.partial_target(leader, &promotion);
         let is_partial = partial.is_some();
         let target = partial.unwrap_or_else(|| promotion.change.configuration()).inheriting(current);
+
         // Old voters need not catch up: they count already, even if they are down.
         let new_voters = target.voters().iter().filter(|id| !current.is_voter(**id));
         let new_voters = new_voters.filter(|id| leader.follower(**id).is_some());
@@ -203,22 +213,26 @@ impl<S: Storage> Node<S> {
         let is_up_to_date = reached == commit_index || (reached >= promotion.round_end && is_short_round);
         // A server that has the entry which made it a learner has responded since, so its disk is known.
         let is_ready = reached >= promotion.start && (is_up_to_date || !promotion.change.catch_up);
+
         let mut next = None;
         if is_ready && self.check_voters(leader, &target, |_| false).is_ok() {
             mark!(LearnerPromoted);
             next = Some(next_configuration(current, &target));
         } else if reached >= promotion.round_end {
+            // The round is over, and the new voters are not ready. The next one ends at the current commit index.
             mark!(CatchUpRound);
             promotion.round_end = commit_index;
             promotion.round_start = self.now;
         }
+        // The promotion continues until all of its new voters have their votes.
         if let Role::Leader(leader) = &mut self.role {
             leader.promotion = (next.is_none() || is_partial).then_some(promotion);
         }
         next
     }
 
-    /// The current members, with votes for the new voters that have finished the round. `None` if they wait for the others.
+    /// The current members, with votes for the new voters that have finished the round. `None` if they wait for the
+    /// others.
     fn partial_target(&self, leader: &Leader, promotion: &Promotion) -> Option<Configuration> {
         let current = self.configurations.current();
         let voters = &promotion.change.voters;
@@ -235,6 +249,7 @@ impl<S: Storage> Node<S> {
     }
 }
 
+/// Returns the next configuration on the way to `target`: a joint one if the voters change.
 fn next_configuration(current: &Configuration, target: &Configuration) -> Configuration {
     if current.voters() == target.voters() {
         return target.clone();

@@ -8,8 +8,8 @@
 //! 3. the state machine has applied everything that was committed when that heartbeat was sent (fault R3).
 //!
 //! Reads that arrive during a heartbeat round wait for the next one (`state/read_rounds.rs`). Reads of followers take
-//! part in the rounds (`follower_read.rs`). A valid leader lease replaces step 2 (`lease.rs`). A busy leader sends most rounds
-//! to a quorum only (`state/fastest_quorum.rs`).
+//! part in the rounds (`follower_read.rs`). A valid leader lease replaces step 2 (`lease.rs`). A busy leader sends most
+//! rounds to a quorum only (`state/fastest_quorum.rs`).
 //!
 //! Invariant: a quorum confirms a pair of term and round, both of which only this leader assigns. An old response
 //! therefore cannot confirm a new read (fault R2).
@@ -25,7 +25,7 @@ use crate::types::message::{Body, ReadIndex, ReadIndexResponse, ReadToken};
 use crate::types::{LogIndex, NodeId, ReadId};
 
 impl<S: Storage> Node<S> {
-    /// A leader lease confirms the leadership without a round.
+    /// Starts a read on the leader. It waits for the next round, unless a leader lease confirms the leadership.
     pub(in crate::node) fn read_as_leader(&mut self, read: ReadId, has_lease: bool) {
         let index = self.log.commit_index();
         let since = self.now;
@@ -42,7 +42,8 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    /// Only the latest request of each follower is kept.
+    /// Handles a follower's request for a read index like a read of the leader. Only the latest request of each
+    /// follower is kept.
     pub(in crate::node) fn on_read_index(&mut self, from: NodeId, request: ReadIndex, has_lease: bool) {
         let commit_index = self.log.commit_index();
         let token = request.token;
@@ -98,6 +99,7 @@ impl<S: Storage> Node<S> {
         }
     }
 
+    /// Records that a follower has responded to a heartbeat of this round.
     pub(in crate::node) fn confirm_round(&mut self, from: NodeId, round: u64) {
         let Role::Leader(leader) = &mut self.role else { return };
         // A faulty peer may send a round that does not exist yet.
@@ -109,6 +111,7 @@ impl<S: Storage> Node<S> {
         self.confirm_reads();
     }
 
+    /// Confirms the reads of each round to which a quorum has responded, and starts the next round.
     pub(in crate::node) fn confirm_reads(&mut self) {
         let id = self.config.id;
         let since = self.now;
@@ -126,7 +129,9 @@ impl<S: Storage> Node<S> {
             self.confirmed_reads.extend(reads.map(|read| ConfirmedRead { index, read, kind, since }));
             last_confirmed = Some((round, index));
         }
+
         let Some((round, index)) = last_confirmed else { return };
+        // The leader is busy, so the remaining rounds of this tick go only to the followers that were fastest.
         if leader.fastest.count_round() {
             let responded = leader.followers().iter().filter(|(_, progress)| progress.confirmed_round >= round);
             for follower in responded.map(|(follower, _)| *follower).collect::<Vec<_>>() {
@@ -138,6 +143,7 @@ impl<S: Storage> Node<S> {
         self.start_read_round();
     }
 
+    /// Sends the read index to each follower whose request belongs to a round up to `confirmed`.
     fn respond_to_followers(&mut self, confirmed: u64, index: LogIndex) {
         let is_confirmed = |pending: &mut PendingReadIndex| pending.round.is_some_and(|round| round <= confirmed);
         for at in 0.. {
@@ -151,7 +157,8 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    /// Answers the request of a follower. Its reads then wait for the entry at `index`, so it must receive that commit without delay.
+    /// Answers the request of a follower. Its reads then wait for the entry at `index`, so it must receive that commit
+    /// without delay.
     fn send_read_index(&mut self, to: NodeId, token: ReadToken, index: LogIndex, lease: bool) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.follower_mut(to) else { return };

@@ -89,6 +89,7 @@ impl<S: Storage> Node<S> {
         self.append_as_leader(entries)
     }
 
+    /// Returns the reason why a proposal of this size cannot be appended now, if there is one.
     pub(crate) fn proposal_refusal(&self, is_empty: bool, bytes: usize) -> Option<Refusal> {
         let Role::Leader(leader) = &self.role else { return Some(Refusal::NotLeader { leader: self.leader() }) };
         if let Some(transfer) = &leader.transfer {
@@ -96,6 +97,7 @@ impl<S: Storage> Node<S> {
             mark!(ProposalDuringTransfer);
             return Some(Refusal::TransferInProgress { target: transfer.target });
         }
+        // A new cluster must have its lineage id before its first command (`lineage.rs`).
         if self.awaits_lineage() {
             return Some(Refusal::NoCommitInTerm);
         }
@@ -109,8 +111,8 @@ impl<S: Storage> Node<S> {
         None
     }
 
-    /// Leaders 3 (Figure 2): send a follower the entries from its `next_index` on, if the flow control allows it. Appends are
-    /// pipelined (dissertation §10.2.1).
+    /// Leaders 3 (Figure 2): send a follower the entries from its `next_index` on, if the flow control allows it.
+    /// Appends are pipelined (dissertation §10.2.1).
     pub(in crate::node) fn send_append(
         &mut self,
         to: NodeId,
@@ -190,7 +192,8 @@ impl<S: Storage> Node<S> {
             }
             AppendEntriesResponse::Diverged { prev_log_index } => {
                 progress.pause();
-                if !core::mem::replace(&mut progress.diverged, true) {
+                if !progress.diverged {
+                    progress.diverged = true;
                     self.actions.push(Action::Notice(Notice::PeerDiverged { peer: from, index: prev_log_index }));
                 }
                 // If a quorum reports this, the leader's own log is the damaged one.
@@ -331,6 +334,8 @@ impl<S: Storage> Node<S> {
                 }
             }
         }
+
+        // Skip the entries that this log already has, up to the first one with another term.
         let mut verified = prev.max(start);
         let mut first_conflict = None;
         let mut digest = self.log.entry_meta(&self.storage, verified)?.digest;
@@ -362,10 +367,11 @@ fn append_obstacle(progress: &Progress, log: &Log, config: &Config, allow_empty:
     if next > log.last().index && !allow_empty && !needs_snapshot {
         return Some(AppendOutcome::Done);
     }
+    // An empty append may pass a full window: its response shows whether the appends in flight were lost.
     if progress.is_paused(config) && !(allow_empty && progress.is_window_full(config)) {
         return Some(AppendOutcome::Done);
     }
-    (needs_snapshot || next.prev() < log.compacted_index()).then_some(AppendOutcome::Compacted)
+    if needs_snapshot || next.prev() < log.compacted_index() { Some(AppendOutcome::Compacted) } else { None }
 }
 
 /// Our limits on the size of an append. `read` takes the limit in bytes, or `None` for an append without entries.
@@ -389,7 +395,7 @@ fn limit_append(
         }
         Some((shared, bytes)) if shared.prev_log_index == progress.next_index().prev() => (shared.clone(), *bytes),
         _ => {
-            let max_bytes = Some(config.max_append_bytes).filter(|_| !progress.is_window_full(config));
+            let max_bytes = if progress.is_window_full(config) { None } else { Some(config.max_append_bytes) };
             shared.insert(read(max_bytes)?).clone()
         }
     })

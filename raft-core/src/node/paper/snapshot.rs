@@ -46,11 +46,13 @@ impl<S: Storage> Node<S> {
         self.config.max_chunk_bytes
     }
 
+    /// Writes the next chunk of this server's own snapshot. The last one installs the snapshot, and compacts the log.
     pub(in crate::node) fn on_own_snapshot_chunk(
         &mut self,
         chunk: Box<SnapshotChunk>,
         discards_tail: bool,
     ) -> Result<(), Fault> {
+        // A first chunk replaces an unfinished snapshot.
         if chunk.offset == 0 {
             self.own_snapshot = None;
             if let Some(refusal) = self.snapshot_refusal(&chunk.meta)? {
@@ -59,15 +61,17 @@ impl<S: Storage> Node<S> {
             }
             self.own_snapshot = Some(OwnSnapshot { meta: chunk.meta.clone(), next_offset: 0 }.into());
         }
+
         let is_next = |own: &mut Box<OwnSnapshot>| own.meta == chunk.meta && own.next_offset == chunk.offset;
         let Some(mut own) = self.own_snapshot.take_if(is_next) else {
             self.notify(Notice::SnapshotRefused(Refusal::OutOfOrder));
             return Ok(());
         };
+
         let index = chunk.meta.last_included_index;
         let is_last = chunk.done;
         // A new server may lack the version with which the log began, so it must get a snapshot instead (fault V1).
-        let removed_min = LogIndex((chunk.meta.apply_state.version() > 1).into());
+        let removed_min = if chunk.meta.apply_state.version() > 1 { LogIndex(1) } else { LogIndex(0) };
         own.next_offset = chunk.end();
         self.persist(WriteOp::SnapshotChunk(chunk));
         if is_last {
@@ -79,7 +83,9 @@ impl<S: Storage> Node<S> {
         Ok(())
     }
 
+    /// Returns the reason why this server cannot begin this snapshot, if there is one.
     fn snapshot_refusal(&mut self, meta: &SnapshotMeta) -> Result<Option<Refusal>, StorageError> {
+        // An abandoned transfer must not block this server's own snapshots.
         if self.active_incoming_snapshot().is_none() {
             self.incoming_snapshot = None;
         }
@@ -90,6 +96,7 @@ impl<S: Storage> Node<S> {
             return Ok(Some(Refusal::SnapshotInProgress));
         }
         let is_applied = self.is_applied(meta);
+        // The error halts the node, and the caller still needs an answer for its snapshot.
         if is_applied.is_err() {
             self.notify(Notice::SnapshotRefused(Refusal::Halted));
         }
@@ -104,6 +111,7 @@ impl<S: Storage> Node<S> {
         })
     }
 
+    /// Whether `meta` describes an applied entry of this log, with the configuration at that entry.
     fn is_applied(&self, meta: &SnapshotMeta) -> Result<bool, StorageError> {
         let index = meta.last_included_index;
         if index > self.log.last_applied() {
@@ -121,7 +129,8 @@ impl<S: Storage> Node<S> {
         self.notify(Notice::SnapshotDiscarded(reason));
     }
 
-    /// A complete snapshot needs no more space (fault D6).
+    /// Discards the unfinished snapshot, because the disk is full. One that was received completely stays: it needs no
+    /// more space.
     pub(in crate::node) fn on_snapshot_out_of_space(&mut self) {
         let had_own = self.own_snapshot.take().is_some();
         let is_incomplete = |incoming: &mut Box<IncomingSnapshot>| incoming.phase == ReceivePhase::Receiving;

@@ -35,8 +35,8 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    /// A server with an active leader, or with a promise for its lease, ignores a candidate that the leader has not invited
-    /// (§6). A removed or isolated server therefore cannot depose a leader (fault E11).
+    /// A server with an active leader, or with a promise for its lease, ignores a candidate that the leader has not
+    /// invited (§6). A removed or isolated server therefore cannot depose a leader (fault E11).
     fn must_ignore_candidate(&self, body: &Body) -> bool {
         let is_uninvited = matches!(body, Body::RequestVote(request) if !request.leadership_transfer);
         is_uninvited && (self.has_active_leader() || self.has_lease_promise())
@@ -86,8 +86,8 @@ impl<S: Storage> Node<S> {
     }
 }
 
-/// A pre-vote is about a term that no server has started, so its term is not compared. A refused pre-vote, however, has the
-/// sender's term: a server that has fallen behind adopts it, and can win the next round (faults E4, E5).
+/// A pre-vote is about a term that no server has started, so its term is not compared. A refused pre-vote, however, has
+/// the sender's term: a server that has fallen behind adopts it, and can win the next round (faults E4, E5).
 fn is_exempt_from_terms(body: &Body) -> bool {
     match body {
         Body::PreVote(_) => true,

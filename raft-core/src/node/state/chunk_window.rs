@@ -1,24 +1,32 @@
 //! Flow control for the chunks of a snapshot that a leader sends to one follower.
 //!
+//! One chunk per round trip would be slow on a link with a high latency. Many chunks at once would delay other messages
+//! on a narrow link. So the *window*, the bytes that are sent and not yet confirmed, follows the measured throughput.
+//! The `Progress` of each follower has one.
+//!
 //! ```text
 //!   0                                confirmed                next_offset
 //!   ├───────────────┬─── recently ───┼────── in flight ───────┼────── not sent ──────┤
 //! ```
 //!
-//! The leader sends a chunk if none is in flight, or if fewer bytes are in flight than the follower has confirmed within the last
-//! election timeout. On a fast link, the window thus nearly doubles with each round trip, up to the limits for appends. On a slow
-//! link, another message waits behind the window for at most about an election timeout and one chunk (fault S14).
+//! The leader sends a chunk if none is in flight, or if fewer bytes are in flight than the follower has confirmed
+//! within the last election timeout. On a fast link, the window thus nearly doubles with each round trip, up to the
+//! limits for appends. On a slow link, another message waits behind the window for at most about an election timeout
+//! and one chunk (fault S14).
 //!
-//! The follower accepts chunks only in order. After a loss, the leader continues with a single chunk at the follower's offset.
+//! The follower accepts chunks only in order. After a loss, the leader continues with a single chunk at the follower's
+//! offset.
 
 use alloc::collections::VecDeque;
 
 use crate::types::config::Config;
 
-/// All offsets count bytes from the beginning of the snapshot.
+/// The state of one snapshot transfer. All offsets count bytes from the beginning of the snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ChunkWindow {
+    /// The number of bytes that the follower has.
     confirmed: u64,
+    /// The offset of the next chunk to send. It is at least `confirmed`.
     next_offset: u64,
     /// The offsets of the chunks without a response, ascending.
     in_flight: VecDeque<u64>,
@@ -57,8 +65,9 @@ impl ChunkWindow {
     /// Whether the next chunk must wait for a response.
     pub(crate) fn is_full(&self, config: &Config) -> bool {
         let recent_bytes = self.recent.front().map_or(0, |(_, offset)| bytes_between(*offset, self.confirmed));
-        let is_at_limit = self.in_flight.len() >= config.max_inflight
-            || self.in_flight_bytes() >= recent_bytes.min(config.max_inflight_bytes);
+        let window_bytes = recent_bytes.min(config.max_inflight_bytes);
+        let is_at_limit = self.in_flight.len() >= config.max_inflight || self.in_flight_bytes() >= window_bytes;
+        // One chunk is always allowed, because a new transfer has no throughput yet.
         !self.in_flight.is_empty() && (self.is_at_end || is_at_limit)
     }
 
@@ -71,22 +80,25 @@ impl ChunkWindow {
 
     /// Records the response to the chunk at `offset`: the follower has the first `confirmed` bytes.
     ///
-    /// Returns `false` if that chunk is not in flight, or is still the next one that the follower needs. Otherwise a duplicated
-    /// response would cause a second stream of chunks.
+    /// Returns `false` if that chunk is not in flight, or is still the next one that the follower needs. Otherwise a
+    /// duplicated response would cause a second stream of chunks.
     pub(crate) fn received(&mut self, offset: u64, confirmed: u64, now: u64, config: &Config) -> bool {
         if confirmed == offset || !self.in_flight.contains(&offset) {
             return false;
         }
         if !(offset..=self.next_offset).contains(&confirmed) {
-            // The follower lacks an earlier chunk, or has chunks that were considered lost.
+            // The follower lacks an earlier chunk, or has chunks that were considered lost. Continue at its offset.
             *self = Self::at(confirmed);
             return true;
         }
+
+        // Measure the throughput of the last election timeout, with one sample per tick.
         let timeout = u64::from(config.election_timeout_ticks);
         self.recent.retain(|(tick, _)| now.saturating_sub(*tick) < timeout);
         if self.recent.back().is_none_or(|(tick, _)| *tick < now) {
             self.recent.push_back((now, self.confirmed));
         }
+
         self.in_flight.retain(|offset| *offset >= confirmed);
         self.confirmed = confirmed;
         true

@@ -1,4 +1,4 @@
-//! The configurations in the log.
+//! The configurations in the log. A *configuration* lists the members of the cluster: its voters and its learners.
 //!
 //! A configuration is in effect as soon as its entry is in the log, committed or not (§6). If a new leader removes that
 //! entry, the previous configuration is in effect again (fault M2). So the node keeps all configurations from the last
@@ -31,7 +31,7 @@ impl Configurations {
         Ok(configurations)
     }
 
-    /// Only this configuration. After a snapshot is installed, nothing else is known (fault M9).
+    /// Creates a list with only this configuration, as after a snapshot has replaced the log.
     pub(crate) const fn new(index: LogIndex, configuration: Configuration) -> Self {
         Self { current: (index, configuration), earlier: Vec::new() }
     }
@@ -62,10 +62,11 @@ impl Configurations {
     /// A server that the current configuration removes may still have to lead until that configuration is committed
     /// (dissertation §4.2.2).
     pub(crate) fn may_campaign(&self, is_voter: impl Fn(&Configuration) -> bool, commit_index: LogIndex) -> bool {
-        let committed = self.earlier.partition_point(|(index, _)| *index <= commit_index);
-        let mut uncommitted = self.earlier.iter().skip(committed.saturating_sub(1));
-        is_voter(&self.current.1)
-            || (self.current.0 > commit_index && uncommitted.any(|(_, earlier)| is_voter(earlier)))
+        let committed_count = self.earlier.partition_point(|(index, _)| *index <= commit_index);
+        // A truncation may restore the last committed configuration, or any later one.
+        let mut restorable = self.earlier.iter().skip(committed_count.saturating_sub(1));
+        let is_uncommitted = self.current.0 > commit_index;
+        is_voter(&self.current.1) || (is_uncommitted && restorable.any(|(_, earlier)| is_voter(earlier)))
     }
 
     /// Adds the configurations among new log entries. Returns whether there were any.
@@ -103,8 +104,9 @@ impl Configurations {
         if self.current.0 <= last_applied {
             self.earlier.clear();
         }
-        let newest = self.earlier.partition_point(|(index, _)| *index <= last_applied);
-        self.earlier.drain(..newest.saturating_sub(1));
+        // The newest of the applied configurations stays: it is the one in effect at `last_applied`.
+        let applied_count = self.earlier.partition_point(|(index, _)| *index <= last_applied);
+        self.earlier.drain(..applied_count.saturating_sub(1));
     }
 
     fn push(&mut self, index: LogIndex, configuration: Configuration) {

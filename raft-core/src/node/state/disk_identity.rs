@@ -1,4 +1,8 @@
-//! Recognizes a server that has lost its disk (fault M10). `incarnation.rs` explains the mechanism.
+//! Compares this server's disk with the one that a configuration records for its id.
+//!
+//! A server that has lost its disk has forgotten its votes and its log, so it must not count as the member that it was
+//! (fault M10). Each disk therefore has a random identifier, its *incarnation*, and the configuration records that of
+//! each member. `incarnation.rs` explains the whole mechanism.
 
 use alloc::vec::Vec;
 
@@ -9,6 +13,7 @@ use crate::types::{Incarnation, NodeId};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DiskIdentity {
     pub(crate) id: NodeId,
+    /// Unknown if the storage has no incarnations.
     pub(crate) incarnation: Incarnation,
     /// Whether a configuration that records no disk for this id may mean this server ([`Config::is_initial_member`]).
     ///
@@ -32,6 +37,8 @@ impl DiskIdentity {
         if recorded.is_known() {
             recorded.matches(self.incarnation)
         } else {
+            // No disk is recorded yet. The initial members must still be able to elect their first leader, and a
+            // storage without incarnations is never recorded.
             self.is_initial_member || !self.incarnation.is_known()
         }
     }
@@ -43,10 +50,14 @@ impl DiskIdentity {
         is_expected && !self.is_recorded_in(configuration)
     }
 
-    /// The servers with which this one could create a cluster. Empty if it joins one, or if it has no lineages.
+    /// Returns the servers with which this one could create a cluster. There are none if it joins a cluster, or if its
+    /// storage has no incarnations.
     pub(crate) fn other_initial_members(&self, configuration: &Configuration) -> Vec<NodeId> {
         let may_create = self.is_initial_member && self.incarnation.is_known() && configuration.is_voter(self.id);
-        configuration.members().into_iter().filter(|member| may_create && *member != self.id).collect()
+        if !may_create {
+            return Vec::new();
+        }
+        configuration.members().into_iter().filter(|member| *member != self.id).collect()
     }
 }
 

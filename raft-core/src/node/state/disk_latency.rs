@@ -1,8 +1,12 @@
-//! Measures the latency of this server's disk, in ticks.
+//! Measures the latency of this server's disk, in ticks, to tell a slow disk from one that hangs.
 //!
-//! A disk may need longer for a write than an election timeout. Elections and writes then take longer too, but still
-//! succeed (fault E15). A disk that hangs must end a leadership nevertheless (fault E14). The difference is what the
-//! disk needed for its recent writes.
+//! A slow disk may need longer for a write than an election timeout. With a fixed timeout, no election would succeed
+//! (fault E15), so the timeout grows with the latency. A leader whose disk hangs must step down nevertheless, because
+//! its heartbeats prevent the election of another one (fault E14). A disk counts as *stalled* if it takes much longer
+//! than it did for its recent writes.
+//!
+//! The node reports each tick and each completed write. The groups of a host share their *writers*, the threads that
+//! write the logs, so a write may first wait in a queue.
 
 /// Latency of the last writes.
 #[derive(Clone, Debug, Default)]
@@ -13,16 +17,17 @@ pub(crate) struct DiskLatency {
     stalled: u32,
     /// The number of groups that waited for a writer before this one, at the last tick.
     queue_position: Option<u64>,
-    /// The longest such time that ended in the last tick with a completed write.
+    /// The latest sample of the latency: the value of `waiting` in the last tick in which a write completed.
     last: Option<u32>,
-    /// The same for the tick with a completed write before that.
+    /// The sample before `last`.
     previous: Option<u32>,
     /// Whether a write has completed in this tick.
     has_completed: bool,
 }
 
 impl DiskLatency {
-    /// A disk that is even slower counts as one with this latency, in election timeouts.
+    /// The highest latency that counts, in election timeouts. It bounds the time of a failover: the election timeout
+    /// grows at most eightfold.
     const TIMEOUTS_MAX: u32 = 4;
 
     /// Advances time. `is_idle` tells whether all writes are durable.
@@ -32,9 +37,13 @@ impl DiskLatency {
         self.has_completed = false;
     }
 
-    /// Waiting for a writer is no stall while the queue advances. Otherwise load would cause elections, and these more load.
+    /// Records this group's position in the queue for a writer.
+    ///
+    /// Waiting there is no stall while the queue advances. Otherwise a busy host would cause elections, which add even
+    /// more writes.
     pub(crate) fn set_queue_position(&mut self, position: Option<u64>) {
-        if core::mem::replace(&mut self.queue_position, position) != position {
+        if self.queue_position != position {
+            self.queue_position = position;
             self.stalled = 0;
         }
     }
@@ -43,20 +52,23 @@ impl DiskLatency {
     pub(crate) fn write_completed(&mut self) {
         let waited = core::mem::take(&mut self.waiting);
         self.stalled = 0;
-        if core::mem::replace(&mut self.has_completed, true) {
+        if self.has_completed {
+            // The writes of one tick are one sample. The later ones have waited 0 ticks, and would hide a slow disk.
             self.last = self.last.max(Some(waited));
         } else {
+            self.has_completed = true;
             self.previous = self.last.replace(waited);
         }
     }
 
-    /// A single slow write does not count if the one before was fast: the disk may have been stuck.
+    /// Returns the lower of the last two samples. So a slow write after a fast one does not count: the disk may have
+    /// been stuck only once.
     fn latency(&self) -> u32 {
         let last = self.last.unwrap_or(0);
         self.previous.map_or(last, |previous| previous.min(last))
     }
 
-    /// The election timeout, or twice the latency of a slow disk.
+    /// Returns the election timeout to use: the configured one, or twice the latency of a slow disk.
     pub(crate) fn timeout(&self, election_timeout: u32) -> u32 {
         self.time_for_writes(2, election_timeout)
     }
@@ -72,8 +84,9 @@ impl DiskLatency {
         self.timeout(election_timeout) > election_timeout
     }
 
-    /// Whether the disk has completed no write for too long, although some are in progress. Twice the latency is normal: a write
-    /// may first wait for the sync of a seal.
+    /// Whether the disk has completed no write for too long, although some are in progress. The limit is three times
+    /// the latency, because twice is normal: a write may first wait for the sync of the seal, the file that records the
+    /// end of the log.
     pub(crate) fn is_stalled(&self, election_timeout: u32) -> bool {
         self.stalled >= self.time_for_writes(3, election_timeout)
     }

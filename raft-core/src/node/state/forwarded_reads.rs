@@ -1,4 +1,8 @@
-//! Reads of a follower that wait for its leader's response (`follower_read.rs` explains the protocol).
+//! Reads of a follower that wait for its leader's response.
+//!
+//! A follower may lag, so it asks the leader for a *read index*: the entry that it must apply before it serves a read.
+//! The response is valid only for the reads that arrived before the request was sent. This queue therefore records
+//! which reads belong to the request. `follower_read.rs` has the protocol.
 
 use alloc::collections::VecDeque;
 
@@ -14,7 +18,8 @@ pub(crate) struct ForwardedReads {
     request: Option<ForwardedRequest>,
     /// Oldest first: those of the current request, then those that wait.
     reads: VecDeque<ReadId>,
-    /// The sequence number and the index of the newest response, also of a late one (`replica/readiness.rs`).
+    /// The sequence number and the index of the newest response, even if its request had already ended.
+    /// `replica/readiness.rs` measures the lag of this server with it.
     newest_response: (u64, LogIndex),
 }
 
@@ -31,6 +36,7 @@ pub(crate) struct ForwardedRequest {
 }
 
 impl ForwardedReads {
+    /// Adds a read. It waits for the next request.
     pub(crate) fn push(&mut self, read: ReadId) {
         self.reads.push_back(read);
     }
@@ -48,15 +54,19 @@ impl ForwardedReads {
         self.sequence
     }
 
+    /// Records the read index of a response, unless a newer response is known.
     pub(crate) fn record_response(&mut self, sequence: u64, index: LogIndex) {
+        // Only a faulty peer responds to a request that was never sent.
         if sequence <= self.sequence {
             self.newest_response = self.newest_response.max((sequence, index));
         }
     }
 
-    /// The read index for a request that began after the one with this sequence number.
+    /// Returns the read index of a request that began after the one with this sequence number, once there is a
+    /// response.
     pub(crate) fn index_after(&self, sequence: u64) -> Option<LogIndex> {
-        (self.newest_response.0 > sequence).then_some(self.newest_response.1)
+        let (answered, index) = self.newest_response;
+        if answered > sequence { Some(index) } else { None }
     }
 
     /// Starts a request for all reads.

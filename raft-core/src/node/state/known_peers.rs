@@ -1,4 +1,12 @@
-//! The results of greetings (`greeting.rs`).
+//! The results of greetings: which peers have responded, and which ones this server refuses.
+//!
+//! Servers exchange *greetings* to compare their settings and the origins of their logs (`greeting.rs`). This file has
+//! the state for two uses of them:
+//!
+//! * *Discovery*: an empty server waits for the other initial members before it takes part in elections, because one of
+//!   them may have the data of an existing cluster.
+//! * *Refusals*: a server drops the messages of a peer that differs. It keeps the reason for its status, and to report
+//!   it only once.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -8,27 +16,33 @@ use crate::types::quorum::Configuration;
 use crate::types::settings::SharedSettings;
 use crate::types::{Incarnation, NodeId};
 
+/// The state of the discovery, and the refused peers.
 #[derive(Clone, Debug)]
 pub(crate) struct KnownPeers {
     /// The initial members that have not responded with equal settings.
     undiscovered: Vec<NodeId>,
     /// The tick at which an empty server stops waiting for them.
     discovery_end: u64,
+    /// Whether a peer with data was reported.
     has_found_cluster: bool,
+    /// Whether a peer was reported whose storage is closed, so that it cannot greet.
     has_found_closed_peer: bool,
     refused: BTreeMap<NodeId, RefusedPeer>,
 }
 
+/// A peer whose messages this server drops.
 #[derive(Clone, Debug)]
 pub(crate) struct RefusedPeer {
+    /// The setting or the lineage that differs.
     pub(crate) mismatch: Mismatch,
+    /// The disk that has sent the greeting.
     pub(crate) incarnation: Incarnation,
     /// The tick of its last greeting.
     pub(crate) seen_at: u64,
 }
 
 impl KnownPeers {
-    /// Peers with ever new ids must not fill the memory.
+    /// Limits `refused`, so that peers with ever new ids cannot fill the memory. A cluster has far fewer members.
     const REFUSED_MAX: usize = 64;
 
     pub(crate) fn new(undiscovered: Vec<NodeId>, discovery_ticks: u32) -> Self {
@@ -45,10 +59,12 @@ impl KnownPeers {
         &self.undiscovered
     }
 
+    /// Records that this peer has responded with equal settings.
     pub(crate) fn discovered(&mut self, peer: NodeId) {
         self.undiscovered.retain(|other| *other != peer);
     }
 
+    /// Lets the discovery end `ticks` from now.
     pub(crate) fn prolong_discovery(&mut self, now: u64, ticks: u32) {
         self.discovery_end = now.saturating_add(ticks.into());
     }
@@ -57,13 +73,13 @@ impl KnownPeers {
         self.discovery_end
     }
 
-    /// Returns `true` only at the first call.
-    pub(crate) const fn is_first_cluster_found(&mut self) -> bool {
+    /// Records that a peer with data was found. Returns `true` only the first time.
+    pub(crate) const fn record_cluster_found(&mut self) -> bool {
         !core::mem::replace(&mut self.has_found_cluster, true)
     }
 
-    /// Returns `true` only at the first call.
-    pub(crate) const fn is_first_closed_peer_found(&mut self) -> bool {
+    /// Records that a peer with a closed storage was found. Returns `true` only the first time.
+    pub(crate) const fn record_closed_peer_found(&mut self) -> bool {
         !core::mem::replace(&mut self.has_found_closed_peer, true)
     }
 
@@ -75,8 +91,10 @@ impl KnownPeers {
         self.refused.get(&peer)
     }
 
-    /// Forgets the refusals that do not matter to a follower: of processes with the id of a member but not its disk, and of other
-    /// initial members, which count only until the cluster exists.
+    /// Forgets two kinds of refusals that do not matter to a follower:
+    ///
+    /// * The peer has the id of a member, but not its disk.
+    /// * The peer has another list of initial members. Those lists count only until the cluster exists.
     #[inline]
     pub(crate) fn forget_outdated(&mut self, current: &Configuration) {
         if self.refused.is_empty() {
@@ -89,19 +107,23 @@ impl KnownPeers {
         });
     }
 
+    /// Whether a peer for which `is_meant` holds is refused.
     pub(crate) fn refuses_any(&self, is_meant: impl Fn(NodeId) -> bool) -> bool {
         self.refused.keys().copied().any(is_meant)
     }
 
-    /// Returns `false` if the peer is already refused for this reason.
+    /// Records a refusal. Returns `false` if the peer is already refused for this reason.
     pub(crate) fn refuse(&mut self, peer: NodeId, refused: RefusedPeer) -> bool {
+        // A peer that still differs is added again with its next greeting.
         if self.refused.len() >= Self::REFUSED_MAX {
             self.refused.clear();
         }
         let mismatch = refused.mismatch.clone();
-        self.refused.insert(peer, refused).is_none_or(|before| before.mismatch != mismatch)
+        let before = self.refused.insert(peer, refused);
+        before.is_none_or(|before| before.mismatch != mismatch)
     }
 
+    /// Ends the refusal of this peer, if there is one. This runs for each message, and there usually is none.
     #[inline]
     pub(crate) fn accept(&mut self, peer: NodeId) {
         if !self.refused.is_empty() {

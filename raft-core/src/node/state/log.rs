@@ -1,5 +1,12 @@
 //! The replicated log: entries in memory and entries in the storage, addressed by one index.
 //!
+//! The node does not wait for its disk, so the newest entries exist only in memory for a while, and old ones only in
+//! the storage. `Log` hides that difference from readers. It also tracks how far the entries are durable, committed and
+//! applied. It only reads the storage: `node/log_changes.rs` starts the write for each change.
+//!
+//! An *append* is a group of entries that were added together. The *trailing entries*, or the *tail*, are covered by
+//! the snapshot, and are kept so that a follower that lags a little needs no snapshot.
+//!
 //! ```text
 //!   compacted ─┬─ trailing entries ─┬─ storage only ─┬──────────── cached in memory ───────────┐
 //!              │                    │                │                                         │
@@ -34,26 +41,33 @@ mod tail;
 use cache::EntryCache;
 pub(crate) use tail::TailSizes;
 
+/// The log of one server. The module comment shows the order of its indexes.
 #[derive(Clone, Debug)]
 pub(crate) struct Log {
-    /// The storage still has the term and digest of this entry.
+    /// The last entry that compaction has removed. The storage still has its term and digest.
     compacted_index: LogIndex,
+    /// The last entry that the snapshot covers.
     snapshot_index: LogIndex,
+    /// The entry before the first one in `cache`. It and all earlier ones are read from the storage.
     cache_base: EntryMeta,
     cache: EntryCache,
+    /// The last entry, durable or not.
     last: EntryMeta,
+    /// The last entry that is durable on this server.
     persisted_index: LogIndex,
+    /// The last entry that is known to be committed.
     commit_index: LogIndex,
     /// The last entry given to the state machine.
     applying: LogIndex,
+    /// The last entry that the state machine has reported as applied.
     last_applied: LogIndex,
-    /// Appends that are not durable yet, each with its last index.
+    /// The writes of entries that are not durable yet, oldest first, each with the last index that it makes durable.
     in_flight: VecDeque<(WriteId, LogIndex)>,
     tail: TailSizes,
 }
 
 impl Log {
-    /// Only the snapshot counts as applied.
+    /// Opens the log of a storage. Only the snapshot counts as applied, so the later entries are applied again.
     pub(crate) fn open(storage: &impl Storage, tail: TailSizes) -> Result<Self, StorageError> {
         let snapshot_index = storage.snapshot_meta()?.last_included_index;
         let index = storage.last_index();
@@ -89,6 +103,7 @@ impl Log {
         self.last_applied
     }
 
+    /// Returns the term and the digest of the entry at `index`.
     #[inline]
     pub(crate) fn entry_meta(&self, storage: &impl Storage, index: LogIndex) -> Result<EntryMeta, StorageError> {
         if index == self.last.index {
@@ -104,6 +119,7 @@ impl Log {
         }
     }
 
+    /// Returns the term of the entry at `index`. Unlike `entry_meta`, it reads no digest from the storage.
     pub(crate) fn term(&self, storage: &impl Storage, index: LogIndex) -> Result<Term, StorageError> {
         if index < self.cache_base.index {
             return storage.term(index);
@@ -111,8 +127,10 @@ impl Log {
         self.entry_meta(storage, index).map(|meta| meta.term)
     }
 
-    /// The highest entry at or below `index` whose term is at most `term`, or the last compacted entry. A binary search
-    /// finds it, because terms never decrease along the log.
+    /// Returns the index and term of the highest entry at or below `index` whose term is at most `term`, or else of the
+    /// last compacted entry. After a rejected append, this skips the entries that cannot match (§5.3).
+    ///
+    /// A binary search finds the entry, because terms never decrease along the log.
     pub(crate) fn last_of_term(
         &self,
         storage: &impl Storage,
@@ -122,6 +140,7 @@ impl Log {
         let mut low = self.compacted_index;
         let mut high = index.min(self.last.index);
         while low < high {
+            // Round up, so that `low = middle` makes progress.
             let middle = LogIndex(low.0.saturating_add(high.0.saturating_sub(low.0).div_ceil(2)));
             if self.term(storage, middle)? <= term {
                 low = middle;
@@ -132,8 +151,8 @@ impl Log {
         Ok((low, self.term(storage, low)?))
     }
 
-    /// Entries from `first` on, at least one, and their total size. The entries of one earlier append are shared
-    /// instead of copied.
+    /// Returns the entries from `first` on that fit into `max_bytes`, and their total size. There is at least one,
+    /// unless `first` is beyond the log.
     pub(crate) fn slice(
         &self,
         storage: &impl Storage,
@@ -143,18 +162,24 @@ impl Log {
         if first > self.last.index {
             return Ok((Entries::default(), 0));
         }
+
+        // The entries are only in the storage. Its last one may exceed `max_bytes`, so the limit is applied again.
         if first <= self.cache_base.index {
             let mut entries = storage.entries(first, self.cache_base.index, max_bytes)?;
             let (count, bytes) = count_within(entries.iter(), max_bytes);
             entries.truncate(count);
             return Ok((entries.into(), bytes));
         }
+
+        // The usual case: the result is exactly one earlier append, which is shared instead of copied.
         let append = self.cache.append_at(first).ok_or_else(|| self.out_of_range(first))?;
         let nothing_follows = append.bytes >= max_bytes || append.last() == self.last.index;
         let fits = append.bytes <= max_bytes || append.entries.len() == 1;
         if append.first == first && nothing_follows && fits {
             return Ok((Arc::clone(&append.entries), append.bytes));
         }
+
+        // Otherwise copy the entries from one or more appends. They are counted first, to allocate the exact size.
         let cached = || self.cache.appends_from(first).flat_map(|append| append.entries.iter());
         let rest = || cached().filter(|entry| entry.index >= first);
         let (count, bytes) = count_within(rest(), max_bytes);
@@ -163,42 +188,51 @@ impl Log {
         Ok((entries.into(), bytes))
     }
 
-    /// `None` sends no entries.
+    /// Builds an `AppendEntries` request with the entries from `next` on, and returns it with their size. If
+    /// `max_bytes` is `None`, the request has no entries.
     pub(crate) fn append_entries(
         &self,
         storage: &impl Storage,
         next: LogIndex,
         max_bytes: Option<usize>,
     ) -> Result<(AppendEntries, usize), StorageError> {
-        let (entries, bytes) =
-            max_bytes.map_or_else(|| Ok(Default::default()), |max| self.slice(storage, next, max))?;
+        let (entries, bytes) = match max_bytes {
+            Some(max_bytes) => self.slice(storage, next, max_bytes)?,
+            None => (Entries::default(), 0),
+        };
         let EntryMeta { index: prev_log_index, term: prev_log_term, digest } = self.entry_meta(storage, next.prev())?;
         let prev_log_hash = digest.map(Arc::new);
         let leader_commit = self.commit_index;
         Ok((AppendEntries { prev_log_index, prev_log_term, prev_log_hash, leader_commit, entries }, bytes))
     }
 
-    /// At least one entry from `first` to `last`, but not necessarily all.
+    /// Returns the entries from `first` to `last`, or only the first few of them: one read from the storage, or the
+    /// rest of one cached append, which needs no copy.
     pub(crate) fn entries(
         &self,
         storage: &impl Storage,
         first: LogIndex,
         last: LogIndex,
     ) -> Result<Cow<'_, [Entry]>, StorageError> {
+        /// Limits the memory and the time of one read from the storage.
         const READ_BYTES: usize = 1_048_576;
+
         if first > last {
             return Ok(Cow::Borrowed(&[]));
         }
         if first <= self.cache_base.index {
             return storage.entries(first, last.min(self.cache_base.index), READ_BYTES).map(Cow::Owned);
         }
+
         let append = self.cache.append_at(first).ok_or_else(|| self.out_of_range(first))?;
         let from = append.offset(first);
         let to = append.offset(last.min(append.last()));
         append.entries.get(from..=to).map(Cow::Borrowed).ok_or_else(|| self.out_of_range(first))
     }
 
-    /// Returns the entries' digests if the storage computes them, and `None` if `entries` is empty.
+    /// Adds entries to the end of the log, in memory. The caller writes them, and reports that with `write_begun`.
+    ///
+    /// Returns `None` if `entries` is empty. Otherwise the inner value has their digests, if the storage computes any.
     pub(crate) fn append(&mut self, storage: &impl Storage, entries: &Entries) -> Option<Option<Arc<[Digest]>>> {
         let first = entries.first()?;
         let last = entries.last()?;
@@ -210,14 +244,17 @@ impl Log {
         Some(digests)
     }
 
-    /// `from` must be above `commit_index`.
+    /// Removes the entry at `from` and all later ones. `from` must be above `commit_index`.
     pub(crate) fn truncate(&mut self, storage: &impl Storage, from: LogIndex) -> Result<(), StorageError> {
         let last = self.entry_meta(storage, from.prev())?;
         self.cache.truncate(from);
+        // The truncation reaches entries that are only in the storage, so the empty cache now begins earlier.
         if self.cache_base.index >= from {
             self.cache_base = last;
         }
         self.last = last;
+
+        // New entries will reuse the removed indexes. Neither a completed write nor one in progress may count for them.
         self.persisted_index = self.persisted_index.min(last.index);
         for (_, end) in self.in_flight.iter_mut().filter(|(_, end)| *end > last.index) {
             mark!(TruncatedWhileWriting);
@@ -226,6 +263,7 @@ impl Log {
         Ok(())
     }
 
+    /// Records that `write` makes the log durable up to its current end.
     pub(crate) fn write_begun(&mut self, write: WriteId) {
         self.in_flight.push_back((write, self.last.index));
     }
@@ -240,13 +278,14 @@ impl Log {
         self.in_flight.get(position).map(|(write, _)| *write)
     }
 
+    /// Records that `write` and all earlier writes are durable.
     pub(crate) fn persisted(&mut self, write: WriteId) {
         while let Some((_, last)) = self.in_flight.pop_front_if(|(id, _)| *id <= write) {
             self.persisted_index = self.persisted_index.max(last);
         }
     }
 
-    /// Returns whether the commit index has changed.
+    /// Raises the commit index to `to`, but not beyond the log. Returns whether it has changed.
     pub(crate) fn commit(&mut self, to: LogIndex) -> bool {
         let to = to.min(self.last.index);
         let raised = to > self.commit_index;
@@ -256,7 +295,8 @@ impl Log {
         raised
     }
 
-    /// The next entries to apply: committed, and durable on this server. Returns `None` while earlier ones are being
+    /// Returns the first and the last of the next entries to apply, and records that the state machine has them. They
+    /// are committed, and durable on this server. Returns `None` if there are none, or while earlier ones are being
     /// applied.
     #[inline]
     pub(crate) fn next_to_apply(&mut self, max_bytes: usize) -> Option<(LogIndex, LogIndex)> {
@@ -269,17 +309,22 @@ impl Log {
         Some((first, self.applying))
     }
 
+    /// Returns the entry with which the entries from `first` on reach `max_bytes`, but at most `to`.
     fn last_within(&self, first: LogIndex, to: LogIndex, max_bytes: usize) -> LogIndex {
         /// Limits entries that are not in memory by number, because their size is unknown.
         const STORED_ENTRIES_MAX: u64 = 4096;
+
         if first <= self.cache_base.index {
             return to.min(self.cache_base.index).min(LogIndex(first.0.saturating_add(STORED_ENTRIES_MAX)));
         }
+        // The usual case: even the whole cache is below the limit, so nothing needs to be counted.
         if self.cache.bytes() < max_bytes {
             return to;
         }
+
         let mut bytes = 0_usize;
         for append in self.cache.appends_from(first) {
+            // Count an append as a whole if the result cannot end in it. Otherwise count its entries one by one.
             let with_append = bytes.saturating_add(append.bytes);
             if with_append < max_bytes && append.first >= first && append.last() < to {
                 bytes = with_append;
@@ -299,12 +344,14 @@ impl Log {
         to
     }
 
+    /// Changes the limits of the cache and of the tail, and evicts entries that no longer fit into the cache.
     pub(crate) fn set_limits(&mut self, cache_bytes: usize, tail_bytes: usize) {
         self.tail.set_limit(tail_bytes);
         self.applied(self.last_applied(), cache_bytes);
     }
 
-    /// Entries that are not durable or not applied stay in the cache, even above `cache_bytes`.
+    /// Records that the state machine has applied the entries up to `index`, and shrinks the cache to `cache_bytes`.
+    /// Entries that are not durable or not applied stay in the cache, even above that size.
     pub(crate) fn applied(&mut self, index: LogIndex, cache_bytes: usize) {
         self.last_applied = self.last_applied.max(index.min(self.applying));
         let evictable = self.last_applied.min(self.persisted_index);
@@ -314,13 +361,15 @@ impl Log {
         }
     }
 
-    /// The last entry that compaction removes, if it may keep `entries_max` entries before `snapshot_index`.
+    /// Returns the last entry that compaction removes for a snapshot at `snapshot_index`. The tail that stays has at
+    /// most `entries_max` entries, and is also limited in bytes.
     pub(crate) fn last_removed(&self, snapshot_index: LogIndex, entries_max: u64) -> LogIndex {
         let by_number = LogIndex(snapshot_index.0.saturating_sub(entries_max));
-        self.compacted_index.max(by_number).max(self.tail.last_removed().min(snapshot_index))
+        let by_size = self.tail.last_removed().min(snapshot_index);
+        self.compacted_index.max(by_number).max(by_size)
     }
 
-    /// `first` is the first entry that stays.
+    /// Records a new snapshot that ends at `index`, and removes the entries before `first`.
     pub(crate) fn compact(&mut self, index: LogIndex, first: LogIndex) {
         self.snapshot_index = index;
         self.compacted_index = first.prev();
@@ -344,6 +393,7 @@ impl Log {
         self.restored(snapshot.index);
     }
 
+    /// Records that the entries up to `index` are committed and applied, because a snapshot covers them.
     fn restored(&mut self, index: LogIndex) {
         self.commit_index = self.commit_index.max(index);
         self.applying = self.applying.max(index);
@@ -371,6 +421,8 @@ impl Log {
         self.snapshot_index
     }
 
+    /// Computes the digests of new entries, which continue the hash chain after the last entry. Returns `None` if the
+    /// storage has no hash chain.
     fn link(&self, storage: &impl Storage, entries: &[Entry]) -> Option<Arc<[Digest]>> {
         let mut prev = self.last.digest?;
         let mut links = true;

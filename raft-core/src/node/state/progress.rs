@@ -1,5 +1,9 @@
 //! The leader's view of one follower: `nextIndex` and `matchIndex` of Figure 2, and flow control.
 //!
+//! The leader has one `Progress` per follower. It records each message that the leader sends and each response, and
+//! determines what the leader may send next (`replication.rs`, `install_snapshot.rs`). An *append* is an
+//! `AppendEntries` request. It is *in flight* until the follower acknowledges it.
+//!
 //! A follower is in one of three states:
 //!
 //! ```text
@@ -14,8 +18,8 @@
 //! ```
 //!
 //! A rejection makes the leader send all appends in flight again. On a network that loses or reorders messages, a large
-//! window would therefore waste bandwidth. As in TCP, a rejection limits the window to half of the appends in flight, and
-//! each acknowledgement adds one.
+//! window would therefore waste bandwidth. As in TCP, a rejection limits the window to half of the appends in flight,
+//! and each acknowledgement adds one.
 //!
 //! Invariants: `match_index < next_index`. `match_index` never decreases, unless the follower has lost its
 //! disk, or reports that it has lost entries. Appends in flight end after `match_index` and before `next_index`.
@@ -31,13 +35,16 @@ use crate::types::{Incarnation, LogIndex};
 /// Replication state of one follower.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Progress {
+    /// Highest entry that the follower is known to have on disk.
     match_index: LogIndex,
+    /// Next entry to send.
     next_index: LogIndex,
     state: ProgressState,
     /// Nothing is sent until the follower responds.
     paused: bool,
     /// Last index and size of each append in flight, ascending.
     in_flight: VecDeque<(LogIndex, usize)>,
+    /// The sum of the sizes in `in_flight`.
     in_flight_bytes: usize,
     /// Limits the number of appends in flight after a rejection. `Config::max_inflight` applies too.
     congestion_window: usize,
@@ -45,7 +52,8 @@ pub struct Progress {
     announced_commit: LogIndex,
     /// Clients of the follower wait until it applies this entry: it has forwarded their writes, or their reads need it.
     pub(crate) awaited_commit: LogIndex,
-    /// Whether clients of the follower wait for each commit. The leader assumes so until the first heartbeat is answered.
+    /// Whether clients of the follower wait for each commit. The leader assumes so until the first heartbeat is
+    /// answered.
     pub(crate) is_watched: bool,
     /// The transfer of the latest snapshot.
     chunks: ChunkWindow,
@@ -55,18 +63,21 @@ pub struct Progress {
     last_progress: u64,
     /// Tick at which the follower last reported that a part of a large message has arrived (`slow_link.rs`).
     last_arrival: Option<u64>,
-    /// After a snapshot, the follower catches up in rounds (dissertation §4.2.1): the last entry of the current round, and
-    /// its number of entries. `None` once a round is not shorter than the one before.
+    /// After a snapshot, the follower catches up in rounds (dissertation §4.2.1). This is the last entry of the current
+    /// round, and its number of entries. `None` once the follower has caught up, or a round is not shorter than the one
+    /// before.
     catch_up_round: Option<(LogIndex, u64)>,
-    /// Whether the last chunk of the latest snapshot was sent. Then the follower restores it, which may take long (fault
-    /// S9).
+    /// Whether the last chunk of the latest snapshot was sent. The follower then restores the snapshot, which may take
+    /// long. The flag stays set after the installation, while the follower needs the entries that follow (`needs_log`).
     is_snapshot_sent: bool,
-    /// Number of snapshots that were sent completely and not installed.
+    /// Number of snapshots that were sent completely and did not help: the follower rejected them, or needed another
+    /// one. An installation resets it.
     failed_snapshots: u32,
-    /// Tick before which no snapshot is sent, because the follower has rejected one (fault S8).
+    /// Tick before which no snapshot is sent, because the follower has rejected one (fault S8). 0 if it has rejected
+    /// none since its last installation.
     snapshot_retry: u64,
-    /// Tick of the last response; initially that of the election, so that a new leader gives each follower an election
-    /// timeout.
+    /// Tick of the last sign of life, which decides whether the leader still has a quorum. Initially that of the
+    /// election, so that a new leader gives each follower an election timeout.
     pub(crate) last_active: u64,
     /// Tick of the last response. `None` if there was none, or if messages were lost since.
     last_response: Option<u64>,
@@ -80,6 +91,7 @@ pub struct Progress {
     pub(crate) diverged: bool,
     /// The disk that responds as this follower; unknown before its first response.
     incarnation: Incarnation,
+    /// Whether that disk is silent, and an empty one responds under the follower's id.
     has_lost_disk: bool,
 }
 
@@ -139,7 +151,8 @@ impl Progress {
     /// Like [`match_index`](Self::match_index), but `None` if that is 0 only because the follower has not responded.
     #[must_use]
     pub fn known_match_index(&self) -> Option<LogIndex> {
-        (self.match_index > LogIndex(0) || self.last_response.is_some()).then_some(self.match_index)
+        let is_known = self.match_index > LogIndex(0) || self.last_response.is_some();
+        if is_known { Some(self.match_index) } else { None }
     }
 
     /// Next entry to send.
@@ -208,7 +221,8 @@ impl Progress {
         self.last_response = Some(now);
     }
 
-    /// Forgets the acknowledgements of a disk that is lost. Should it return after all, the leader probes it from the entry `next`.
+    /// Forgets the acknowledgements of a disk that is lost. Should it return after all, the leader probes it from the
+    /// entry `next`.
     pub(crate) fn disk_lost(&mut self, next: LogIndex) {
         *self = Self { incarnation: self.incarnation, has_lost_disk: true, ..Self::new(next, self.last_active) };
     }
@@ -226,12 +240,15 @@ impl Progress {
     /// Records an append whose last entry is `last`. An empty append has `last == next_index - 1`.
     pub(crate) fn sent(&mut self, last: LogIndex, bytes: usize) {
         match self.state {
+            // The next probe depends on the response to this one.
             ProgressState::Probe => self.paused = true,
+            // Pipelining: assume that the append arrives, and continue after it.
             ProgressState::Replicate if last >= self.next_index => {
                 self.in_flight.push_back((last, bytes));
                 self.in_flight_bytes = self.in_flight_bytes.saturating_add(bytes);
                 self.next_index = last.next();
             }
+            // An empty append does not count towards the window.
             ProgressState::Replicate | ProgressState::Snapshot { .. } => {}
         }
     }
@@ -255,46 +272,57 @@ impl Progress {
     /// leader's log no longer has. Returns `false` for an outdated response.
     pub(crate) fn accepted(&mut self, index: LogIndex, compacted: LogIndex) -> bool {
         let is_new = index > self.match_index;
-        // A snapshot transfer ends as soon as the log can continue, even if the follower got the entries in another
-        // way.
         let starts_replicating = match self.state {
+            // A probe also succeeds if it only confirms `match_index`, as after lost messages.
             ProgressState::Probe => index >= self.match_index,
             ProgressState::Replicate => false,
+            // A snapshot transfer ends as soon as the log can continue, even if the follower got the entries in another
+            // way.
             ProgressState::Snapshot { .. } => index >= self.match_index && index >= compacted,
         };
         if !is_new && !starts_replicating {
             return false;
         }
+
         self.match_index = index;
         self.next_index = self.next_index.max(index.next());
         self.diverged = false;
         self.congestion_window = self.congestion_window.saturating_add(1);
+
         if starts_replicating {
             if matches!(self.state, ProgressState::Snapshot { .. }) {
                 self.failed_snapshots = 0;
                 self.snapshot_retry = 0;
                 self.last_progress = self.last_active;
+                // The first round is empty, and counts as the longest, so the next acknowledgement starts a real one.
                 self.catch_up_round = Some((index, u64::MAX));
                 self.chunks.rewind();
             }
             self.state = ProgressState::Replicate;
             self.next_index = index.next();
         }
+
+        // The response ends a pause, except during a snapshot transfer, where the window of chunks decides.
         self.paused &= matches!(self.state, ProgressState::Snapshot { .. });
+        // An acknowledgement also covers all earlier appends.
         while let Some((_, bytes)) = self.in_flight.pop_front_if(|(last, _)| *last <= index) {
             self.in_flight_bytes = self.in_flight_bytes.saturating_sub(bytes);
         }
         true
     }
 
-    /// Call this after `match_index` has increased. `last` is the end of the leader's log. The rounds get shorter if the link
-    /// is faster than the writes (fault S14).
+    /// Records the progress of a follower that catches up after a snapshot, and starts the next round if it has
+    /// finished one. Call this after `match_index` has increased. `last` is the end of the leader's log.
+    ///
+    /// The rounds get shorter if the link is faster than the writes. As long as they do, the follower counts as making
+    /// progress, and the leader keeps its log for it (`needs_log`, fault S14).
     pub(crate) fn continue_catch_up(&mut self, last: LogIndex, now: u64) {
         let Some((end, entries)) = self.catch_up_round else { return };
         self.last_progress = now;
         if self.match_index >= end {
             let lag = last.0.saturating_sub(self.match_index.0);
-            self.catch_up_round = (1..entries).contains(&lag).then_some((last, lag));
+            let is_shorter_round = (1..entries).contains(&lag);
+            self.catch_up_round = if is_shorter_round { Some((last, lag)) } else { None };
         }
     }
 
@@ -315,19 +343,24 @@ impl Progress {
     /// `false` for an outdated rejection, which must not undo later progress (fault L6).
     pub(crate) fn rejected(&mut self, prev_log_index: LogIndex, hint: LogIndex) -> bool {
         let next = match self.state {
+            // The follower has acknowledged that entry since.
             _ if prev_log_index <= self.match_index => return false,
+            // An earlier append was lost or overtaken. Continue after the last acknowledged entry, with a smaller
+            // window.
             ProgressState::Replicate => {
                 self.congestion_window = (self.in_flight.len() / 2).max(CONGESTION_WINDOW_MIN);
                 self.match_index.next()
             }
+            // The current probe has failed. Go back to the hint, and by at least one entry.
             ProgressState::Probe if prev_log_index == self.next_index.prev() => prev_log_index.min(hint.next()),
+            // The rejection belongs to an earlier probe, or to an append from before the snapshot transfer.
             ProgressState::Probe | ProgressState::Snapshot { .. } => return false,
         };
         self.probe_from(next);
         true
     }
 
-    /// Messages to the follower were lost: probe its log before sending more.
+    /// Records that messages to the follower were lost. The leader probes its log before it sends more.
     pub(crate) fn on_unreachable(&mut self) {
         self.last_response = None;
         if self.state == ProgressState::Replicate {
@@ -355,7 +388,9 @@ impl Progress {
     pub(crate) fn start_snapshot(&mut self, index: LogIndex, now: u64) {
         if self.state != (ProgressState::Snapshot { index }) {
             mark!(SnapshotSent);
-            if core::mem::take(&mut self.is_snapshot_sent) {
+            // The previous snapshot was sent completely, and the follower still needs another one.
+            if self.is_snapshot_sent {
+                self.is_snapshot_sent = false;
                 self.failed_snapshots = self.failed_snapshots.saturating_add(1);
             }
             self.state = ProgressState::Snapshot { index };
@@ -367,8 +402,8 @@ impl Progress {
         }
     }
 
-    /// The follower cannot restore the snapshot that ends at `index`. It is sent again after `ticks`, then after twice
-    /// that time, and so on. Returns `false` for an outdated response.
+    /// Records that the follower cannot restore the snapshot that ends at `index`. It is sent again after `ticks`, with
+    /// exponential backoff. Returns `false` for an outdated response.
     pub(crate) fn snapshot_rejected(&mut self, index: LogIndex, now: u64, ticks: u32) -> bool {
         let is_expected = self.is_snapshot_sent && self.state == (ProgressState::Snapshot { index });
         if is_expected {
@@ -421,23 +456,29 @@ impl Progress {
         is_new
     }
 
-    /// Whether log compaction must wait for this follower: it receives a snapshot, and has made progress within the last
-    /// `ticks`. Once it has a part of the snapshot, it gets more time, so that a new connection does not restart the transfer
-    /// (fault S14).
+    /// Whether log compaction must wait for this follower: it receives a snapshot, and has made progress within the
+    /// last `ticks`. Once it has a part of the snapshot, it gets more time, so that a new connection does not restart
+    /// the transfer (fault S14).
     ///
-    /// Restoring the snapshot takes time too. The follower then needs the entries after it, up to `commit_index`. Without them
-    /// it would need one snapshot after the other (fault S9). Its time doubles with each snapshot that did not help.
+    /// Restoring the snapshot takes time too. The follower then needs the entries after it, up to `commit_index`.
+    /// Without them it would need one snapshot after the other (fault S9). Its time doubles with each snapshot that did
+    /// not help.
     pub(crate) fn needs_log(&self, commit_index: LogIndex, now: u64, ticks: u32) -> bool {
+        /// In multiples of `ticks`, the election timeout: about 5 s by default. A higher value lets the log grow for
+        /// longer if the follower has failed.
         const RESTORE_TIMEOUTS: u32 = 16;
+
         let is_receiving = matches!(self.state, ProgressState::Snapshot { .. });
-        let patience = if self.is_snapshot_sent || self.snapshot_offset() > 0 {
+        let is_catching_up = self.is_snapshot_sent && self.match_index < commit_index;
+        let time_limit = if self.is_snapshot_sent || self.snapshot_offset() > 0 {
             doubled(ticks.saturating_mul(RESTORE_TIMEOUTS), self.failed_snapshots)
         } else {
             u64::from(ticks)
         };
-        (is_receiving || (self.is_snapshot_sent && self.match_index < commit_index))
-            && !self.must_delay_snapshot(now)
-            && now.saturating_sub(self.last_progress) < patience
+        let makes_progress = now.saturating_sub(self.last_progress) < time_limit;
+
+        // A follower that has rejected its snapshot must not keep the leader from compacting (fault S8).
+        (is_receiving || is_catching_up) && !self.must_delay_snapshot(now) && makes_progress
     }
 
     /// Checks the invariant of the appends in flight.
@@ -449,6 +490,8 @@ impl Progress {
         is_between && ends.is_sorted() && bytes == self.in_flight_bytes
     }
 
+    /// Enters the state `Probe` at the entry `next`, but never at an acknowledged one. The appends in flight count as
+    /// lost.
     fn probe_from(&mut self, next: LogIndex) {
         self.state = ProgressState::Probe;
         self.next_index = next.max(self.match_index.next());
@@ -462,12 +505,13 @@ impl Progress {
     }
 }
 
-/// `ticks * 2^times`, with at most ten doublings.
+/// Returns `ticks * 2^times`, with at most ten doublings. For the default election timeout, that is about 5 minutes.
 fn doubled(ticks: u32, times: u32) -> u64 {
     u64::from(ticks) << times.min(10)
 }
 
-/// Appends are still pipelined after many rejections.
+/// The smallest congestion window, in appends. It is above 1, so that appends are still pipelined after many
+/// rejections.
 const CONGESTION_WINDOW_MIN: usize = 4;
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
-//! Reads that wait until a quorum confirms the leader (`read_index.rs` explains the protocol).
+//! Reads that wait until a quorum confirms the leader.
+//!
+//! A leader may have been replaced without noticing it, and its state would then be stale. So a read waits until a
+//! quorum has responded to a heartbeat that was sent after the read arrived. `read_index.rs` has that protocol, and
+//! this file has its queues.
 //!
 //! Heartbeats are numbered in *rounds*. A round is confirmed when a quorum has responded to a heartbeat with its number
 //! or a higher one. Many reads share a round: while one round is in progress, new reads wait for the next.
@@ -20,9 +24,11 @@ pub(crate) struct ReadRounds {
     reads: VecDeque<ReadId>,
     /// How many of them wait for the next round.
     waiting: usize,
+    /// Empty unless leader leases are on.
     times: RoundTimes,
 }
 
+/// A round whose reads wait for a quorum.
 #[derive(Clone, Copy, Debug)]
 struct ReadRound {
     round: u64,
@@ -50,7 +56,8 @@ pub(crate) struct ConfirmedRead {
     pub(crate) since: u64,
 }
 
-/// When the rounds of the last election timeout were sent: the first round of each tick, with that tick. Both ascend.
+/// The send times of the rounds of the last election timeout, from which a leader lease counts. Each element is the
+/// first round of a tick, and that tick. Both ascend.
 #[derive(Clone, Debug, Default)]
 struct RoundTimes(VecDeque<(u64, u64)>);
 
@@ -74,8 +81,8 @@ impl ReadRounds {
         !self.unconfirmed.is_empty()
     }
 
-    /// Starts a round. All heartbeats from now on have its number. Its send time is recorded only if leader leases are on;
-    /// they need it for `lease_window` ticks.
+    /// Starts a round. All heartbeats from now on have its number. Its send time is recorded only if leader leases are
+    /// on; they need it for `lease_window` ticks.
     pub(crate) fn start_round(&mut self, now: u64, lease_window: Option<u64>) {
         self.round = self.round.saturating_add(1);
         if let Some(window) = lease_window {
@@ -120,6 +127,7 @@ impl PendingReadIndex {
 }
 
 impl RoundTimes {
+    /// Returns the tick at which this round was sent, or `None` if it is forgotten.
     fn of(&self, round: u64) -> Option<u64> {
         let after = self.0.partition_point(|(first, _)| *first <= round);
         after.checked_sub(1).and_then(|at| self.0.get(at)).map(|(_, tick)| *tick)

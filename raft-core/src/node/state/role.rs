@@ -23,21 +23,21 @@ use crate::types::action::RoleName;
 use crate::types::event::MembershipChange;
 use crate::types::{Incarnation, LogIndex, NodeId, WriteId};
 
+/// The role of a server, with its volatile state.
 #[derive(Clone, Debug)]
 pub(crate) enum Role {
-    Follower {
-        leader: Option<NodeId>,
-    },
-    PreCandidate {
-        votes: Votes,
-    },
-    /// `own_vote` is the write that makes the candidate's vote for itself durable.
+    /// Responds to leaders and candidates. `leader` is the leader of the current term, if it is known.
+    Follower { leader: Option<NodeId> },
+    /// Asks whether it could win an election, before it increases its term.
+    PreCandidate { votes: Votes },
+    /// Asks for votes in a new term. `own_vote` is the write that makes its vote for itself durable.
     Candidate {
         votes: Votes,
         own_vote: WriteId,
         /// The disks of the servers that have granted their votes (`lineage.rs`).
         disks: BTreeMap<NodeId, Incarnation>,
     },
+    /// Appends entries, and replicates them.
     Leader(Box<Leader>),
 }
 
@@ -56,16 +56,20 @@ pub(crate) struct Leader {
     pub(crate) heartbeat_elapsed: u32,
     /// Index of this leader's first entry, usually a no-op. Entries from here on belong to its term.
     pub(crate) first_index: LogIndex,
+    /// The reads that wait until a quorum confirms this leader.
     pub(crate) reads: ReadRounds,
+    /// The followers that receive the heartbeats for these reads.
     pub(crate) fastest: FastestQuorum,
     pub(crate) uncommitted: Uncommitted,
     /// A membership change that waits until its new voters have caught up.
     pub(crate) promotion: Option<Promotion>,
     pub(crate) transfer: Option<Transfer>,
-    /// Whether this leader has sent a `TimeoutNow`. It may do so at any later time.
+    /// Whether this leader has sent a `TimeoutNow`. That message may start an election at any later time, so the leader
+    /// serves no more lease reads (`lease.rs`).
     pub(crate) timeout_now_sent: bool,
     /// Whether a member has responded whose incarnation the configuration does not record yet.
     pub(crate) has_unrecorded_incarnation: bool,
+    /// The members' reports of their states (`state_digest.rs`).
     pub(crate) state_digests: StateDigests,
 }
 
@@ -93,7 +97,8 @@ pub(crate) struct Promotion {
     pub(crate) is_slow: bool,
 }
 
-/// The size of the proposals that are not committed yet. It belongs to one leadership, so it cannot leak (fault L12).
+/// The size of the proposals that are not committed yet, which the leader limits as backpressure. The count ends with
+/// the leadership, so entries that another leader removes cannot stay in it forever (fault L12).
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Uncommitted {
     /// Last index and size in bytes of each proposal.
@@ -123,6 +128,7 @@ impl Votes {
         self.0.iter().filter(|(_, granted)| *granted).count()
     }
 
+    /// Returns whether this server has granted its vote, or `None` if it has not responded.
     pub(crate) fn of(&self, voter: NodeId) -> Option<bool> {
         self.0.iter().find(|(id, _)| *id == voter).map(|(_, granted)| *granted)
     }
@@ -147,7 +153,8 @@ impl Leader {
         }
     }
 
-    /// Replaces the set of followers. Those that remain keep their progress; new ones are probed from `next` on.
+    /// Replaces the set of followers. Those that remain keep their progress, new ones are probed from `next` on, and
+    /// the others become `departing`.
     pub(crate) fn set_followers(&mut self, followers: impl Iterator<Item = NodeId>, next: LogIndex, now: u64) {
         let mut previous = core::mem::take(&mut self.followers);
         let mut keep = |id: NodeId| {
@@ -175,7 +182,7 @@ impl Leader {
         self.followers.get_mut(at).map(|(_, progress)| progress)
     }
 
-    /// The follower, unless it [has lost its disk](Progress::has_lost_disk).
+    /// Returns the follower, unless it [has lost its disk](Progress::has_lost_disk).
     pub(crate) fn intact_follower(&self, id: NodeId) -> Option<&Progress> {
         self.follower(id).filter(|progress| !progress.has_lost_disk())
     }
@@ -189,6 +196,7 @@ impl Leader {
         if is_at(guess) {
             return Some(guess);
         }
+        // The list lacks the leader, so a follower with a higher id is one position earlier.
         let before = guess.checked_sub(1)?;
         if is_at(before) { Some(before) } else { self.followers.iter().position(|(follower, _)| *follower == id) }
     }
@@ -199,11 +207,13 @@ impl Uncommitted {
         self.bytes
     }
 
-    /// Whether a proposal of this size may be appended. One proposal is always accepted.
+    /// Whether a proposal of this size may be appended. One proposal is always accepted, because one above `max` could
+    /// otherwise never be.
     pub(crate) fn has_capacity(&self, bytes: usize, max: usize) -> bool {
         self.bytes == 0 || self.bytes.saturating_add(bytes) <= max
     }
 
+    /// Counts a proposal that ends at the entry `last`.
     pub(crate) fn add(&mut self, last: LogIndex, bytes: usize) {
         self.bytes = self.bytes.saturating_add(bytes);
         self.proposals.push_back((last, bytes));

@@ -1,5 +1,8 @@
-//! Snapshots that are not complete yet: one that a leader sends, or one that this server creates. `snapshot.rs`
-//! explains both.
+//! Snapshots that are not complete yet: one that a leader sends (`install_snapshot.rs`), or one that this server
+//! creates (`snapshot.rs`).
+//!
+//! A snapshot may be large, so it reaches the storage in chunks, over many steps. These types record how far it is, so
+//! that the node accepts only the chunk that continues it.
 
 use crate::types::message::SnapshotMeta;
 use crate::types::{LogIndex, NodeId, Term, WriteId};
@@ -18,6 +21,7 @@ pub(crate) struct IncomingSnapshot {
     pub(crate) phase: ReceivePhase,
 }
 
+/// The phases of an incoming snapshot, in their order. It is installed after the last one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReceivePhase {
     /// More chunks are expected.

@@ -1,4 +1,13 @@
-//! The state digests that a leader has received (`state_digest.rs` explains the protocol).
+//! Collects the state digests that a leader receives, and finds the one that a majority has.
+//!
+//! Servers that have applied the same entries must have the same state. To check that, each one reports a hash of its
+//! state after a certain entry, its *state digest*. The leader appends the result to the log as a *digest entry*: the
+//! digest of a majority, or a *dispute* if the states differ and none has a majority. `state_digest.rs` explains the
+//! protocol.
+//!
+//! A report also names the source of its state. A *live* state has applied its commands for the first time. A
+//! *replayed* one has applied them again, perhaps with another release. A *restored* one is a copy of a peer's
+//! snapshot.
 
 use alloc::collections::BTreeMap;
 
@@ -9,7 +18,7 @@ use crate::types::{Digest, LogIndex, NodeId};
 /// Reports of all members, for the last few entries at which digests were computed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StateDigests {
-    /// With the tick of the first report for each entry.
+    /// For each entry: the tick of its first report, and the latest report of each server.
     reports: BTreeMap<LogIndex, (u64, BTreeMap<NodeId, StateReport>)>,
     /// The last entry whose digest this leader has recorded.
     pub(crate) last_decided: LogIndex,
@@ -20,6 +29,7 @@ pub(crate) struct StateDigests {
 /// The reports of the voters for one entry.
 pub(crate) struct Tally<'a> {
     members: &'a Configuration,
+    /// Only the reports that count.
     reports: BTreeMap<NodeId, StateReport>,
     /// Whether a quorum has reported, and no further report would count.
     pub(crate) is_complete: bool,
@@ -29,12 +39,13 @@ impl StateDigests {
     /// Number of entries for which reports are kept. Followers that lag further are compared at a later entry.
     const KEPT: usize = 8;
 
-    /// Adds a report, which replaces an earlier one: its sender may have rebuilt its state. Returns `false` if the digest is
-    /// a duplicate, or for an entry that is no longer kept.
+    /// Adds a report, which replaces an earlier one: its sender may have rebuilt its state. Returns `false` if the
+    /// digest is a duplicate, or for an entry that is no longer kept.
     pub(crate) fn add(&mut self, id: NodeId, report: &StateReport, now: u64) -> bool {
         let index = report.digest.index;
         let (_, reports) = self.reports.entry(index).or_insert((now, BTreeMap::new()));
-        let is_new = reports.insert(id, *report).is_none_or(|earlier| earlier.digest != report.digest);
+        let earlier = reports.insert(id, *report);
+        let is_new = earlier.is_none_or(|earlier| earlier.digest != report.digest);
         if self.reports.len() > Self::KEPT {
             self.reports.pop_first();
         }
@@ -56,6 +67,7 @@ impl StateDigests {
         self.reports.get(&index).map_or(0, |(first, _)| now.saturating_sub(*first))
     }
 
+    /// Records that the leader appends this digest entry.
     pub(crate) fn record(&mut self, digest_entry: &StateDigest) {
         self.disputed = digest_entry.dispute_after(self.disputed);
         if !digest_entry.is_dispute() {
@@ -65,7 +77,7 @@ impl StateDigests {
 }
 
 impl<'a> Tally<'a> {
-    /// A report `counts` if it comes from a voter that has not lost its disk.
+    /// Collects the reports that count. `counts` tells whether a server is a voter that has not lost its disk.
     pub(crate) fn new(
         members: &'a Configuration,
         reports: impl Iterator<Item = (NodeId, StateReport)>,
@@ -78,10 +90,14 @@ impl<'a> Tally<'a> {
         Self { members, reports, is_complete }
     }
 
-    /// The digest of a majority. `is_final` is whether the leader waits for no further reports.
+    /// Returns the digest of a majority, if there is one. `is_final` is whether the leader waits for no further
+    /// reports.
     pub(crate) fn majority(&self, is_final: bool) -> Option<Digest> {
         let exact = self.states().find(|state| self.is_majority(|other| other == *state, is_final));
-        // During an upgrade, a majority may have only the first half in common.
+
+        // During an upgrade, the new release reports only the first half of its digest, which covers the commands and
+        // their replies. A majority may then have only that half in common. This weaker result is used only if no
+        // further report is awaited, and if the second halves that were reported do not differ.
         let is_common = |commands: &Digest| {
             let has_commands = |state: Digest| state.command_half() == *commands;
             is_final
@@ -91,16 +107,25 @@ impl<'a> Tally<'a> {
         exact.or_else(|| self.states().map(Digest::command_half).find(is_common))
     }
 
+    /// Whether two reports contradict each other.
     pub(crate) fn has_difference(&self) -> bool {
         !all_agree(self.states())
     }
 
+    /// Whether the reports confirm a state. `is_meant` tells whether a digest belongs to that state.
     fn is_majority(&self, is_meant: impl Fn(Digest) -> bool, is_final: bool) -> bool {
+        // A restored state is a copy, so it is no independent evidence.
         let supports = |report: &StateReport| is_meant(report.digest.state) && report.source != StateSource::Restored;
         let is_quorum = self.members.is_quorum(|voter| self.reports.get(&voter).is_some_and(supports));
+
+        // Replayed states may all come from the same changed release. So they never outvote the live states, and if
+        // there is none, they wait for the other voters.
         let mut live = self.reports.values().filter(|report| report.source == StateSource::Live).peekable();
-        let keeps_past = if live.peek().is_some() { live.any(supports) } else { is_final };
-        (is_quorum && keeps_past) || (self.is_complete && self.states().all(&is_meant))
+        let respects_live = if live.peek().is_some() { live.any(supports) } else { is_final };
+
+        // If all voters agree, the sources do not matter. In a cluster that has grown from one server, all other states
+        // may be restored.
+        (is_quorum && respects_live) || (self.is_complete && self.states().all(&is_meant))
     }
 
     fn states(&self) -> impl Iterator<Item = Digest> + Clone {
@@ -108,6 +133,8 @@ impl<'a> Tally<'a> {
     }
 }
 
+/// Whether each pair of digests agrees. Agreement is not transitive, because half a digest agrees with several whole
+/// ones.
 fn all_agree(states: impl Iterator<Item = Digest> + Clone) -> bool {
     states.clone().all(|one| states.clone().all(|other| one.agrees_with(other)))
 }

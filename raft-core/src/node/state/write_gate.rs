@@ -5,7 +5,10 @@
 //!
 //! * No message leaves before the term and the vote that it was created with are durable. Otherwise a server could vote
 //!   again in the same term after a crash (fault E2).
-//! * No acknowledgement leaves before its entries are durable (fault D5).
+//! * No acknowledgement leaves before its entries are durable. Otherwise a crash could lose an entry that the leader
+//!   has counted for a commit (fault D5).
+//!
+//! Writes have ascending ids, and become durable in that order. The *hard state* has the term and the vote.
 //!
 //! When the term increases, waiting messages are discarded: they were meant for the leader or the candidates of the old
 //! term.
@@ -21,7 +24,9 @@ use crate::types::{LogIndex, WriteId};
 /// Assigns write ids and holds messages.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WriteGate {
+    /// The newest write.
     last_started: WriteId,
+    /// This write and all earlier ones are durable. It is at most `last_started`.
     last_persisted: WriteId,
     /// The last write of the hard state. All later messages depend on it.
     hard_state: WriteId,
@@ -30,13 +35,13 @@ pub(crate) struct WriteGate {
 }
 
 impl WriteGate {
-    /// Starts a write.
+    /// Returns the id for a new write.
     pub(crate) const fn start_write(&mut self) -> WriteId {
         self.last_started = self.last_started.next();
         self.last_started
     }
 
-    /// Starts a write of the hard state.
+    /// Returns the id for a new write of the hard state. All later messages wait for it.
     pub(crate) const fn start_hard_state_write(&mut self) -> WriteId {
         self.hard_state = self.start_write();
         self.hard_state
@@ -73,7 +78,9 @@ impl WriteGate {
             actions.push(Action::Send(message));
             return;
         }
+
         mark!(MessageHeld);
+        // The first message for the newest write needs no search: it belongs at the end, and can replace no other.
         if self.waiting.back().is_none_or(|(write, _)| *write < depends_on) {
             self.waiting.push_back((depends_on, message));
         } else {
@@ -81,16 +88,19 @@ impl WriteGate {
         }
     }
 
+    /// Queues a message at the position of its write, or lets it replace an equivalent one.
     fn insert(&mut self, message: Message, depends_on: WriteId) {
         let end = self.waiting.partition_point(|(write, _)| *write <= depends_on);
         let mut same_write = self.waiting.range_mut(..end).rev().take_while(|(write, _)| *write == depends_on);
         // A disk may hang for a long time. To limit the memory, only one message of each kind per peer waits for a
         // write: the latest, or the acknowledgement with the highest index.
         match same_write.find(|(_, waiting)| waiting.to == message.to && kind(waiting) == kind(&message)) {
+            // Messages that acknowledge nothing compare as equal here, so the new one wins.
             Some((_, waiting)) if acknowledged_index(waiting) <= acknowledged_index(&message) => {
                 mark!(MessageReplaced);
                 *waiting = message;
             }
+            // The waiting acknowledgement covers the new one.
             Some(_) => {}
             None => self.waiting.insert(end, (depends_on, message)),
         }
@@ -103,6 +113,7 @@ impl WriteGate {
             let next = self.waiting.front().filter(|(write, _)| *write <= persisted);
             let supersedes =
                 |next: &Message| next.to == message.to && acknowledged_index(next) >= acknowledged_index(&message);
+            // An acknowledgement is redundant if the next message leaves now too, and acknowledges at least as much.
             if acknowledged_index(&message).is_some() && next.is_some_and(|(_, next)| supersedes(next)) {
                 mark!(AcknowledgementsCoalesced);
             } else {
@@ -125,6 +136,8 @@ const fn acknowledged_index(message: &Message) -> Option<LogIndex> {
     }
 }
 
+/// Returns a value that is equal for messages that may replace each other. An acknowledgement and a rejection are
+/// different kinds.
 fn kind(message: &Message) -> impl PartialEq + use<> {
     (discriminant(&message.body), acknowledged_index(message).is_some())
 }

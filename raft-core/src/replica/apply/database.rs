@@ -1,4 +1,7 @@
-//! The state at the start of a server: its snapshot, or the database of its state machine (fault S12).
+//! Loads the state at the start of a server: from its snapshot, or from the database of its state machine.
+//!
+//! A state in memory is rebuilt from the snapshot and the log. A database survives a restart, so the server must know
+//! which entries it has. Otherwise it would apply some twice, or lose them (fault S12).
 //!
 //! A database stores its [`StoredPosition`] in the transaction of each batch. The start compares it with the log:
 //!
@@ -36,9 +39,12 @@ use crate::types::{Incarnation, LineageId, LogIndex, Term};
 pub(crate) struct StoredPosition {
     pub(crate) index: LogIndex,
     pub(crate) term: Term,
+    /// The random id of the disk that has the log.
     incarnation: Incarnation,
+    /// The random id that all logs of one cluster share.
     lineage: LineageId,
-    /// The size of the entries since the last compaction. Otherwise a server that restarts often would never compact its log.
+    /// The size of the entries since the last compaction. It is stored, because a server that restarts often would
+    /// otherwise never compact its log.
     pub(crate) applied_bytes: usize,
     pub(crate) apply_state: ApplyState,
 }
@@ -54,21 +60,28 @@ impl StoredPosition {
         Self::new(node, meta.last_included_index, meta.last_included_term, &meta.apply_state)
     }
 
+    /// Whether a database with this position was built from the log of `node`.
     fn belongs_to<S: Storage>(&self, node: &Node<S>) -> bool {
-        // A forced recovery keeps the log, but changes the lineage.
+        // This ignores the lineage, because a forced recovery keeps the log, but changes the lineage. The term of a
+        // compacted entry cannot be checked.
         let is_in_log = node.storage().term(self.index) == Ok(self.term) || self.index < node.log().snapshot_index();
+        // The database is ahead of the log if a crash came between restoring a snapshot and installing it.
         let may_follow_log = self.lineage == node.lineage() && self.term <= node.current_term();
         self.incarnation == node.incarnation() && (is_in_log || may_follow_log)
     }
 
+    /// Encodes the position: `FORMAT`, five little-endian numbers of 8 bytes, and the apply state.
     fn to_bytes(&self) -> Bytes {
         let mut bytes = Vec::from([FORMAT]);
-        [self.index.0, self.term.0, self.incarnation.0, self.lineage.0].into_iter().for_each(|it| bytes.put_u64_le(it));
+        for field in [self.index.0, self.term.0, self.incarnation.0, self.lineage.0] {
+            bytes.put_u64_le(field);
+        }
         bytes.put_u64_le(length_of(self.applied_bytes));
         bytes.extend(self.apply_state.to_bytes());
         bytes.into()
     }
 
+    /// Decodes a position. Returns `None` if it has another format, or is incomplete.
     fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let mut bytes = bytes.strip_prefix(&[FORMAT])?;
         let mut field = || bytes.try_get_u64_le().ok();
@@ -81,8 +94,8 @@ impl StoredPosition {
     }
 }
 
-/// Brings the state machine to the newest state that this server has stored. Also returns the size of the snapshot in bytes, if
-/// that was restored.
+/// Brings the state machine to the newest state that this server has stored, and returns its position. Also returns the
+/// size of the snapshot in bytes if that was restored, and otherwise 0.
 pub(crate) fn load_state<S: Storage, M: StateMachine>(
     node: &Node<S>,
     applier: &mut Applier<M>,
@@ -99,9 +112,12 @@ pub(crate) fn load_state<S: Storage, M: StateMachine>(
         Fault::InspectionPanicked { index, what } => StartError::InspectionPanicked { index, what },
         _ => wrong_digest(),
     };
+
+    // No restore is needed if a database has all that the snapshot covers, or if there is no snapshot.
     if stored.index >= index {
         check_version(stored.index, stored.apply_state.version(), applier.facts.versions)?;
-        // A database keeps a restore whose digest was refused at the previous start (fault S5).
+        // The previous run may have restored this snapshot, and then refused its digest. A database keeps that state,
+        // so the check is repeated (fault S5).
         if stored.index == index
             && meta.state.is_some_and(|state| !applier.has_digest(state, stored.apply_state.version()))
         {
@@ -110,9 +126,13 @@ pub(crate) fn load_state<S: Storage, M: StateMachine>(
         applier.state_loaded(stored.index, &stored.apply_state).map_err(start_error)?;
         return Ok((stored, 0));
     }
+
+    // The snapshot is only a marker: it has no bytes, because the database had flushed these entries. Now the database
+    // lacks them, and the log no longer has them.
     if meta.state.is_none() {
         return Err(StartError::DatabaseBehind { applied: stored.index, compacted: index });
     }
+
     let position = StoredPosition::of_snapshot(node, &meta);
     let mut bytes = 0;
     let mut read = |offset: u64| {
@@ -127,12 +147,14 @@ pub(crate) fn load_state<S: Storage, M: StateMachine>(
     Ok((position, bytes))
 }
 
-/// A state in memory, and an empty database, are at position 0.
+/// Opens the database, checks that it belongs to this server's log, and returns its position. A state in memory, and an
+/// empty database, are at position 0.
 fn open_database<S: Storage>(node: &Node<S>, machine: &mut impl StateMachine) -> Result<StoredPosition, StartError> {
     let Some(database) = machine.durable() else { return Ok(StoredPosition::default()) };
     if let Some(bytes) = database.open()? {
         match StoredPosition::from_bytes(&bytes) {
             Some(position) if position.belongs_to(node) => return Ok(position),
+            // This server has reset its storage, and the database is from the discarded log.
             Some(position) if node.config().rejoin.is_some() && position.incarnation != node.incarnation() => {
                 database.clear()?;
                 // Once the server has rejoined, it would refuse the old content that a power failure brings back.
@@ -141,8 +163,10 @@ fn open_database<S: Storage>(node: &Node<S>, machine: &mut impl StateMachine) ->
             _ => return Err(StartError::ForeignDatabase),
         }
     }
+
     let position = StoredPosition::new(node, LogIndex(0), Term(0), &ApplyState::new());
-    // With a snapshot, either its restore stores a position, or the start fails and must change nothing.
+    // Storing position 0 claims the empty database for this log. With a snapshot, either its restore stores a position,
+    // or the start fails and must change nothing.
     if node.storage().snapshot_meta()?.last_included_index == LogIndex(0) {
         database.commit(&position.to_bytes())?;
     }
@@ -150,7 +174,8 @@ fn open_database<S: Storage>(node: &Node<S>, machine: &mut impl StateMachine) ->
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// The position after the entry that was admitted last. Empty unless the state is in a database.
+    /// Encodes the position after the entry that was admitted last, which has this index and term. Empty unless the
+    /// state is in a database.
     pub(crate) fn position_after(&self, index: LogIndex, term: Term) -> Bytes {
         if !self.facts.is_durable {
             return Bytes::new();
@@ -159,12 +184,16 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         StoredPosition { applied_bytes: self.compaction.applied_bytes, ..position }.to_bytes()
     }
 
+    /// Encodes the position that a database stores when it restores this snapshot.
     pub(crate) fn position_of_snapshot(&self, meta: &SnapshotMeta) -> Bytes {
         StoredPosition::of_snapshot(&self.node, meta).to_bytes()
     }
 
-    /// Reports the last entry of the database, and the last one with a recorded digest, until the node has committed them. The log
-    /// may receive the former only later. A digest entry proves that the entry that it describes was applied, even if it is not committed itself.
+    /// Tells the node which entries were applied before the restart, so that it can commit them without a leader.
+    ///
+    /// These are the last entry of the database, and the last one with a recorded digest. A digest entry proves that
+    /// the entry that it describes was applied, even if it is not committed itself. Each tick repeats the report until
+    /// they are committed, because the log may receive the database's entry only later.
     pub(crate) fn report_stored(&mut self) {
         for (index, term) in [self.stored, self.recorded_at_start] {
             if index > self.node.commit_index() {
@@ -173,8 +202,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Whether a database is ahead of the last applied entry, the replay is not checked yet, or a server that joins has not applied
-    /// a configuration yet. None of these allows a snapshot.
+    /// Whether a database is ahead of the last applied entry, the replay is not checked yet, or a server that joins has
+    /// not applied a configuration yet. None of these allows a snapshot.
     pub(crate) fn is_starting(&self) -> bool {
         let applied = self.node.last_applied();
         let lacks_members = applied > LogIndex(0) && self.node.applied_configuration().voters().is_empty();
@@ -182,17 +211,21 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Returns the first of the committed entries from `first` to `last` that the database lacks; `None` if it has all.
+    /// Fails if the database has applied another entry than the committed one.
     pub(crate) fn skip_stored(&self, first: LogIndex, last: LogIndex) -> Result<Option<LogIndex>, Fault> {
         let (index, term) = self.stored;
         if first > index {
             return Ok(Some(first));
         }
         mark!(DatabaseHasEntries);
+        // The start cannot check a position after the end of the log. So its term is compared now that the entry is
+        // committed.
         if last >= index && self.node.log().term(self.node.storage(), index)? != term {
             return Err(Fault::CommittedEntryLost { index });
         }
-        Ok((last > index).then_some(index.next()))
+        Ok(if last > index { Some(index.next()) } else { None })
     }
 }
 
+/// The version of the encoding of a [`StoredPosition`], in its first byte.
 const FORMAT: u8 = 2;

@@ -1,8 +1,9 @@
-//! Checks that this program can decode an entry (fault V1).
+//! Checks that this program can decode an entry. The checks run on the log at the start, on each forwarded batch, and
+//! before an entry is applied.
 //!
-//! A leader decodes each command before it enters the log. So an entry that fails here is neither damaged nor a client's
-//! mistake: another version of the program has written it. Skipping it would lose an acknowledged write, and the next
-//! snapshot would make the loss permanent.
+//! A leader decodes each command before it enters the log. So an entry that fails here is neither damaged nor a
+//! client's mistake: another version of the program has written it. Skipping it would lose an acknowledged write, and
+//! the next snapshot would make the loss permanent.
 
 use alloc::format;
 use alloc::string::String;
@@ -18,27 +19,35 @@ use crate::types::quorum::Configuration;
 use crate::types::version::Versions;
 use crate::types::{Entry, LogIndex, Payload};
 
-/// The storage reports a configuration that cannot be decoded as damage, which would lead to a reset.
+/// Checks that the storage can decode the configurations in its log.
+///
+/// The storage reports one that cannot be decoded as damage, which would lead to a reset: the server would discard its
+/// files. If the cause is an entry of another version, this function reports that entry instead (fault V1).
 pub(crate) fn check_configurations<M: StateMachine>(
     storage: &impl Storage,
     versions: Versions,
 ) -> Result<(), StartError> {
     let Err(error) = storage.configurations() else { return Ok(()) };
     let meta = storage.snapshot_meta()?;
-    check_log::<M>(storage, meta.last_included_index, meta.apply_state, versions, |_| ()).and(Err(error.into()))
+    check_log::<M>(storage, meta.last_included_index, meta.apply_state, versions, |_| ())?;
+    // All entries can be decoded, so the error of the storage stands.
+    Err(error.into())
 }
 
-/// The results of comparisons and the recoveries in a log, committed or not.
+/// What [`check_log`] has found in a log, committed or not: the results of state comparisons, and recoveries.
 pub(crate) struct LogFindings {
+    /// The last recorded digest of a state that the replay will reach.
     pub(crate) last_digest: Option<StateDigest>,
     /// The last digest with [both halves](crate::Digest::comparable).
     pub(crate) last_whole_digest: Option<StateDigest>,
+    /// The entry after which the states differed, if that dispute is still open at the end of the log.
     pub(crate) disputed: Option<LogIndex>,
-    /// 0 if there is none.
+    /// The entry of the last restore or forced recovery; 0 if there is none.
     pub(crate) last_recovery: LogIndex,
 }
 
-/// Checks the entries after the one at `applied`, before the server votes, leads or writes anything.
+/// Checks that this program can apply all entries after the one at `applied`, and passes each to `on_entry`. `state` is
+/// that after `applied`. Call it before the server votes, leads or writes anything.
 pub(crate) fn check_log<M: StateMachine>(
     storage: &impl Storage,
     applied: LogIndex,
@@ -54,6 +63,7 @@ pub(crate) fn check_log<M: StateMachine>(
     while next <= last {
         let entries = storage.entries(next, last, READ_BYTES)?;
         for entry in &entries {
+            // `state` follows the log as in a real replay, so it has the version that is active at each entry.
             if let Some(batch) = state.admit_batch(entry) {
                 check_version(entry.index, state.version(), versions)?;
                 if matches!(batch.time.gap, Some(TimeGap::Recovery(_))) {
@@ -61,21 +71,30 @@ pub(crate) fn check_log<M: StateMachine>(
                 }
             }
             check_entry::<M>(entry, versions)?;
-            let is_usable = |digest_entry: &StateDigest| {
-                !digest_entry.is_dispute() && (applied..entry.index).contains(&digest_entry.index)
-            };
-            last_digest = StateDigest::of_entry(entry).filter(is_usable).or(last_digest);
-            last_whole_digest = last_digest
-                .filter(|digest_entry| digest_entry.state != digest_entry.state.command_half())
-                .or(last_whole_digest);
+
+            // The replay can only check a digest of a state that it passes: from the loaded one on, and before the
+            // digest entry itself.
+            if let Some(digest_entry) = StateDigest::of_entry(entry)
+                && !digest_entry.is_dispute()
+                && (applied..entry.index).contains(&digest_entry.index)
+            {
+                last_digest = Some(digest_entry);
+                let has_both_halves = digest_entry.state != digest_entry.state.command_half();
+                if has_both_halves {
+                    last_whole_digest = Some(digest_entry);
+                }
+            }
             on_entry(entry);
         }
+
+        // A storage that returned no entries would make this loop endless.
         next = entries.last().ok_or(StorageError::OutOfRange { index: next, last })?.index.next();
     }
     Ok(LogFindings { last_digest, last_whole_digest, disputed: state.disputed, last_recovery })
 }
 
-/// `version` is active at the entry `index`. It is 0 before the first batch.
+/// Checks that this program supports `version`, which is active at the entry `index`. It is 0 before the first batch,
+/// which every program supports.
 pub(crate) fn check_version(index: LogIndex, version: u32, supported: Versions) -> Result<(), UnsupportedVersion> {
     if version == 0 || supported.contains(version) {
         Ok(())
@@ -99,6 +118,7 @@ pub(crate) struct BatchNeeds {
     pub(crate) may_grow: bool,
 }
 
+/// Decodes an entry of any kind, and returns the needs of its commands.
 pub(crate) fn needs_of_entry<M: StateMachine>(
     entry: &Entry,
     versions: Versions,
@@ -114,20 +134,26 @@ pub(crate) fn needs_of_entry<M: StateMachine>(
     checked.map_err(|what| UnreadableEntry { index: entry.index, what })
 }
 
+/// Decodes the commands of a batch, and returns the sum of their needs. The error describes the first part that cannot
+/// be decoded.
 pub(crate) fn check_batch<M: StateMachine>(payload: &[u8], versions: Versions) -> Result<BatchNeeds, String> {
     let mut commands = Commands::of(payload);
     let mut sum = BatchNeeds::default();
     for (number, (condition, command)) in commands.with_conditions().enumerate() {
-        // A command of a later version is skipped: this server stops before that version becomes active.
+        // A command of a later version need not be decoded. It is refused while that version is inactive, and this
+        // server stops before it becomes active.
         if condition.is_none_or(|condition| condition.version <= versions.newest) {
             let needs = M::check_command(command).map_err(|error| format!("command {number}: {}", error.what))?;
             sum = BatchNeeds { work: sum.work.saturating_add(needs.work), may_grow: sum.may_grow || needs.may_grow };
         }
     }
+
+    // The iterator ends at the first incomplete command, so any remaining bytes show a malformed batch.
     match commands.remainder().len() {
         0 => Ok(sum),
         bytes => Err(format!("its last {bytes} bytes are not a command")),
     }
 }
 
+/// The size of one read of the log at the start. The log may be larger than the memory, so it is checked in parts.
 const READ_BYTES: usize = 1 << 20;

@@ -1,11 +1,17 @@
 //! The work of the state machine, which may run on another thread.
 //!
-//! A command may take longer than an election timeout, and must not cost a leader its leadership (fault P4). So a [`Replica`] hands out
-//! this work as [`MachineTask`]s, and continues with the protocol while a task runs.
+//! A command may take longer than an election timeout, and must not cost a leader its leadership (fault P4). So a
+//! [`Replica`] hands out this work as [`MachineTask`]s, and continues with the protocol while a task runs:
+//!
+//! ```text
+//!   event loop     take_task ───┐     continues with the protocol     ┌──> finish_task
+//!   other thread                └──────────────> run ─────────────────┘
+//! ```
 //!
 //! At most one task exists at a time, because it owns the state machine. A task
 //!
-//! 1. freezes the state for a snapshot, if one is due: the replica has already recorded which entry it covers;
+//! 1. *freezes* the state for a snapshot, if one is due: it takes a view that later commands do not change. This comes
+//!    first, because the replica has already recorded which entry the snapshot covers;
 //! 2. applies committed entries, restores a received snapshot, or computes a digest for a comparison.
 
 use alloc::boxed::Box;
@@ -35,31 +41,39 @@ use crate::types::{Digest, LogIndex, Payload, Term};
 #[derive(Debug)]
 pub struct MachineTask<M> {
     applier: Applier<M>,
-    /// The snapshot for which the task freezes the state, and the result.
+    /// The snapshot for which the task freezes the state.
     snapshot: Option<SnapshotId>,
+    /// The digest and the frozen state, once the task has run.
     frozen: Option<(Digest, FrozenState)>,
     work: TaskWork,
-    /// To install if the work succeeds.
+    /// The marker to install if the work succeeds: a snapshot without bytes, which compacts the log of a state that is
+    /// in a database.
     marker: Option<Box<SnapshotMeta>>,
+    /// The replies to the requests of this server whose commands are in the task.
     replies: VecDeque<Reply>,
+    /// The fault, if the state could not be frozen.
     events: VecDeque<Event>,
 }
 
+/// The second part of a task. `run` replaces each kind of work with its result.
 #[derive(Debug)]
 enum TaskWork {
+    /// The task at most freezes the state.
     None,
+    /// Entries to apply. With an error, such as a failed read of the log, none is applied.
     Apply(Vec<CommittedEntry>, Result<Commit, Fault>),
-    /// With the event for the node.
+    /// The event for the node: the entries are applied, or a fault. A digest that fails also ends here.
     Applied(Event),
-    /// With the position for a database.
+    /// A received snapshot to restore, with the position for a database.
     Restore(Box<SnapshotMeta>, Bytes),
+    /// The event for the node: the snapshot is restored or rejected, or a fault.
     Restored(Event),
-    /// The current state is that after this entry.
+    /// A digest to compute. The current state is that after this entry.
     Digest(LogIndex),
     Digested(StateReport),
 }
 
-/// Work of the state machine.
+/// Work that the node has ordered, and that no task has taken yet.
 #[derive(Debug)]
 pub(crate) enum WaitingWork {
     Apply { first: LogIndex, last: LogIndex },
@@ -67,11 +81,12 @@ pub(crate) enum WaitingWork {
 }
 
 impl<M: StateMachine> MachineTask<M> {
-    /// Does the work. A restore reads its snapshot through `serve`, which passes a request to [`Replica::serve`], and returns
-    /// its result.
+    /// Does the work. A restore reads its snapshot through `serve`, which passes a request to [`Replica::serve`], and
+    /// returns its result.
     #[must_use]
     pub fn run(mut self, serve: &mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>) -> Self {
         if let Some((index, _)) = self.snapshot {
+            // The new snapshot holds no data yet that has left the state.
             self.applier.facts.usage.retained_size = 0;
             let Applier { machine, facts, version, .. } = &self.applier;
             match catch_inspection(index, "the digest", || machine.digest().comparable(facts.versions, *version)) {
@@ -79,11 +94,14 @@ impl<M: StateMachine> MachineTask<M> {
                 Err(fault) => self.events.push_back(fault.into()),
             }
         }
-        match core::mem::replace(&mut self.work, TaskWork::None) {
+
+        let work = core::mem::replace(&mut self.work, TaskWork::None);
+        match work {
             TaskWork::None | TaskWork::Applied(_) | TaskWork::Restored(_) | TaskWork::Digested(_) => {}
             TaskWork::Digest(index) => self.work = self.digest(index),
             TaskWork::Apply(entries, commit) => self.work = TaskWork::Applied(self.apply(entries, commit)),
             TaskWork::Restore(meta, position) => {
+                // A received snapshot has the attempt number 0.
                 let mut read = |offset| serve(SnapshotRequest::read((meta.last_included_index, 0), offset));
                 self.work = TaskWork::Restored(self.applier.restore_received(&meta, &position, &mut read));
             }
@@ -97,20 +115,25 @@ impl<M: StateMachine> MachineTask<M> {
         &self.applier.machine
     }
 
-    /// Whether the state must not be read: the task has yet to check it against a recorded digest, or has found it wrong.
+    /// Whether the state must not be read: the task has yet to check it against a recorded digest, or has found it
+    /// wrong.
     #[must_use]
     pub fn is_state_unverified(&self) -> bool {
         match &self.work {
+            // Only these faults show that the state differs from that of the other servers.
             TaskWork::Applied(Event::MachineFailed(fault)) => {
                 matches!(**fault, Fault::ReplayDiffers { .. } | Fault::StateDiverged { .. })
             }
             TaskWork::Apply(..) => self.applier.digests.as_ref().is_some_and(OwnDigests::is_replaying),
             TaskWork::Restore(..) => true,
+            // An unsupported version is detected before the restore changes the state. Any other fault may leave a
+            // wrong one.
             TaskWork::Restored(Event::MachineFailed(fault)) => !matches!(**fault, Fault::Version(_)),
             _ => false,
         }
     }
 
+    /// Computes the digest of the state after the entry at `index`, for the report to the leader.
     fn digest(&mut self, index: LogIndex) -> TaskWork {
         match (self.applier.digest(index), &mut self.applier.digests) {
             (Ok(state), Some(digests)) => TaskWork::Digested(digests.report(StateDigest { index, state })),
@@ -119,11 +142,16 @@ impl<M: StateMachine> MachineTask<M> {
         }
     }
 
+    /// Applies the entries until one fails, and returns the event for the node.
     fn apply(&mut self, mut entries: Vec<CommittedEntry>, commit: Result<Commit, Fault>) -> Event {
         let result = commit.and_then(|commit| {
-            let apply = |entry| self.applier.apply(entry, &mut self.replies);
-            entries.iter_mut().try_for_each(apply).map(|()| commit)
+            for entry in &mut entries {
+                self.applier.apply(entry, &mut self.replies)?;
+            }
+            Ok(commit)
         });
+
+        // Requests are left only after a fault. Their entries are committed, so other servers may still apply them.
         let not_applied = entries.into_iter().flat_map(|entry| entry.requests).flatten();
         self.replies.extend(not_applied.map(|request| Reply { request, outcome: Outcome::Unknown }));
         self.applier.commit(result, &mut self.replies)
@@ -131,19 +159,22 @@ impl<M: StateMachine> MachineTask<M> {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// The next work of the state machine. Returns `None` if there is none, or if another task is not finished. Call it
-    /// after [`poll`](Self::poll).
+    /// Takes the next work of the state machine. Returns `None` if there is none, or if another task is not finished.
+    /// Call it after [`poll`](Self::poll).
     pub fn take_task(&mut self) -> Option<MachineTask<M>> {
-        let snapshot = self.snapshot.as_ref().filter(|own| own.phase == Phase::Freezing).map(|own| own.id);
         if self.is_halted() || self.is_machine_away() {
             return None;
         }
+
+        let snapshot = self.snapshot.as_ref().filter(|own| own.phase == Phase::Freezing).map(|own| own.id);
         let next_digest = self.next_digest();
         let due_digest = next_digest.filter(|index| *index <= self.node.last_applied());
+        // A due digest goes first, because further entries would replace the state that it must describe.
         let work = if due_digest.is_none() { self.next_work() } else { None };
         if snapshot.is_none() && due_digest.is_none() && work.is_none() {
             return None;
         }
+
         let mut task = MachineTask {
             applier: self.applier.take()?,
             snapshot,
@@ -160,27 +191,21 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let skipped_before = self.apply_state.skipped.steps.len();
         match work {
             None => {}
-            Some(WaitingWork::Apply { first, last }) => {
-                let mut entries = Vec::new();
-                let commit = self.next_marker().map_err(Fault::from).and_then(|marker| {
-                    task.marker = marker.map(Box::new);
-                    let (last, term) = self.admit_entries(first, last, next_digest, &mut entries)?;
-                    Ok(Commit { last, position: self.position_after(last, term), must_flush: task.marker.is_some() })
-                });
-                task.applier.expect_last_digest_entry(&entries);
-                task.work = TaskWork::Apply(entries, commit);
-            }
+            Some(WaitingWork::Apply { first, last }) => self.add_entries_to_task(&mut task, first, last, next_digest),
             Some(WaitingWork::Restore(meta)) => {
                 let position = self.position_of_snapshot(&meta);
                 task.work = TaskWork::Restore(meta, position);
             }
         }
         self.announce_skips(skipped_before);
-        self.start_task_timer(match &task.work {
+
+        // The timer detects a state machine that is slow or hangs (`members/stall.rs`).
+        let last_entry = match &task.work {
             TaskWork::Apply(_, Ok(commit)) => commit.last,
             TaskWork::Restore(meta, _) => meta.last_included_index,
             _ => self.node.last_applied(),
-        });
+        };
+        self.start_task_timer(last_entry);
         Some(task)
     }
 
@@ -193,29 +218,37 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.applier = Some(applier);
         self.replies.append(&mut replies);
         self.events.append(&mut events);
+        // This follows the replies, because a dispute revokes them.
         self.update_digest_progress();
         match work {
             TaskWork::Applied(applied @ Event::Applied(_)) => {
-                // A restart repeats the work since the last snapshot (faults P6, P9).
+                // A restart repeats the work since the last snapshot. So costly commands bring the next snapshot
+                // closer, even if they are small (fault P6).
                 let work_bytes = usize::try_from(work_done / WORK_PER_BYTE).unwrap_or(usize::MAX);
                 self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(work_bytes);
                 self.events.push_back(applied);
-                self.compaction.flushed = marker.or(self.compaction.flushed.take());
+                // The database has flushed, so the log may now be compacted up to the marker.
+                if marker.is_some() {
+                    self.compaction.flushed = marker;
+                }
             }
             // A fault comes first, so that the node appends no report of a wrong state.
             TaskWork::Applied(fault) => self.events.push_front(fault),
             TaskWork::Restored(event) => self.events.push_back(event),
             TaskWork::Digested(report) => self.finish_digest(report),
+            // There was no such work, or the task has not run.
             TaskWork::None | TaskWork::Apply(..) | TaskWork::Restore(..) | TaskWork::Digest(_) => {}
         }
+
         if let Some((id, (state, frozen))) = snapshot.zip(frozen) {
             self.snapshot_frozen(id, state, frozen);
         }
         self.run();
     }
 
-    /// Runs all [`MachineTask`]s and [`SnapshotTask`](crate::replica::SnapshotTask)s in place, for a program without threads. Call it after
-    /// [`poll`](Self::poll). The server sends no heartbeats meanwhile, and has each new snapshot in memory as a whole.
+    /// Runs all [`MachineTask`]s and [`SnapshotTask`](crate::replica::SnapshotTask)s in place, for a program without
+    /// threads. Call it after [`poll`](Self::poll). The server sends no heartbeats meanwhile, and has each new snapshot
+    /// in memory as a whole.
     pub fn run_tasks(&mut self) {
         loop {
             if let Some(task) = self.take_task() {
@@ -231,12 +264,34 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// Whether a task has the state machine.
     pub(crate) const fn is_machine_away(&self) -> bool {
         self.applier.is_none()
     }
 
-    /// Adds the committed entries from `first` to `last` to `admitted`, and returns the index and term of the last one added. If there
-    /// are too many for one task, or a digest is due, the others wait for the next one.
+    /// Makes `task` apply the committed entries from `first` to `last`, or as many of them as one task may have.
+    fn add_entries_to_task(
+        &mut self,
+        task: &mut MachineTask<M>,
+        first: LogIndex,
+        last: LogIndex,
+        next_digest: Option<LogIndex>,
+    ) {
+        let mut entries = Vec::new();
+        // An error also goes into the task, which then replies to the requests of the entries admitted so far.
+        let commit = self.next_marker().map_err(Fault::from).and_then(|marker| {
+            task.marker = marker.map(Box::new);
+            let (last, term) = self.admit_entries(first, last, next_digest, &mut entries)?;
+            // The log may only drop entries that a crash cannot take from the database, so a marker needs a flush.
+            Ok(Commit { last, position: self.position_after(last, term), must_flush: task.marker.is_some() })
+        });
+        task.applier.expect_last_digest_entry(&entries);
+        task.work = TaskWork::Apply(entries, commit);
+    }
+
+    /// Reads the committed entries from `first` to `last`, decides how each applies, and adds them to `admitted`.
+    /// Returns the index and term of the last one added. If there are too many for one task, or a digest is due, the
+    /// others wait for the next one.
     fn admit_entries(
         &mut self,
         first: LogIndex,
@@ -247,6 +302,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let mut next = first;
         let mut bytes = 0_usize;
         loop {
+            // One read may return only a part of the range. If it returned nothing, this loop would never end.
             let entries = self.node.entries(next, last)?;
             entries.first().ok_or(StorageError::OutOfRange { index: next, last: next.prev() })?;
             for entry in entries.iter() {
@@ -257,16 +313,20 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 if matches!(entry.payload, Payload::Configuration(_)) {
                     self.own_writes.refuse_if_removed(entry.index, &self.apply_state.origins, &mut self.replies);
                 }
-                // A snapshot follows an upgrade, so that a later release need not support the previous version.
+
+                // An upgrade makes a snapshot due at once, so that a later release need not support the previous
+                // version.
                 let counted_bytes =
                     if batch.is_some_and(|batch| batch.is_upgrade()) { usize::MAX } else { entry.counted_bytes() };
                 self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(counted_bytes);
                 admitted.push(CommittedEntry { entry: entry.clone(), digest, batch, requests, skipped });
+
                 next = entry.index.next();
                 bytes = bytes.saturating_add(entry.counted_bytes());
                 if next > last {
                     return Ok((entry.index, entry.term));
                 }
+                // A digest needs the state after exactly its entry, so the task must end there.
                 if bytes >= ENTRY_BYTES_MAX || next_digest == Some(entry.index) {
                     self.waiting_work.push_front(WaitingWork::Apply { first: next, last });
                     return Ok((entry.index, entry.term));
@@ -279,5 +339,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 /// Limits the memory for the entries of a task. A single larger entry is still applied.
 const ENTRY_BYTES_MAX: usize = 16 << 20;
 
-/// This much [work](crate::machine::MachineUsage::work_done) counts as one byte towards the next snapshot. 64 MiB then stand for about five seconds.
+/// This much [work](crate::machine::MachineUsage::work_done) counts as one byte towards the next snapshot. An interval
+/// of 64 MiB then stands for about five seconds of replay after a restart.
 const WORK_PER_BYTE: u64 = 64;

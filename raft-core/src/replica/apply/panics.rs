@@ -1,15 +1,20 @@
-//! Continues after a panic of the state machine, if an operator decides so (fault A5).
+//! Continues after a panic of the state machine, if an operator decides so.
+//!
+//! A committed command that panics does so on every server, and again after each restart (fault A5). The cluster can
+//! only continue if all servers leave out the same *step*: one call of the state machine for an entry, such as a
+//! command or the firing of timers. So the decision goes through the log:
 //!
 //! 1. The panic halts the server, because its state is half changed.
-//! 2. The next run rebuilds the state, but stops before that entry ([`Config::panic`](crate::Config::panic)). The server is *blocked*: it
-//!    refuses reads and writes, but still votes and replicates.
-//! 3. An operator requests to skip the step. The leader checks that no server has applied it, and appends a [`SkipDecision`]
-//!    (`members/skips.rs`).
+//! 2. The next run rebuilds the state, but stops before that entry ([`Config::panic`](crate::Config::panic)). The
+//!    server is *blocked*: it refuses reads and writes, but still votes and replicates.
+//! 3. An operator requests to skip the step. The leader checks that no server has applied it, and appends a
+//!    [`SkipDecision`] (`members/skips.rs`).
 //! 4. Once that is committed, each server applies the entry without the step.
 //!
-//! A decision follows the entry that it is about. So a server tracks the decisions in its whole log, and does not apply an entry whose
-//! decision is uncommitted. A corrected release may apply a step before it receives the decision. It then discards its state when it
-//! reaches the decision, and so before any read that began after the decision is confirmed.
+//! A decision follows the entry that it is about. So a server tracks the decisions in its whole log, and does not apply
+//! an entry whose decision is uncommitted. A corrected release may apply a step before it receives the decision. It
+//! then discards its state when it reaches the decision, and so before any read that began after the decision is
+//! confirmed.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -28,10 +33,12 @@ use crate::types::message::StateDigest;
 use crate::types::notice::Notice;
 use crate::types::{Entry, LogIndex};
 
+/// The panic that blocks this server, and the operators' decisions in its log.
 #[derive(Debug, Default)]
 pub(crate) struct Panics {
-    /// `Some` while this server is blocked.
+    /// The panic that has ended the previous run. `Some` while this server is blocked.
     pub(crate) blocking: Option<MachinePanic>,
+    /// Whether the notice about that panic was queued.
     is_announced: bool,
     /// The decisions that follow the state with which this run has started, by the index of their own entries.
     pub(crate) decisions: BTreeMap<LogIndex, SkipDecision>,
@@ -44,15 +51,18 @@ impl Panics {
         Self { blocking, ..Self::default() }
     }
 
+    /// Keeps the decisions equal to those in the log. Call it for each write to the storage.
     pub(crate) fn record_write(&mut self, write: &WriteOp) {
         match write {
             WriteOp::Append { entries, .. } => entries.iter().for_each(|entry| self.record(entry)),
             WriteOp::Truncate(first) => self.decisions.retain(|index, _| index < first),
+            // This snapshot replaces the whole log.
             WriteOp::InstallSnapshot { keep_from: None, .. } => self.decisions.clear(),
             _ => {}
         }
     }
 
+    /// Records an entry of the log, if it is a decision or a digest entry.
     pub(crate) fn record(&mut self, entry: &Entry) {
         if let Some(decision) = SkipDecision::of(entry) {
             self.decisions.insert(entry.index, decision);
@@ -61,27 +71,38 @@ impl Panics {
         }
     }
 
-    /// The entry with the decision to skip this step.
+    /// Returns the index of the entry with the decision to skip this step, committed or not.
     pub(crate) fn decided_at(&self, step: ApplyStep) -> Option<LogIndex> {
         self.skips().find(|(_, skipped)| *skipped == step).map(|(index, _)| index)
     }
 
-    /// Returns the calls to skip in the next entry, and records them. Fails if the entry is the decision about a step that was applied.
+    /// Returns the calls to skip in the next entry, and records them in `skipped`. Fails if the entry is the decision
+    /// about a step that was applied.
     pub(super) fn admit(&self, entry: &Entry, skipped: &mut Skipped) -> Result<Vec<MachineCall>, ApplyStep> {
         match self.decisions.get(&entry.index) {
+            // The step precedes its decision. If it is not among the skipped ones by now, this server has applied it.
             Some(SkipDecision::Skip(step)) if !skipped.steps.contains(step) => return Err(*step),
             Some(SkipDecision::ResumeTimers) => skipped.are_timers_suspended = false,
             Some(SkipDecision::Skip(_)) | None => {}
         }
-        let mut calls = Vec::from_iter(skipped.are_timers_suspended.then_some(MachineCall::Advance));
+
+        let mut calls = Vec::new();
+        if skipped.are_timers_suspended {
+            calls.push(MachineCall::Advance);
+        }
         for (_, step) in self.skips().filter(|(_, step)| step.index == entry.index) {
             skipped.steps.push(step);
-            skipped.are_timers_suspended |= step.call == MachineCall::Advance;
+            // A skipped timer is still due, and would panic again in the next entry. So all timers stay suspended until
+            // an operator resumes them.
+            if step.call == MachineCall::Advance {
+                skipped.are_timers_suspended = true;
+            }
             calls.push(step.call);
         }
         Ok(calls)
     }
 
+    /// The steps to skip, each with the index of its decision.
     fn skips(&self) -> impl Iterator<Item = (LogIndex, ApplyStep)> {
         self.decisions.iter().filter_map(|(index, decision)| match decision {
             SkipDecision::Skip(step) => Some((*index, *step)),
@@ -91,13 +112,14 @@ impl Panics {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// The panic for which this server awaits the [decision](crate::replica::ClusterRequest::Skip) of an operator. It refuses reads and
-    /// writes meanwhile.
+    /// The panic for which this server awaits the [decision](crate::replica::ClusterRequest::Skip) of an operator. It
+    /// refuses reads and writes meanwhile.
     #[must_use]
     pub fn blocking_panic(&self) -> Option<&MachinePanic> {
         self.panics.blocking.as_ref().filter(|_| !self.is_halted())
     }
 
+    /// The step before which this server waits for an operator, if it is blocked.
     pub(crate) fn blocked_at(&self) -> Option<ApplyStep> {
         self.blocking_panic().map(|panic| panic.step)
     }
@@ -106,53 +128,73 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.blocked_at().map_or(Ok(()), |step| Err(Refusal::Panicked { step }))
     }
 
+    /// Unblocks this server once it can continue, or halts it if that will never happen. Otherwise it announces the
+    /// panic, once.
     pub(crate) fn poll_panic(&mut self) {
         let Some(panic) = self.blocking_panic().cloned() else { return };
         let step = panic.step;
         let decided_at = self.panics.decided_at(step);
+        // A blocked server does not apply the entry, so only a snapshot can have taken its state past it.
         let is_in_snapshot = step.index <= self.node.last_applied();
-        if is_in_snapshot || decided_at.is_some_and(|index| index <= self.node.commit_index()) {
+        let is_skip_committed = decided_at.is_some_and(|index| index <= self.node.commit_index());
+
+        if is_in_snapshot || is_skip_committed {
             self.panics.blocking = None;
             self.notice(Notice::Unblocked);
         } else if decided_at.is_none() && step.index <= self.panics.applied_elsewhere {
-            // No decision will come, and the entries that wait would fill the memory.
+            // Another server has applied the step, so the leader will not skip it. No decision will come, and the
+            // entries that wait would fill the memory.
             self.handle(Fault::PanickedOnApplied(panic).into());
-        } else if !core::mem::replace(&mut self.panics.is_announced, true) {
+        } else if !self.panics.is_announced {
+            self.panics.is_announced = true;
             self.notice(Notice::Blocked(panic.into()));
         }
     }
 
-    /// Takes the next work that needs no decision.
+    /// Takes the next work of the state machine that needs no decision. Returns `None` if there is none.
     pub(super) fn next_work(&mut self) -> Option<WaitingWork> {
+        // An entry must wait if it blocks this server, or if its decision is uncommitted: a new leader may still remove
+        // that decision.
         let uncommitted = self.panics.skips().filter(|(index, _)| *index > self.node.commit_index());
         let undecided = uncommitted.map(|(_, step)| step).chain(self.blocked_at()).map(|step| step.index).min();
+
         match (self.waiting_work.front_mut()?, undecided) {
+            // The very next entry must wait. Only a received snapshot can overtake it, because that replaces the
+            // entries.
             (WaitingWork::Apply { first, .. }, Some(undecided)) if undecided <= *first => {
                 self.waiting_work.pop_back_if(|work| matches!(work, WaitingWork::Restore(_)))
             }
+            // The range is split: the entries before the undecided one are applied, and the others stay queued.
             (WaitingWork::Apply { first, last }, Some(undecided)) if undecided <= *last => {
-                Some(WaitingWork::Apply { first: core::mem::replace(first, undecided), last: undecided.prev() })
+                let decided = WaitingWork::Apply { first: *first, last: undecided.prev() };
+                *first = undecided;
+                Some(decided)
             }
             _ => self.waiting_work.pop_front(),
         }
     }
 
+    /// Returns the fault for a step that this server has applied, although it had to be skipped.
     pub(super) fn skip_missed(&self, step: ApplyStep) -> Fault {
-        Fault::SkipMissed { step, is_stored: self.facts.is_durable || step.index <= self.node.log().snapshot_index() }
+        // If a database or a snapshot has the effect of the step, a restart alone does not undo it.
+        let is_stored = self.facts.is_durable || step.index <= self.node.log().snapshot_index();
+        Fault::SkipMissed { step, is_stored }
     }
 
-    /// Reports the skipped steps after this number of earlier ones.
+    /// Queues a notice for each skipped step, except for the first `earlier` ones.
     pub(super) fn announce_skips(&mut self, earlier: usize) {
         self.notices.extend(self.apply_state.skipped.steps.iter().skip(earlier).copied().map(Notice::Skipped));
     }
 }
 
-/// Runs a call that only reads the state after the entry at `index`, and so has no step to skip.
+/// Runs a call that only reads the state after the entry at `index`, and turns its panic into a fault. Such a call has
+/// no step to skip.
 pub(super) fn catch_inspection<R>(index: LogIndex, name: &str, run: impl FnOnce() -> R) -> Result<R, Fault> {
     catch(run).map_err(|message| Fault::InspectionPanicked { index, what: format!("{name} has panicked: {message}") })
 }
 
-/// Runs a call of the state machine. Its panic halts the server, so the half changed state is never used.
+/// Runs a step of the state machine, and turns its panic into a fault. That halts the server, so the half changed state
+/// is never used.
 #[inline]
 pub(super) fn catch_panic<R>(index: LogIndex, call: MachineCall, run: impl FnOnce() -> R) -> Result<R, Fault> {
     catch(run).map_err(|message| Fault::Panicked(MachinePanic { step: ApplyStep { index, call }, message }))
@@ -161,7 +203,7 @@ pub(super) fn catch_panic<R>(index: LogIndex, call: MachineCall, run: impl FnOnc
 #[cfg(feature = "std")]
 #[inline]
 fn catch<R>(run: impl FnOnce() -> R) -> Result<R, String> {
-    /// The message is a part of each status.
+    /// The message is a part of each status, so a long one is cut.
     const CHARS_MAX: usize = 1000;
     std::panic::catch_unwind(core::panic::AssertUnwindSafe(run)).map_err(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());

@@ -1,4 +1,4 @@
-//! Behaviour of a server whose disk is full (fault D6).
+//! Keeps a server running while its disk is full (fault D6). A failed write would halt it.
 //!
 //! `growth.rs` refuses most commands earlier, so that deletes still fit. This file is the last line of defence.
 //!
@@ -31,12 +31,16 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.node.storage().has_free_space()
     }
 
+    /// Whether this server can store the data of a message. Otherwise the caller drops the message, and its sender
+    /// repeats it later.
     pub(crate) fn has_space_for(&self, message: &Message) -> bool {
         match &message.body {
-            // After a response to its probe, the leader would send the dropped entries again and again.
+            // An append without entries needs no space. But after a response to such a probe, the leader would send the
+            // dropped entries again and again. So it is dropped too, until they would fit.
             Body::AppendEntries(probe) if probe.entries.is_empty() => {
                 let is_at_end = probe.prev_log_index == self.node.log().last().index;
-                !(self.is_dropping_data && is_at_end) || (self.has_free_space() && !self.is_saving_space())
+                let invites_dropped_entries = self.is_dropping_data && is_at_end;
+                !invites_dropped_entries || (self.has_free_space() && !self.is_saving_space())
             }
             Body::AppendEntries(append) => {
                 let storage = self.node.storage();
@@ -44,14 +48,20 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                     |entry: &Entry| entry.index >= storage.first_index() && storage.term(entry.index) != Ok(entry.term);
                 let is_command = |entry: &Entry| matches!(entry.payload, Payload::Command(_));
                 let may_grow = |entry| needs_of_entry::<M>(entry, self.facts.versions).is_ok_and(|it| it.may_grow);
+
+                // Entries that the log already has, or that a snapshot covers, need no space.
                 let mut new = append.entries.iter().filter(|entry| is_new(entry));
                 if self.has_free_space() {
+                    // A follower whose disk is nearly full keeps the rest for deletes and a snapshot (`growth.rs`).
                     !(self.is_saving_space() && new.any(may_grow))
                 } else {
+                    // Other entries are still accepted, so that a new leader can commit an entry of its term.
                     !new.any(is_command)
                 }
             }
             Body::InstallSnapshot(chunk) => {
+                // A snapshot that did not fit would fail at the same point again. So its first chunk needs as much
+                // space as the cancelled attempt.
                 let (cancelled, needed) = self.compaction.cancelled;
                 let begins_again = chunk.offset == 0 && chunk.meta.last_included_index == cancelled;
                 let bytes = length_of(chunk.data.len()).max(if begins_again { needed } else { 0 });
@@ -62,7 +72,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// The earlier chunks of a dropped snapshot are useless and are deleted.
+    /// Cleans up after a message that was dropped for lack of space. If it is a chunk of a snapshot, the earlier chunks
+    /// are useless and are deleted.
     pub(crate) fn drop_for_space(&mut self, message: &Message) {
         let Body::InstallSnapshot(chunk) = &message.body else { return };
         if let Some((index, bytes)) = self.node.incoming_progress() {
@@ -71,20 +82,23 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// If the disk is full, refuses the queued commands, and makes a leader try to pass on its leadership.
     pub(crate) fn check_free_space(&mut self) {
-        let is_full = !self.has_free_space();
-        if is_full {
-            self.own_writes.refuse_unsent(|_| true, Refusal::DiskFull, &mut self.replies);
+        if self.has_free_space() {
+            self.transferred_when_full = false;
+            return;
         }
-        if is_full != self.transferred_when_full && (!is_full || self.node.role() == RoleName::Leader) {
-            self.transferred_when_full = is_full;
-            if is_full {
-                self.handle(Event::ResignLeadership);
-            }
+
+        self.own_writes.refuse_unsent(|_| true, Refusal::DiskFull, &mut self.replies);
+        // Each server tries only once. If all disks are full, the leadership would otherwise move forever.
+        if !self.transferred_when_full && self.node.role() == RoleName::Leader {
+            self.transferred_when_full = true;
+            self.handle(Event::ResignLeadership);
         }
     }
 }
 
+/// Converts a size in memory to a size on the disk.
 pub(crate) fn length_of(bytes: usize) -> u64 {
     u64::try_from(bytes).unwrap_or(u64::MAX)
 }

@@ -1,9 +1,9 @@
-//! Decides when to mark the end of the log in the storage (faults D10, D15).
+//! Decides when to *seal* the log: to record in the storage where its durable part ends. `Replica::tick` drives it.
 //!
 //! Damage at the end of the log looks like a write that a crash has interrupted. Later writes do not always show the
-//! difference, because one bad page can cover them too. A server therefore [seals](crate::Storage::seal) its log shortly
-//! after each write, whether it is idle or not. An idle server repeats the seal, so that the storage can make a second
-//! copy of it, and replace a damaged one.
+//! difference, because one bad page can cover them too. A server therefore [seals](crate::Storage::seal) its log
+//! shortly after each write, whether it is idle or not. An idle server repeats the seal, so that the storage can make a
+//! second copy of it, and replace a damaged one.
 //!
 //! The seal is not a part of each write, because a second sync would double its latency. `docs/LIMITS.md` describes the
 //! remaining risk.
@@ -22,23 +22,30 @@ pub(crate) struct SealTimer {
 }
 
 impl SealTimer {
-    /// Longer than the default heartbeat interval, because a follower learns the commit index from the next heartbeat.
+    /// The delay between a change and its seal. It is longer than the default heartbeat interval, because a follower
+    /// learns the commit index from the next heartbeat.
     const TICKS: u32 = 4;
 
-    /// A seal costs a sync, so it waits this long for a tick without a write in progress.
+    /// The longest delay while the disk is busy: 0.8 s by default. A seal costs a sync, so it waits this long for a
+    /// tick without a write in progress.
     const BUSY_TICKS: u32 = 40;
 
-    /// The interval at which an unchanged seal is repeated. The first repetition comes after [`Self::TICKS`].
+    /// The interval at which an unchanged seal is repeated: 1 s by default. The first repetition comes after
+    /// [`Self::TICKS`].
     const IDLE_TICKS: u32 = 50;
 
-    /// Returns whether to seal the storage now.
+    /// Advances the timer, and returns whether to seal the storage now. `state` is the last durable write and the
+    /// commit index.
     pub(crate) fn tick(&mut self, state: (WriteId, LogIndex), is_writing: bool) -> bool {
+        // Nothing has changed. The seal is still repeated, so that a damaged one is replaced (fault D15).
         if state == self.sealed {
             self.idle_ticks = self.idle_ticks.wrapping_add(1);
             return self.idle_ticks % Self::IDLE_TICKS == Self::TICKS;
         }
+
         self.unsealed_ticks = self.unsealed_ticks.saturating_add(1);
-        let is_due = self.unsealed_ticks >= if is_writing { Self::BUSY_TICKS } else { Self::TICKS };
+        let delay = if is_writing { Self::BUSY_TICKS } else { Self::TICKS };
+        let is_due = self.unsealed_ticks >= delay;
         if is_due {
             *self = Self { sealed: state, ..Self::default() };
         }

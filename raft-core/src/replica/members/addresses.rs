@@ -1,9 +1,12 @@
-//! The addresses of the other servers. The [`AddressBook`] chooses between this server's list and the log.
+//! The addresses of the other servers, which the event loop passes to the transport.
+//!
+//! An address has three possible sources: the list with which this server was started, the `add` in the log, and a
+//! message. The [`AddressBook`] chooses between the list and the log, and is kept in the storage.
 //!
 //! A transport such as HTTP can only send to an address that it was given, also to respond. But a new or lagging server
-//! may not have the leader or a candidate in its configuration, and the leader does not have a removed server in its own.
-//! So a server sends its address with each request, and regularly to the servers whose responses it lacks. The receiver
-//! keeps such a *contact* for a while.
+//! may not have the leader or a candidate in its configuration, and the leader does not have a removed server in its
+//! own. So a server sends its address with each request, and regularly to the servers whose responses it lacks. The
+//! receiver keeps such a *contact* for a while.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -23,18 +26,20 @@ use crate::types::notice::Notice;
 use crate::types::readiness::Readiness;
 use crate::types::{LogIndex, NodeId};
 
+/// The address book and the contacts of this server.
 #[derive(Debug)]
 pub(super) struct Addresses {
     book: AddressBook,
-    /// The configuration with which the book was last updated.
+    /// The index of the configuration with which the book was last updated.
     updated_with: Option<LogIndex>,
-    /// The book, until the storage has accepted it.
+    /// The encoded book, until the storage has accepted it.
     unstored: Option<Bytes>,
     pub(super) contacts: Contacts,
     has_reported_missing: bool,
 }
 
 impl Addresses {
+    /// Opens the stored address book with the list of this start.
     pub(super) fn new<S: Storage>(node: &Node<S>) -> Self {
         let list = &node.config().addresses;
         let stored = node.storage().address_book();
@@ -44,8 +49,10 @@ impl Addresses {
         if !node.is_empty() {
             book.drop_unlisted(list, node.configuration());
         } else if stored.is_empty() && initial.voters().iter().any(|id| initial.address(*id).is_some()) {
+            // This is the first start, and the cluster is being created with addresses. They are newer than the list.
             book.prefer_initial(initial);
-            // So the next start notices a changed list, even if the creation is not complete by then.
+            // The book is stored at once, so that the next start notices a changed list even if the creation is not
+            // complete by then.
             unstored = Some(book.to_bytes());
         }
         Self { book, updated_with: None, unstored, contacts: Contacts::default(), has_reported_missing: false }
@@ -53,13 +60,15 @@ impl Addresses {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// The addresses of all other servers to which this one may send: the members, the leader, and up to 16 servers that
-    /// have recently contacted it or were removed. Pass them to the transport whenever they have changed after a tick or a notice.
+    /// The addresses of all other servers to which this one may send: the members, the leader, and up to 16 servers
+    /// that have recently contacted it or were removed. Pass them to the transport whenever they have changed after a
+    /// tick or a notice.
     #[must_use]
     pub fn peers(&self) -> BTreeMap<NodeId, PeerAddress> {
         self.peer_ids().into_iter().filter_map(|id| Some((id, self.address_of(id)?))).collect()
     }
 
+    /// Returns the ids of all other servers to which this one may send, in ascending order.
     pub(super) fn peer_ids(&self) -> Vec<NodeId> {
         let mut ids = self.node.configuration().members();
         ids.extend(self.node.leader());
@@ -74,23 +83,30 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         ids
     }
 
+    /// Returns the address to use for a server, and its source.
     pub(super) fn address_of(&self, id: NodeId) -> Option<PeerAddress> {
         let Addresses { book, contacts, .. } = &self.members.addresses;
         let contact = contacts.known.get(&id).map(|(contact, _)| contact);
-        // A contact may report an add that this server's log does not have yet.
+
+        // The newest `add` competes with the list. A contact may report one that this server's log does not have yet.
         let reported = contact.filter(|it| it.added_at > LogIndex(0)).map(|it| (it.address.as_str(), it.added_at));
-        let added = reported.into_iter().chain(self.node.configuration().added_address(id)).max_by_key(|(_, at)| *at);
+        let logged = self.node.configuration().added_address(id);
+        let newest_add = reported.into_iter().chain(logged).max_by_key(|(_, at)| *at);
+
+        // Any other contact only counts if neither the list nor the log has an address.
         let sent = || Some(PeerAddress { address: contact?.address.clone(), source: AddressSource::Peer });
-        book.address(id, added).or_else(sent).filter(|found| !found.address.is_empty())
+        book.address(id, newest_add).or_else(sent).filter(|found| !found.address.is_empty())
     }
 
+    /// Returns the address of a server in the form in which a message carries it.
     pub(super) fn contact(&self, id: NodeId) -> Option<Contact> {
         let PeerAddress { address, source } = self.address_of(id)?;
         let added_at = if let AddressSource::Log(index) = source { index } else { LogIndex(0) };
         Some(Contact { id, address, added_at })
     }
 
-    /// A leader sends the last entries to a follower that it has removed. The transport needs the address until they have left.
+    /// Keeps the addresses of the followers that this leader has removed. It still sends them the last entries, so the
+    /// transport needs their addresses.
     pub(super) fn keep_contacts_of_departing(&mut self) {
         let departing = self.node.as_leader().into_iter().flat_map(|leader| &leader.departing);
         let contacts: Vec<Contact> = departing.filter_map(|(id, _)| self.contact(*id)).collect();
@@ -99,17 +115,22 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Updates the book after a start and after each membership change, once this server has caught up.
+    /// Updates the book after a start and after each membership change, once this server has caught up, and stores it.
     pub(in crate::replica) fn update_address_book(&mut self) {
         let index = self.node.configuration_index();
         let commit_index = self.node.commit_index();
         let is_due = self.members.addresses.updated_with != Some(index) && index <= commit_index;
+        // The book dates the changes of the list with the commit index. With an outdated index, an older `add` would
+        // count as newer than the list.
         if is_due && (self.node.has_committed_in_term() || self.readiness() == Readiness::Ready) {
             let own = &mut self.members.addresses;
             own.book.update(self.node.configuration(), commit_index);
             own.updated_with = Some(index);
             own.unstored = Some(own.book.to_bytes());
         }
+
+        // The storage may skip this write, for example while its disk is full. So it is repeated until the storage
+        // returns the same bytes.
         if let Some(bytes) = self.members.addresses.unstored.take()
             && self.node.storage().address_book() != bytes
         {
@@ -118,13 +139,16 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// A server that has no leader names the voters that it cannot reach for lack of an address, once per start.
+    /// Names the voters that this server cannot reach for lack of an address, if it finds no leader. Does so once per
+    /// start.
     fn report_missing_addresses(&mut self) {
         let is_stuck = self.node.role() == RoleName::PreCandidate && self.node.now() > self.election_timeouts(4);
+        // Without any list, the transport may not need addresses.
         let has_list = !self.node.config().addresses.is_empty();
         if !is_stuck || !has_list || self.members.addresses.has_reported_missing {
             return;
         }
+
         self.members.addresses.has_reported_missing = true;
         for peer in self.node.configuration().voters().to_vec() {
             if peer != self.node.id() && self.address_of(peer).is_none() {
@@ -133,6 +157,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// Drops expired contacts. Once per heartbeat interval, sends this server's address to the servers whose responses
+    /// it lacks, because they may have no address to respond to.
     pub(super) fn tick_addresses(&mut self) {
         let id = self.node.id();
         let now = self.node.now();
@@ -143,12 +169,15 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if !self.is_heartbeat_due() {
             return;
         }
+
         let awaited: Vec<NodeId> = match self.node.as_leader() {
             Some(leader) => {
                 let silent = leader.followers().iter().filter(|(_, its)| !its.has_responded_within(timeout, now));
                 silent.map(|(follower, _)| *follower).collect()
             }
+            // A candidate or pre-candidate awaits votes.
             None if self.node.role() != RoleName::Follower => self.node.configuration().members(),
+            // An empty server awaits the greetings of the other initial members.
             None if self.node.is_empty() => self.node.undiscovered_peers().to_vec(),
             None => return,
         };
@@ -159,49 +188,57 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 }
 
+/// The addresses that this server has from messages, and those of followers that it has removed. They expire.
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
-    /// With the tick at which each was last confirmed.
+    /// The contact of each server, with the tick at which it was last confirmed.
     known: BTreeMap<NodeId, (Contact, u64)>,
-    /// Its contact is never dropped.
+    /// The leader at the last tick. Its contact is never dropped.
     leader: Option<NodeId>,
 }
 
 impl Contacts {
-    /// Only a server of this lineage can override its own recorded address: then the contact `is_firsthand`.
+    /// Records a contact, unless a newer one is known.
+    ///
+    /// A contact `is_firsthand` if a server of this lineage has sent it about itself. Only such a contact can override
+    /// the address in the log, or replace the contact of the leader.
     pub(super) fn insert(&mut self, contact: &Contact, is_firsthand: bool, now: u64) {
         let added_at = if is_firsthand { contact.added_at } else { LogIndex(0) };
-        let is_outdated = self.known.get(&contact.id).is_some_and(|(known, _)| match is_firsthand {
-            true => known.added_at > added_at,
-            false => known.added_at > added_at || self.leader == Some(contact.id),
-        });
-        if is_outdated || contact.address.len() > MAX_ADDRESS_LEN {
+        let is_protected = !is_firsthand && self.leader == Some(contact.id);
+        let keeps_known =
+            self.known.get(&contact.id).is_some_and(|(known, _)| known.added_at > added_at || is_protected);
+        if keeps_known || contact.address.len() > MAX_ADDRESS_LEN {
             return;
         }
         self.known.insert(contact.id, (Contact { added_at, ..contact.clone() }, now));
+
         if self.known.len() > CONTACTS_MAX {
             let others = self.known.iter().filter(|(id, _)| Some(**id) != self.leader);
-            if let Some(oldest) = others.min_by_key(|(_, (_, confirmed))| *confirmed).map(|(id, _)| *id) {
+            let oldest = others.min_by_key(|(_, (_, confirmed))| *confirmed).map(|(id, _)| *id);
+            if let Some(oldest) = oldest {
                 self.known.remove(&oldest);
             }
         }
     }
 
-    /// A server that sends messages still needs responses.
+    /// Renews the contact of a server. One that sends messages still needs responses.
     pub(super) fn confirm(&mut self, id: NodeId, now: u64) {
         if let Some((_, confirmed)) = self.known.get_mut(&id) {
             *confirmed = now;
         }
     }
 
+    /// Renews the leader's contact, and drops those that were not confirmed for `lifetime` ticks.
     fn tick(&mut self, leader: Option<NodeId>, now: u64, lifetime: u64) {
         self.leader = leader;
-        leader.inspect(|leader| self.confirm(*leader, now));
+        if let Some(leader) = leader {
+            self.confirm(leader, now);
+        }
         self.known.retain(|_, (_, confirmed)| now.saturating_sub(*confirmed) < lifetime);
     }
 }
 
-/// Non-members with ever new ids must not fill the memory.
+/// The limit of contacts. Non-members with ever new ids must not fill the memory.
 const CONTACTS_MAX: usize = 16;
 
 /// A contact is kept for this number of election timeouts. That spans two checks of a removed server (`removal.rs`).

@@ -1,8 +1,13 @@
-//! The leader's side of a [`ClusterRequest`].
+//! The leader's side of a [`ClusterRequest`]: it checks each attempt, begins the change, and reports its progress.
 //!
-//! A new server must catch up before it becomes a voter, and other changes must not cancel this. If a second server is
-//! added meanwhile, it joins the same change. If a server is removed meanwhile, the leader defers the promotion, and
-//! repeats it afterwards.
+//! `members.rs` explains the protocol, and calls `respond` for each attempt. The leader does not remember requests. It
+//! *plans* each attempt anew against its current configuration, and begins the plan only if the attempt names its
+//! current version. Once a change is complete, planning it again fails with `Unchanged` or `NoMember`. The origin of
+//! the request takes that refusal as the confirmation.
+//!
+//! A new server must catch up as a learner before it becomes a voter. That change is *pending* meanwhile, and other
+//! changes must not cancel it. If a second voter is added, it joins the pending change. If a server is removed or made
+//! a learner, the leader *defers* the pending change, and repeats it afterwards.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -22,18 +27,27 @@ use crate::types::event::{Event, MembershipChange};
 use crate::types::message::cluster_request::{Attempt, ClusterRequest, Response, Verdict, Version};
 use crate::types::quorum::Configuration;
 
+/// The action that carries out a request.
 enum Plan {
+    /// Changes the members now, and makes the `deferred` change once that is committed.
     Change { change: MembershipChange, deferred: Option<MembershipChange> },
+    /// Transfers the leadership to this voter.
     Transfer(NodeId),
+    /// Activates this version of the state machine.
     Activate(u32),
+    /// Appends an operator's decision about a panic of the state machine.
     Decide(SkipDecision),
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// `is_other_disk` says whether the sender has the id of a member, but not its disk.
+    /// Returns the response to an attempt, and begins its change if the attempt names the current version.
+    ///
+    /// `is_other_disk` is `true` if the sender has the id of a member, but not its disk.
     pub(super) fn respond(&mut self, from: NodeId, is_other_disk: bool, attempt: &Attempt) -> Response {
-        // An address in this request must be newer than this server's list.
+        // An address in this request must count as newer than this server's list of addresses, so that list is recorded
+        // first.
         self.update_address_book();
+
         let permitted = if is_other_disk { self.check_other_disk(from, &attempt.change) } else { Ok(()) };
         let verdict = permitted.and_then(|()| self.judge(from, attempt)).unwrap_or_else(Verdict::Refused);
         Response {
@@ -46,14 +60,16 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// A process with the id of a member but another disk may only ask to remove that member, and only while the member is silent.
-    /// A server does so after a reset.
+    /// Checks the request of a process that has the id of a member, but another disk.
+    ///
+    /// It may only ask to remove that member, and only while the member is silent. A server does so after a reset.
     fn check_other_disk(&self, id: NodeId, change: &ClusterRequest) -> Result<(), Refusal> {
         match change {
             // `Replaced` stops the sender, so it must describe the final, committed configuration.
             _ if !self.node.has_committed_in_term() => Err(Refusal::NoCommitInTerm),
             _ if !self.is_settled() => Err(Refusal::ChangeInProgress),
             ClusterRequest::Remove { id: removed } if *removed == id && !self.node.may_be_running(id) => Ok(()),
+            // The recorded disk is running, so the sender is a second process with its id.
             _ if self.has_responded(id) => Err(Refusal::Replaced { id }),
             // The sender may be all that is left of this member, so it must not stop.
             _ => Err(Refusal::DiskLost { id }),
@@ -67,58 +83,76 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         id == self.node.id() || progress.is_some_and(|progress| progress.has_responded_within(timeout, self.node.now()))
     }
 
-    /// The first reason for which a new voter of this change does not catch up.
+    /// Returns the first reason for which a new voter of this change does not catch up.
     fn obstacle(&self, change: &ClusterRequest) -> Option<Obstacle> {
-        let mut waiting = self.pending_change()?.voters.iter().copied().filter(|id| {
-            !self.node.configuration().is_voter(*id) && change.member().is_none_or(|member| member == *id)
-        });
-        waiting.find_map(|id| self.obstacle_of(id))
+        let is_new = |id: NodeId| !self.node.configuration().is_voter(id);
+        // Several requests may share the pending change. One that names a server only gets the obstacle of that server.
+        let is_requested = |id: NodeId| change.member().is_none_or(|member| member == id);
+        let future_voters = self.pending_change()?.voters.iter().copied();
+        future_voters.filter(|id| is_new(*id) && is_requested(*id)).find_map(|id| self.obstacle_of(id))
     }
 
+    /// Returns why this follower does not catch up, if the leader can tell.
     fn obstacle_of(&self, id: NodeId) -> Option<Obstacle> {
         let progress = self.node.as_leader()?.follower(id)?;
         let has_passed =
             |timeouts, since: u64| self.node.now().saturating_sub(since) >= self.election_timeouts(timeouts);
+
+        // The leader has recently dropped a message of this server, for example because of other settings.
         if let Some(refused) = self.node.refusal_of(id).filter(|refused| !has_passed(1, refused.seen_at)) {
-            // The refused process may be the old machine, while the connection to the new one is still being made.
-            let is_certain = has_passed(REFUSED_TIMEOUTS, progress.last_active);
-            return is_certain.then(|| Obstacle::Refused { id, mismatch: refused.mismatch.clone() });
-        }
-        match () {
-            () if !self.has_responded(id) => {
-                let address = self.address_of(id).map_or_else(|| "no address".into(), |found| found.address);
-                Some(Obstacle::Silent { id, address })
+            // This obstacle ends the request, so it must be certain. The refused process may be the old machine, while
+            // the connection to the new one is still being made.
+            if !has_passed(REFUSED_TIMEOUTS, progress.last_active) {
+                return None;
             }
-            () if progress.diverged => Some(Obstacle::Diverged { id }),
-            () if progress.rejects_snapshots() => Some(Obstacle::SnapshotRejected { id }),
-            () if self.growth.is_reported_low(id) => Some(Obstacle::DiskFull { id }),
-            () => None,
+            return Some(Obstacle::Refused { id, mismatch: refused.mismatch.clone() });
+        }
+
+        if !self.has_responded(id) {
+            let address = self.address_of(id).map_or_else(|| "no address".into(), |found| found.address);
+            Some(Obstacle::Silent { id, address })
+        } else if progress.diverged {
+            Some(Obstacle::Diverged { id })
+        } else if progress.rejects_snapshots() {
+            Some(Obstacle::SnapshotRejected { id })
+        } else if self.growth.is_reported_low(id) {
+            Some(Obstacle::DiskFull { id })
+        } else {
+            None
         }
     }
 
+    /// Plans the change of an attempt, and decides by the attempt's version whether to begin it.
     fn judge(&mut self, from: NodeId, Attempt { change, version, .. }: &Attempt) -> Result<Verdict, Refusal> {
         let plan = self.plan(change).inspect_err(|refusal| self.ask_again(change, *refusal))?;
-        // A non-member may only ask to be added (fault N6).
+        // A non-member may only ask to be added itself. It must not change the other members (fault N6).
         if !self.node.configuration().is_member(from) && change.member() != Some(from) {
             return Err(Refusal::NoMember { id: from });
         }
+
         Ok(match *version {
+            // Nothing has changed since the leader responded with `Ready`.
             Some(version) if version == self.version() => {
                 self.begin(plan);
                 Verdict::Begun
             }
+            // The version has ended, but the change is running. Usually an earlier copy of this attempt has begun it.
             Some(_) if self.is_in_progress(change) => Verdict::Begun,
+            // To begin the change again could undo a later one. If the log cannot be read, that cannot be ruled out.
             Some(version) if self.may_be_overtaken(change, version).unwrap_or(true) => Verdict::Overtaken,
+            // This is the first attempt, or it is safe to continue with the current version.
             _ => Verdict::Ready,
         })
     }
 
+    /// Returns the version that an attempt must name to begin its change.
     fn version(&self) -> Version {
         let term = self.node.current_term();
         let configuration_index = self.node.configuration_index();
         Version { term, configuration_index, changes: self.members.changes }
     }
 
+    /// Carries out a plan. This ends the current version, so that no copy of the attempt can begin it again.
     fn begin(&mut self, plan: Plan) {
         self.members.changes = self.members.changes.saturating_add(1);
         match plan {
@@ -132,25 +166,33 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// Repeats the deferred change, once the change that has interrupted it is committed.
     pub(super) fn resume_deferred_change(&mut self) {
         let Some(change) = self.deferred_change() else { return };
         let must_wait = matches!(
             self.node.plan_change(change),
             Err(Refusal::ChangeInProgress | Refusal::TransferInProgress { .. })
         );
-        if let Some((_, change)) = self.members.deferred.take_if(|_| !must_wait) {
+        if must_wait {
+            return;
+        }
+        // After any other refusal, the node drops the change.
+        if let Some((_, change)) = self.members.deferred.take() {
             self.handle(Event::ChangeMembership(change));
         }
     }
 
-    /// Returns a plan that the node will accept.
+    /// Returns a plan that the node will accept, or the reason why the request is impossible now. Changes nothing.
     fn plan(&self, request: &ClusterRequest) -> Result<Plan, Refusal> {
         if self.is_halted() {
             return Err(Refusal::Halted);
         }
         let leader = self.node.as_leader().ok_or(Refusal::NotLeader { leader: self.node.leader() })?;
+
         let plan = match *request {
             ClusterRequest::TransferLeadership { target } => {
+                // A request without a target joins the running transfer, so that its repetitions do not choose another
+                // voter.
                 let target = target.or(leader.transfer.map(|transfer| transfer.target));
                 let target = target.or_else(|| self.node.best_voter()).ok_or(Refusal::NoOtherVoter)?;
                 return self.node.transfer_refusal(target).map_or(Ok(Plan::Transfer(target)), Err);
@@ -171,32 +213,45 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             }
             ClusterRequest::AddLearner { id, .. } => self.plan_to_add(id, request.address(), MemberRole::Learner),
         }?;
+
+        // The node has further rules, for example that enough of the new voters respond.
         if let Plan::Change { change, .. } = &plan {
             self.node.plan_change(change)?;
         }
         Ok(plan)
     }
 
+    /// Plans a request that replaces all members.
     fn plan_to_set(&self, change: &MembershipChange) -> Result<Plan, Refusal> {
-        // The node cannot cancel a deferred change before it has resumed.
+        // This request cancels a pending change. But the node cannot cancel a deferred one before it has resumed.
         if self.deferred_change().is_some() {
             return Err(Refusal::ChangeInProgress);
         }
+
+        // The node never refuses a change with addresses as `Unchanged`, but the origin needs that refusal as its
+        // confirmation. So if no address is new, the change is first checked without them.
         if change.addresses.iter().all(|(id, address)| self.uses_address(*id, address)) {
-            // The node never takes a change with addresses for `Unchanged`.
             self.node.plan_change(&MembershipChange { addresses: Vec::new(), ..change.clone() })?;
         }
         self.node.plan_change(change)?;
-        change.addresses.iter().try_for_each(|(id, address)| self.check_address_is_free(*id, address))?;
-        let members = change.voters.iter().chain(&change.learners);
-        members
-            .filter(|id| !self.node.configuration().is_member(**id))
-            .try_for_each(|id| self.check_new_member(*id))?;
+
+        for (id, address) in &change.addresses {
+            self.check_address_is_free(*id, address)?;
+        }
+        for id in change.voters.iter().chain(&change.learners) {
+            if !self.node.configuration().is_member(*id) {
+                self.check_new_member(*id)?;
+            }
+        }
         Ok(Plan::Change { change: change.clone(), deferred: None })
     }
 
+    /// Plans a request that gives server `id` this role, whether it is a member or not. With an empty `address`, a
+    /// member keeps its address.
     fn plan_to_add(&self, id: NodeId, address: &str, role: MemberRole) -> Result<Plan, Refusal> {
         let current = self.node.configuration();
+        // A member that has lost its disk has also lost its votes and entries. It must be removed before it is added
+        // again.
         if self.member_role(id) == Some(MemberRole::Replaced) {
             return Err(Refusal::DiskLost { id });
         }
@@ -207,15 +262,20 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if !current.is_member(id) {
             self.check_new_member(id)?;
         }
-        let addresses = Vec::from_iter((!address.is_empty()).then(|| (id, String::from(address))));
+
+        let addresses = if address.is_empty() { Vec::new() } else { Vec::from([(id, String::from(address))]) };
         let with_member = |members: &Configuration| {
             let mut change = without_member(members, id);
-            if role == MemberRole::Voter { &mut change.voters } else { &mut change.learners }.push(id);
+            let ids = if role == MemberRole::Voter { &mut change.voters } else { &mut change.learners };
+            ids.push(id);
             MembershipChange { addresses: addresses.clone(), ..change }
         };
+
+        // A learner need not catch up first.
         if role == MemberRole::Learner {
             return self.plan_at_once(id, with_member);
         }
+        // A new voter joins the pending change. A change that is based on the current members would cancel it.
         let base = self.pending_change().map_or_else(|| current.clone(), MembershipChange::configuration);
         Ok(Plan::Change { change: with_member(&base), deferred: None })
     }
@@ -226,6 +286,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         is_in_use && is_at(self.node.configuration(), id, address)
     }
 
+    /// Checks that no member other than `id` has this address.
     fn check_address_is_free(&self, id: NodeId, address: &str) -> Result<(), Refusal> {
         let has_address =
             |other: &NodeId| self.address_of(*other).is_some_and(|its| is_same_address(&its.address, address));
@@ -233,15 +294,19 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         holder.map_or(Ok(()), |holder| Err(Refusal::AddressTaken { holder }))
     }
 
-    /// The change of server `id` does not wait for a new voter that is catching up.
+    /// Plans a change of server `id` that does not wait for a new voter that is catching up.
+    ///
+    /// `change` is applied to the current members, for now, and to the members of the pending change, for later.
     fn plan_at_once(&self, id: NodeId, change: impl Fn(&Configuration) -> MembershipChange) -> Result<Plan, Refusal> {
         let current = self.node.configuration();
         let deferred = self.pending_change().map(|pending| change(&pending.configuration()));
         let mut future_voters = deferred.iter().flat_map(|change| &change.voters).copied();
         match future_voters.find(|voter| !current.is_voter(*voter)) {
-            // The next leader would not have the deferred change.
+            // This leader would step down. The deferred change is only in its memory, so the next leader would not have
+            // it.
             Some(voter) if id == self.node.id() => Err(Refusal::PendingVoter { id: voter }),
             Some(_) => Ok(Plan::Change { change: change(current), deferred }),
+            // No change is pending, or this request cancels the promotion of its only new voter.
             None => Ok(Plan::Change { change: change(current), deferred: None }),
         }
     }
@@ -257,6 +322,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             ClusterRequest::TransferLeadership { .. } => {
                 self.node.as_leader().is_some_and(|own| own.transfer.is_some())
             }
+            // While one of these runs, `plan` refuses it with `ChangeInProgress`.
             ClusterRequest::AddLearner { .. }
             | ClusterRequest::Remove { .. }
             | ClusterRequest::Activate { .. }
@@ -266,54 +332,83 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Whether the configurations after `version` may have moved towards the change, and then away from it.
+    ///
+    /// For example, an earlier copy of the attempt has added a server, and another request has removed it since. To
+    /// begin the change again would undo that removal.
     fn may_be_overtaken(&self, change: &ClusterRequest, version: Version) -> Result<bool, StorageError> {
         let since = version.configuration_index;
         let current = self.node.configuration();
-        if let ClusterRequest::SetMembers(_) = change {
-            return Ok(self.node.configuration_index() > since);
+        if self.node.configuration_index() <= since {
+            return Ok(false);
         }
-        let Some(id) = change.member().filter(|_| self.node.configuration_index() > since) else { return Ok(false) };
+        // This request names all members, so it would undo any other change.
+        if let ClusterRequest::SetMembers(_) = change {
+            return Ok(true);
+        }
+        // The other requests without a member change no configuration.
+        let Some(id) = change.member() else { return Ok(false) };
+
+        // Counts the steps of the change that a configuration has completed. A new voter takes two: it is a learner
+        // first.
         let is_learner =
             |members: &Configuration| members.learners().contains(&id) && is_at(members, id, change.address());
-        let progress = |members: &Configuration| match change {
+        let steps_done = |members: &Configuration| match change {
             ClusterRequest::Remove { .. } => u8::from(!members.is_member(id)),
             ClusterRequest::AddLearner { .. } => u8::from(is_learner(members)),
             _ if members.voters().contains(&id) && is_at(members, id, change.address()) => 2,
             _ => u8::from(is_learner(members)),
         };
-        // Compaction may have removed some of the configurations. A promotion that a failover has interrupted continues.
-        let is_interrupted = progress(current) > 0 && version.term < self.node.current_term();
+
+        // Compaction may have removed some of the configurations, so the log cannot rule it out. As an exception, a
+        // promotion that a failover has interrupted continues.
+        let is_interrupted = steps_done(current) > 0 && version.term < self.node.current_term();
         if self.node.log().snapshot_index() > since && !is_interrupted {
             return Ok(true);
         }
+
+        // If the count ever decreases, another change has undone a step.
         let later = self.node.storage().configurations()?.into_iter().filter(|(index, _)| *index > since);
-        Ok(!later.map(|(_, members)| progress(&members)).is_sorted())
+        Ok(!later.map(|(_, members)| steps_done(&members)).is_sorted())
     }
 
+    /// Returns the role and the address of each member, for the status.
     pub(in crate::replica) fn member_statuses(&self) -> Vec<MemberStatus> {
         let address = |id| self.address_of(id).map(|found| found.address);
         let status = |id| Some(MemberStatus { id, role: self.member_role(id)?, address: address(id) });
         self.node.configuration().members().into_iter().filter_map(status).collect()
     }
 
+    /// Whether a membership change is uncommitted, or waits for new voters to catch up.
     pub(in crate::replica) fn is_changing(&self) -> bool {
         !self.is_settled() || self.pending_change().is_some()
     }
 
-    /// `None` for a non-member.
+    /// Returns the role of a member, or `None` for a non-member. Only the leader can tell that a member is catching up,
+    /// or that another server has lost its disk.
     pub(super) fn member_role(&self, id: NodeId) -> Option<MemberRole> {
         let current = self.node.configuration();
-        let is_replaced = match id == self.node.id() {
-            true => self.node.is_replaced(),
-            false => self.node.as_leader().and_then(|leader| leader.follower(id)).is_some_and(Progress::has_lost_disk),
+        if !current.is_member(id) {
+            return None;
+        }
+
+        let is_replaced = if id == self.node.id() {
+            self.node.is_replaced()
+        } else {
+            self.node.as_leader().and_then(|leader| leader.follower(id)).is_some_and(Progress::has_lost_disk)
         };
-        current.is_member(id).then(|| match () {
-            () if is_replaced => MemberRole::Replaced,
-            () if current.voters().contains(&id) => MemberRole::Voter,
-            () if current.is_voter(id) => MemberRole::Leaving,
-            () if self.pending_change().is_some_and(|change| change.voters.contains(&id)) => MemberRole::CatchingUp,
-            () => MemberRole::Learner,
-        })
+        let role = if is_replaced {
+            MemberRole::Replaced
+        } else if current.voters().contains(&id) {
+            MemberRole::Voter
+        } else if current.is_voter(id) {
+            // It is only among the old voters of a joint configuration.
+            MemberRole::Leaving
+        } else if self.pending_change().is_some_and(|change| change.voters.contains(&id)) {
+            MemberRole::CatchingUp
+        } else {
+            MemberRole::Learner
+        };
+        Some(role)
     }
 
     /// Whether the configuration is committed and no second step of a joint change follows.
@@ -321,17 +416,23 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         !self.node.configuration().is_joint() && self.node.configuration_index() <= self.node.commit_index()
     }
 
-    /// The change that waits for new voters to catch up.
+    /// Returns the change that waits for new voters to catch up, also while it is deferred.
     fn pending_change(&self) -> Option<&MembershipChange> {
-        self.node.as_leader()?.promotion.as_ref().map(|promotion| &promotion.change).or_else(|| self.deferred_change())
+        match &self.node.as_leader()?.promotion {
+            Some(promotion) => Some(&promotion.change),
+            None => self.deferred_change(),
+        }
     }
 
+    /// Returns the deferred change. It expires with the leadership, because another leader may change the members.
     fn deferred_change(&self) -> Option<&MembershipChange> {
         let (term, change) = self.members.deferred.as_ref()?;
-        (*term == self.node.current_term() && self.node.role() == RoleName::Leader).then_some(change)
+        let is_same_leadership = *term == self.node.current_term() && self.node.role() == RoleName::Leader;
+        if is_same_leadership { Some(change) } else { None }
     }
 }
 
+/// Returns the change to the members of `current` without server `id`.
 fn without_member(current: &Configuration, id: NodeId) -> MembershipChange {
     let without = |ids: &[NodeId]| ids.iter().copied().filter(|member| *member != id).collect();
     let voters = without(current.voters());
@@ -344,6 +445,7 @@ fn is_at(configuration: &Configuration, id: NodeId, address: &str) -> bool {
     address.is_empty() || configuration.address(id) == Some(address)
 }
 
+/// Compares two addresses regardless of their notation. It does not look up host names.
 fn is_same_address(one: &str, other: &str) -> bool {
     match (one.parse::<SocketAddr>(), other.parse::<SocketAddr>()) {
         (Ok(one), Ok(other)) => one == other,

@@ -1,4 +1,11 @@
-//! One request on its origin.
+//! One request for a change of the cluster, on its *origin*: the server that has accepted it and must reply to it.
+//!
+//! `members.rs` explains the protocol, repeats the current attempt, and passes in the leader's responses. A request has
+//! three stages:
+//!
+//! 1. Its attempt has no version, and only asks whether the change is possible. A refusal proves that nothing was done.
+//! 2. Its attempt names the leader's version, so a leader may have begun the change. A refusal no longer proves that.
+//! 3. A response has *confirmed* the change. The reply waits until the origin's own status shows it.
 
 use alloc::boxed::Box;
 
@@ -7,6 +14,7 @@ use crate::types::error::{Obstacle, Refusal};
 use crate::types::message::cluster_request::{Attempt, ClusterRequest, Response, Token, Verdict};
 use crate::types::{LogIndex, NodeId, Term};
 
+/// A request that has no outcome yet.
 #[derive(Debug)]
 pub(super) struct OpenRequest {
     pub(super) owner: Owner,
@@ -16,22 +24,30 @@ pub(super) struct OpenRequest {
     leader: Option<NodeId>,
     /// The last term whose leader has reported the change as begun.
     begun_in: Option<Term>,
-    /// Why the request is waiting.
+    /// Why the request is waiting. The caller gets this refusal if it cancels the request in stage 1.
     reason: Refusal,
     /// Why the change makes no progress, by the last response.
     obstacle: Option<Obstacle>,
+    /// `Some` in stage 3.
     confirmed: Option<Confirmed>,
 }
 
+/// The receiver of a request's outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
+    /// A caller of `Replica::request`.
     Caller(RequestId),
+    /// This server, which rejoins after a reset.
     Rejoin,
+    /// This server, which asks for the leadership.
     PreferredLeader,
 }
 
+/// The origin's action after a response.
 pub(super) enum Next {
+    /// Keeps the request open.
     Wait,
+    /// Sends this new attempt at once.
     Send(Attempt),
     End(Outcome),
 }
@@ -51,40 +67,48 @@ impl OpenRequest {
         Self { owner, attempt, leader: None, begun_in: None, reason, obstacle: None, confirmed: None }
     }
 
-    /// The attempt to repeat; `None` once the change is complete.
+    /// Returns the attempt to repeat; `None` once the change is complete.
     pub(super) fn attempt(&self) -> Option<Attempt> {
-        self.confirmed.is_none().then(|| self.attempt.clone())
+        if self.confirmed.is_some() { None } else { Some(self.attempt.clone()) }
     }
 
-    /// Responses to earlier attempts and from earlier leaders are ignored.
+    /// Whether this is a response to the current attempt. Responses to earlier attempts and from earlier leaders are
+    /// ignored.
     pub(super) fn awaits(&self, response: &Response) -> bool {
         self.confirmed.is_none()
             && response.token == self.attempt.token
             && Some(response.version) >= self.attempt.version
     }
 
+    /// Handles a response that this request awaits, and returns the next action.
+    ///
     /// `token` is for the next attempt, and `deadline` limits the wait for the origin's own status.
     pub(super) fn on_response(&mut self, from: NodeId, response: &Response, token: Token, deadline: u64) -> Next {
         let term = response.version.term;
         let index = response.version.configuration_index;
         if self.has_taken_effect(from, response.verdict) {
-            // A non-member receives no more entries.
+            // A non-member receives no more entries, so its status would never show the change.
             let deadline = if response.is_member { deadline } else { 0 };
+            // The decision to skip is no configuration, but the leader's commit index covers it.
             let index = if let ClusterRequest::Skip(_) = self.attempt.change { response.commit_index } else { index };
             self.confirmed = Some(Confirmed { term, index: index.min(response.commit_index), deadline });
             return Next::Wait;
         }
+
         self.obstacle = self.obstacle_in(response);
         match response.verdict {
             // The leader that began the change has dropped it: another change cancelled it, or the transfer timed out.
             Verdict::Ready if self.begun_in == Some(term) => Next::End(Outcome::Unknown),
+            // The leader would begin the change in this version. The new token excludes responses to the previous
+            // attempt.
             Verdict::Ready => {
                 self.attempt.token = token;
                 self.attempt.version = Some(response.version);
                 self.leader = Some(from);
                 Next::Send(self.attempt.clone())
             }
-            // Only an operator can end this, so the caller need not wait for its timeout.
+            // The leader drops the messages of the new voter. Only an operator can end this, so the caller need not
+            // wait for its timeout.
             Verdict::Begun if matches!(self.obstacle, Some(Obstacle::Refused { .. })) => {
                 Next::End(self.cancelled(None))
             }
@@ -92,6 +116,7 @@ impl OpenRequest {
                 self.begun_in = Some(term);
                 Next::Wait
             }
+            // The change may have been made and then undone by another one, so it must not begin again.
             Verdict::Overtaken => Next::End(Outcome::Unknown),
             Verdict::Refused(reason) if self.is_transient(reason) => {
                 self.reason = reason;
@@ -101,23 +126,29 @@ impl OpenRequest {
         }
     }
 
-    /// `led_term` is the origin's term, if it knows the leader of that term. `active` is its version of the state machine.
+    /// Whether the change is confirmed, and the origin's own status shows it or the deadline has passed.
+    ///
+    /// `led_term` is the origin's term, if that term has a known leader. `active` is the origin's active version of the
+    /// state machine.
     pub(super) fn is_done(&self, led_term: Option<Term>, commit_index: LogIndex, active: u32, now: u64) -> bool {
         let is_active = !matches!(self.attempt.change, ClusterRequest::Activate { version } if version > active);
         self.confirmed.is_some_and(|Confirmed { term, index, deadline }| {
-            (led_term >= Some(term) && commit_index >= index && is_active) || now >= deadline
+            let is_visible = led_term >= Some(term) && commit_index >= index && is_active;
+            is_visible || now >= deadline
         })
     }
 
-    /// The outcome if the request ends now, for this reason or for the one that it was waiting for.
+    /// Returns the outcome if the request ends now, for this reason or for the one that it was waiting for.
     pub(super) fn cancelled(&self, reason: Option<Refusal>) -> Outcome {
         match (self.confirmed, self.attempt.version) {
             (Some(_), _) => Outcome::Done,
+            // A leader may have begun the change, so it must not be reported as refused.
             (None, Some(_)) => self.obstacle.clone().map_or(Outcome::Unknown, |it| Outcome::Blocked(Box::new(it))),
             (None, None) => Outcome::Refused(reason.unwrap_or(self.reason)),
         }
     }
 
+    /// Returns why a change that has begun makes no progress, if the response shows that.
     fn obstacle_in(&self, response: &Response) -> Option<Obstacle> {
         match response.verdict {
             Verdict::Begun => response.obstacle.clone(),
@@ -131,13 +162,16 @@ impl OpenRequest {
         }
     }
 
-    /// A membership change that changes nothing is an error, unless an earlier copy may have made it.
+    /// Whether the response of leader `from` shows that the change is complete.
     fn has_taken_effect(&self, from: NodeId, verdict: Verdict) -> bool {
         let may_have_begun = self.attempt.version.is_some();
         match self.attempt.change {
+            // Only a leader responds, so the sender shows whether the leadership has moved.
             ClusterRequest::TransferLeadership { target: Some(target) } => from == target,
             ClusterRequest::TransferLeadership { target: None } => self.leader.is_some_and(|leader| leader != from),
+            // A membership change that changes nothing is an error, unless an earlier copy may have made it.
             ClusterRequest::Remove { id } => may_have_begun && verdict == Verdict::Refused(Refusal::NoMember { id }),
+            // These succeed even if they had taken effect before the request.
             ClusterRequest::Activate { .. } | ClusterRequest::Skip(_) | ClusterRequest::ResumeTimers => {
                 verdict == Verdict::Refused(Refusal::Unchanged)
             }
@@ -145,9 +179,11 @@ impl OpenRequest {
         }
     }
 
+    /// Whether the request keeps waiting after this refusal, because the reason may pass.
     const fn is_transient(&self, reason: Refusal) -> bool {
         match reason {
             Refusal::ChangeInProgress | Refusal::NoCommitInTerm | Refusal::TransferInProgress { .. } => true,
+            // The leader still lacks the report of a server.
             Refusal::UnknownVersions { .. } | Refusal::NotPanicked { .. } => true,
             // The report of a member may be from just before its upgrade.
             Refusal::UnsupportedVersion { .. } => matches!(self.attempt.change, ClusterRequest::Activate { .. }),

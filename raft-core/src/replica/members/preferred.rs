@@ -1,7 +1,9 @@
-//! The preferred leader asks for an ordinary leadership transfer, so the rules of voting do not change.
+//! Moves the leadership to the *preferred leader*: a server that the application has chosen with `prefer_as_leader`.
+//! That server asks for an ordinary leadership transfer, so the rules of voting do not change.
 //!
-//! Each transfer delays writes. So the server must have been a ready voter for a while, and each request doubles this wait. Only a long
-//! leadership resets it. A server that cannot win or keep the leadership therefore disturbs its group less and less.
+//! Each transfer delays writes. So the server must have been a ready voter for a while, and each request doubles this
+//! wait. Only a long leadership resets it. A server that cannot win or keep the leadership therefore disturbs its group
+//! less and less.
 
 use super::origin::Owner;
 use crate::node::status::MemberRole;
@@ -12,20 +14,22 @@ use crate::traits::transport::Transport;
 use crate::types::message::cluster_request::ClusterRequest;
 use crate::types::readiness::Readiness;
 
+/// The timers that decide when this server asks for the leadership.
 #[derive(Debug, Default)]
 pub(super) struct Preference {
-    /// For how long this server has been a follower that is fit to lead, since its last request.
+    /// The ticks for which this server has been a follower that is fit to lead, since its last request.
     fit_ticks: u64,
+    /// The ticks of its current leadership; 0 on a follower.
     leading_ticks: u64,
     /// The requests since the last long leadership.
     requests: u32,
-    /// `None` unless this server is preferred.
+    /// The wait before the first request, in ticks. `None` unless this server is preferred.
     first_wait: Option<u32>,
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// With `Some`, this server is the preferred leader: it asks for a transfer once it has been a ready voter for that number of
-    /// ticks, unless its disk is low. The wait doubles after a failure or a short leadership.
+    /// Sets whether this server is the preferred leader. With `Some`, it asks for a transfer once it has been a ready
+    /// voter for that number of ticks, unless its disk is low. The wait doubles after a failure or a short leadership.
     ///
     /// Prefer one server only. Pass `None` when a shutdown begins.
     pub fn prefer_as_leader(&mut self, after_ticks: Option<u32>) {
@@ -35,25 +39,33 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// Whether this server has an open request for the leadership.
     pub(crate) fn is_seeking_leadership(&self) -> bool {
         self.members.requests.iter().any(|open| open.owner == Owner::PreferredLeader)
     }
 
+    /// Advances the timers, and asks for the leadership once this server has been fit for the whole wait.
     pub(super) fn tick_preference(&mut self) {
         let Some(first_wait) = self.members.preference.first_wait.map(u64::from) else { return };
         let is_leader = self.node.as_leader().is_some();
         let is_fit = !is_leader && self.is_fit_to_lead();
+
+        // A long leadership shows that the last transfer was worth its cost, so the backoff begins anew.
         let own = &mut self.members.preference;
         own.leading_ticks = if is_leader { own.leading_ticks.saturating_add(1) } else { 0 };
         if own.leading_ticks > first_wait.saturating_mul(LONG_LEADERSHIP_WAITS) {
             own.requests = 0;
         }
+
+        // This server leads already, or should not lead now. The next wait begins when it is a fit follower again.
         if !is_fit {
             own.fit_ticks = 0;
             return self.withdraw_transfer_request();
         }
+
         own.fit_ticks = own.fit_ticks.saturating_add(1);
         let wait = first_wait.saturating_mul(2_u64.saturating_pow(own.requests.min(DOUBLINGS_MAX)));
+        // The permit limits how many groups of a host transfer their leadership at once.
         if own.fit_ticks >= wait && self.shares.transfer_permit.request() {
             own.fit_ticks = 0;
             own.requests = own.requests.saturating_add(1);
@@ -63,7 +75,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// A leader with a low disk or a stalled state machine would pass the leadership on.
+    /// Whether this server could lead and would keep the leadership. A leader with a low disk or a stalled state
+    /// machine would pass it on.
     fn is_fit_to_lead(&self) -> bool {
         self.readiness() == Readiness::Ready
             && self.member_role(self.node.id()) == Some(MemberRole::Voter)
@@ -72,6 +85,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             && !self.is_stalled()
     }
 
+    /// Stops repeating the open request, if there is one, and returns its permit. A transfer that has begun continues.
     fn withdraw_transfer_request(&mut self) {
         self.members.requests.retain(|open| open.owner != Owner::PreferredLeader);
         self.shares.transfer_permit.clear();
@@ -81,5 +95,5 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 /// A leadership is long after this multiple of the first wait: a minute by default.
 const LONG_LEADERSHIP_WAITS: u64 = 12;
 
-/// The longest wait is about five minutes by default.
+/// The wait doubles at most this often. The longest one is 64 first waits: about five minutes by default.
 const DOUBLINGS_MAX: u32 = 6;

@@ -1,4 +1,5 @@
-//! Finds out that this server was removed from the cluster or replaced, because it would otherwise ask for votes forever.
+//! Finds out that this server was removed from the cluster or replaced, because it would otherwise ask for votes
+//! forever.
 //!
 //! A removed server may not receive the entry that removes it. So a server without a leader regularly asks the others
 //! whether it is a member. It counts as removed once leaders have denied this for a while, so that an operator has time
@@ -6,6 +7,7 @@
 
 use crate::types::message::cluster_request::Token;
 
+/// The timing and the result of these checks. `own.rs` sends them, and passes in the leader's responses.
 #[derive(Debug)]
 pub(super) struct Removal {
     /// In ticks.
@@ -16,11 +18,13 @@ pub(super) struct Removal {
     check: Option<Token>,
     /// The tick at which a leader first confirmed the removal.
     since: Option<u64>,
-    /// By the last confirmation.
+    /// The reason in the last confirmation. It only has a meaning while `since` is set.
     kind: RemovalKind,
+    /// Whether the confirmations span [`REMOVED_TIMEOUTS`]. Once set, it stays set.
     is_removed: bool,
 }
 
+/// Why this server is no longer a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RemovalKind {
     /// No member has this server's id.
@@ -45,16 +49,19 @@ impl Removal {
         self.is_removed
     }
 
+    /// Whether the last confirmation reports that another disk has taken this server's place.
     pub(super) const fn is_replaced(&self) -> bool {
         self.since.is_some() && matches!(self.kind, RemovalKind::Replaced)
     }
 
-    /// One response is no proof of a replacement.
+    /// Whether this server is certainly no longer a member. One response proves a removal, but not a replacement: late
+    /// responses from a disk that this server has lost look the same to the leader.
     pub(super) const fn is_confirmed(&self) -> bool {
         self.since.is_some() && (self.is_removed || !self.is_replaced())
     }
 
-    /// Returns whether a check is due.
+    /// Advances the timer, and returns whether a check is due. `is_unverified` is `true` while this server cannot tell
+    /// whether it is a member.
     pub(super) fn tick(&mut self, is_unverified: bool, now: u64) -> bool {
         if !is_unverified {
             self.next_check = None;
@@ -62,8 +69,12 @@ impl Removal {
             self.since = None;
             return false;
         }
-        let is_due = self.next_check.take_if(|due| now >= *due).is_some();
-        self.next_check.get_or_insert(now.saturating_add(self.election_timeout.saturating_mul(CHECK_TIMEOUTS)));
+
+        // The first check also waits for an interval, so an ordinary election causes none.
+        let is_due = self.next_check.is_some_and(|due| now >= due);
+        if is_due || self.next_check.is_none() {
+            self.next_check = Some(now.saturating_add(self.election_timeout.saturating_mul(CHECK_TIMEOUTS)));
+        }
         is_due
     }
 
@@ -71,22 +82,27 @@ impl Removal {
         self.check = Some(token);
     }
 
+    /// Whether a response with this token belongs to the current check.
     pub(super) fn awaits(&self, token: Token) -> bool {
         self.check == Some(token)
     }
 
+    /// Records a response after which this server must keep running. Earlier confirmations no longer count.
     pub(super) const fn on_member(&mut self) {
         self.check = None;
         self.since = None;
     }
 
-    /// Returns `true` for the first confirmation of this kind.
+    /// Records that a leader has confirmed the removal. Returns `true` for the first confirmation of this kind.
     pub(super) fn on_removed(&mut self, kind: RemovalKind, now: u64) -> bool {
         let is_first = self.since.is_none() || self.kind != kind;
         self.kind = kind;
-        let duration = now.saturating_sub(*self.since.get_or_insert(now));
-        self.is_removed |= duration >= self.election_timeout.saturating_mul(REMOVED_TIMEOUTS);
         self.check = None;
+
+        let since = *self.since.get_or_insert(now);
+        if now.saturating_sub(since) >= self.election_timeout.saturating_mul(REMOVED_TIMEOUTS) {
+            self.is_removed = true;
+        }
         is_first
     }
 }
@@ -94,5 +110,6 @@ impl Removal {
 /// Election timeouts between two checks: about 2 s by default.
 const CHECK_TIMEOUTS: u64 = 7;
 
-/// Election timeouts from the first confirmation to the last: about 10 s by default.
+/// Election timeouts from the first confirmation until this server counts as removed. That leaves an operator about 10
+/// s by default to add it again.
 const REMOVED_TIMEOUTS: u64 = 33;

@@ -1,11 +1,15 @@
-//! The leader's check of a request to skip a step that has panicked (fault A5). `apply/panics.rs` explains the procedure.
+//! The leader's check of a request to skip a step of the state machine that has panicked.
 //!
-//! Skipping a step that a server has applied could undo an acknowledged write. So each blocked server reports its step regularly, and
-//! the leader requires the same step from
+//! A *step* is one call of the state machine for one entry. If it panics, the server is *blocked*: it applies nothing
+//! until an operator decides to skip the step on all servers (fault A5). `apply/panics.rs` explains the procedure, and
+//! `leader.rs` calls this check before it appends the decision.
+//!
+//! Skipping a step that a server has applied could undo an acknowledged write. So each blocked server reports its step
+//! regularly, and the leader requires the same step from
 //!
 //! * a quorum, which includes the leader,
 //! * each member that responds,
-//! * each member that is the origin of that entry or of a later one, because only its origin acknowledges a write.
+//! * each member that has accepted the writes of that entry or of a later one. Only this *origin* acknowledges a write.
 
 use alloc::collections::BTreeMap;
 
@@ -19,27 +23,34 @@ use crate::types::error::Refusal;
 use crate::types::message::cluster_request::Content;
 use crate::types::{Entry, LogIndex, NodeId};
 
+/// The leader's record of the members that are blocked.
 #[derive(Debug, Default)]
 pub(super) struct PanicReports {
-    /// With the tick at which each was received. They expire after an election timeout.
+    /// The step of each blocked member, with the tick at which it was received. A report expires after an election
+    /// timeout.
     reports: BTreeMap<NodeId, (ApplyStep, u64)>,
     /// The number of ticks since this server became the leader.
     leading_ticks: u32,
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Drops expired reports. A blocked follower repeats its own report once per heartbeat interval.
     pub(super) fn tick_panic_reports(&mut self) {
         let lifetime = self.election_timeouts(1);
         let PanicReports { reports, leading_ticks } = &mut self.members.panics;
         reports.retain(|_, (_, received)| self.node.now().saturating_sub(*received) < lifetime);
         *leading_ticks = if self.node.as_leader().is_some() { leading_ticks.saturating_add(1) } else { 0 };
-        if let Some(step) = self.blocked_at().filter(|_| self.is_heartbeat_due())
-            && let Some(leader) = self.node.leader().filter(|leader| *leader != self.node.id())
+
+        if let Some(step) = self.blocked_at()
+            && self.is_heartbeat_due()
+            && let Some(leader) = self.node.leader()
+            && leader != self.node.id()
         {
             self.send_cluster_message(leader, None, Content::Blocked(step));
         }
     }
 
+    /// Records that a member is blocked at this step.
     pub(super) fn on_panic_report(&mut self, from: NodeId, step: ApplyStep) {
         if self.node.configuration().is_member(from) {
             self.members.panics.reports.insert(from, (step, self.node.now()));
@@ -55,46 +66,67 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if !self.has_free_space() {
             return Err(Refusal::DiskFull);
         }
-        self.node.proposal_refusal(false, Entry::counted_bytes_of(&[0; Batch::HEADER_LEN])).map_or(Ok(decision), Err)
+
+        // The node must accept the entry, which is small.
+        let entry_bytes = Entry::counted_bytes_of(&[0; Batch::HEADER_LEN]);
+        self.node.proposal_refusal(false, entry_bytes).map_or(Ok(decision), Err)
     }
 
+    /// Checks that no server can have acknowledged a write that depends on this step.
     fn check_skip(&self, step: ApplyStep) -> Result<(), Refusal> {
+        // The decision exists already. `Unchanged` confirms the request, so it waits until the decision is committed
+        // and no member reports the step any more.
         let decided_at = self.panics.decided_at(step);
         if decided_at.is_some() || self.apply_state.skipped.steps.contains(&step) {
             let is_awaited = self.node.configuration().members().into_iter().any(|id| self.has_panicked(id, step));
             let is_done = !is_awaited && decided_at <= Some(self.node.commit_index());
             return Err(if is_done { Refusal::Unchanged } else { Refusal::ChangeInProgress });
         }
+
+        // The entry must be committed, and no server may be known to have applied it.
         let first_unapplied = self.node.last_applied().max(self.panics.applied_elsewhere).next();
-        if !(first_unapplied..=self.node.commit_index()).contains(&step.index)
-            || step.call == MachineCall::Migrate
-            || self.blocked_at().is_some_and(|own| own != step)
-        {
+        let is_unapplied = (first_unapplied..=self.node.commit_index()).contains(&step.index);
+        let is_blocked_elsewhere = self.blocked_at().is_some_and(|own| own != step);
+        if !is_unapplied || step.call == MachineCall::Migrate || is_blocked_elsewhere {
             return Err(Refusal::NotSkippable);
         }
+
+        // A member without a report may have applied the step. That is only harmless if a quorum has panicked, and the
+        // member is down and cannot have acknowledged a write from this entry on.
         let members = self.node.configuration();
         let has_quorum = members.is_quorum(|id| self.has_panicked(id, step));
-        let mut others = members.members().into_iter().filter(|id| !self.has_panicked(*id, step));
-        let needed = others.find(|id| !has_quorum || !self.is_down(*id) || self.may_be_origin(*id, step.index));
+        let mut without_report = members.members().into_iter().filter(|id| !self.has_panicked(*id, step));
+        let needed = without_report.find(|id| !has_quorum || !self.is_down(*id) || self.may_be_origin(*id, step.index));
         needed.map_or(Ok(()), |id| Err(Refusal::NotPanicked { id }))
     }
 
+    /// Checks that the timers are suspended, so that a decision can resume them.
     fn check_resumption(&self) -> Result<(), Refusal> {
         self.check_not_blocked()?;
-        if !self.has_applied_as_leader(self.panics.decisions.keys().next_back().copied().unwrap_or_default()) {
+
+        // A decision that is not applied yet may still suspend or resume the timers.
+        let last_decision = self.panics.decisions.keys().next_back().copied().unwrap_or_default();
+        if !self.has_applied_as_leader(last_decision) {
             return Err(Refusal::ChangeInProgress);
         }
         if self.apply_state.skipped.are_timers_suspended { Ok(()) } else { Err(Refusal::Unchanged) }
     }
 
+    /// Whether this member is blocked at `step`, by its last report.
     fn has_panicked(&self, id: NodeId, step: ApplyStep) -> bool {
-        let reported = self.members.panics.reports.get(&id).map(|(step, _)| *step);
-        Some(step) == if id == self.node.id() { self.blocked_at() } else { reported }
+        let blocked_at = if id == self.node.id() {
+            self.blocked_at()
+        } else {
+            self.members.panics.reports.get(&id).map(|(step, _)| *step)
+        };
+        blocked_at == Some(step)
     }
 
+    /// Whether this member is a follower that has not responded for [`SILENT_TIMEOUTS`].
     fn is_down(&self, id: NodeId) -> bool {
         let ticks = self.node.config().election_timeout_ticks.saturating_mul(SILENT_TIMEOUTS);
         let follower = self.node.as_leader().and_then(|leader| leader.follower(id));
+        // A new leader has not waited long enough for responses to tell.
         self.members.panics.leading_ticks >= ticks
             && follower.is_some_and(|its| !its.has_responded_within(ticks, self.node.now()))
     }
@@ -102,6 +134,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether an entry from `next` on has this origin, or cannot be read.
     fn may_be_origin(&self, id: NodeId, mut next: LogIndex) -> bool {
         let last = self.node.log().last().index;
+        // One read may return only a part of the range. The loop stops before the end of the log if a read fails, or if
+        // it finds a batch of this origin.
         while let Ok(entries) = self.node.entries(next, last)
             && let Some(end) = entries.last()
             && entries.iter().filter_map(BatchHeader::of_entry).all(|batch| batch.origin != id)

@@ -1,9 +1,12 @@
-//! Checks whether a server may be stopped now, on any server (fault P7).
+//! Checks whether a server may be stopped now without stopping the cluster. Any server can run the check.
 //!
-//! The server that has the check asks all members for a [`Health`] report, once per tick. The first report of a leader provides
-//! the configuration and the commit index. The check succeeds as soon as the other voters that are ready, and have applied that
-//! entry, are a quorum. Only responses to questions that were sent after the check began count. So a lost message or a
-//! missing leader can only make it fail.
+//! In a rolling restart, the previous server may be running again but still be catching up. To stop the next one could
+//! then leave no working quorum (fault P7).
+//!
+//! The server that has the check asks all members for a [`Health`] report, once per tick. The first report of a leader
+//! provides the configuration and the commit index. The check succeeds as soon as the other voters that are ready, and
+//! have applied that entry, are a quorum. Only responses to questions that were sent after the check began count. So a
+//! lost message or a missing leader can only make it fail.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -19,24 +22,29 @@ use crate::types::quorum::Configuration;
 use crate::types::readiness::Readiness;
 use crate::types::{LogIndex, NodeId};
 
+/// One open check, with the reports that it has received.
 #[derive(Debug)]
 pub(super) struct StopCheck {
     request: RequestId,
+    /// The server that is to be stopped.
     server: NodeId,
-    /// Precedes the tokens of the questions that count.
+    /// The token at the beginning of the check. Only responses with a later one count.
     token: Token,
     /// The tick at which it fails.
     deadline: u64,
+    /// The commit index and the configuration in the first report of a leader.
     committed: Option<(LogIndex, Configuration)>,
     /// The newest [`Health::applied`] of each server.
     applied: BTreeMap<NodeId, Option<LogIndex>>,
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Checks whether the cluster continues if `server` is stopped now: the other voters must be a quorum of servers that respond,
-    /// are [ready](crate::status::Readiness), have caught up and have free space. The check reserves nothing, so stop one server at a time.
+    /// Checks whether the cluster continues if `server` is stopped now: the other voters must be a quorum of servers
+    /// that respond, are [ready](crate::status::Readiness), have caught up and have free space. The check reserves
+    /// nothing, so stop one server at a time.
     ///
-    /// The request gets one [reply](Self::next_reply) within two election timeouts: [`Outcome::Done`], or a refusal with the reason.
+    /// The request gets one [reply](Self::next_reply) within two election timeouts: [`Outcome::Done`], or a refusal
+    /// with the reason.
     pub fn check_stoppable(&mut self, request: RequestId, server: NodeId) {
         if self.is_halted() {
             self.reply(request, Outcome::Refused(Refusal::Halted));
@@ -50,12 +58,15 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// Ends the checks whose deadline has passed, and asks all peers for their health while any check is open.
     pub(super) fn tick_stop_checks(&mut self) {
         let now = self.node.now();
-        self.end_stop_checks(|check| (now >= check.deadline).then(|| check.result()));
+        self.end_stop_checks(|check| if now >= check.deadline { Some(check.result()) } else { None });
         if self.members.stop_checks.is_empty() {
             return;
         }
+
+        // One round of questions serves all open checks. This server's own report needs no message.
         let token = self.members.next_token();
         for to in self.peer_ids() {
             self.send_cluster_message(to, None, Content::AskHealth(token));
@@ -63,37 +74,51 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.on_health(self.node.id(), &self.health(token));
     }
 
+    /// Refuses all open checks, because this server has halted.
     pub(super) fn abort_stop_checks(&mut self) {
         self.end_stop_checks(|_| Some(Err(Refusal::Halted)));
     }
 
+    /// Sends this server's health to a member that has asked for it.
     pub(super) fn on_ask_health(&mut self, from: NodeId, token: Token) {
         if self.node.configuration().is_member(from) {
             self.send_cluster_message(from, None, Content::Health(self.health(token)));
         }
     }
 
+    /// Passes a report to all open checks, and ends those that succeed with it.
     pub(super) fn on_health(&mut self, from: NodeId, health: &Health) {
-        self.members.stop_checks.iter_mut().for_each(|check| check.record(from, health));
-        self.end_stop_checks(|check| Some(check.result()).filter(Result::is_ok));
+        for check in &mut self.members.stop_checks {
+            check.record(from, health);
+        }
+        // A check only fails at its deadline, because further reports may still complete the quorum.
+        self.end_stop_checks(|check| if check.result().is_ok() { Some(Ok(())) } else { None });
     }
 
+    /// Returns this server's report for the question with this token.
     fn health(&self, token: Token) -> Health {
         let node = &self.node;
+        // A server without space drops entries, so a quorum cannot count on it.
         let is_ready = self.readiness() == Readiness::Ready && !self.is_stalled();
-        // The quorum of the previous configuration is needed too until the new one is committed.
+        let is_healthy = is_ready && self.has_free_space() && !self.is_low_alone();
+        let applied = if is_healthy { Some(node.last_applied()) } else { None };
+
+        // Only a leader that has committed in its term has the current commit index. Its configuration must be
+        // committed too: until then, the quorum of the previous one is also needed.
         let is_certain = node.has_committed_in_term() && node.configuration_index() <= node.commit_index();
-        Health {
-            token,
-            applied: (is_ready && self.has_free_space() && !self.is_low_alone()).then(|| node.last_applied()),
-            committed: is_certain.then(|| (node.commit_index(), node.configuration().clone())),
-        }
+        let committed = if is_certain { Some((node.commit_index(), node.configuration().clone())) } else { None };
+        Health { token, applied, committed }
     }
 
-    /// Ends each check for which `result` returns one.
-    fn end_stop_checks(&mut self, result: impl Fn(&StopCheck) -> Option<Result<(), Refusal>>) {
+    /// Ends each check for which `result_of` returns a result, and replies to its request.
+    fn end_stop_checks(&mut self, result_of: impl Fn(&StopCheck) -> Option<Result<(), Refusal>>) {
         let mut ended = Vec::new();
-        self.members.stop_checks.retain(|check| result(check).map(|end| ended.push((check.request, end))).is_none());
+        self.members.stop_checks.retain(|check| {
+            let Some(result) = result_of(check) else { return true };
+            ended.push((check.request, result));
+            false
+        });
+
         for (request, result) in ended {
             self.reply(request, result.map_or_else(Outcome::Refused, |()| Outcome::Done));
         }
@@ -101,13 +126,20 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 }
 
 impl StopCheck {
+    /// Records a report, unless it responds to a question from before this check.
     fn record(&mut self, from: NodeId, health: &Health) {
-        if health.token.boot_id == self.token.boot_id && health.token.sequence > self.token.sequence {
-            self.committed = self.committed.take().or_else(|| health.committed.clone());
-            self.applied.insert(from, health.applied);
+        let is_recent = health.token.boot_id == self.token.boot_id && health.token.sequence > self.token.sequence;
+        if !is_recent {
+            return;
         }
+        // The first commit index stays. While writes continue, the followers might never reach the newest one.
+        if self.committed.is_none() {
+            self.committed.clone_from(&health.committed);
+        }
+        self.applied.insert(from, health.applied);
     }
 
+    /// Decides by the reports so far whether the server may be stopped.
     fn result(&self) -> Result<(), Refusal> {
         let (commit_index, members) = self.committed.as_ref().ok_or(Refusal::HealthUnknown)?;
         let has_caught_up = |id| self.applied.get(&id).is_some_and(|applied| *applied >= Some(*commit_index));
@@ -117,6 +149,8 @@ impl StopCheck {
         if members.is_quorum(|id| id != self.server && has_caught_up(id)) {
             return Ok(());
         }
+
+        // The refusal names a voter that the operator should look at. There is none if the voters are simply too few.
         let mut others = members.members().into_iter().filter(|id| *id != self.server && members.is_voter(*id));
         Err(Refusal::NeededForQuorum { missing: others.find(|id| !has_caught_up(*id)) })
     }

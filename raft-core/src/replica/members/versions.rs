@@ -1,9 +1,16 @@
-//! The versions that the members support, and the leader's decisions that depend on them (fault V2).
+//! The versions of the state machine that the members support, and the leader's decisions that depend on them.
 //!
-//! Every cluster message carries the versions of its sender. A server that supports a newer version than the active one asks all
-//! members regularly. So it can show which of them block an activation, and there are no such messages between upgrades.
+//! Each release supports a range of versions, and all servers apply entries under the one *active* version. An operator
+//! first upgrades every server, and then *activates* the new version with an entry in the log. A member that lacks the
+//! active version cannot continue (fault V2). So the leader checks the members before an activation, and checks each
+//! server before it adds it.
 //!
-//! A report cannot prevent an operator from starting an old release a moment later. That server then stops, and keeps its files.
+//! Every cluster message carries the versions of its sender, which the receiver keeps as a *report* for a while. A
+//! server that supports a newer version than the active one asks all members regularly. So it can show which of them
+//! block an activation, and there are no such messages between upgrades.
+//!
+//! A report cannot prevent an operator from starting an old release a moment later. That server then stops, and keeps
+//! its files.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -19,51 +26,66 @@ use crate::types::notice::Notice;
 use crate::types::version::{PendingUpgrade, Versions};
 use crate::types::{Entry, LogIndex, NodeId};
 
+/// The versions that other servers have reported.
 #[derive(Debug, Default)]
 pub(super) struct VersionReports {
-    /// With the tick at which each was received.
+    /// The versions of each server, with the tick at which they were received.
     reports: BTreeMap<NodeId, (Versions, u64)>,
     /// The servers that are to be added, and have not responded, with the tick at which each was first asked.
     asked: BTreeMap<NodeId, u64>,
-    /// The last activation that this server has appended in its current term as the leader.
+    /// The index of the last activation that this server has appended in its current term as the leader, or 0.
     activation: LogIndex,
     /// The tick of the last change of the leader.
     leader_changed: u64,
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// At least 1, also before the first batch.
+    /// Returns the active version. It is at least 1, also before the first batch has set one.
     pub(in crate::replica) fn active_version(&self) -> u32 {
         self.apply_state.version().max(1)
     }
 
-    /// The version with which a new cluster begins: the configured or else the newest one, unless a member is known to lack it.
+    /// Returns the version that the leader puts on a batch: the active one.
+    ///
+    /// The first batch of a new cluster sets the active version. It has the configured or else the newest one, unless a
+    /// member is known to lack it.
     pub(in crate::replica) fn version_for_stamp(&self) -> u32 {
         if self.apply_state.version() > 0 {
             return self.apply_state.version();
         }
-        let is_member = |id: &NodeId| self.node.configuration().is_member(*id);
-        let others = self.members.versions.reports.iter().filter(|(id, _)| is_member(id));
+
         let own = self.facts.versions;
-        let wanted = self.node.config().initial_version.unwrap_or(own.newest);
-        others.map(|(_, (versions, _))| versions.newest).fold(wanted.min(own.newest), u32::min).max(own.oldest)
+        let mut version = self.node.config().initial_version.unwrap_or(own.newest).min(own.newest);
+        for (id, (versions, _)) in &self.members.versions.reports {
+            if self.node.configuration().is_member(*id) {
+                version = version.min(versions.newest);
+            }
+        }
+        // This server must be able to apply the batch itself.
+        version.max(own.oldest)
     }
 
-    /// Whether a configured [initial version](crate::Config::initial_version) is not in the log yet. The leader does not wait for
-    /// a command to put it there, because a later start may lack the setting.
+    /// Whether a configured [initial version](crate::Config::initial_version) is not in the log yet. The leader does
+    /// not wait for a command to put it there, because a later start may lack the setting.
     pub(in crate::replica) fn lacks_initial_version(&self) -> bool {
         self.apply_state.version() == 0 && self.node.config().initial_version.is_some()
     }
 
+    /// Returns the newer version that this release could activate, and the members that block it, for the status.
     pub(in crate::replica) fn pending_upgrade(&self) -> Option<PendingUpgrade> {
         let version = self.facts.versions.newest;
-        (1..version).contains(&self.apply_state.version()).then(|| {
-            let mut blocked_by = self.node.configuration().members();
-            blocked_by.retain(|id| self.check_support(*id, version).is_err());
-            PendingUpgrade { version, blocked_by }
-        })
+        // Version 0 means that the cluster has no version yet, so there is nothing to upgrade.
+        let is_older_active = (1..version).contains(&self.apply_state.version());
+        if !is_older_active {
+            return None;
+        }
+
+        let mut blocked_by = self.node.configuration().members();
+        blocked_by.retain(|id| self.check_support(*id, version).is_err());
+        Some(PendingUpgrade { version, blocked_by })
     }
 
+    /// Reacts to a change of the leader: begins a new wait for the reports that are missing, and asks for them.
     pub(in crate::replica) fn renew_version_reports(&mut self) {
         self.members.versions.activation = LogIndex(0);
         self.members.versions.leader_changed = self.node.now();
@@ -72,26 +94,35 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Writes must not wait for an older release that has stopped.
+    /// Drops the report of an unreachable peer if it runs an older release. Writes must not wait for their trial on a
+    /// server that has stopped (`trials.rs`).
     pub(in crate::replica) fn forget_older_release(&mut self, peer: NodeId) {
         let own = self.facts.versions;
         self.members.versions.reports.retain(|id, (versions, _)| *id != peer || versions.newest >= own.newest);
     }
 
-    /// Empty unless a member that responds has an older release than this server, which supports the active version.
+    /// Returns the members that must decode a batch before it enters the log (`trials.rs`).
+    ///
+    /// Of the members that have reported an older release than this server's, these have the oldest one that still
+    /// supports the active version.
     pub(super) fn members_with_oldest_release(&self) -> Vec<NodeId> {
         if !self.may_activate() {
             return Vec::new();
         }
+
+        // A release is identified by the newest version that it supports.
         let older_versions = self.active_version()..self.facts.versions.newest;
-        let older = (self.members.versions.reports.iter())
-            .map(|(id, (versions, _))| (*id, versions.newest))
-            .filter(|(id, newest)| older_versions.contains(newest) && self.node.configuration().is_member(*id));
+        let releases = self.members.versions.reports.iter().map(|(id, (versions, _))| (*id, versions.newest));
+        let older =
+            releases.filter(|(id, newest)| older_versions.contains(newest) && self.node.configuration().is_member(*id));
         let oldest = older.clone().map(|(_, newest)| newest).min();
         older.filter(|(_, newest)| Some(*newest) == oldest).map(|(id, _)| id).collect()
     }
 
-    /// After a start or a partition, this server lacks reports. It waits for them for an election timeout, once it has a leader.
+    /// Whether writes wait because a member without a report may run an older release.
+    ///
+    /// After a start or a partition, this server lacks reports. It waits for them for an election timeout, once it has
+    /// a leader.
     pub(super) fn awaits_versions(&self) -> bool {
         let VersionReports { reports, leader_changed, .. } = &self.members.versions;
         self.may_activate()
@@ -99,6 +130,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             && self.node.configuration().members().iter().any(|id| *id != self.node.id() && !reports.contains_key(id))
     }
 
+    /// Records the versions in a cluster message. The limit of reports does not apply to members.
     pub(super) fn record_versions(&mut self, from: NodeId, versions: Versions) {
         self.members.versions.asked.remove(&from);
         let reports = &mut self.members.versions.reports;
@@ -107,11 +139,15 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// Drops expired reports, and asks for new ones during an upgrade.
     pub(super) fn tick_versions(&mut self) {
         let now = self.node.now();
         let lifetime = self.election_timeouts(REPORT_TIMEOUTS);
         self.members.versions.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
         self.members.versions.asked.retain(|_, asked| now.saturating_sub(*asked) < lifetime);
+
+        // The first tick after the start asks, and then one per election timeout. While writes wait for a report, every
+        // heartbeat does.
         let is_due = self.may_activate() && now.saturating_sub(1).is_multiple_of(self.election_timeouts(1));
         if is_due || (self.awaits_versions() && self.is_heartbeat_due()) {
             self.ask_for_versions();
@@ -125,6 +161,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// Whether an upgrade is in progress: this release supports several versions, and its newest one is not active yet.
     fn may_activate(&self) -> bool {
         let Versions { oldest, newest } = self.facts.versions;
         newest > self.active_version().max(oldest)
@@ -136,14 +173,19 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return Err(Refusal::Unchanged);
         }
         self.check_no_activation()?;
+        // The leader comes first. If it lacks the version itself, the refusal names it and not a silent member.
         self.check_support(self.node.id(), version)?;
         self.node.configuration().members().into_iter().try_for_each(|id| self.check_support(id, version))?;
         if !self.has_free_space() {
             return Err(Refusal::DiskFull);
         }
-        self.node.proposal_refusal(false, Entry::counted_bytes_of(&[0; Batch::HEADER_LEN])).map_or(Ok(()), Err)
+
+        // The node must accept the entry, which is an empty batch.
+        let entry_bytes = Entry::counted_bytes_of(&[0; Batch::HEADER_LEN]);
+        self.node.proposal_refusal(false, entry_bytes).map_or(Ok(()), Err)
     }
 
+    /// Appends the entry that activates `version`: a batch without commands.
     pub(super) fn activate(&mut self, version: u32) {
         let stamp = Stamp { version, activates: true, ..self.stamp() };
         self.members.versions.activation = self.node.log().last().index.next();
@@ -151,8 +193,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.propose([stamp.put_on(Batch::default().into_payload())].into());
     }
 
-    /// Checks on the leader that a new member supports the active version. A server can be added before it runs: at once with
-    /// version 1, for which no release is too old, and otherwise after it has not responded for an election timeout.
+    /// Checks on the leader that a new member supports the active version. A server can be added before it runs: at
+    /// once with version 1, for which no release is too old, and otherwise after it has not responded for an election
+    /// timeout.
     pub(super) fn check_new_member(&self, id: NodeId) -> Result<(), Refusal> {
         self.check_no_activation()?;
         let is_overdue = |asked: &u64| self.node.now().saturating_sub(*asked) >= self.election_timeouts(1);
@@ -163,7 +206,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Makes sure that the retry of a request that was refused for the versions of a server finds a new report.
+    /// Makes sure that the retry of a request finds a new report, if the request was refused for the versions of a
+    /// server.
     pub(super) fn ask_again(&mut self, request: &ClusterRequest, refusal: Refusal) {
         match refusal {
             // The operator may upgrade the new member before its report expires.
@@ -171,6 +215,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.members.versions.reports.remove(&id);
             }
             Refusal::UnknownVersions { id } => {
+                // The server is not in the configuration yet, so only the request has its address. The time of the
+                // first question tells `check_new_member` when to stop waiting.
                 if let Some(address) = request.address_of_added(id) {
                     let contact = Contact { id, address, added_at: LogIndex(0) };
                     self.members.addresses.contacts.insert(&contact, false, self.node.now());
@@ -184,12 +230,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// The active version is only certain if the log has no activation that is not applied yet.
+    /// Checks that the active version is certain. It is not while the log may have an activation that is not applied
+    /// yet.
     fn check_no_activation(&self) -> Result<(), Refusal> {
         let is_certain = !self.may_activate() || self.has_applied_as_leader(self.members.versions.activation);
         if is_certain { Ok(()) } else { Err(Refusal::ChangeInProgress) }
     }
 
+    /// Checks that server `id` supports `version`, by its last report.
     fn check_support(&self, id: NodeId, version: u32) -> Result<(), Refusal> {
         let reported = || self.members.versions.reports.get(&id).map(|(versions, _)| *versions);
         let versions = if id == self.node.id() { Some(self.facts.versions) } else { reported() };
@@ -198,8 +246,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 }
 
-/// A report is valid for this number of election timeouts.
+/// A report is valid for this number of election timeouts. It is renewed once per timeout, so one lost message does not
+/// let it expire.
 const REPORT_TIMEOUTS: u64 = 3;
 
-/// Non-members with ever new ids must not fill the memory.
+/// The limit of reports, and of servers that were asked. Non-members with ever new ids must not fill the memory.
 const REPORTS_MAX: usize = 256;

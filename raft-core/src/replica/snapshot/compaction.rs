@@ -1,13 +1,17 @@
-//! Decides when the log is compacted, and when a snapshot is needed (§7).
+//! Decides when the log is compacted, and when a snapshot is needed (§7). `Replica::run` asks after each event.
 //!
-//! A state in memory needs a snapshot for each compaction. A [database](crate::machine::DurableState) only has to flush. The log then
-//! gets a *marker*: a snapshot without bytes. A real snapshot replaces the marker if a follower or a backup needs one.
+//! The log is compacted once per *interval*: after `Limits::snapshot_every_bytes` of entries were applied.
+//!
+//! A state in memory needs a snapshot for each compaction. A [database](crate::machine::DurableState) only has to
+//! flush. The log then gets a *marker*: a snapshot without bytes. A real snapshot replaces the marker if a follower or
+//! a backup needs one.
 //!
 //! That snapshot is written to the storage, not streamed from the database. This costs disk space for one more copy. In
 //! return, storages and transfers need only one kind of snapshot, and a slow transfer holds no read transaction open.
 //!
-//! Commands wait while a state is frozen or flushed, so the servers do so at different times (fault A6). A server whose interval begins at the same
-//! entry as that of another one shortens it once, by less than half. The offset then remains, at no further cost.
+//! Commands wait while a state is frozen or flushed, so the servers should do so at different times. A server whose
+//! interval begins at the same entry as that of another one is *in step* with it, and shortens that interval by less
+//! than half. The offset then remains, at no further cost.
 //!
 //! Invariant: a marker is before the last applied entry. So a real snapshot is always newer, as the storage requires.
 
@@ -17,6 +21,7 @@ use bytes::Bytes;
 
 use crate::node::state::progress::{Progress, ProgressState};
 use crate::replica::Replica;
+use crate::replica::disk::free_space::length_of;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
@@ -25,15 +30,18 @@ use crate::types::event::Event;
 use crate::types::message::{SnapshotChunk, SnapshotMeta};
 use crate::types::{Digest, LogIndex, NodeId};
 
+/// The progress of the current interval, and the reasons to delay the next compaction.
 #[derive(Debug, Default)]
 pub(crate) struct Compaction {
-    /// Whether the latest snapshot must free space, and therefore keeps no entries for lagging followers (fault D17).
+    /// Whether the latest snapshot must free disk space, and therefore keeps no entries for lagging followers.
     pub(crate) discards_tail: bool,
-    /// Size of the entries applied since the last snapshot has begun, or since the last flush.
+    /// Size of the entries applied since the last snapshot has begun, or since the last flush. The work of costly
+    /// commands counts too. An upgrade sets it to `usize::MAX`, so that a compaction is due at once.
     pub(crate) applied_bytes: usize,
     /// Size of the last real snapshot in bytes.
     pub(crate) snapshot_bytes: u64,
-    /// The server whose interval has begun at the same entry.
+    /// The server whose interval has begun at the same entry, or `ALL_SERVERS`. `None` if the interval is not
+    /// shortened.
     pub(crate) in_step_with: Option<NodeId>,
     /// The last marker; 0 if there was none.
     marker_index: LogIndex,
@@ -41,49 +49,59 @@ pub(crate) struct Compaction {
     pub(crate) flushed: Option<Box<SnapshotMeta>>,
     /// A backup or a follower needs the installed snapshot, which therefore stays until this tick.
     pinned_until: u64,
-    /// After a failed snapshot, followers and backups cause no other one before this tick.
+    /// After a failed snapshot, followers, backups and a low disk cause no other one before this tick.
     pub(crate) retry_at: u64,
     /// The last snapshot that was cancelled because the disk was full: its index, and the free space that it needs.
     pub(crate) cancelled: (LogIndex, u64),
 }
 
 impl Compaction {
-    /// `snapshot_bytes` is the size of the `installed` snapshot, if known.
+    /// Returns the state at the start. `snapshot_bytes` is the size of the `installed` snapshot, if known.
     pub(crate) fn new(installed: &SnapshotMeta, snapshot_bytes: u64, applied_bytes: usize) -> Self {
+        // A marker has no digest of the state.
         let marker_index = if installed.state.is_none() { installed.last_included_index } else { LogIndex(0) };
-        let in_step_with = (installed.last_included_index == LogIndex(0)).then_some(ALL_SERVERS);
+        // The first interval of all servers begins at the first entry.
+        let in_step_with = if installed.last_included_index == LogIndex(0) { Some(ALL_SERVERS) } else { None };
         Self { applied_bytes, snapshot_bytes, in_step_with, marker_index, ..Self::default() }
     }
 
+    /// Begins the next interval, because a snapshot or a flush begins.
     pub(crate) fn begin_interval(&mut self) {
-        let follows_upgrade = core::mem::take(&mut self.applied_bytes) == usize::MAX;
-        self.in_step_with = follows_upgrade.then_some(ALL_SERVERS);
+        // An upgrade makes all servers compact at the same entry, so they are in step again.
+        let follows_upgrade = self.applied_bytes == usize::MAX;
+        self.in_step_with = if follows_upgrade { Some(ALL_SERVERS) } else { None };
+        self.applied_bytes = 0;
     }
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// A chunk of the installed snapshot, for a backup; `None` if there is no snapshot. Compaction waits while a backup makes
-    /// progress.
+    /// Returns a chunk of the installed snapshot, for a backup; `None` if there is no snapshot. Compaction waits while
+    /// a backup makes progress.
     ///
-    /// If the state is in a database, this may first begin a snapshot. Until that is installed, the chunk is empty and not
-    /// `done`: ask again later.
+    /// If the state is in a database, this may first begin a snapshot. Until that is installed, the chunk is empty and
+    /// not `done`: ask again later.
     ///
     /// # Errors
     /// The storage cannot be read, the snapshot is shorter than `offset`, or it cannot be written.
     pub fn snapshot_chunk(&mut self, offset: u64, max_bytes: usize) -> Result<Option<SnapshotChunk>, StorageError> {
         let meta = self.node.storage().snapshot_meta()?;
         let is_marker = meta.state.is_none() && meta.last_included_index > LogIndex(0);
+        // The backup needs a real snapshot. If the server has halted or the last attempt has just failed, it must not
+        // wait for one.
         if is_marker && (self.is_halted() || self.node.now() < self.compaction.retry_at) {
             return Err(StorageError::Io { what: "no snapshot of the database can be written".into() });
         }
+
         self.pin_snapshot(BACKUP_TIMEOUTS);
         if meta.last_included_index == LogIndex(0) {
             return Ok(None);
         }
+        // There is nothing to read yet. A pinned marker makes a real snapshot due, and `run` begins it.
         if is_marker || !self.is_snapshot_durable() {
             self.run();
             return Ok(Some(SnapshotChunk { meta, offset, data: Bytes::new(), done: false }));
         }
+
         let data = self.node.storage().snapshot_chunk(meta.last_included_index, offset, max_bytes)?;
         Ok(Some(SnapshotChunk { meta, offset, done: data.len() < max_bytes, data }))
     }
@@ -96,17 +114,22 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether a real snapshot should begin now.
     pub(crate) fn is_snapshot_due(&self) -> bool {
+        // A database is compacted with markers. It only needs a snapshot for a follower or a backup.
         if self.facts.is_durable {
             return self.is_snapshot_awaited()
                 && self.node.now() >= self.compaction.retry_at
                 && self.may_begin_snapshot();
         }
-        // Only the log can correct an unverified state (fault A1).
+
+        // The state may be wrong while the servers' digests differ or are still to be compared. Only the log can
+        // correct it, so the log must stay (fault A1).
         let is_unverified = || self.dispute().is_some() || self.awaits_digest_entry();
         self.needs_compaction() && self.may_compact() && self.may_begin_snapshot() && !is_unverified()
     }
 
-    /// Whether a snapshot may delay writes. Otherwise the log could grow faster than its snapshot is written.
+    /// Whether the running snapshot may delay writes. It may if the next one is already due, so that the log does not
+    /// grow faster than it is compacted. It also may if a follower or a backup waits for it, or if it must free disk
+    /// space or memory.
     pub(crate) fn is_snapshot_urgent(&self) -> bool {
         self.needs_compaction()
             || self.is_snapshot_awaited()
@@ -114,9 +137,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             || self.snapshot_excess() > 0
     }
 
-    /// The marker to install once the database has flushed the entries that are applied next, if one is due.
+    /// Returns the marker to install once the database has flushed the entries that are applied next, if one is due.
+    /// This begins the next interval.
     pub(crate) fn next_marker(&mut self) -> Result<Option<SnapshotMeta>, StorageError> {
-        if !(self.facts.is_durable && self.needs_compaction() && self.has_new_state()) {
+        let is_due = self.facts.is_durable && self.needs_compaction() && self.has_new_state();
+        if !is_due {
             return Ok(None);
         }
         self.compaction.begin_interval();
@@ -129,25 +154,32 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         Ok(SnapshotMeta { state: None, apply_state: self.apply_state.clone(), ..meta })
     }
 
-    /// The event that installs the flushed marker, unless that must wait.
+    /// Returns the event that installs the flushed marker, unless that must wait.
     pub(crate) fn take_marker(&mut self) -> Option<Event> {
         if self.compaction.flushed.is_none() || !self.may_install_marker() {
             return None;
         }
-        let meta =
-            *self.compaction.flushed.take().filter(|it| it.last_included_index > self.node.log().snapshot_index())?;
+        let meta = *self.compaction.flushed.take()?;
+        // A newer snapshot was installed while the marker waited.
+        if meta.last_included_index <= self.node.log().snapshot_index() {
+            return None;
+        }
+
         mark!(DatabaseCompacted);
         self.compaction.marker_index = meta.last_included_index;
         let chunk = SnapshotChunk { meta, offset: 0, data: Bytes::new(), done: true }.into();
         Some(Event::SnapshotChunk { chunk, discards_tail: self.compaction.discards_tail })
     }
 
+    /// Whether a marker may be written now. It is stored like a snapshot, so it waits while a real one is being created
+    /// or received.
     fn may_install_marker(&self) -> bool {
         let is_writing_snapshot = self.snapshot.is_some() || self.node.active_incoming_snapshot().is_some();
         !is_writing_snapshot && !self.is_halted() && self.may_compact() && self.node.storage().has_space_for_snapshot(0)
     }
 
-    /// A new snapshot must not replace one that a follower or a backup is reading.
+    /// Whether the installed snapshot and the log may be replaced. They must stay while a follower or a backup is
+    /// reading them.
     fn may_compact(&self) -> bool {
         !self.node.must_delay_compaction(|id| self.growth.is_reported_low(id))
             && self.node.now() >= self.compaction.pinned_until
@@ -162,8 +194,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.node.last_applied() > self.node.log().snapshot_index() && !self.is_starting()
     }
 
-    /// The interval grows with the state. Otherwise a large state would be written again and again for a few commands. For a
-    /// database, this only applies while a follower would need another snapshot.
+    /// Whether the interval has ended, or the disk needs space.
     fn needs_compaction(&self) -> bool {
         if self.growth.needs_compaction() {
             return true;
@@ -173,16 +204,27 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.limits.snapshot_every_bytes.is_none_or(|every| applied_bytes < every.max(1)) {
             return false;
         }
+
+        // A marker is cheap, unless it removes entries that a follower still needs: that would cause a real snapshot.
         let removed = self.node.log().last_removed(self.node.last_applied(), self.node.config().tail_entries);
         let is_cheap = self.facts.is_durable && !self.has_active_follower(|its| its.match_index() < removed);
-        is_cheap || crate::replica::disk::free_space::length_of(applied_bytes) >= snapshot_bytes
+        // In all other cases, the interval grows with the state. Otherwise a large state would be written again and
+        // again for a few commands.
+        is_cheap || length_of(applied_bytes) >= snapshot_bytes
     }
 
-    /// Counts applied bytes up to twice, by the distance among the voters from the server with which this one is in step.
+    /// Scales the applied `bytes` up, so that servers that are in step end their intervals at different entries.
+    ///
+    /// The factor is `1 + distance / voters`, where `distance` counts the voters from the other server to this one, in
+    /// the cyclic order of their ids. Three voters get the factors 1, 4/3 and 5/3.
     fn staggered(&self, bytes: usize) -> usize {
-        // This runs after each event, so it returns early while no result could end the interval.
-        let is_near = self.limits.snapshot_every_bytes.is_some_and(|every| bytes >= every / 2);
-        let Some(other) = self.compaction.in_step_with.filter(|_| is_near) else { return bytes };
+        let Some(other) = self.compaction.in_step_with else { return bytes };
+        // This runs after each event. The factor is below 2, so the first half of the interval needs no calculation.
+        let is_near_end = self.limits.snapshot_every_bytes.is_some_and(|every| bytes >= every / 2);
+        if !is_near_end {
+            return bytes;
+        }
+
         let voters = self.node.configuration().voters();
         let rank = |id| voters.iter().filter(|voter| **voter < id).count();
         let count = voters.len().max(1);
@@ -193,12 +235,15 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether a follower or a backup needs a snapshot, but there is only a marker.
     pub(crate) fn is_snapshot_awaited(&self) -> bool {
         let index = self.compaction.marker_index;
-        index > LogIndex(0)
-            && index == self.node.log().snapshot_index()
-            && (self.node.now() < self.compaction.pinned_until
-                || self.has_active_follower(|its| its.state() == ProgressState::Snapshot { index }))
+        let is_marker_installed = index > LogIndex(0) && index == self.node.log().snapshot_index();
+        if !is_marker_installed {
+            return false;
+        }
+        let is_pinned = self.node.now() < self.compaction.pinned_until;
+        is_pinned || self.has_active_follower(|its| its.state() == ProgressState::Snapshot { index })
     }
 
+    /// Whether this server leads, and a follower for which `is_meant` holds has responded within an election timeout.
     fn has_active_follower(&self, is_meant: impl Fn(&Progress) -> bool) -> bool {
         let timeout = self.node.config().election_timeout_ticks;
         let now = self.node.now();
@@ -207,8 +252,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 }
 
-/// No server has this id. It has the rank of the first voter.
+/// Stands for all servers in `in_step_with`. No server has this id, and it has the rank of the first voter.
 const ALL_SERVERS: NodeId = NodeId(0);
 
-/// After this number of election timeouts without a request, a backup no longer delays compaction.
+/// After this number of election timeouts without a request, a backup no longer delays compaction: about 5 s by
+/// default.
 const BACKUP_TIMEOUTS: u64 = 16;

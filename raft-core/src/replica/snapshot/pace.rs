@@ -1,26 +1,33 @@
-//! The speed at which a snapshot is written and read back (fault S13).
+//! Limits the speed at which a snapshot is written and read back: full speed on an idle server (fault S13), and slow
+//! beside the writes of clients.
 //!
-//! A snapshot shares the disk with the log. It is written in *rounds*, each of which waits until the previous one is durable.
-//! While the log does not grow, the rounds follow each other at once, and double in size. Once it grows, the next round is
-//! small and waits for a tick, so that clients hardly notice the snapshot.
+//! A snapshot shares the disk with the log. It is written in *rounds*, each of which waits until the previous one is
+//! durable. While the log does not grow, the rounds follow each other at once, and double in size. Once it grows, the
+//! next round is small and waits for a tick, so that clients hardly notice the snapshot.
 
 use crate::types::LogIndex;
 
+/// The size and the timing of the rounds of one snapshot. Sizes are in *units* of at most [`Self::UNIT_BYTES_MAX`].
+///
+/// An *urgent* snapshot may delay clients (`compaction.rs`). Its rounds are larger, and wait for no tick.
 #[derive(Debug)]
 pub(crate) struct Pace {
     /// The end of the log at the last round.
     log_end: LogIndex,
     /// The size of the last round in units.
     units: usize,
+    /// Whether a tick has passed since the last round.
     has_ticked: bool,
 }
 
 impl Pace {
-    /// The largest unit in bytes.
+    /// The largest unit in bytes. One unit per tick, the speed beside a growing log, is about 3 MiB/s by default.
     pub(crate) const UNIT_BYTES_MAX: usize = 64 << 10;
 
+    /// The smallest round of an urgent snapshot: up to 1 MiB.
     const URGENT_UNITS: usize = 16;
 
+    /// The largest round: up to 4 MiB. A write that arrives on an idle server waits behind at most one such round.
     const UNITS_MAX: usize = 64;
 
     pub(crate) const fn new() -> Self {
@@ -31,6 +38,7 @@ impl Pace {
         self.has_ticked = true;
     }
 
+    /// Whether the next round may begin. `log_end` is the last index of the log.
     pub(crate) fn is_due(&self, log_end: LogIndex, is_urgent: bool) -> bool {
         self.has_ticked || is_urgent || log_end == self.log_end
     }
@@ -38,7 +46,8 @@ impl Pace {
     /// Begins a round, and returns its size in units.
     pub(crate) fn next_round(&mut self, log_end: LogIndex, is_urgent: bool) -> usize {
         let least = if is_urgent { Self::URGENT_UNITS } else { 1 };
-        let units = if log_end == self.log_end { self.units.saturating_mul(2) } else { 0 };
+        let is_log_idle = log_end == self.log_end;
+        let units = if is_log_idle { self.units.saturating_mul(2) } else { least };
         *self = Self { log_end, units: units.clamp(least, Self::UNITS_MAX), has_ticked: false };
         self.units
     }

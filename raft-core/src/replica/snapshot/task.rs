@@ -1,4 +1,7 @@
-//! Writes and reads snapshots on other threads.
+//! Encodes and verifies snapshots on other threads, because the event loop must keep sending heartbeats.
+//!
+//! `snapshot.rs` creates a [`SnapshotTask`] for each slow phase. The caller of the `Replica` takes it, runs it on any
+//! thread, and returns it.
 //!
 //! The storage belongs to the event loop. A task therefore passes each chunk to it, or asks it for one, by a
 //! [`SnapshotRequest`]. The task blocks until the response, which limits the memory to a few chunks.
@@ -21,8 +24,8 @@ use crate::types::LogIndex;
 use crate::types::error::{Fault, StorageError};
 use crate::types::event::Event;
 
-/// Writes, verifies or discards a snapshot, while the state machine continues. From [`Replica::take_snapshot_task`]. Call
-/// [`run`](Self::run) on any thread, then [`Replica::finish_snapshot_task`].
+/// Writes, verifies or discards a snapshot, while the state machine continues. From [`Replica::take_snapshot_task`].
+/// Call [`run`](Self::run) on any thread, then [`Replica::finish_snapshot_task`].
 pub struct SnapshotTask {
     pub(crate) snapshot: SnapshotId,
     pub(crate) step: SnapshotStep,
@@ -31,14 +34,16 @@ pub struct SnapshotTask {
 /// The last entry that a snapshot covers, and the number of the attempt; 0 for a received snapshot.
 pub(crate) type SnapshotId = (LogIndex, u64);
 
+/// The work of a task before it has run, and its result afterwards.
 pub(crate) enum SnapshotStep {
+    /// Encodes the frozen state.
     Write(WriteState),
-    /// With the number of bytes that were written.
+    /// Reads the snapshot back and checks it. It must have this number of bytes.
     Verify(VerifyState, u64),
     /// Drops the frozen state of a cancelled snapshot.
     Discard(Box<dyn Send>),
     Done,
-    /// With the event for the node.
+    /// The work has failed. The event reports that to the node.
     Failed(Event),
 }
 
@@ -49,6 +54,7 @@ pub struct SnapshotRequest {
     access: Access,
 }
 
+/// The operation on the storage that a task needs.
 #[derive(Debug)]
 enum Access {
     Write(Bytes),
@@ -62,6 +68,7 @@ impl SnapshotRequest {
 }
 
 impl SnapshotTask {
+    /// Returns a task that only drops `state`. To free a large state takes too long for the event loop.
     pub(crate) fn discard(snapshot: SnapshotId, state: impl Send + 'static) -> Self {
         Self { snapshot, step: SnapshotStep::Discard(Box::new(state)) }
     }
@@ -77,12 +84,14 @@ impl SnapshotTask {
                 drop(state);
                 Ok(())
             }
+            // The task has already run.
             SnapshotStep::Done | SnapshotStep::Failed(_) => return Self { snapshot, step },
         };
         Self { snapshot, step: result.map_or_else(SnapshotStep::Failed, |()| SnapshotStep::Done) }
     }
 }
 
+/// Encodes the frozen state, and passes each chunk to `serve`. An error is the event for the node.
 fn write_state(
     snapshot: SnapshotId,
     write: WriteState,
@@ -93,12 +102,14 @@ fn write_state(
         Err(_) => Err(SnapshotError::Failed { what: "the snapshot was cancelled".into() }),
     };
     SnapshotWriter::run(write, &mut sink).map_err(|error| match error {
+        // Only this snapshot is lost: the log is kept, and the server continues.
         SnapshotError::Failed { what } => Event::SnapshotUnreadable(what),
+        // The state itself is damaged, so the server must halt.
         SnapshotError::Corrupted => Fault::StateCorrupted { index: snapshot.0 }.into(),
     })
 }
 
-/// Reads all bytes, so that the storage checks their checksums.
+/// Reads the stored snapshot back, and checks it with the state machine's `verify`. An error is the event for the node.
 fn verify_state(
     snapshot: SnapshotId,
     verify: VerifyState,
@@ -113,21 +124,26 @@ fn verify_state(
     };
     let verified = read_snapshot(&mut read, &[], |stored| {
         verify(stored)?;
+        // `verify` may stop early. All bytes must be read, so that the storage checks their checksums.
         stored.drain()
     });
+
+    // The outer result is that of the storage, and the inner one that of the state machine.
     Err(match verified {
         Ok(Ok(())) if end == length => return Ok(()),
         Ok(Ok(())) => Event::SnapshotUnreadable(format!("the storage returns {end} of its {length} bytes")),
         Ok(Err(error)) => Event::SnapshotUnreadable(error.what),
+        // Only the new snapshot is damaged or gone, so the server continues with its log.
         Err(error @ (StorageError::Damaged { .. } | StorageError::NoSnapshot { .. })) => {
             Event::SnapshotUnreadable(error.to_string())
         }
+        // The storage itself has failed, which halts the server.
         Err(error) => Event::WriteFailed(error),
     })
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// The next work on a snapshot. Call it after [`poll`](Self::poll).
+    /// Takes the next work on a snapshot, if there is any. Call it after [`poll`](Self::poll).
     pub fn take_snapshot_task(&mut self) -> Option<SnapshotTask> {
         self.discard_tasks.pop().or_else(|| self.snapshot.as_mut()?.task.take())
     }
@@ -136,6 +152,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// [`poll`](Self::poll). This limits the memory of a snapshot, and the delay that it causes for clients.
     #[must_use]
     pub fn is_ready_for(&self, request: &SnapshotRequest) -> bool {
+        // Only the snapshot that is being created is paced. A restore runs at full speed, and the task of a cancelled
+        // snapshot should get its error at once.
         let Some(snapshot) = self.snapshot.as_ref().filter(|own| own.id == request.snapshot) else { return true };
         match request.access {
             Access::Write(_) => snapshot.unwritten.len() < CHUNKS_AHEAD_MAX,
@@ -151,19 +169,23 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub fn serve(&mut self, SnapshotRequest { snapshot: id, access }: SnapshotRequest) -> Result<Bytes, StorageError> {
         let (index, attempt) = id;
         match (access, self.snapshot.as_mut().filter(|own| own.id == id)) {
+            // `poll` writes the chunk when its round is due.
             (Access::Write(chunk), Some(snapshot)) => {
                 snapshot.unwritten.push_back(chunk);
                 Ok(Bytes::new())
             }
+            // The verification reads the new snapshot. Each read counts as a round, so it is paced like the writes.
             (Access::Read { offset }, Some(snapshot)) => {
                 snapshot.pace.next_round(self.node.log().last().index, false);
                 snapshot.verified_bytes = offset;
                 self.node.storage().snapshot_chunk(index, offset, CHUNK_BYTES)
             }
+            // The state machine restores a snapshot that this server has received.
             (Access::Read { offset }, None) if attempt == 0 => {
                 self.restored_bytes = offset;
                 self.node.storage().snapshot_chunk(index, offset, CHUNK_BYTES)
             }
+            // The snapshot was cancelled. The error ends its task.
             _ => Err(StorageError::NoSnapshot { index, offset: 0 }),
         }
     }
@@ -175,5 +197,5 @@ impl fmt::Debug for SnapshotTask {
     }
 }
 
-/// Enough for the largest round.
+/// The limit of chunks that wait in memory. Four chunks of 1 MiB are enough for the largest round (`pace.rs`).
 const CHUNKS_AHEAD_MAX: usize = 4;

@@ -1,5 +1,11 @@
-//! A leader decodes forwarded commands before they enter its log (fault V1), and an older release those of a trial (fault A3). That runs the
-//! code of the state machine, so it is a task for another thread (fault P9).
+//! Decodes the commands in a received message, on another thread. Two kinds of messages need that:
+//!
+//! * A batch that a follower forwards to the leader. Every server halts at a committed command that it cannot decode,
+//!   so the leader keeps such a command out of the log (fault V1).
+//! * A *trial*. During an upgrade, a server with the new release asks one with the old release whether it can decode a
+//!   batch, before that enters the log (`members/trials.rs`, fault A3).
+//!
+//! Decoding runs the code of the state machine, which may be slow. On the event loop, it would delay the heartbeats.
 
 use alloc::vec::Vec;
 use core::marker::PhantomData;
@@ -21,7 +27,9 @@ use crate::types::version::Versions;
 #[derive(Debug)]
 pub struct DecodeTask<M> {
     message: Message,
+    /// The versions that this server's state machine supports.
     versions: Versions,
+    /// Whether the message may be handled. `false` until the task has run.
     is_decodable: bool,
     /// The positions of the commands that have failed a trial.
     failed: Vec<usize>,
@@ -29,9 +37,10 @@ pub struct DecodeTask<M> {
 }
 
 impl<M: StateMachine> DecodeTask<M> {
-    /// Does the work.
+    /// Decodes the commands, and returns the task with the result.
     #[must_use]
     pub fn run(self) -> Self {
+        // A trial is never dropped: its sender needs the response, above all if commands fail.
         if let Some((_, payload)) = trial_in(&self.message) {
             return Self { is_decodable: true, failed: self.try_commands(payload), ..self };
         }
@@ -40,13 +49,19 @@ impl<M: StateMachine> DecodeTask<M> {
         Self { is_decodable, ..self }
     }
 
+    /// Returns the positions of the commands in a trial that this release cannot decode.
     fn try_commands(&self, payload: &[u8]) -> Vec<usize> {
         let mut commands = Commands::of(payload);
-        // The log decides about a command that declares a later version, because the activation may precede it.
-        let failed = commands.with_conditions().enumerate().filter(|(_, (condition, command))| {
-            condition.is_none_or(|it| it.version <= self.versions.newest) && M::check_command(command).is_err()
-        });
-        failed.map(|(position, _)| position).collect()
+        let mut failed = Vec::new();
+        for (position, (condition, command)) in commands.with_conditions().enumerate() {
+            // A command that declares a later version does not fail. The log decides about it, because the activation
+            // of that version may precede it.
+            let is_supported = condition.is_none_or(|it| it.version <= self.versions.newest);
+            if is_supported && M::check_command(command).is_err() {
+                failed.push(position);
+            }
+        }
+        failed
     }
 }
 
@@ -67,7 +82,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         None
     }
 
-    /// Handles the message of a task that has run.
+    /// Handles the message of a task that has run. Drops a forwarded batch that cannot be decoded, with a notice.
     pub fn finish_receive(&mut self, DecodeTask { message, is_decodable, failed, .. }: DecodeTask<M>) {
         if is_decodable {
             if let Some((token, _)) = trial_in(&message) {
@@ -80,6 +95,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 }
 
+/// Returns the token and the batch of a trial, or `None` for any other message.
 fn trial_in(message: &Message) -> Option<(Token, &[u8])> {
     let Body::Cluster(body) = &message.body else { return None };
     let Content::Trial(token, payload) = &body.content else { return None };

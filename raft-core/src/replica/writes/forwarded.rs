@@ -1,7 +1,12 @@
 //! The batches that followers have forwarded to this leader in its current term.
 //!
-//! Safety does not depend on this file: `origins.rs` skips every batch that must not apply. The leader only keeps copies
-//! out of the log, and accepts the batches of an origin in order, so that a confirmed batch is never skipped for a gap.
+//! A batch waits here until the leader's next proposal (`writes.rs`). The leader then *confirms* it to its *origin*,
+//! the follower that has sent it. Until that response arrives, the origin repeats the batch, so the leader may receive
+//! copies, and batches after a gap.
+//!
+//! Safety does not depend on this file: `origins.rs` skips every batch that must not apply. The leader only keeps
+//! copies out of the log, and accepts the batches of an origin in order, so that a confirmed batch is never skipped for
+//! a gap.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -12,6 +17,7 @@ use crate::types::NodeId;
 use crate::types::entry::batch::BatchHeader;
 use crate::types::message::ForwardResponse;
 
+/// The leader's queue of forwarded batches, and its position in the sequence of each origin.
 #[derive(Debug, Default)]
 pub(crate) struct ForwardedWrites {
     origins: BTreeMap<NodeId, OriginProgress>,
@@ -21,6 +27,7 @@ pub(crate) struct ForwardedWrites {
     bytes: usize,
 }
 
+/// How far the leader has accepted and appended the batches of one origin.
 #[derive(Clone, Copy, Debug)]
 struct OriginProgress {
     /// The last batch in the log; its number is 0 if there is none.
@@ -33,16 +40,24 @@ impl ForwardedWrites {
     /// Queues a batch if it is the next of its origin, and the queue stays within `max_bytes`. A single larger batch is
     /// accepted. For a copy, returns the response, which may have been lost.
     pub(crate) fn receive(&mut self, batch: BatchHeader, payload: Bytes, max_bytes: usize) -> Option<ForwardResponse> {
+        // An origin that has restarted, or has raised its `since`, begins a new sequence.
         let appended = ForwardResponse { boot_id: batch.boot_id, since: batch.since, number: 0 };
         let known = self.origins.get(&batch.origin).filter(|progress| progress.is_for(&batch));
         let progress = known.copied().unwrap_or(OriginProgress { appended, next: 1 });
+
         let bytes = self.bytes.saturating_add(payload.len());
-        if batch.number == progress.next.max(batch.floor) && (self.queue.is_empty() || bytes <= max_bytes) {
+        let fits = self.queue.is_empty() || bytes <= max_bytes;
+        // The origin sends no batch below its `floor` again, so the leader must not wait for one. A batch that is not
+        // accepted is dropped, and its origin repeats it after a timeout.
+        if batch.number == progress.next.max(batch.floor) && fits {
             self.origins.insert(batch.origin, OriginProgress { next: batch.number.saturating_add(1), ..progress });
             self.queue.push((batch, payload));
             self.bytes = bytes;
         }
-        (batch.number <= progress.appended.number).then_some(progress.appended)
+
+        // A copy of a batch that is only queued gets no response yet: `take` will confirm it.
+        let is_in_log = batch.number <= progress.appended.number;
+        if is_in_log { Some(progress.appended) } else { None }
     }
 
     /// The sizes of the queued payloads.
@@ -50,13 +65,16 @@ impl ForwardedWrites {
         self.queue.iter().map(|(_, payload)| payload.len())
     }
 
-    /// Takes the queued payloads, and the responses that confirm them.
+    /// Takes the queued payloads, which the caller must append to the log. Also returns one response per origin, which
+    /// confirms all its batches among them.
     pub(super) fn take(&mut self) -> (Vec<Bytes>, BTreeMap<NodeId, ForwardResponse>) {
         let mut payloads = Vec::new();
         let mut responses = BTreeMap::new();
         self.bytes = 0;
         for (batch, payload) in self.queue.drain(..) {
             payloads.push(payload);
+            // The origin may have begun a new sequence since this batch was queued. Its number must not confirm a batch
+            // of that sequence.
             if let Some(progress) = self.origins.get_mut(&batch.origin).filter(|progress| progress.is_for(&batch)) {
                 progress.appended.number = batch.number;
                 responses.insert(batch.origin, progress.appended);
@@ -67,6 +85,7 @@ impl ForwardedWrites {
 }
 
 impl OriginProgress {
+    /// Whether `batch` belongs to the sequence of numbers that this progress is about.
     fn is_for(&self, batch: &BatchHeader) -> bool {
         (self.appended.boot_id, self.appended.since) == (batch.boot_id, batch.since)
     }

@@ -1,11 +1,18 @@
-//! The writes of which this server is the origin, from their submission until their batch is applied.
+//! The writes of which this server is the *origin*: those that it has accepted from its clients. `writes.rs` keeps them
+//! here from their submission until their batch is applied.
 //!
 //! ```text
-//!   push ──> unsent batches ── next_payload ──> sent batches ── applied ──> the state machine replies
+//!   push ──> unsent batches ── next_payload ──> sent batches ── admit ──> the state machine replies
 //!            can be taken back                  have a number, and may apply even if they are abandoned
 //! ```
 //!
-//! `origins.rs` explains the numbers. Costs per command are one copy and one push; all other work is per batch.
+//! A *batch* is a list of commands that becomes one log entry. A sent batch stays here until it applies, because a
+//! message may be lost, and a new leader may lack the entry. It is then sent again with the same number, by which all
+//! servers skip copies (`origins.rs`). If all its requests are cancelled, it may be *abandoned*: it is not sent again.
+//!
+//! The numbers begin at 1 with each *start* of the process, and a boot id tells the starts apart.
+//!
+//! Each command is copied once and pushed once; all other work is per batch.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -27,29 +34,51 @@ use crate::types::{Entry, LogIndex, NodeId};
 /// The requests of a batch, in the order of its commands. A cancelled request is `None`: it has had its reply.
 pub(crate) type Requests = Vec<Option<RequestId>>;
 
+/// The unapplied batches of this server, and the requests that wait for them.
 #[derive(Debug)]
 pub(crate) struct OwnWrites {
     id: NodeId,
     boot_id: u64,
-    /// See [`BatchHeader::since`]. `None` until the first batch is sent.
+    /// A committed index, which orders this start after the earlier ones: see [`BatchHeader::since`]. `None` until the
+    /// first batch is sent.
     since: Option<LogIndex>,
     /// Oldest first. None is empty, and only the last one accepts more commands.
-    unsent: VecDeque<(Batch, Requests, Estimate)>,
-    /// The payloads of the batches with the numbers from `floor` on.
-    sent: VecDeque<(Bytes, Requests, Estimate)>,
+    unsent: VecDeque<UnsentBatch>,
+    /// The batches with the consecutive numbers from `floor` on.
+    sent: VecDeque<SentBatch>,
+    /// The number of the oldest batch in `sent`, or of the next one if that is empty. No earlier batch is sent again.
     floor: u64,
-    /// Whether an unsent batch must pass a trial (`members/trials.rs`).
+    /// Whether an unsent batch must pass a *trial*, in which a member with an older release decodes it
+    /// (`members/trials.rs`).
     pub(crate) needs_trials: bool,
     /// The number of batches at the front of `unsent` whose trial has begun. They accept no more commands.
     trials_begun: usize,
-    /// The number of those whose trial has ended.
+    /// The number of those whose trial has ended. At most `trials_begun`.
     trials_ended: usize,
     /// Size of the commands in `unsent` and `sent`.
     bytes: usize,
-    /// The next batch probably gets this size too. Growing it step by step would copy it.
+    /// The size of the newest batch. The next one reserves as much, because growing it step by step would copy it.
     last_batch_bytes: usize,
     pub(crate) window: SendWindow,
     pub(crate) pending_cost: PendingCost,
+}
+
+/// A batch that has not left this server, so its commands can still be taken back.
+#[derive(Debug)]
+struct UnsentBatch {
+    batch: Batch,
+    requests: Requests,
+    /// The sum over all commands that were pushed, including those that were taken back.
+    estimate: Estimate,
+}
+
+/// A batch that was proposed or forwarded, and has not applied yet.
+#[derive(Debug)]
+struct SentBatch {
+    /// The header and the commands.
+    payload: Bytes,
+    requests: Requests,
+    cost: u64,
 }
 
 /// The estimated work and cost of a command or a batch.
@@ -63,34 +92,33 @@ pub(crate) struct Estimate {
 
 impl OwnWrites {
     pub(crate) fn new(id: NodeId, boot_id: u64, limits: &Limits) -> Self {
-        let unsent = VecDeque::new();
-        let sent = VecDeque::new();
-        let window = SendWindow::starting_at(1);
         Self {
             id,
             boot_id,
             since: None,
-            unsent,
-            sent,
+            unsent: VecDeque::new(),
+            sent: VecDeque::new(),
             floor: 1,
             needs_trials: false,
             trials_begun: 0,
             trials_ended: 0,
             bytes: 0,
             last_batch_bytes: 0,
-            window,
+            window: SendWindow::starting_at(1),
             pending_cost: PendingCost::new(limits),
         }
     }
 
+    /// The size of the commands in the unsent and the sent batches.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
 
     pub(crate) fn unsent_commands(&self) -> impl Iterator<Item = &[u8]> {
-        self.unsent.iter().flat_map(|(batch, ..)| batch.commands())
+        self.unsent.iter().flat_map(|unsent| unsent.batch.commands())
     }
 
+    /// Adds a command to the last unsent batch, or to a new one if it does not fit. A new batch accepts any command.
     pub(crate) fn push(
         &mut self,
         request: RequestId,
@@ -100,14 +128,19 @@ impl OwnWrites {
         max_batch_bytes: usize,
     ) {
         let added_bytes = Batch::counted_bytes(command);
-        let has_room = |(batch, _, sum): &(Batch, Requests, Estimate)| {
-            batch.len().saturating_add(added_bytes) <= max_batch_bytes
-                && sum.work.saturating_add(work) <= BATCH_WORK_MAX
+        let has_room = |last: &UnsentBatch| {
+            last.batch.len().saturating_add(added_bytes) <= max_batch_bytes
+                && last.estimate.work.saturating_add(work) <= BATCH_WORK_MAX
         };
-        if self.unsent.len() == self.trials_begun || !self.unsent.back().is_some_and(has_room) {
-            self.unsent.push_back((Batch::with_capacity(self.last_batch_bytes), Vec::new(), Estimate::default()));
+        // A command that joined a batch after the beginning of its trial would enter the log without one.
+        let has_open_batch = self.unsent.len() != self.trials_begun;
+        let fits = has_open_batch && self.unsent.back().is_some_and(has_room);
+        if !fits {
+            let batch = Batch::with_capacity(self.last_batch_bytes);
+            self.unsent.push_back(UnsentBatch { batch, requests: Vec::new(), estimate: Estimate::default() });
         }
-        if let Some((batch, requests, sum)) = self.unsent.back_mut() {
+
+        if let Some(UnsentBatch { batch, requests, estimate: sum }) = self.unsent.back_mut() {
             *sum = Estimate { work: sum.work.saturating_add(work), cost: sum.cost.saturating_add(cost) };
             self.pending_cost.add(cost);
             let before = batch.len();
@@ -118,13 +151,14 @@ impl OwnWrites {
         }
     }
 
-    /// Returns the payload and the requests of the first batch that has not passed a trial.
+    /// Closes the first batch that has not passed a trial, and returns its payload and its requests.
     pub(crate) fn begin_trial(&mut self) -> Option<(Bytes, Requests)> {
-        let (batch, requests, ..) = self.unsent.get(self.trials_ended)?;
+        let UnsentBatch { batch, requests, .. } = self.unsent.get(self.trials_ended)?;
         self.trials_begun = self.trials_ended.saturating_add(1);
         Some((batch.clone().into_payload(), requests.clone()))
     }
 
+    /// Allows the batch of the current trial to be sent.
     pub(crate) const fn end_trial(&mut self) {
         self.trials_ended = self.trials_begun;
     }
@@ -136,52 +170,63 @@ impl OwnWrites {
 
     /// The sizes of the payloads that [`next_payload`](Self::next_payload) would return.
     pub(crate) fn due_sizes(&self) -> impl Iterator<Item = usize> {
+        // `None` while the window allows no batch at all.
         let position = self.window.next().map(|number| self.position(number));
         position.into_iter().flat_map(|position| {
-            let unsent = self
-                .unsent
-                .iter()
-                .take(self.sendable())
-                .map(|(batch, ..)| batch.len().saturating_add(Batch::HEADER_LEN));
-            self.sent.iter().skip(position).map(|(payload, ..)| payload.len()).chain(unsent)
+            let repeated = self.sent.iter().skip(position).map(|sent| sent.payload.len());
+            let sendable = self.unsent.iter().take(self.sendable());
+            repeated.chain(sendable.map(|unsent| unsent.batch.len().saturating_add(Batch::HEADER_LEN)))
         })
     }
 
-    /// Whether a follower may forward the next batch. Few batches are unapplied at a time, so that the commands that arrive
-    /// meanwhile share one. Full batches gain nothing from waiting.
+    /// Whether a follower may forward the next batch now.
     pub(crate) fn may_forward(&self, max_inflight_bytes: usize) -> bool {
+        /// A batch that could still grow waits while this many are unapplied. A higher limit would shorten that wait,
+        /// but produce more and smaller entries.
         const PARTIAL_BATCHES_MAX: usize = 2;
+
         let Some(number) = self.window.next() else { return false };
-        if self.position(number) < self.sent.len() {
+        // The limits below were checked when this batch was first sent.
+        let is_repeated = self.position(number) < self.sent.len();
+        if is_repeated {
             return true;
         }
+
         match self.sendable() {
             0 => false,
+            // The last batch waits, so that the commands that arrive meanwhile share it. A batch with a successor
+            // accepts no more commands, and gains nothing from waiting.
             1 if self.sent.len() >= PARTIAL_BATCHES_MAX => false,
-            _ => self.sent.iter().map(|(payload, ..)| payload.len()).sum::<usize>() < max_inflight_bytes,
+            _ => self.sent.iter().map(|sent| sent.payload.len()).sum::<usize>() < max_inflight_bytes,
         }
     }
 
-    /// The next batch for the leader: one that must be sent again, or else the oldest unsent one.
+    /// Returns the next batch for the leader, and records it as sent: one that must be sent again, or else the oldest
+    /// unsent one. Returns `None` if there is none, or if it must wait for a confirmation or a trial.
     pub(crate) fn next_payload(&mut self, commit_index: LogIndex, stamp: &Stamp) -> Option<Bytes> {
         let number = self.window.next()?;
         let position = self.position(number);
+        // The first batch of this start fixes `since`.
         let since = self.since.unwrap_or(commit_index);
         let header = BatchHeader { origin: self.id, boot_id: self.boot_id, since, number, floor: self.floor };
-        let payload = if let Some((payload, ..)) = self.sent.get_mut(position) {
+
+        let payload = if let Some(SentBatch { payload, .. }) = self.sent.get_mut(position) {
             mark!(BatchResent);
+            // `floor`, `since` and the stamp may have changed since the previous copy.
             header.replace_in(payload, stamp);
             payload.clone()
         } else if self.sendable() == 0 {
             return None;
         } else {
-            let (batch, requests, estimate) = self.unsent.pop_front()?;
+            let UnsentBatch { batch, requests, estimate } = self.unsent.pop_front()?;
+            // Both count from the front of `unsent`.
             self.trials_begun = self.trials_begun.saturating_sub(1);
             self.trials_ended = self.trials_ended.saturating_sub(1);
             let payload = batch.into_numbered_payload(&header, stamp);
-            self.sent.push_back((payload.clone(), requests, estimate));
+            self.sent.push_back(SentBatch { payload: payload.clone(), requests, cost: estimate.cost });
             payload
         };
+
         self.since = Some(since);
         self.window.advance();
         Some(payload)
@@ -189,15 +234,19 @@ impl OwnWrites {
 
     /// The size of the batches that are sent again after a timeout.
     pub(crate) fn unconfirmed_bytes(&self) -> usize {
-        self.sent.iter().skip(self.position(self.window.first_unconfirmed())).map(|(payload, ..)| payload.len()).sum()
+        let first = self.position(self.window.first_unconfirmed());
+        self.sent.iter().skip(first).map(|sent| sent.payload.len()).sum()
     }
 
-    /// All sent batches are in the leader's log.
+    /// Records that all sent batches are in the leader's log.
     pub(crate) fn confirm_all(&mut self) {
         self.window.confirm(self.last_number(), self.last_number());
     }
 
+    /// Records that the leader's log has the batches up to the one in `response`.
     pub(crate) fn confirm(&mut self, response: &ForwardResponse) {
+        // A response to an earlier start is about other batches. One with an earlier `since` is about copies that will
+        // be skipped.
         if (response.boot_id, Some(response.since)) == (self.boot_id, self.since) {
             self.window.confirm(response.number, self.last_number());
         }
@@ -208,44 +257,54 @@ impl OwnWrites {
         self.window = SendWindow::starting_at(self.floor);
     }
 
-    /// Records a committed entry in `state`. Returns its batch if that applies. For a batch of this server, it also returns the
-    /// requests that wait for its commands.
+    /// Records a committed entry in `state`. Returns its batch if that applies. For a batch of this server, it also
+    /// returns the requests that wait for its commands.
     pub(crate) fn admit(&mut self, state: &mut ApplyState, entry: &Entry) -> (Option<AdmittedBatch>, Requests) {
         let admitted = state.admit_batch(entry);
-        if let Some(batch) = BatchHeader::of_entry(entry).filter(|batch| admitted.is_some() && batch.origin == self.id)
-        {
-            if (batch.boot_id, batch.number) == (self.boot_id, self.floor) {
-                let (_, requests, estimate) = self.pop_sent().unwrap_or_default();
-                self.pending_cost.begin_applying(batch.number, estimate.cost);
+        let is_own_and_applies = |header: &BatchHeader| admitted.is_some() && header.origin == self.id;
+        let Some(header) = BatchHeader::of_entry(entry).filter(is_own_and_applies) else {
+            return (admitted, Vec::new());
+        };
+
+        if header.boot_id == self.boot_id {
+            // The normal case: batches apply in order, so this is the oldest sent one.
+            if header.number == self.floor {
+                let (requests, cost) = self.pop_sent().map(|sent| (sent.requests, sent.cost)).unwrap_or_default();
+                self.pending_cost.begin_applying(header.number, cost);
                 return (admitted, requests);
             }
-            if batch.boot_id == self.boot_id {
-                self.pending_cost.begin_applying(batch.number, 0);
-            }
-            if self.supersede_other_start(&state.origins) {
-                self.send_all_again();
-            }
+            // An abandoned batch has reached the log. No request waits for it, and its cost is counted as abandoned.
+            self.pending_cost.begin_applying(header.number, 0);
+        }
+
+        // If this is a delayed batch of an earlier start, all servers skip the copies that this start has sent so far.
+        if self.supersede_other_start(&state.origins) {
+            self.send_all_again();
         }
         (admitted, Vec::new())
     }
 
-    /// Call this after a configuration was admitted. If it has removed this server, no sent batch can apply any more (`origins.rs`).
+    /// Refuses all sent batches if the configuration at `index` has removed this server, because none of them can apply
+    /// any more (`origins.rs`). Call this after a configuration was admitted.
     pub(crate) fn refuse_if_removed(&mut self, index: LogIndex, origins: &Origins, replies: &mut VecDeque<Reply>) {
         let is_removed = origins.state_of(self.id).is_some_and(|origin_state| origin_state.opened == index);
+        // A removal at or before `since` is older than the batches of this start, which can therefore still apply.
         if is_removed && self.supersede_other_start(origins) {
-            while let Some((_, requests, estimate)) = self.pop_sent() {
+            while let Some(SentBatch { requests, cost, .. }) = self.pop_sent() {
                 mark!(WriteEndedByRemoval);
-                self.pending_cost.remove(estimate.cost);
+                self.pending_cost.remove(cost);
                 let refused = |request| Reply { request, outcome: Outcome::Refused(REMOVED) };
                 replies.extend(requests.into_iter().flatten().map(refused));
             }
         }
     }
 
-    /// A snapshot with these origins has replaced entries that this server has not applied.
+    /// Replies to the sent batches that a received snapshot may cover. This server will never apply their entries, so
+    /// their requests would wait forever (fault S7). `origins` is from that snapshot.
     pub(crate) fn restored(&mut self, origins: &Origins, replies: &mut VecDeque<Reply>) {
         if self.supersede_other_start(origins) {
-            // If two processes run with this id, the state of the origin no longer shows which of these batches have applied.
+            // If two processes run with this id, the state of the origin no longer shows which of these batches have
+            // applied.
             self.end_sent(u64::MAX, &Outcome::Unknown, replies);
         } else if let Some(origin_state) =
             origins.state_of(self.id).filter(|origin_state| origin_state.is_of(self.boot_id))
@@ -253,12 +312,16 @@ impl OwnWrites {
             if origin_state.last >= self.floor {
                 mark!(ReplyLost);
             }
+            // These batches have applied, but a snapshot has no replies. The later ones keep waiting.
             self.end_sent(origin_state.last, &Outcome::ReplyLost, replies);
         }
     }
 
-    /// A delayed batch of an earlier start may apply after `since`. The batches of this start are then skipped until they
-    /// have a later `since`. Returns whether it was raised.
+    /// Raises `since` if the log has recorded another start of this server, or its removal, after that index. Returns
+    /// whether it was raised.
+    ///
+    /// That happens, for example, if a delayed batch of an earlier start applies. All servers then skip the batches of
+    /// this start until they have a later `since`.
     fn supersede_other_start(&mut self, origins: &Origins) -> bool {
         let (Some(since), Some(origin_state)) = (&mut self.since, origins.state_of(self.id)) else { return false };
         let is_raised = !origin_state.is_of(self.boot_id) && origin_state.opened > *since;
@@ -270,66 +333,80 @@ impl OwnWrites {
 
     /// Replies to the cancelled requests. Abandons the oldest sent batches if no request waits for them.
     pub(crate) fn cancel(&mut self, is_cancelled: impl Fn(RequestId) -> bool, replies: &mut VecDeque<Reply>) {
-        for request in self.sent.iter_mut().flat_map(|(_, requests, _)| requests) {
-            if let Some(request) = request.take_if(|request| is_cancelled(*request)) {
+        // A sent command cannot be taken back, so it may still apply.
+        for slot in self.sent.iter_mut().flat_map(|sent| &mut sent.requests) {
+            if let Some(request) = slot.take_if(|request| is_cancelled(*request)) {
                 mark!(UnknownOutcome);
                 replies.push_back(Reply { request, outcome: Outcome::Unknown });
             }
         }
-        while let Some((_, requests, estimate)) = self.sent.front()
-            && requests.iter().all(Option::is_none)
-            && self.pending_cost.try_abandon(self.floor, estimate.cost)
+
+        // Only the oldest batches can be abandoned: `floor` is the only way to tell the other servers about a gap.
+        while let Some(oldest) = self.sent.front()
+            && oldest.requests.iter().all(Option::is_none)
         {
+            let is_abandoned = self.pending_cost.try_abandon(self.floor, oldest.cost);
+            if !is_abandoned {
+                break;
+            }
             self.pop_sent();
         }
+
         self.refuse_unsent(is_cancelled, Refusal::Cancelled, replies);
     }
 
-    /// Takes back the unsent commands of these requests.
+    /// Takes back the unsent commands of the requests for which `is_refused` returns `true`, and replies with
+    /// `refusal`.
     pub(crate) fn refuse_unsent(
         &mut self,
         is_refused: impl Fn(RequestId) -> bool,
         refusal: Refusal,
         replies: &mut VecDeque<Reply>,
     ) {
-        for (batch, requests, estimate) in &mut self.unsent {
+        for UnsentBatch { batch, requests, estimate } in &mut self.unsent {
             let refused = requests.iter_mut().filter_map(|request| request.take_if(|request| is_refused(*request)));
             replies.extend(refused.map(|request| Reply { request, outcome: Outcome::Refused(refusal) }));
+
+            // The commands of a batch share one buffer, so it is rebuilt without the refused ones.
             if requests.contains(&None) {
                 let mut kept = Batch::default();
                 let mut commands = batch.commands();
-                for ((condition, command), _) in
-                    commands.with_conditions().zip(&*requests).filter(|(_, it)| it.is_some())
-                {
-                    kept.push_with(condition, command);
+                for ((condition, command), request) in commands.with_conditions().zip(&*requests) {
+                    if request.is_some() {
+                        kept.push_with(condition, command);
+                    }
                 }
                 self.bytes = self.bytes.saturating_sub(batch.len().saturating_sub(kept.len()));
                 *batch = kept;
                 requests.retain(Option::is_some);
             }
+
             // The cost of a single command is not stored, so it counts as long as its batch.
             if batch.is_empty() {
                 self.pending_cost.remove(estimate.cost);
             }
         }
+
+        // Empty batches are removed, so the counts of the trials must no longer include them.
         for count in [&mut self.trials_begun, &mut self.trials_ended] {
-            *count = self.unsent.iter().take(*count).filter(|(batch, ..)| !batch.is_empty()).count();
+            *count = self.unsent.iter().take(*count).filter(|unsent| !unsent.batch.is_empty()).count();
         }
-        self.unsent.retain(|(batch, ..)| !batch.is_empty());
+        self.unsent.retain(|unsent| !unsent.batch.is_empty());
     }
 
-    /// Sent commands have an unknown outcome: the other servers may still commit them (fault S7).
+    /// Replies to all requests, because this server has halted. Sent commands have an unknown outcome: the other
+    /// servers may still commit them.
     pub(crate) fn halt(&mut self, replies: &mut VecDeque<Reply>) {
         self.end_sent(u64::MAX, &Outcome::Unknown, replies);
         self.refuse_unsent(|_| true, Refusal::Halted, replies);
     }
 
-    /// Replies to the requests of the sent batches up to the number `last`.
+    /// Removes the sent batches up to the number `last`, and replies to their requests with `outcome`.
     fn end_sent(&mut self, last: u64, outcome: &Outcome, replies: &mut VecDeque<Reply>) {
         while self.floor <= last
-            && let Some((payload, requests, estimate)) = self.pop_sent()
+            && let Some(SentBatch { payload, requests, cost }) = self.pop_sent()
         {
-            self.pending_cost.remove(estimate.cost);
+            self.pending_cost.remove(cost);
             for (request, (condition, _)) in requests.into_iter().zip(Commands::of(&payload).with_conditions()) {
                 // A batch may apply without a command that has a condition.
                 let outcome = if condition.is_some() { Outcome::Unknown } else { outcome.clone() };
@@ -338,14 +415,17 @@ impl OwnWrites {
         }
     }
 
-    fn pop_sent(&mut self) -> Option<(Bytes, Requests, Estimate)> {
+    /// Removes the oldest sent batch, and raises `floor`. The caller must account for its cost.
+    fn pop_sent(&mut self) -> Option<SentBatch> {
+        // The window must not ask for this batch again, even if the leader's confirmation has not arrived.
         self.window.confirm(self.floor, self.last_number());
-        let (payload, requests, estimate) = self.sent.pop_front()?;
+        let sent = self.sent.pop_front()?;
         self.floor = self.floor.saturating_add(1);
-        self.bytes = self.bytes.saturating_sub(payload.len().saturating_sub(Batch::HEADER_LEN));
-        Some((payload, requests, estimate))
+        self.bytes = self.bytes.saturating_sub(sent.payload.len().saturating_sub(Batch::HEADER_LEN));
+        Some(sent)
     }
 
+    /// The highest number that a batch has had; 0 before the first one is sent.
     fn last_number(&self) -> u64 {
         self.floor.saturating_add(u64::try_from(self.sent.len()).unwrap_or(u64::MAX)).saturating_sub(1)
     }
@@ -359,7 +439,8 @@ impl OwnWrites {
 /// The refusal for the clients of a server that was removed.
 pub(crate) const REMOVED: Refusal = Refusal::Unavailable(Readiness::NoMember);
 
-/// An entry is applied without a pause (fault P6).
+/// The most work in one batch: about 20 ms. The state machine applies an entry without a pause, so this bounds how long
+/// reads wait for it (fault P6).
 const BATCH_WORK_MAX: usize = 2 * CommandNeeds::WORK_MAX;
 
 #[cfg(test)]

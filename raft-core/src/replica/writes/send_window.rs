@@ -1,9 +1,10 @@
-//! Decides which numbered batch an origin sends next: go-back-N with exponential backoff.
+//! Decides which numbered batch of writes an *origin*, the server that has accepted them, sends to the leader next:
+//! go-back-N with exponential backoff. `own.rs` has the batches themselves; this file only tracks their numbers.
 //!
 //! The leader accepts batches only in order, and confirms them cumulatively. After a timeout, the origin sends only the
 //! first unconfirmed batch, as a probe: the leader may just be slow, and copies of all batches would slow it further.
 
-/// Invariant: `confirmed <= sent`.
+/// The numbers of the batches in flight, and their timeout. Invariant: `confirmed <= sent`.
 #[derive(Debug, Default)]
 pub(crate) struct SendWindow {
     /// The batches up to this number are in the leader's log, applied or abandoned.
@@ -27,23 +28,35 @@ impl SendWindow {
 
     /// The number of the next batch to send. `None` while a probe is unconfirmed.
     pub(crate) fn next(&self) -> Option<u64> {
-        (!self.is_probing || self.sent == self.confirmed).then_some(self.sent.saturating_add(1))
+        let awaits_probe = self.is_probing && self.sent != self.confirmed;
+        if awaits_probe { None } else { Some(self.sent.saturating_add(1)) }
     }
 
-    /// The batch of [`next`](Self::next) was sent.
+    /// Records that the batch of [`next`](Self::next) was sent.
     pub(crate) const fn advance(&mut self) {
         self.sent = self.sent.saturating_add(1);
     }
 
-    /// The batches up to `number` need not be sent again. `last` is the highest number that exists.
+    /// Records that the batches up to `number` need not be sent again. `last` is the highest number that exists.
     pub(crate) fn confirm(&mut self, number: u64, last: u64) {
-        if (self.confirmed.saturating_add(1)..=last).contains(&number) {
-            let timeouts = if number == last { 0 } else { self.timeouts };
-            *self = Self { confirmed: number, sent: self.sent.max(number), is_probing: false, elapsed: 0, timeouts };
+        // A late copy of a response, or one for a batch that does not exist, is no progress.
+        if !(self.first_unconfirmed()..=last).contains(&number) {
+            return;
+        }
+
+        self.confirmed = number;
+        // After a timeout, `sent` has gone back, and the leader may confirm batches beyond it.
+        self.sent = self.sent.max(number);
+        self.is_probing = false;
+        self.elapsed = 0;
+        // The backoff ends only when nothing is outstanding. Until then, the leader may still be slow.
+        if number == last {
+            self.timeouts = 0;
         }
     }
 
-    /// A part of a batch has reached the leader, so the timeout begins again (fault N12).
+    /// Restarts the timeout, because a part of a batch has reached the leader. On a slow link, a large batch may take
+    /// longer than any timeout, and a copy would only delay it (fault N12).
     pub(crate) const fn data_arrives(&mut self) {
         self.elapsed = 0;
     }
@@ -53,20 +66,23 @@ impl SendWindow {
         self.confirmed.saturating_add(1)
     }
 
-    /// Ends the current timeout at the next tick.
+    /// Ends the current timeout at the next tick, because the transport has reported a loss.
     pub(crate) const fn messages_lost(&mut self) {
         if self.sent > self.confirmed {
             self.elapsed = u32::MAX;
         }
     }
 
+    /// Advances the timeout. When it expires, the window goes back to the first unconfirmed batch, as a probe.
+    ///
     /// `shortest` is the first timeout in ticks. It doubles up to [`DOUBLINGS_MAX`] times.
     pub(crate) fn tick(&mut self, shortest: u32) {
         if self.sent == self.confirmed {
             return;
         }
         self.elapsed = self.elapsed.saturating_add(1);
-        if self.elapsed >= shortest.saturating_mul(1 << self.timeouts.min(DOUBLINGS_MAX)) {
+        let timeout = shortest.saturating_mul(1 << self.timeouts.min(DOUBLINGS_MAX));
+        if self.elapsed >= timeout {
             self.sent = self.confirmed;
             self.is_probing = true;
             self.elapsed = 0;
@@ -75,7 +91,8 @@ impl SendWindow {
     }
 }
 
-/// With the default configuration, the longest timeout of a small batch is about three election timeouts.
+/// Limits the backoff to 8 times the first timeout. With the default configuration, the longest timeout of a small
+/// batch is then about three election timeouts.
 const DOUBLINGS_MAX: u32 = 3;
 
 #[cfg(test)]

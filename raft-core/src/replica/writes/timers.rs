@@ -1,16 +1,19 @@
 //! The leader's clock, and the entries that it appends for timers.
 //!
-//! Timers are state of the state machine, and fire when an entry advances the [log time](crate::machine::LogTime) to their deadline.
-//! So they survive a failover and a restart, and fire once. The leader only has to make sure that there is such an entry.
+//! A state machine must not read a clock, because all servers must compute the same state. Instead, the leader puts a
+//! *stamp* with its time on each batch, which advances the [log time](crate::machine::LogTime). Timers are state of the
+//! state machine, and fire when an entry advances that time to their deadline. So they survive a failover and a
+//! restart, and fire once. The leader only has to make sure that there is such an entry: if no client writes,
+//! `writes.rs` appends an empty batch when `is_timer_due`.
 //!
-//! A failover loses the time since the last entry. While a timer is pending, the leader therefore also appends entries before
-//! its deadline. Otherwise a long timer would never fire in an idle cluster whose leaders change often.
+//! A failover loses the time since the last entry. While a timer is pending, the leader therefore also appends entries
+//! before its deadline. Otherwise a long timer would never fire in an idle cluster whose leaders change often.
 //!
-//! A state machine may derive a deadline from a date. So there is also an entry after an election, and after the wall clock has jumped
-//! ahead (fault K4).
+//! A state machine may derive a deadline from a date, which can pass while log time stands still. So there is also an
+//! entry after an election, and after the wall clock has jumped ahead (fault K4).
 //!
-//! A timer may stay due after its entry. The state machine may be spreading its work over several entries, so the leader appends one per
-//! tick. If they show no progress, it warns and continues with exponential backoff.
+//! A timer may stay due after its entry. The state machine may be spreading its work over several entries, so the
+//! leader appends one per tick. If they show no progress, it warns and continues with exponential backoff.
 
 use core::time::Duration;
 
@@ -23,17 +26,20 @@ use crate::types::action::RoleName;
 use crate::types::entry::batch::Stamp;
 use crate::types::notice::Notice;
 
+/// The time of a leader, and what it has last written to the log. It restarts with each change of the leader.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderClock {
     /// The first monotonic time since this server was elected.
     pub(crate) elected_at: Option<Duration>,
+    /// The monotonic time that has passed since `elected_at`.
     since_election: Duration,
+    /// The wall clock, since 1970.
     unix: Duration,
     /// The last entry that this leader has stamped.
     pub(crate) last_entry: LogIndex,
     /// The date of the election, by the wall clock at that entry. It changes only if that clock is adjusted.
     election_date: Duration,
-    /// Whether a tick has passed since. Timers cause at most one entry per tick.
+    /// Whether a tick has passed since `last_entry` was appended. Timers cause at most one entry per tick.
     pub(crate) has_ticked: bool,
     /// The timer that stays due, and the number of entries that were appended for it in this state.
     overdue: Option<(OverdueTimer, u32)>,
@@ -48,21 +54,26 @@ struct OverdueTimer {
 }
 
 impl LeaderClock {
+    /// Records that the entry at `index` has the current time.
     pub(crate) const fn record_entry(&mut self, index: LogIndex) {
         self.last_entry = index;
         self.election_date = self.unix.saturating_sub(self.since_election);
         self.has_ticked = false;
     }
 
+    /// Whether the wall clock was set ahead since the last entry. The log then has a date that is too early.
     fn has_jumped_ahead(&self) -> bool {
-        self.unix.saturating_sub(self.since_election).saturating_sub(self.election_date) > INTERVAL_MIN
+        // Both clocks normally advance together, so their difference stays the same.
+        let election_date = self.unix.saturating_sub(self.since_election);
+        election_date.saturating_sub(self.election_date) > INTERVAL_MIN
     }
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Sets the clocks, from which a leader computes the [log time](crate::machine::LogTime). Call it directly before each
-    /// [`poll`](Self::poll): with a time from before a command was submitted, its timer could fire early. Without these calls,
-    /// log time stands still, and a server that has been [ready](crate::status::Readiness) does not notice that it falls behind.
+    /// Sets the clocks, from which a leader computes the [log time](crate::machine::LogTime). Call it directly before
+    /// each [`poll`](Self::poll): with a time from before a command was submitted, its timer could fire early. Without
+    /// these calls, log time stands still, and a server that has been [ready](crate::status::Readiness) does not notice
+    /// that it falls behind.
     ///
     /// `monotonic` may begin anywhere, but must not go back or jump. `unix` is the wall clock, since 1970.
     pub fn set_time(&mut self, monotonic: Duration, unix: Duration) {
@@ -70,12 +81,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.node.role() == RoleName::Leader {
             let elected_at = *self.clock.elected_at.get_or_insert(monotonic);
             self.clock.since_election = monotonic.saturating_sub(elected_at);
-            self.clock.unix = unix;
-        } else {
-            self.clock.unix = unix;
         }
+        self.clock.unix = unix;
     }
 
+    /// Resets the clock after a change of the leader. Only the wall clock stays valid.
     pub(crate) fn restart_clock(&mut self) {
         self.clock = LeaderClock { unix: self.clock.unix, ..LeaderClock::default() };
     }
@@ -90,12 +100,17 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether this leader must append an entry, even without commands.
     pub(crate) fn is_timer_due(&self) -> bool {
-        self.clock.has_ticked
-            && (self.timer_lag().is_some()
-                || self.has_time_of_earlier_term()
-                || self.lacks_initial_version()
-                || self.facts.next_deadline.is_some() && self.clock.has_jumped_ahead())
-            && self.has_applied_as_leader(self.clock.last_entry)
+        if !self.clock.has_ticked {
+            return false;
+        }
+
+        let has_timer = self.facts.next_deadline.is_some();
+        let needs_entry = self.timer_lag().is_some()
+            || self.has_time_of_earlier_term()
+            || self.lacks_initial_version()
+            || (has_timer && self.clock.has_jumped_ahead());
+        // These reasons come from the applied state. An entry that is not applied yet may already remove them.
+        needs_entry && self.has_applied_as_leader(self.clock.last_entry)
     }
 
     /// Whether a timer is pending, and the state has not received the time of the current leader yet.
@@ -103,24 +118,32 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.facts.next_deadline.is_some() && self.facts.time_term < self.node.current_term()
     }
 
-    /// How far the log time is behind the clock of this leader, if a timer needs a new entry.
+    /// Returns how far the log time is behind the clock of this leader, if a timer needs a new entry. Returns `None` if
+    /// none does, or if this server does not lead.
     #[must_use]
     pub fn timer_lag(&self) -> Option<Duration> {
-        if self.apply_state.skipped.are_timers_suspended {
+        // After a panic in a timer, an operator may have suspended all timers. No entry would fire them.
+        if self.apply_state.skipped.are_timers_suspended || self.node.role() != RoleName::Leader {
             return None;
         }
-        let deadline = self.facts.next_deadline.filter(|_| self.node.role() == RoleName::Leader)?;
-        let last = self.apply_state.now();
-        let interval = (deadline.saturating_sub(last) / INTERVAL_DIVISOR).max(INTERVAL_MIN);
-        let due = match self.entries_without_progress().checked_sub(ENTRIES_BEFORE_BACKOFF) {
+        let deadline = self.facts.next_deadline?;
+        let log_time = self.apply_state.now();
+
+        // The entry that fires the timer. If several entries have left it due without progress, the next one waits.
+        let fire_at = match self.entries_without_progress().checked_sub(ENTRIES_BEFORE_BACKOFF) {
             None => deadline,
-            Some(excess) => last.saturating_add(BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(excess))),
+            Some(excess) => log_time.saturating_add(BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(excess))),
         };
+        // The entry that only records the time, so that a failover loses little of it.
+        let interval = (deadline.saturating_sub(log_time) / INTERVAL_DIVISOR).max(INTERVAL_MIN);
+        let record_at = log_time.saturating_add(interval);
+
         let now = self.apply_state.time_of(self.node.current_term(), &self.stamp());
-        (now >= due.min(last.saturating_add(interval))).then(|| now.saturating_sub(last))
+        if now >= fire_at.min(record_at) { Some(now.saturating_sub(log_time)) } else { None }
     }
 
-    /// Call this before the leader appends an entry without commands.
+    /// Counts an entry for a timer that stays due, and warns when the backoff begins. Call this before the leader
+    /// appends an entry without commands.
     pub(crate) fn count_timer_entry(&mut self) {
         let entries = self.entries_without_progress().saturating_add(1);
         self.clock.overdue = self.overdue_timer().map(|timer| (timer, entries));
@@ -129,19 +152,27 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Ends the backoff once no timer is due. A later timer may have the same deadline.
+    /// Ends the backoff once no timer is due. Otherwise a later timer with the same deadline would inherit it.
     pub(crate) fn check_overdue_timer(&mut self) {
-        self.clock.overdue = self.clock.overdue.filter(|_| self.overdue_timer().is_some());
+        if self.clock.overdue.is_some() && self.overdue_timer().is_none() {
+            self.clock.overdue = None;
+        }
     }
 
+    /// The number of entries in a row that have left the due timer and the size of the state unchanged.
     fn entries_without_progress(&self) -> u32 {
-        self.clock.overdue.filter(|(timer, _)| Some(*timer) == self.overdue_timer()).map_or(0, |(_, entries)| entries)
+        match self.clock.overdue {
+            Some((timer, entries)) if Some(timer) == self.overdue_timer() => entries,
+            _ => 0,
+        }
     }
 
+    /// Describes the next timer, if it is still pending although the log time has reached its deadline.
     fn overdue_timer(&self) -> Option<OverdueTimer> {
         let now = self.apply_state.now();
         let deadline = self.facts.next_deadline.filter(|deadline| *deadline <= now)?;
-        Some(OverdueTimer { deadline: (deadline < now).then_some(deadline), state_bytes: self.facts.usage.size })
+        let deadline = if deadline < now { Some(deadline) } else { None };
+        Some(OverdueTimer { deadline, state_bytes: self.facts.usage.size })
     }
 
     /// Whether this server leads, and has applied the entry at `index` and all entries of earlier terms.
@@ -150,12 +181,18 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 }
 
-/// The time between two entries while a timer is pending: at least this, and otherwise a part of the remaining time.
+/// The shortest time between two entries that only record the time. Each costs a disk write on every server, and a
+/// failover loses the time since the last one.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
+/// For a distant deadline, the time between these entries is the remaining time divided by this. So a long timer causes
+/// few entries, and one failover delays it by only a small part.
 const INTERVAL_DIVISOR: u32 = 16;
 
+/// The number of entries without progress after which the backoff begins. A state machine may need a few entries for
+/// work that changes neither its deadline nor its size.
 const ENTRIES_BEFORE_BACKOFF: u32 = 10;
 
-/// The pause doubles up to [`INTERVAL_MIN`]. That bounds the delay of later timers, which the due one hides.
+/// The first pause of the backoff: two ticks by default. It doubles up to [`INTERVAL_MIN`]. That bounds the delay of
+/// later timers, which the due one hides.
 const BACKOFF_MIN: Duration = Duration::from_millis(40);

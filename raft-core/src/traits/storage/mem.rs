@@ -1,4 +1,9 @@
 //! A storage in memory, for tests and examples.
+//!
+//! It checks the order of the writes as the contract of [`Storage`] demands, so it also shows what each write means.
+//!
+//! The log is a queue of the slices in which the entries were appended. These are shared with the node, so an append
+//! copies no entries. Log compaction drops only whole slices, so the first one may still contain compacted entries.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -19,16 +24,27 @@ use crate::types::{Digest, Entries, Entry, EntryMeta, Incarnation, LineageId, Lo
 #[derive(Clone, Debug)]
 pub struct MemStorage {
     hard_state: HardState,
+    /// The installed snapshot.
     snapshot: Snapshot,
-    /// The entry before the first.
+    /// The entry before the first one: the last compacted entry, or index 0.
     before: EntryMeta,
+    /// The log, in order and without gaps.
     batches: VecDeque<EntryBatch>,
-    /// The unfinished snapshot, and whether it is complete.
-    receiving: Option<(SnapshotMeta, Vec<u8>, bool)>,
+    receiving: Option<UnfinishedSnapshot>,
     persisted: WriteId,
     incarnation: Incarnation,
     address_book: Bytes,
+    /// Computes the digest of an entry. `None` without a hash chain.
     link: Option<fn(&Digest, &Entry) -> Digest>,
+}
+
+/// A snapshot whose chunks are being written, and that is not installed yet.
+#[derive(Clone, Debug)]
+struct UnfinishedSnapshot {
+    meta: SnapshotMeta,
+    /// The chunks so far.
+    state: Vec<u8>,
+    has_last_chunk: bool,
 }
 
 /// Entries that were written together, shared with the node. Never empty.
@@ -39,7 +55,15 @@ struct EntryBatch {
     digests: Option<Arc<[Digest]>>,
 }
 
+impl UnfinishedSnapshot {
+    /// Whether the next chunk is the one at `offset` of the snapshot `meta`.
+    fn expects(&self, meta: &SnapshotMeta, offset: u64) -> bool {
+        !self.has_last_chunk && self.meta == *meta && u64::try_from(self.state.len()) == Ok(offset)
+    }
+}
+
 impl EntryBatch {
+    /// Returns the index after the last entry.
     fn end(&self) -> LogIndex {
         LogIndex(self.first.0.saturating_add(u64::try_from(self.entries.len()).unwrap_or(u64::MAX)))
     }
@@ -111,12 +135,13 @@ impl MemStorage {
         Ok(Self { hard_state, snapshot, before, ..Self::new(Configuration::new([])) })
     }
 
-    /// The storage after a restart.
+    /// Returns the storage as after a restart: write ids begin again, and an unfinished snapshot is lost.
     #[must_use]
     pub fn reopen(self) -> Self {
         Self { persisted: WriteId(0), receiving: None, ..self }
     }
 
+    /// Appends the entries if they continue the log. Otherwise it changes nothing.
     fn append(&mut self, entries: Entries, digests: Option<Arc<[Digest]>>) -> Result<(), StorageError> {
         let first = self.last_index().next();
         let mut last_index = self.last_index();
@@ -140,6 +165,7 @@ impl MemStorage {
         Ok(())
     }
 
+    /// Adds a chunk to the unfinished snapshot. A chunk at offset 0 begins a new one.
     fn receive(&mut self, chunk: SnapshotChunk) -> Result<(), StorageError> {
         let SnapshotChunk { meta, offset, data, done } = chunk;
         let new = meta.last_included_index;
@@ -148,43 +174,49 @@ impl MemStorage {
             return out_of_order(format!("the snapshot ends at entry {new}, but one up to {installed} is installed"));
         }
         if offset == 0 {
-            self.receiving = Some((meta, data.to_vec(), done));
+            self.receiving = Some(UnfinishedSnapshot { meta, state: data.to_vec(), has_last_chunk: done });
             return Ok(());
         }
         match &mut self.receiving {
-            Some((current, state, complete @ false))
-                if *current == meta && u64::try_from(state.len()) == Ok(offset) =>
-            {
-                state.extend_from_slice(&data);
-                *complete = done;
+            Some(unfinished) if unfinished.expects(&meta, offset) => {
+                unfinished.state.extend_from_slice(&data);
+                unfinished.has_last_chunk = done;
                 Ok(())
             }
             _ => out_of_order(format!("the snapshot chunk at offset {offset} does not continue the previous one")),
         }
     }
 
+    /// Installs the snapshot that ends at `index`, and removes the entries before `keep_from`, or all entries.
     fn install(&mut self, index: LogIndex, keep_from: Option<LogIndex>) -> Result<(), StorageError> {
-        let Some((meta, _, true)) = self.receiving.as_ref().filter(|(meta, ..)| meta.last_included_index == index)
-        else {
-            return out_of_order(format!("there is no complete snapshot up to entry {index} to install"));
+        let last_included = match &self.receiving {
+            Some(UnfinishedSnapshot { meta, has_last_chunk: true, .. }) if meta.last_included_index == index => {
+                meta.last_entry()
+            }
+            _ => return out_of_order(format!("there is no complete snapshot up to entry {index} to install")),
         };
-        let last_included = meta.last_entry();
+
         if let Some(first) = keep_from {
+            // The log continues the snapshot only if it has the snapshot's last entry (§7).
             if self.meta(index) != Ok(last_included) {
                 return out_of_order(format!("cannot keep entries: the log does not contain entry {index}"));
             }
+            // Compacted entries cannot return, and no gap may remain between the snapshot and the log.
             if first < self.first_index() || first > index.next() {
                 let least = self.first_index();
                 let most = index.next();
                 return out_of_order(format!("cannot keep entries from {first} on: expected {least} to {most}"));
             }
             self.before = self.meta(first.prev())?;
-            while self.batches.pop_front_if(|batch| batch.end() <= first).is_some() {}
+            while self.batches.front().is_some_and(|batch| batch.end() <= first) {
+                self.batches.pop_front();
+            }
         } else {
             self.before = last_included;
             self.batches.clear();
         }
-        if let Some((meta, state, _)) = self.receiving.take() {
+
+        if let Some(UnfinishedSnapshot { meta, state, .. }) = self.receiving.take() {
             self.snapshot = Snapshot { meta, state: state.into() };
         }
         Ok(())
@@ -194,24 +226,27 @@ impl MemStorage {
         Ok(EntryMeta { index, term: self.term(index)?, digest: self.digest(index)? })
     }
 
-    /// The batch that contains this entry, and the position in it.
+    /// Returns the position of the batch that contains this entry, and the position of the entry in that batch.
     fn find(&self, index: LogIndex) -> Result<(usize, usize), StorageError> {
-        let (first, last) = (self.first_index(), self.last_index());
+        let first = self.first_index();
+        let last = self.last_index();
         if index < first {
             return Err(StorageError::Compacted { index, first });
         }
         let at = self.batches.partition_point(|batch| batch.end() <= index);
-        let position =
-            self.batches.get(at).and_then(|batch| usize::try_from(index.0.saturating_sub(batch.first.0)).ok());
-        position.map(|position| (at, position)).ok_or(StorageError::OutOfRange { index, last })
+        let Some(batch) = self.batches.get(at) else { return Err(StorageError::OutOfRange { index, last }) };
+        let distance = index.0.saturating_sub(batch.first.0);
+        let position = usize::try_from(distance).map_err(|_| StorageError::OutOfRange { index, last })?;
+        Ok((at, position))
     }
 
+    /// Removes the entry `from` and all later ones.
     fn truncate(&mut self, from: LogIndex) -> Result<(), StorageError> {
         let (at, position) = self.find(from)?;
         self.batches.truncate(at.saturating_add(1));
-        if let Some(batch) = self.batches.pop_back()
-            && position > 0
-        {
+        let Some(batch) = self.batches.pop_back() else { return Ok(()) };
+        // The batch that contains `from` is shared and cannot shrink, so a copy of its earlier entries replaces it.
+        if position > 0 {
             let kept = |digests: Arc<[Digest]>| digests.get(..position).unwrap_or_default().into();
             let entries = batch.entries.get(..position).unwrap_or_default().into();
             self.batches.push_back(EntryBatch { entries, digests: batch.digests.map(kept), ..batch });
@@ -247,7 +282,8 @@ impl Storage for MemStorage {
             Some(Bytes::copy_from_slice(rest.get(..max_bytes).unwrap_or(rest)))
         };
         let chunk = match &self.receiving {
-            Some((meta, state, _)) if meta.last_included_index == index => read(state),
+            Some(unfinished) if unfinished.meta.last_included_index == index => read(&unfinished.state),
+            // Index 0 is the initial state of the cluster, which has no snapshot to read.
             _ if self.snapshot.meta.last_included_index == index && index.0 > 0 => read(&self.snapshot.state),
             _ => None,
         };
@@ -276,6 +312,7 @@ impl Storage for MemStorage {
             return Ok(Vec::new());
         }
         let (at, position) = self.find(first)?;
+        // A range beyond the log is an error, even if `max_bytes` would end the result before that.
         let _ = self.find(last)?;
         let found = self.batches.iter().skip(at).flat_map(|batch| batch.entries.iter()).skip(position);
         let mut bytes = 0_usize;
@@ -313,6 +350,7 @@ impl Storage for MemStorage {
                 if from <= snapshot {
                     return out_of_order(format!("cannot truncate entry {from}: the snapshot covers it"));
                 }
+                // The contract has only one error for a write that does not fit the state.
                 self.truncate(from).or_else(|error| out_of_order(error.to_string()))?;
             }
             WriteOp::Append { entries, digests } => self.append(entries, digests)?,
@@ -329,6 +367,7 @@ impl Storage for MemStorage {
     }
 }
 
+/// Checks that the log has no term above the current one. A server stores a term before any entry of that term.
 fn check_term(term: Term, HardState { current_term, .. }: HardState) -> Result<(), StorageError> {
     if term > current_term {
         return out_of_order(format!("the log has term {term}, but the hard state has only term {current_term}"));

@@ -1,12 +1,18 @@
-//! The library's part of the replicated state: the origins of writes, the active version, the time, skipped steps, and an open dispute.
+//! The library's part of the replicated state.
 //!
-//! They depend only on the log, so every server has the same values after the same entry. The leader puts a
+//! Before a `Replica` gives the commands of an entry (a *batch*) to the state machine, it needs some facts: whether the
+//! batch is a copy of an earlier one (`origins.rs`), which version of the state machine is active, and what time it is.
+//! [`ApplyState`] tracks these, and also the steps that an operator has skipped, and whether the servers' states are in
+//! dispute.
+//!
+//! All of this depends only on the log, so every server has the same values after the same entry. The leader puts a
 //! [`Stamp`] on each batch, which advances the version and the time.
 //!
 //! # Log time
 //!
-//! A stamp has the time that has passed on the leader's monotonic clock since its election. Log time is that, plus the log
-//! time of the last stamp of an earlier term. So no clock is ever compared with that of another server or process:
+//! *Log time* is the time for which the cluster has had a leader. A stamp has the time that has passed on the leader's
+//! monotonic clock since its election. Log time is that, plus the log time of the last stamp of an earlier term. So no
+//! clock is ever compared with that of another server or process:
 //!
 //! ```text
 //!   real time   ├── term 1 ────────┬──────┤ no leader ├── term 2 ────┬──>
@@ -34,16 +40,17 @@ use crate::types::{Entry, LogIndex, Payload, Term};
 
 /// The replicated state outside of the state machine. It is part of each [snapshot](crate::storage::SnapshotMeta).
 ///
-/// A [`Replica`](crate::Replica) maintains it. A program that replays a log itself begins with the value in the snapshot,
-/// and passes each later entry to [`admit`](Self::admit).
+/// A [`Replica`](crate::Replica) maintains it. A program that replays a log itself begins with the value in the
+/// snapshot, and passes each later entry to [`admit`](Self::admit).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApplyState {
+    /// The active version of the state machine; 0 before the first batch. It never decreases.
     version: u32,
     /// The term of the last stamp.
     pub(crate) term: Term,
     /// The log time before the first stamp of that term, in nanoseconds.
     term_start: u64,
-    /// The log time of the last stamp, in nanoseconds.
+    /// The log time of the last stamp, in nanoseconds. It never decreases.
     now: u64,
     pub(crate) origins: Origins,
     /// The entry after which the states differed, until a majority agrees again (`state_digest.rs`).
@@ -54,7 +61,9 @@ pub struct ApplyState {
 /// A batch that applies, with the values that hold for its commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AdmittedBatch {
+    /// The active version before this batch; 0 if none was set yet.
     pub(crate) previous_version: u32,
+    /// The version under which its commands apply.
     pub(crate) version: u32,
     pub(crate) time: LogTime,
 }
@@ -74,7 +83,7 @@ impl ApplyState {
         }
     }
 
-    /// The value for a state of this version that no log has produced.
+    /// Returns the value for a state of this version that no log has produced, such as an imported one.
     #[must_use]
     pub fn of_version(version: u32) -> Self {
         Self { version, ..Self::new() }
@@ -91,6 +100,8 @@ impl ApplyState {
         self.admit_batch(entry).is_some()
     }
 
+    /// Records the next entry of the log. Returns the version and the time for its commands, or `None` if the entry is
+    /// not a batch that applies.
     pub(crate) fn admit_batch(&mut self, entry: &Entry) -> Option<AdmittedBatch> {
         if let Some(digest_entry) = StateDigest::of_entry(entry) {
             self.disputed = digest_entry.dispute_after(self.disputed);
@@ -100,30 +111,49 @@ impl ApplyState {
         {
             self.origins.set_members(entry.index, &members);
         }
+
         let Payload::Command(payload) = &entry.payload else { return None };
-        if SkipDecision::of(entry).is_some()
-            || BatchHeader::of(payload).is_some_and(|batch| !self.origins.admit(entry.index, &batch))
-        {
+        // An operator's decision has the form of a batch, but neither commands nor a stamp.
+        if SkipDecision::of(entry).is_some() {
             return None;
         }
+        // A numbered batch may be a copy, or out of order. A batch without a number always applies.
+        if let Some(header) = BatchHeader::of(payload) {
+            let is_next = self.origins.admit(entry.index, &header);
+            if !is_next {
+                return None;
+            }
+        }
+
         let stamp = Stamp::of(payload);
         let previous_version = self.version;
-        if stamp.activates || self.version == 0 && !stamp.recovers {
+        // The first batch of a cluster chooses its version. The mark of a recovery may precede it, and has none.
+        let is_first_batch = self.version == 0 && !stamp.recovers;
+        if stamp.activates || is_first_batch {
+            // A batch without a stamp has version 0, but versions begin at 1.
             self.version = self.version.max(stamp.version).max(1);
         }
-        let gap = if stamp.recovers {
-            Some(TimeGap::Recovery(entry.term))
-        } else {
-            (entry.term != self.term).then_some(TimeGap::Election)
-        };
-        self.term_start = self.start_of(entry.term);
-        self.term = entry.term;
-        self.now = self.now.max(self.term_start.saturating_add(stamp.since_election));
-        let time = LogTime { now: Duration::from_nanos(self.now), unix: Duration::from_nanos(stamp.unix), gap };
+        let time = self.advance_time(entry.term, &stamp);
         Some(AdmittedBatch { previous_version, version: self.version, time })
     }
 
-    /// The log time that a stamp of this term would give, once all entries of earlier terms are recorded.
+    /// Advances the log time to a stamp of the leader of `term`, and returns the time of its batch.
+    fn advance_time(&mut self, term: Term, stamp: &Stamp) -> LogTime {
+        let gap = if stamp.recovers {
+            Some(TimeGap::Recovery(term))
+        } else if term != self.term {
+            Some(TimeGap::Election)
+        } else {
+            None
+        };
+        self.term_start = self.start_of(term);
+        self.term = term;
+        // Log time must not go back, even if this stamp is older than the previous one.
+        self.now = self.now.max(self.term_start.saturating_add(stamp.since_election));
+        LogTime { now: Duration::from_nanos(self.now), unix: Duration::from_nanos(stamp.unix), gap }
+    }
+
+    /// Returns the log time that a stamp of this term would give, once all entries of earlier terms are recorded.
     pub(crate) const fn time_of(&self, term: Term, stamp: &Stamp) -> Duration {
         Duration::from_nanos(self.start_of(term).saturating_add(stamp.since_election))
     }
@@ -133,30 +163,42 @@ impl ApplyState {
         Duration::from_nanos(self.now)
     }
 
+    /// Returns the log time at which `term` begins, in nanoseconds. A new term continues from the last stamp.
     const fn start_of(&self, term: Term) -> u64 {
         if term.0 == self.term.0 { self.term_start } else { self.now }
     }
 
-    /// The version (4 bytes), and the term and the two times of the last stamp (8 bytes each). Then, for each *origin* (a server
-    /// that is or was a member) by ascending id: the id (4 bytes), its boot id, the index of its first batch and the number of
-    /// its last one (8 bytes
-    /// each). During a dispute, the index of its entry follows (8 bytes). All are little-endian. If steps were skipped, the
-    /// highest bit of the term is set, and they precede the origins.
+    /// Encodes the state. All numbers are little-endian.
+    ///
+    /// | bytes | content |
+    /// |---|---|
+    /// | 4 | the active version |
+    /// | 8 | the term of the last stamp; its highest bit is set if steps were skipped |
+    /// | 8 + 8 | the log time at the start of that term and at the last stamp, in nanoseconds |
+    /// | 5 + 12 per step | only if that bit is set: whether the timers are suspended, a count, and the skipped steps |
+    /// | 28 per origin | its id (4), its boot id, the index of its first batch, and the number of its last one (8 each) |
+    /// | 8 | only during a dispute: the index of the disputed entry |
+    ///
+    /// An *origin* is a server that is or was a member. The origins are sorted by id.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = self.version.to_le_bytes().to_vec();
         let has_skipped = self.skipped != Skipped::NONE;
         let term = if has_skipped { self.term.0 | HAS_SKIPPED } else { self.term.0 };
-        [term, self.term_start, self.now].into_iter().for_each(|field| bytes.put_u64_le(field));
+        bytes.put_u64_le(term);
+        bytes.put_u64_le(self.term_start);
+        bytes.put_u64_le(self.now);
         if has_skipped {
             self.skipped.encode_into(&mut bytes);
         }
         self.origins.encode_into(&mut bytes);
-        bytes.extend(self.disputed.iter().flat_map(|index| index.0.to_le_bytes()));
+        if let Some(index) = self.disputed {
+            bytes.put_u64_le(index.0);
+        }
         bytes
     }
 
-    /// Decodes the result of [`to_bytes`](Self::to_bytes).
+    /// Decodes the result of [`to_bytes`](Self::to_bytes). Returns `None` if the length does not fit that format.
     #[must_use]
     pub fn from_bytes(mut bytes: &[u8]) -> Option<Self> {
         let version = bytes.try_get_u32_le().ok()?;
@@ -166,6 +208,8 @@ impl ApplyState {
         let now = field()?;
         let skipped = if term & HAS_SKIPPED == 0 { Skipped::NONE } else { Skipped::decode(&mut bytes)? };
         let term = Term(term & !HAS_SKIPPED);
+
+        // The origins have no count. The index of a dispute is shorter than an origin, so it is what remains.
         let (origins, disputed) = match bytes.as_chunks::<{ Origins::BYTES_PER_ORIGIN }>() {
             (origins, []) => (origins, None),
             (origins, index) => (origins, Some(LogIndex(u64::from_le_bytes(index.try_into().ok()?)))),
@@ -188,7 +232,7 @@ impl AdmittedBatch {
         self.previous_version > 0 && self.previous_version < self.version
     }
 
-    /// Why a command in an entry of `term` is skipped.
+    /// Returns why a command with this condition is skipped in an entry of `term`, or `None` if it applies.
     pub(crate) fn refusal(&self, condition: Condition, term: Term) -> Option<Refusal> {
         if condition.version > self.version {
             mark!(VersionRefused);
@@ -196,12 +240,15 @@ impl AdmittedBatch {
         }
         let is_fenced = condition.term.is_some_and(|required| required != term);
         if is_fenced {
+            // The caller has tied the command to one leader, but it has reached the log in another term.
             mark!(WriteFenced);
+            return Some(Refusal::LeadershipLost);
         }
-        is_fenced.then_some(Refusal::LeadershipLost)
+        None
     }
 }
 
+/// Set in the encoded term if skipped steps follow. Real terms stay far below this bit.
 const HAS_SKIPPED: u64 = 1 << 63;
 
 #[cfg(test)]

@@ -1,8 +1,15 @@
-//! Several commands in one log entry, so that the costs per entry are paid once per batch.
+//! The encoding of a *batch*: several commands in one log entry, so that the costs per entry are paid only once.
 //!
-//! A payload begins with the origin's [`BatchHeader`] and the leader's [`Stamp`]. Each command follows as its length in bytes
-//! (`u32`) and its bytes. If the highest bit of the length is set, a [`Condition`] is between the two. All numbers are
-//! little-endian.
+//! The server that accepts the commands, their *origin*, collects them in a [`Batch`] and numbers it. The leader adds
+//! its time. Each server later reads the commands with [`Commands`], to apply them.
+//!
+//! ```text
+//!   payload:   BatchHeader (36 bytes) │ Stamp (21 bytes) │ command │ command │ ...
+//!   command:   length (4 bytes) │ Condition (12 bytes, only if the highest bit of the length is set) │ bytes
+//! ```
+//!
+//! All numbers are little-endian. The header and the stamp have a fixed size, so they can be written after the
+//! commands.
 
 use alloc::vec::Vec;
 
@@ -18,25 +25,29 @@ pub struct Batch(Vec<u8>);
 #[derive(Clone, Debug)]
 pub struct Commands<'a> {
     rest: &'a [u8],
+    /// `false` if the payload is too short to be a batch. It then has no commands.
     has_header: bool,
 }
 
 /// Identifies a batch, so that it applies once and in order (`origins.rs`). All zeros in a batch without an origin.
+///
+/// A *start* is one run of the origin's process, up to its next restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BatchHeader {
     /// The server that has accepted the commands.
     pub(crate) origin: NodeId,
     /// Its [`Config::boot_id`](crate::Config::boot_id).
     pub(crate) boot_id: u64,
-    /// An index that the origin knew to be committed in this start.
+    /// An index that the origin knew to be committed in this start. It orders the starts, which boot ids cannot.
     pub(crate) since: LogIndex,
     /// The number of the batch in this start, from 1.
     pub(crate) number: u64,
-    /// The lowest number that the origin awaited when it sent this copy.
+    /// The lowest number that the origin awaited when it sent this copy. Lower numbers are applied or abandoned.
     pub(crate) floor: u64,
 }
 
-/// The leader's part of a batch (`apply_state.rs`).
+/// The leader's part of a batch: its time and its version. Through the log, all servers get the same values
+/// (`apply_state.rs`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stamp {
     /// Nanoseconds on the leader's monotonic clock since its election.
@@ -45,17 +56,20 @@ pub(crate) struct Stamp {
     pub(crate) unix: u64,
     /// Becomes the active version if this is the first batch of the cluster, or if the batch `activates` it.
     pub(crate) version: u32,
+    /// The batch is the activation of `version`.
     pub(crate) activates: bool,
     /// The batch marks a restore or a forced recovery. It has no commands, and sets no version.
     pub(crate) recovers: bool,
 }
 
-/// Every server skips a command whose condition does not hold at its entry, without decoding it.
+/// A requirement of one command. Every server skips a command whose condition does not hold at its entry, without
+/// decoding it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Condition {
     /// This version or a later one must be active.
     pub(crate) version: u32,
-    /// The entry must have this term (fencing).
+    /// The entry must have this term, so that the command does not apply under a later leader (fencing). `None` is
+    /// encoded as 0, a term that has no entries.
     pub(crate) term: Option<Term>,
 }
 
@@ -69,19 +83,22 @@ impl Batch {
     /// The size of a payload without commands.
     pub(crate) const HEADER_LEN: usize = BatchHeader::LEN + Stamp::LEN;
 
+    /// The size of the largest command. A larger length would set the bit [`HAS_CONDITION`].
     pub(crate) const COMMAND_BYTES_MAX: u32 = HAS_CONDITION - 1;
 
+    /// Creates an empty batch with room for this many bytes of commands. Its header and its stamp are zero.
     pub(crate) fn with_capacity(command_bytes: usize) -> Self {
         let mut bytes = Vec::with_capacity(Self::HEADER_LEN.saturating_add(command_bytes));
         bytes.resize(Self::HEADER_LEN, 0);
         Self(bytes)
     }
 
-    /// Adds a command. Returns `false` if it has 2 GiB or more.
+    /// Adds a command. Returns `false`, and adds nothing, if it has 2 GiB or more.
     pub fn push(&mut self, command: &[u8]) -> bool {
         self.push_with(None, command)
     }
 
+    /// Like [`push`](Self::push), for a command that may have a condition.
     pub(crate) fn push_with(&mut self, condition: Option<Condition>, command: &[u8]) -> bool {
         let Ok(length @ ..=Self::COMMAND_BYTES_MAX) = u32::try_from(command.len()) else { return false };
         self.0.reserve(Self::counted_bytes(command));
@@ -121,13 +138,16 @@ impl Batch {
         Commands::of(&self.0)
     }
 
-    /// The payload of a log entry.
+    /// Returns the payload of a log entry with these commands.
     #[must_use]
     pub fn into_payload(mut self) -> Bytes {
+        // A batch begins with the capacity of the previous one, which may have been much larger. The payload keeps its
+        // allocation, but the limits of the log count only its length.
         self.0.shrink_to(self.0.len().saturating_mul(2));
         self.0.into()
     }
 
+    /// Like [`into_payload`](Self::into_payload), but first fills in the header and the stamp.
     pub(crate) fn into_numbered_payload(mut self, header: &BatchHeader, stamp: &Stamp) -> Bytes {
         header.write(&mut self.0);
         stamp.write(&mut self.0);
@@ -136,14 +156,16 @@ impl Batch {
 }
 
 impl BatchHeader {
+    /// The encoded size: 4 bytes for the origin, and 8 for each other field.
     const LEN: usize = 36;
 
-    /// `None` if the batch has no origin.
+    /// Decodes the header of a payload. Returns `None` if the batch has no origin, or if the payload is too short.
     pub(crate) fn of(mut payload: &[u8]) -> Option<Self> {
         let origin = NodeId(payload.try_get_u32_le().ok()?);
         let mut field = || payload.try_get_u64_le().ok();
         let header = Self { origin, boot_id: field()?, since: LogIndex(field()?), number: field()?, floor: field()? };
-        (header.number > 0).then_some(header)
+        // An origin numbers its batches from 1.
+        if header.number > 0 { Some(header) } else { None }
     }
 
     pub(crate) fn of_entry(entry: &Entry) -> Option<Self> {
@@ -151,9 +173,11 @@ impl BatchHeader {
         Self::of(payload)
     }
 
-    /// Copies the payload only if it has another header or another stamp.
+    /// Puts this header and `stamp` into a batch that is sent again. The payload may be shared with an earlier message,
+    /// so a change needs a copy. That is avoided if both are already there.
     pub(crate) fn replace_in(&self, payload: &mut Bytes, stamp: &Stamp) {
-        if (Self::of(payload), Stamp::of(payload)) != (Some(*self), *stamp) {
+        let is_unchanged = Self::of(payload) == Some(*self) && Stamp::of(payload) == *stamp;
+        if !is_unchanged {
             *payload = Batch(payload.to_vec()).into_numbered_payload(self, stamp);
         }
     }
@@ -168,19 +192,30 @@ impl BatchHeader {
 }
 
 impl Stamp {
+    /// The encoded size: 8 bytes for each of the two times, 4 for the version, and 1 for the flags.
     const LEN: usize = 21;
 
-    /// All zeros if the payload is too short.
+    // The bits of the flags.
+    const ACTIVATES: u8 = 1;
+    const RECOVERS: u8 = 2;
+
+    /// Decodes the stamp of a payload. It is all zeros if the payload is too short.
     pub(crate) fn of(payload: &[u8]) -> Self {
         let Some(mut stamp) = payload.get(BatchHeader::LEN..Batch::HEADER_LEN) else { return Self::default() };
         let since_election = stamp.get_u64_le();
         let unix = stamp.get_u64_le();
         let version = stamp.get_u32_le();
         let flags = stamp.get_u8();
-        Self { since_election, unix, version, activates: flags & 1 != 0, recovers: flags & 2 != 0 }
+        Self {
+            since_election,
+            unix,
+            version,
+            activates: flags & Self::ACTIVATES != 0,
+            recovers: flags & Self::RECOVERS != 0,
+        }
     }
 
-    /// Copies the payload only if it is shared.
+    /// Returns the payload with this stamp. Copies the payload only if it is shared.
     pub(crate) fn put_on(&self, payload: Bytes) -> Bytes {
         let mut payload = Vec::from(payload);
         self.write(&mut payload);
@@ -192,7 +227,9 @@ impl Stamp {
         stamp.put_u64_le(self.since_election);
         stamp.put_u64_le(self.unix);
         stamp.put_u32_le(self.version);
-        stamp.put_u8(u8::from(self.activates) | u8::from(self.recovers) << 1);
+        let activates = if self.activates { Self::ACTIVATES } else { 0 };
+        let recovers = if self.recovers { Self::RECOVERS } else { 0 };
+        stamp.put_u8(activates | recovers);
     }
 }
 
@@ -212,17 +249,26 @@ impl<'a> Commands<'a> {
         self.rest
     }
 
+    /// Returns the next command and its condition. Returns `None` at the end, and at an incomplete command, which stays
+    /// in the [`remainder`](Self::remainder).
     #[inline]
     pub(crate) fn next_with_condition(&mut self) -> Option<(Option<Condition>, &'a [u8])> {
-        let (length, mut rest) = self.rest.split_first_chunk().filter(|_| self.has_header)?;
-        let length = u32::from_le_bytes(*length);
+        if !self.has_header {
+            return None;
+        }
+        let (prefix, mut rest) = self.rest.split_first_chunk()?;
+        let prefix = u32::from_le_bytes(*prefix);
+
         let mut condition = None;
-        if length & HAS_CONDITION != 0 {
+        if prefix & HAS_CONDITION != 0 {
             let version = rest.try_get_u32_le().ok()?;
             let term = rest.try_get_u64_le().ok()?;
-            condition = Some(Condition { version, term: (term > 0).then_some(Term(term)) });
+            let term = if term > 0 { Some(Term(term)) } else { None };
+            condition = Some(Condition { version, term });
         }
-        let (command, rest) = rest.split_at_checked(usize::try_from(length & !HAS_CONDITION).ok()?)?;
+
+        let length = usize::try_from(prefix & !HAS_CONDITION).ok()?;
+        let (command, rest) = rest.split_at_checked(length)?;
         self.rest = rest;
         Some((condition, command))
     }
@@ -232,7 +278,8 @@ impl<'a> Commands<'a> {
     }
 }
 
-/// Also returns the commands that the servers have skipped, because their version was not active or their leader was deposed.
+/// Returns the bytes of each command. This includes the commands that the servers have skipped, because their version
+/// was not active or their leader was deposed.
 impl<'a> Iterator for Commands<'a> {
     type Item = &'a [u8];
 
@@ -241,6 +288,7 @@ impl<'a> Iterator for Commands<'a> {
     }
 }
 
+/// Set in the length of a command if a [`Condition`] follows. So a command without one needs no extra byte.
 const HAS_CONDITION: u32 = 1 << 31;
 
 #[cfg(test)]

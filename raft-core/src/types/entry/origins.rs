@@ -1,15 +1,17 @@
 //! Decides which batches in the log apply, so that each write applies once and in order.
 //!
-//! The server that accepts a write is its *origin*. It numbers its batches, and sends them again after a lost message or
-//! a change of the leader. The log may therefore contain copies, and batches of a process that has crashed since. Every
-//! server skips the same batches, because the decision depends only on the log:
+//! The server that accepts a write is its *origin*. It numbers its batches, and sends them again after a lost message
+//! or a change of the leader. The log may therefore contain copies, and batches of a process that has crashed since.
+//! Every server skips the same batches, because the decision depends only on the log:
 //!
 //! * A batch applies only if it has the next number of its origin. The origin may skip the numbers below the batch's
 //!   `floor`, which it has abandoned. An abandoned batch therefore never applies after a later one.
-//! * Numbers begin again at each start of the origin. Boot ids have no order, so the log orders the starts: `since` is an
-//!   index that was committed while the batch's process ran. A later start's first batch is always after that index.
-//! * A configuration without the origin ends its start, as a restart would. No batch that it has sent before applies afterwards, even
-//!   if the server is added again. So a removed server can tell its clients that those writes were not applied.
+//! * Numbers begin again at each *start* of the origin, that is, with each new process. A start has a unique *boot id*.
+//!   Boot ids have no order, so the log orders the starts: `since` is an index that was committed while the batch's
+//!   process ran. A later start's first batch is always after that index.
+//! * A configuration without the origin ends its start, as a restart would. No batch that it has sent before applies
+//!   afterwards, even if the server is added again. So a removed server can tell its clients that those writes were not
+//!   applied.
 //!
 //! A counter of starts on the disk would be simpler, but an old copy of the disk would repeat it. The state of an
 //! origin is small, and is never removed.
@@ -46,22 +48,28 @@ impl OriginState {
 }
 
 impl Origins {
-    /// The encoded size of one origin.
+    /// The encoded size of one origin: 4 bytes for its id, and 8 for each field of its [`OriginState`].
     pub(crate) const BYTES_PER_ORIGIN: usize = 28;
 
     pub(crate) const fn new() -> Self {
         Self(BTreeMap::new())
     }
 
-    /// Records the batch in the entry at `index`. Returns `false` if its commands must be skipped.
+    /// Records the batch in the entry at `index`. Returns `false`, and changes nothing, if its commands must be
+    /// skipped.
     pub(crate) fn admit(&mut self, index: LogIndex, batch: &BatchHeader) -> bool {
         let (opened, next) = match self.state_of(batch.origin) {
+            // The batch continues the recorded start.
             Some(origin_state) if origin_state.is_of(batch.boot_id) => {
                 (origin_state.opened, origin_state.last.saturating_add(1))
             }
+            // The batch is from another start, and does not show that its process still ran after the recorded start
+            // began. It may be a delayed copy from an earlier process, whose numbers are no longer recorded.
             Some(origin_state) if batch.since < origin_state.opened => return false,
+            // The batch is from a later start, or from the first one.
             Some(_) | None => (index, 1),
         };
+        // A lower number is a copy or was abandoned. A higher one has overtaken a batch that must apply first.
         let applies = batch.number == next.max(batch.floor);
         if applies {
             self.0.insert(batch.origin, OriginState { boot_id: batch.boot_id, opened, last: batch.number });
@@ -69,10 +77,12 @@ impl Origins {
         applies
     }
 
-    /// Records the configuration in the entry at `index`.
+    /// Records the configuration in the entry at `index`. It ends the start of each origin that is not a member.
     pub(crate) fn set_members(&mut self, index: LogIndex, members: &Configuration) {
-        for (_, origin_state) in self.0.iter_mut().filter(|(origin, _)| !members.is_member(**origin)) {
-            *origin_state = OriginState { opened: index, ..OriginState::default() };
+        for (origin, origin_state) in &mut self.0 {
+            if !members.is_member(*origin) {
+                *origin_state = OriginState { opened: index, ..OriginState::default() };
+            }
         }
         // A member needs a state even before its first batch, which may still be on its way when it is removed.
         for member in members.members() {
@@ -84,15 +94,17 @@ impl Origins {
         self.0.get(&origin).copied()
     }
 
+    /// Appends all origins by ascending id, little-endian. There is no count, so the caller must know where they end.
     pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>) {
         for (origin, origin_state) in &self.0 {
             bytes.extend(origin.0.to_le_bytes());
-            bytes.extend(
-                [origin_state.boot_id, origin_state.opened.0, origin_state.last].into_iter().flat_map(u64::to_le_bytes),
-            );
+            bytes.extend(origin_state.boot_id.to_le_bytes());
+            bytes.extend(origin_state.opened.0.to_le_bytes());
+            bytes.extend(origin_state.last.to_le_bytes());
         }
     }
 
+    /// Decodes the result of [`encode_into`](Self::encode_into). Returns `None` if the last origin is incomplete.
     pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let mut origins = Self::new();
         while !bytes.is_empty() {

@@ -1,6 +1,10 @@
 //! Calls of the state machine that have panicked, and the decisions of an operator about them (fault A5).
 //!
-//! `replica/apply/panics.rs` explains the procedure.
+//! A state machine is deterministic. A command that panics therefore does so on every server, and again after each
+//! restart. To get the cluster running, an operator can skip that one call, an [`ApplyStep`]. The leader appends a
+//! [`SkipDecision`] to the log, so that all servers skip the same step. [`Skipped`] lists the decisions so far.
+//!
+//! This file has these types and their encodings. `replica/apply/panics.rs` explains the procedure.
 
 use alloc::format;
 use alloc::string::String;
@@ -27,8 +31,8 @@ pub struct ApplyStep {
 pub enum MachineCall {
     /// [`migrate`](crate::StateMachine::migrate), which cannot be skipped.
     Migrate,
-    /// [`advance`](crate::StateMachine::advance). Its timer would panic again in the next entry, so skipping it suspends all later
-    /// calls too, until [`ResumeTimers`](crate::replica::ClusterRequest::ResumeTimers).
+    /// [`advance`](crate::StateMachine::advance). Its timer would panic again in the next entry, so skipping it
+    /// suspends all later calls too, until [`ResumeTimers`](crate::replica::ClusterRequest::ResumeTimers).
     Advance,
     /// [`apply`](crate::StateMachine::apply), with the [number](crate::machine::Position::number) of the command.
     Command(u32),
@@ -47,15 +51,17 @@ pub struct MachinePanic {
 /// The steps that operators have skipped. This is a part of the replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Skipped {
-    /// Oldest first.
+    /// The skipped steps, oldest first.
     pub steps: Vec<ApplyStep>,
-    /// See [`MachineCall::Advance`].
+    /// Whether no timers fire, because an operator has skipped a [`MachineCall::Advance`].
     pub are_timers_suspended: bool,
 }
 
-/// An entry with the decision of an operator. It is a batch without a number and without commands, whose header begins with the
-/// kind
-/// of the decision (4 bytes) and the step (12 bytes). The leader accepts only numbered batches from others, so no client can forge one.
+/// An entry with the decision of an operator.
+///
+/// It is encoded as a batch without a number and without commands. The header of that batch begins with the kind of the
+/// decision (4 bytes) and the step (12 bytes), and the rest is zero. The leader accepts only numbered batches from
+/// others, so no client can forge a decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SkipDecision {
     /// No server applies this step.
@@ -65,7 +71,7 @@ pub enum SkipDecision {
 }
 
 impl ApplyStep {
-    /// Parses the text of a step that can be skipped.
+    /// Parses the text of a step that can be skipped, such as `17.0` or `17.timers`. Returns `None` for any other text.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (index, call) = text.trim().split_once('.')?;
@@ -73,7 +79,7 @@ impl ApplyStep {
         Some(Self { index: LogIndex(index.parse().ok()?), call })
     }
 
-    /// The choices of an operator after this step has panicked.
+    /// Returns a text with the choices of an operator after this step has panicked.
     pub(crate) fn advice(&self) -> String {
         let effect = match self.call {
             MachineCall::Migrate => return "Start a release that corrects `migrate`".into(),
@@ -86,15 +92,22 @@ impl ApplyStep {
         )
     }
 
+    /// Appends the index (8 bytes) and the number of the command (4 bytes). A migration cannot be skipped, so it has no
+    /// encoding of its own.
     fn encode_into(self, bytes: &mut Vec<u8>) {
+        let number = match self.call {
+            MachineCall::Command(number) => number,
+            MachineCall::Advance | MachineCall::Migrate => ADVANCE,
+        };
         bytes.put_u64_le(self.index.0);
-        bytes.put_u32_le(if let MachineCall::Command(number) = self.call { number } else { ADVANCE });
+        bytes.put_u32_le(number);
     }
 
     fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let index = LogIndex(bytes.try_get_u64_le().ok()?);
         let number = bytes.try_get_u32_le().ok()?;
-        Some(Self { index, call: if number == ADVANCE { MachineCall::Advance } else { MachineCall::Command(number) } })
+        let call = if number == ADVANCE { MachineCall::Advance } else { MachineCall::Command(number) };
+        Some(Self { index, call })
     }
 }
 
@@ -111,12 +124,14 @@ impl fmt::Display for ApplyStep {
 impl Skipped {
     pub(crate) const NONE: Self = Self { steps: Vec::new(), are_timers_suspended: false };
 
+    /// Appends whether the timers are suspended (1 byte), the number of steps (4 bytes), and the steps.
     pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>) {
         bytes.put_u8(self.are_timers_suspended.into());
         bytes.put_u32_le(u32::try_from(self.steps.len()).unwrap_or(u32::MAX));
         self.steps.iter().for_each(|step| step.encode_into(bytes));
     }
 
+    /// Takes the result of [`encode_into`](Self::encode_into) from the front of `bytes`.
     pub(crate) fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let are_timers_suspended = bytes.try_get_u8().ok()? != 0;
         let count = bytes.try_get_u32_le().ok()?;
@@ -134,6 +149,7 @@ impl fmt::Display for Skipped {
 }
 
 impl SkipDecision {
+    /// Returns the decision in `entry`, or `None` for any other entry.
     #[inline]
     pub(crate) fn of(entry: &Entry) -> Option<Self> {
         let Payload::Command(payload) = &entry.payload else { return None };
@@ -144,7 +160,12 @@ impl SkipDecision {
     #[inline]
     #[must_use]
     pub fn from_payload(payload: &[u8]) -> Option<Self> {
-        let mut fields = (payload.len() == Batch::HEADER_LEN).then_some(payload)?.strip_suffix(&PADDING)?;
+        // A longer payload has commands.
+        if payload.len() != Batch::HEADER_LEN {
+            return None;
+        }
+        // A batch without commands may still have a number or a stamp. A decision has neither.
+        let mut fields = payload.strip_suffix(&PADDING)?;
         match fields.try_get_u32_le().ok()? {
             SKIP => ApplyStep::decode(&mut fields).map(Self::Skip),
             RESUME_TIMERS => Some(Self::ResumeTimers),
@@ -152,6 +173,7 @@ impl SkipDecision {
         }
     }
 
+    /// Encodes the decision as the bytes of a [`Payload::Command`].
     pub(crate) fn into_payload(self) -> Bytes {
         let mut bytes = Vec::new();
         match self {
@@ -166,12 +188,12 @@ impl SkipDecision {
     }
 }
 
+// The kinds of decisions. They begin at 1, because a header of zeros is an ordinary batch without an origin.
 const SKIP: u32 = 1;
-
 const RESUME_TIMERS: u32 = 2;
 
-/// The rest of the header, which includes the number of the batch.
+/// The header after the 16 bytes of the kind and the step. It includes the number of the batch, and the stamp.
 const PADDING: [u8; Batch::HEADER_LEN - 16] = [0; _];
 
-/// No command has this number.
+/// Encodes [`MachineCall::Advance`] in place of the number of a command. No batch has that many commands.
 const ADVANCE: u32 = u32::MAX;

@@ -1,4 +1,8 @@
-//! The reasons for which a server refuses a request.
+//! The reasons for which a server refuses a request: a write, a read, a snapshot, or a change of the cluster.
+//!
+//! A refusal guarantees that the request had no effect, so the caller may send it again. The text of a refusal says
+//! whether and where that can help. Refusals are also sent to other servers and to remote clients, so the order of the
+//! variants is a part of the wire format.
 
 use alloc::string::String;
 
@@ -17,7 +21,7 @@ pub enum Refusal {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The leader lost its leadership.
+    /// The leader lost its leadership before the request took effect.
     #[error("the leader lost its leadership: send the request again")]
     LeadershipLost,
     /// Leadership is being transferred.
@@ -26,13 +30,14 @@ pub enum Refusal {
         /// The next leader.
         target: NodeId,
     },
-    /// Another membership change has not finished.
+    /// Another membership change has not finished. Only one runs at a time.
     #[error("another membership change is in progress: retry when it is committed")]
     ChangeInProgress,
-    /// The leader has not yet committed an entry of its term.
+    /// The leader has not yet committed an entry of its term, or the entry that gives a new cluster its lineage. Until
+    /// then, it cannot be sure which configuration is committed.
     #[error("the new leader has not committed an entry yet: retry")]
     NoCommitInTerm,
-    /// The configuration has no voter.
+    /// The requested configuration has no voter.
     #[error("a cluster needs at least one voter")]
     EmptyVoters,
     /// The server is not a voter.
@@ -62,10 +67,11 @@ pub enum Refusal {
     /// Another snapshot is in progress.
     #[error("another snapshot is in progress: retry when it is installed")]
     SnapshotInProgress,
-    /// The snapshot's description matches no applied entry (fault S5).
+    /// The snapshot's description matches no applied entry. After a restore from it, entries would be skipped or
+    /// applied twice (fault S5).
     #[error("the snapshot does not match the applied log: describe it at the moment when its state is captured")]
     NotApplied,
-    /// The server has stopped.
+    /// The server has halted because of a [`Fault`](crate::error::Fault).
     #[error("this server has stopped because of a fault: use another server")]
     Halted,
     /// A follower could not serve the read within an election timeout.
@@ -86,14 +92,14 @@ pub enum Refusal {
         /// The first voter that does not respond.
         id: NodeId,
     },
-    /// This server's disk is full, or no quorum has free space (faults D6, D17). Reads still work, and so do deletes while the
+    /// This server's disk is full, or no quorum has free space. Reads still work, and so do deletes while the
     /// log has reserved space.
     #[error("the server's disk is full, or too few others have space: delete data or free space, then retry")]
     DiskFull,
     /// The chunk does not continue the snapshot.
     #[error("the chunk does not continue the current snapshot: start again with the first chunk")]
     OutOfOrder,
-    /// The state machine cannot decode the command (fault V1).
+    /// The state machine cannot decode the command. In the log, it would halt the servers (fault V1).
     #[error(
         "the server cannot decode the command: check that the client uses the same types, and that VERSION covers it"
     )]
@@ -121,7 +127,8 @@ pub enum Refusal {
     /// No other server could take over the leadership.
     #[error("there is no other voter to transfer the leadership to")]
     NoOtherVoter,
-    /// The command needs a version of the state machine that is not active (fault V2).
+    /// The command needs a version of the state machine that is not active. Some servers may not be able to apply it
+    /// yet (fault V2).
     #[error("the command needs version {version}, which is not active: upgrade all servers, then activate it")]
     InactiveVersion {
         /// The version.
@@ -150,16 +157,18 @@ pub enum Refusal {
     /// No leader has reported the state of the cluster, so it is unknown whether a server may be stopped.
     #[error("no leader has confirmed the members: check that a majority of the servers is running, with this release")]
     HealthUnknown,
-    /// The command could cause more [work](crate::machine::CommandNeeds::work) than the limit allows (fault P6).
+    /// The command could cause more [work](crate::machine::CommandNeeds::work) than the limit allows. Every server
+    /// would have to do that work, and repeat it in each replay (fault P6).
     #[error("the command would keep the servers busy for too long: scan or compare less data in one command")]
     TooMuchWork,
-    /// The state has reached the [quota](crate::replica::Limits::max_state_bytes) of a member (fault D17). Reads and deletes still work.
+    /// The state has reached the [quota](crate::replica::Limits::max_state_bytes) of a member. Reads and deletes still
+    /// work.
     #[error("the data have reached their quota of {limit} bytes: delete data, or raise the quota on all servers")]
     QuotaExceeded {
         /// The quota in bytes.
         limit: u64,
     },
-    /// The servers had different states, and none had a majority (fault A2).
+    /// The servers had different states, and none had a majority, so any reply could be wrong (fault A2).
     #[error(
         "the servers have different states after entry {index}, and none has a majority. If some run a new release, start \
          the previous one. Otherwise make sure that `apply` uses no clock, no random numbers and no order of a `HashMap`, \
@@ -178,12 +187,12 @@ pub enum Refusal {
     /// An operator has skipped the command.
     #[error("the command has panicked, and an operator has skipped it: do not send it again")]
     Skipped,
-    /// The step was applied, has not panicked, or is a migration.
+    /// The step cannot be skipped: it was applied, has not panicked, or is a migration.
     #[error(
         "this step cannot be skipped: a server has applied it, or it is no command or timer at which the leader has panicked"
     )]
     NotSkippable,
-    /// A member may have applied the step that is to be skipped.
+    /// A member may have applied the step that is to be skipped. Skipping it could then undo an acknowledged write.
     #[error(
         "server {id} has not reported a panic at this step, and may have applied it: start it if it is down, or remove it if it \
          is lost"
@@ -192,10 +201,12 @@ pub enum Refusal {
         /// The first such member.
         id: NodeId,
     },
-    /// This server has not been ready for some seconds, and has applied nothing in that time (fault K3).
+    /// This server has not been ready for some seconds, and has applied nothing in that time. It refuses requests so
+    /// that its clients do not keep waiting (fault K3).
     #[error("{0}: use another server")]
     Unavailable(Readiness),
-    /// The request comes from a process that has the id of a member, but not its disk (fault M10).
+    /// The request comes from a process that has the id of a member, but not its disk: for example, the old machine of
+    /// a replaced server.
     #[error("another process, with another disk, is server {id} now: stop this one, or remove that member first")]
     Replaced {
         /// The member.
@@ -203,16 +214,19 @@ pub enum Refusal {
     },
 }
 
+/// Returns the end of the text of [`Refusal::NeededForQuorum`].
 fn missing_hint(missing: Option<NodeId>) -> String {
-    missing.map_or_else(
-        || String::from("add voters first"),
-        |id| alloc::format!("server {id} does not respond, has not caught up, or has a full disk"),
-    )
+    match missing {
+        Some(id) => alloc::format!("server {id} does not respond, has not caught up, or has a full disk"),
+        // All other voters work, but there are too few of them.
+        None => String::from("add voters first"),
+    }
 }
 
+/// Returns a text that tells the client where to send its request.
 fn leader_hint(leader: Option<NodeId>) -> String {
-    leader.map_or_else(
-        || String::from("no leader is known: try another server, or retry later"),
-        |id| alloc::format!("server {id} is the leader: send the request there"),
-    )
+    match leader {
+        Some(id) => alloc::format!("server {id} is the leader: send the request there"),
+        None => String::from("no leader is known: try another server, or retry later"),
+    }
 }

@@ -1,4 +1,12 @@
-//! Requests that change the members or the leader, and their messages. `replica/members.rs` explains the protocol.
+//! Requests that change the cluster itself, and the messages that `Replica`s exchange beside the Raft protocol.
+//!
+//! An operator can give a [`ClusterRequest`] to any server. That server, the request's *origin*, repeats an [`Attempt`]
+//! until the leader's [`Response`] ends the request. A delayed copy of an attempt must not repeat the change, so there
+//! are two phases. The origin first asks whether the change is possible, and receives the leader's [`Version`]. It then
+//! asks for the change in exactly that version, and the change ends the version. `replica/members.rs` has the details.
+//!
+//! A [`ClusterMessage`] carries these attempts and responses, and also the other small exchanges between replicas,
+//! which [`Content`] lists.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -41,22 +49,22 @@ pub enum ClusterRequest {
         /// The member.
         id: NodeId,
     },
-    /// Replaces the members, so that several change at once. This cancels a change that waits for its new voters. It would also undo
-    /// concurrent changes, so a new leader begins it again only if the configuration is unchanged.
+    /// Replaces the members, so that several change at once. This cancels a change that waits for its new voters. It
+    /// would also undo concurrent changes, so a new leader begins it again only if the configuration is unchanged.
     SetMembers(MembershipChange),
     /// Makes another voter the leader.
     TransferLeadership {
         /// The next leader. `None`: any other voter.
         target: Option<NodeId>,
     },
-    /// Activates a [version](crate::StateMachine::versions) of the state machine, once all members support it. This cannot be
-    /// undone.
+    /// Activates a [version](crate::StateMachine::versions) of the state machine, once all members support it. This
+    /// cannot be undone.
     Activate {
         /// The version.
         version: u32,
     },
-    /// Skips a step that has [panicked](crate::error::Fault::Panicked), on all servers. It waits while a member may have applied the
-    /// step. This cannot be undone.
+    /// Skips a step that has [panicked](crate::error::Fault::Panicked), on all servers. It waits while a member may
+    /// have applied the step. This cannot be undone.
     Skip(ApplyStep),
     /// Ends the [suspension](crate::machine::MachineCall::Advance) of the timers.
     ResumeTimers,
@@ -65,13 +73,14 @@ pub enum ClusterRequest {
 /// A message about the members of the cluster, from one [`Replica`](crate::Replica) to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterMessage {
-    /// The sender's address, or the leader's in response to a request that a follower has received.
+    /// The sender's address. A follower that receives a request responds with the leader's address instead.
     pub(crate) contact: Option<Contact>,
     /// The versions of the state machine that the sender supports.
     pub(crate) versions: Versions,
     pub(crate) content: Content,
 }
 
+/// The address of a server, for a receiver whose log may not have it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Contact {
     pub(crate) id: NodeId,
@@ -80,28 +89,33 @@ pub(crate) struct Contact {
     pub(crate) added_at: LogIndex,
 }
 
+/// The kinds of [`ClusterMessage`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Content {
     /// The message only carries its contact and its versions.
     Address,
+    /// The origin of a request asks the leader to check it or to begin it.
     Request(Attempt),
+    /// The leader's response to a `Request`.
     Response(Response),
-    /// Asks for an `Address`.
+    /// Asks which versions the receiver supports. The response is an `Address`, because every message has them.
     AskVersions,
     /// Asks for a `Health` with this token.
     AskHealth(Token),
+    /// The response to `AskHealth`.
     Health(Health),
-    /// Why the state must not grow, if there is a reason (`replica/disk/growth.rs`).
+    /// Reports why the state must not grow, such as a full disk. `None` withdraws that (`replica/disk/growth.rs`).
     Shortage(Option<Refusal>),
     /// The leader asks for the digest of the state after this entry (`replica/apply/comparison.rs`).
     AskDigest(LogIndex),
-    /// Asks the leader to record a digest that covers this entry.
+    /// Asks the leader to compare the states, and to append a digest entry that covers this entry.
     AskDigestEntry(LogIndex),
-    /// The sender awaits a decision about this step (`replica/members/skips.rs`).
+    /// The sender's state machine has panicked in this step, and the sender awaits an operator's decision
+    /// (`replica/members/skips.rs`).
     Blocked(ApplyStep),
     /// Asks an older release to decode the payload of a batch (`replica/members/trials.rs`).
     Trial(Token, Bytes),
-    /// The response: the positions of the commands that have failed.
+    /// The response to `Trial`: the positions of the commands that the sender cannot decode.
     Tried(Token, Vec<usize>),
 }
 
@@ -109,6 +123,7 @@ pub(crate) enum Content {
 /// leader whose state machine is stalled (`stall.rs`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Health {
+    /// Copied from the question, so that an old report does not count for a new check.
     pub(crate) token: Token,
     /// The last applied entry, if the server is ready, has free space, and is not stalled.
     pub(crate) applied: Option<LogIndex>,
@@ -132,12 +147,15 @@ pub(crate) struct Token {
     pub(crate) sequence: u64,
 }
 
-/// The state of a leader. It increases with every change that begins, and with every election.
+/// Identifies the state in which a leader has checked a request. It increases with every change that begins, and with
+/// every election. It is unrelated to the [`Versions`] of a state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Version {
     pub(crate) term: Term,
+    /// The entry of the leader's configuration.
     pub(crate) configuration_index: LogIndex,
-    /// The number of changes that the leader has begun since its start. A leadership transfer appends no configuration.
+    /// The number of changes that the leader has begun since its start. The other fields would miss a leadership
+    /// transfer, which appends no configuration.
     pub(crate) changes: u64,
 }
 
@@ -146,6 +164,7 @@ pub(crate) struct Version {
 pub(crate) struct Response {
     pub(crate) token: Token,
     pub(crate) verdict: Verdict,
+    /// The leader's current version, which the next attempt names.
     pub(crate) version: Version,
     pub(crate) commit_index: LogIndex,
     /// Whether the receiver is a member.
@@ -154,6 +173,7 @@ pub(crate) struct Response {
     pub(crate) obstacle: Option<Obstacle>,
 }
 
+/// The leader's decision about an [`Attempt`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Verdict {
     /// The leader would begin the change in its current version.
@@ -162,6 +182,7 @@ pub(crate) enum Verdict {
     Begun,
     /// An earlier copy may have begun the change, and another change may have undone it since.
     Overtaken,
+    /// The leader would not begin the change now. `Unchanged` may also mean that an earlier copy has completed it.
     Refused(Refusal),
 }
 
@@ -180,11 +201,17 @@ impl ClusterRequest {
         }
     }
 
-    /// The address of server `id` if the request makes it a member; empty if the request has none.
+    /// Returns the address that the request has for server `id`, which is empty if it has none. Returns `None` if `id`
+    /// is neither the request's [`member`](Self::member) nor one of the members that it sets.
     pub(crate) fn address_of_added(&self, id: NodeId) -> Option<String> {
-        let Self::SetMembers(change) = self else { return (self.member() == Some(id)).then(|| self.address().into()) };
-        let members = change.configuration();
-        members.is_member(id).then(|| members.address(id).unwrap_or_default().into())
+        if let Self::SetMembers(change) = self {
+            let members = change.configuration();
+            if !members.is_member(id) {
+                return None;
+            }
+            return Some(members.address(id).unwrap_or_default().into());
+        }
+        if self.member() == Some(id) { Some(self.address().into()) } else { None }
     }
 
     /// The new address of the [`member`](Self::member); empty if it does not change.
@@ -220,6 +247,7 @@ impl fmt::Display for ClusterRequest {
     }
 }
 
+/// A summary in one line, for logs and traces.
 impl fmt::Display for ClusterMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.content {
@@ -230,7 +258,8 @@ impl fmt::Display for ClusterMessage {
             Content::AskDigestEntry(index) => write!(f, "record a digest after {index}"),
             Content::Address => f.write_str("address"),
             Content::Request(Attempt { token, change, version }) => {
-                write!(f, "request {}: {}{change}", token.sequence, if version.is_some() { "" } else { "check " })
+                let phase = if version.is_some() { "" } else { "check " };
+                write!(f, "request {}: {phase}{change}", token.sequence)
             }
             Content::Blocked(step) => write!(f, "blocked at {step}"),
             Content::Trial(token, _) => write!(f, "trial {}?", token.sequence),

@@ -1,4 +1,6 @@
-//! Messages as text for logs and traces.
+//! Messages as text for logs and traces, for example `AppendEntries after 8/3: entries 9-12, commit 8`.
+//!
+//! The text covers only the body. The caller adds the sender, the receiver and the term.
 
 use core::fmt;
 
@@ -71,6 +73,7 @@ impl fmt::Display for Body {
             }
             Self::Forward(forward) => match BatchHeader::of(&forward.payload) {
                 Some(batch) => write!(f, "Forward batch {}, floor {}", batch.number, batch.floor),
+                // A user of `Node` may forward any bytes. Only a `Replica` numbers its batches.
                 None => f.write_str("Forward without a number"),
             },
             Self::ForwardResponse(response) => write!(f, "ForwardResponse up to batch {}", response.number),
@@ -82,6 +85,7 @@ impl fmt::Display for AppendEntries {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "after {}/{}: ", self.prev_log_index, self.prev_log_term)?;
         match &*self.entries {
+            // The leader only compares the logs.
             [] => f.write_str("nothing")?,
             [only] => write!(f, "entry {}", only.index)?,
             [first, .., last] => write!(f, "entries {}-{}", first.index, last.index)?,

@@ -36,7 +36,7 @@ pub enum MessageKind {
 }
 
 impl MessageKind {
-    /// The name of the variant in `snake_case`.
+    /// Returns the name of the variant in `snake_case`, for example as the label of a metric.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

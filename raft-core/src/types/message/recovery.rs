@@ -1,4 +1,11 @@
 //! The messages from and to a server whose storage is closed.
+//!
+//! A server with a damaged storage runs no `Node`, but a `Recovery` (`recovery.rs` at the top of the crate). That tries
+//! to *repair* the log with entries from its peers (`Fetch`). If that is impossible, it *resets* the storage: it
+//! discards its files, and joins the cluster again. It may have the only copy of a committed entry, so it first waits
+//! for a leader that does not depend on it (`WhoLeads`). Running servers respond in `node/extensions/recovery.rs`.
+//!
+//! The remaining messages keep a server from beginning a second cluster while a peer may have the data of the first.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -10,42 +17,47 @@ use serde::{Deserialize, Serialize};
 use crate::types::message::Body;
 use crate::types::{Entry, LogIndex, NodeId};
 
-/// A message from or to a [`Recovery`](crate::recovery::Recovery). It promises nothing and changes no term. The receiver does not
-/// compare settings, because a damaged server may have lost them.
+/// A message from or to a [`Recovery`](crate::recovery::Recovery). It promises nothing and changes no term. The
+/// receiver does not compare settings, because a damaged server may have lost them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryMessage {
-    /// Identifies the recovery that has sent the request.
+    /// Identifies the recovery that has sent the request. A response repeats it, so that a later recovery ignores it.
     pub(crate) run: u64,
     pub(crate) content: Content,
 }
 
+/// The kinds of [`RecoveryMessage`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Content {
-    /// Asks for these entries, or for the first of them.
+    /// Asks for the entries from `first` to `last`, both included. The response may end earlier.
     Fetch { first: LogIndex, last: LogIndex },
-    /// The response.
+    /// The response to `Fetch`, with the same `first`.
     Entries { first: LogIndex, entries: Fetched },
-    /// Asks for the leader.
+    /// Asks for the leader. A server that has none does not respond.
     WhoLeads,
-    /// The response of the leader of the message's term.
+    /// The response to `WhoLeads` from the leader of the message's term.
     Leading(Leading),
-    /// The response of a follower.
+    /// The response to `WhoLeads` from a follower. `address` is the leader's, or empty if the configuration has none.
     Following { leader: NodeId, address: String },
     /// The response to a greeting: the sender may have data, but cannot show it.
     Closed,
-    /// The same for a group that its host has closed or deleted, which may last forever. Also the negative response to `AskOpen`.
+    /// The same for a group that its host has closed or deleted, which may last forever. Also the negative response to
+    /// `AskOpen`.
     GroupClosed,
-    /// Asks whether the receiver runs this group with data, before the sender begins a new lineage of it (`host/stop_probe.rs`).
+    /// Asks whether the receiver runs this group with data, before the sender begins a new lineage of it
+    /// (`host/stop_probe.rs`).
     AskOpen,
-    /// The positive response.
+    /// The positive response to `AskOpen`.
     Open,
 }
 
+/// The entries that a `Fetch` has asked for, or why the sender cannot provide them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Fetched {
-    /// The entries may be uncommitted, because the receiver verifies them.
+    /// The sender has these entries. They may be uncommitted, because the receiver verifies them. A sender that is
+    /// recovering itself reports a `commit_index` of 0.
     Held { entries: Vec<Entry>, commit_index: LogIndex },
-    /// The log begins with this entry.
+    /// The sender has compacted the requested entry, and its log begins at `first`.
     Compacted { first: LogIndex },
     /// The log does not have the first entry, but may receive it later.
     Behind,
@@ -53,9 +65,12 @@ pub(crate) enum Fetched {
     Unable,
 }
 
-/// Times are in the ticks of the leader, which may have another length and another timeout than those of the receiver (fault N10).
+/// A leader's report, from which a recovering server learns for how long that leader has led.
+///
+/// Times are in the ticks of the leader, because the receiver may have another tick length and another timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Leading {
+    /// The leader's tick counter. Only the difference between two reports has a meaning.
     pub(crate) now: u64,
     pub(crate) election_timeout: u32,
     /// Whether the receiver votes; `None` if it is not a member.
@@ -74,6 +89,7 @@ impl RecoveryMessage {
 }
 
 impl Content {
+    /// Wraps this content in a message of the recovery `run`.
     pub(crate) fn into_body(self, run: u64) -> Body {
         Body::Recovery(Box::new(RecoveryMessage { run, content: self }))
     }

@@ -1,4 +1,12 @@
-//! Digests of states, in messages and in the log (`node/extensions/state_digest.rs` explains the protocol).
+//! Digests of states, in messages and in the log.
+//!
+//! Raft keeps the logs equal, but faulty memory or a state machine that is not deterministic can still make the states
+//! differ. So the servers hash their states after the same entry, and send a [`StateReport`] to the leader. The leader
+//! appends the result as a *digest entry*. That has either the [`StateDigest`] of a majority, or a *dispute*: the
+//! states differ, and none has a majority. `node/extensions/state_digest.rs` explains the protocol.
+//!
+//! A state digest has two halves. All releases compute the first one alike, from commands and replies. The second one
+//! covers the state as one release represents it, so it is left out during an upgrade.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -11,7 +19,8 @@ use crate::types::{Digest, Entry, LogIndex, Payload};
 pub struct StateDigest {
     /// The entry.
     pub index: LogIndex,
-    /// The [comparable](Digest::comparable) part of [`StateMachine::digest`](crate::StateMachine::digest) after that entry.
+    /// The [comparable](Digest::comparable) part of [`StateMachine::digest`](crate::StateMachine::digest) after that
+    /// entry.
     pub state: Digest,
 }
 
@@ -44,39 +53,48 @@ impl StateDigest {
         *self == Self::dispute(self.index)
     }
 
-    /// The index as 8 bytes, little-endian, and the 32 bytes of the digest.
+    /// Encodes the payload of a digest entry: the index as 8 bytes, little-endian, and the 32 bytes of the digest.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         [&self.index.0.to_le_bytes()[..], &self.state.0].concat().into()
     }
 
-    /// Decodes the result of [`to_bytes`](Self::to_bytes).
+    /// Decodes the result of [`to_bytes`](Self::to_bytes). Returns `None` unless there are exactly 40 bytes.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (index, state) = bytes.split_first_chunk()?;
         Some(Self { index: LogIndex(u64::from_le_bytes(*index)), state: Digest(state.try_into().ok()?) })
     }
 
+    /// Returns the value that records a dispute about the state after `index`: both halves of its digest are unknown.
     pub(crate) const fn dispute(index: LogIndex) -> Self {
         Self { index, state: Digest([UNKNOWN; 32]) }
     }
 
+    /// Decodes a digest entry. Returns `None` for any other entry.
     pub(crate) fn of_entry(entry: &Entry) -> Option<Self> {
         if let Payload::StateDigest(bytes) = &entry.payload { Self::from_bytes(bytes) } else { None }
     }
 
-    /// The entry whose state is disputed after this digest entry, given the one before it.
+    /// Returns the entry whose state is disputed once this digest entry is applied. `before` is the one that was
+    /// disputed until then.
     pub(crate) fn dispute_after(&self, before: Option<LogIndex>) -> Option<LogIndex> {
-        if self.is_dispute() { before.max(Some(self.index)) } else { before.filter(|disputed| *disputed > self.index) }
+        if self.is_dispute() {
+            return before.max(Some(self.index));
+        }
+        // A majority has agreed. That ends the dispute, unless they have agreed on a state from before it.
+        before.filter(|disputed| *disputed > self.index)
     }
 }
 
 /// The two halves of a [state digest](crate::StateMachine::digest).
 impl Digest {
-    /// The part of a state digest that a release with these `versions` can compare with other servers. Until its newest version
-    /// is `active`, that is only the first half, because older releases may represent the state differently.
+    /// Returns the part of a state digest that a release with these `versions` can compare with other servers. Until
+    /// its newest version is `active`, that is only the first half, because older releases may represent the state
+    /// differently.
     #[must_use]
     pub fn comparable(self, versions: Versions, active: u32) -> Self {
+        // `active` is 0 before the first batch of a cluster. The initial state has version 1.
         if versions.newest == active.max(1) { self } else { self.command_half() }
     }
 
@@ -86,6 +104,7 @@ impl Digest {
         self == other || self.command_half() == other || self == other.command_half()
     }
 
+    /// Returns the digest with only its first half, which all releases compute alike. The second half becomes unknown.
     pub(crate) fn command_half(mut self) -> Self {
         self.0.iter_mut().skip(16).for_each(|byte| *byte = UNKNOWN);
         self

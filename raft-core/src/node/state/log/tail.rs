@@ -1,4 +1,11 @@
-//! Finds out how many entries log compaction may keep within a limit in bytes (fault S10).
+//! Finds out how many entries log compaction may keep within a limit in bytes.
+//!
+//! Compaction keeps a *tail* of entries before the snapshot's end, so that a follower that lags a little needs no
+//! snapshot. A limit on their number is not enough, because large entries would fill the disk (fault S10).
+//!
+//! Recording the size of each entry would take memory per entry. So this file counts all appended bytes, and notes that
+//! total at a few indexes, the *marks*. The difference between the current total and that of a mark is the size of the
+//! entries after the mark.
 
 use alloc::collections::VecDeque;
 
@@ -18,32 +25,37 @@ pub(crate) struct TailSizes {
 }
 
 impl TailSizes {
-    /// Precision of the limit: a sixteenth.
+    /// The number of marks per `limit` bytes. The tail may be about one such part smaller than the limit allows.
     const MARKS: usize = 16;
 
     pub(crate) fn new(limit: usize) -> Self {
         Self { limit, total: 0, marks: VecDeque::from([(LogIndex(0), 0)]), next_mark: limit / Self::MARKS }
     }
 
+    /// Changes the limit. The next append adds a mark, so that the new distance between marks applies at once.
     pub(super) const fn set_limit(&mut self, limit: usize) {
         self.limit = limit;
         self.next_mark = self.total;
     }
 
+    /// Counts an append of `bytes` that ends at `last`, and adds a mark if one is due.
     pub(super) fn appended(&mut self, last: LogIndex, bytes: usize) {
         self.total = self.total.saturating_add(bytes);
         if self.total < self.next_mark {
             return;
         }
+
         self.next_mark = self.total.saturating_add(self.limit / Self::MARKS);
         self.marks.push_back((last, self.total));
-        // The second mark is already far enough back.
+
+        // The first mark is no longer needed once the second one is beyond the limit too.
         while self.marks.get(1).is_some_and(|(_, total)| self.total.saturating_sub(*total) > self.limit) {
             self.marks.pop_front();
         }
     }
 
-    /// The last entry that must be removed; 0 if all may stay.
+    /// Returns the last entry that must be removed: that of the oldest mark after which the entries fit into the limit.
+    /// It is 0 if all may stay.
     pub(super) fn last_removed(&self) -> LogIndex {
         let fits = |(_, total): &&(LogIndex, usize)| self.total.saturating_sub(*total) <= self.limit;
         self.marks.iter().find(fits).or(self.marks.back()).map_or(LogIndex(0), |(index, _)| *index)
