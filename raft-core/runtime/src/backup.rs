@@ -1,7 +1,12 @@
 //! Backups of a running cluster: the newest snapshot of one server, and its entries after that.
 //!
-//! A backup is verified after it is written, and again before a restore opens the storage (fault D16). `backup/file.rs` has
-//! the format and the checks, `backup/info.rs` reads it without a server, and `handle/restore.rs` has the way back.
+//! This file copies these from a [`BackupSource`], which is a local server or a remote client. It first fixes the *end
+//! mark*: the entry that the backup must reach. It then copies the snapshot chunk by chunk, and the entries up to the
+//! mark. The server keeps running, and may replace its snapshot meanwhile. The copy to a file then begins again.
+//!
+//! An incomplete backup must never pass for a complete one (fault D16). So the file gets its name only after it has
+//! been read back and verified, and a restore verifies it again before it opens the storage. `backup/file.rs` has the
+//! format and the checks, `backup/info.rs` reads it without a server, and `handle/restore.rs` restores it.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Seek as _};
@@ -22,8 +27,8 @@ pub(crate) mod info;
 use file::{BackupSection, BackupWriter, EndMark};
 use info::BackupInfo;
 
-/// A server whose snapshot and log can be copied. [`Raft::backup`](crate::Raft::backup) reads its own server. Implement this
-/// trait only for a remote client.
+/// A server whose snapshot and log can be copied. [`Raft::backup`](crate::Raft::backup) reads its own server. Implement
+/// this trait only for a remote client.
 ///
 /// The methods run on a thread of their own, within a new Tokio runtime.
 pub trait BackupSource: Send + Sized + 'static {
@@ -34,15 +39,17 @@ pub trait BackupSource: Send + Sized + 'static {
     /// chains its entries by [`Digest::link`]. The other methods then read from the same server.
     fn begin(&mut self) -> impl Future<Output = Result<(LogIndex, Option<Digest>), BackupError>>;
 
-    /// Begins the attempt after [`begin`](Self::begin) has failed. Returns the last entry that a server without a leader has applied, and
-    /// its hash. `None` if there is a leader, or no such entry. Later entries could revoke the permission for this backup.
+    /// Begins the attempt after [`begin`](Self::begin) has failed. Returns the last entry that a server without a
+    /// leader has applied, and its hash. `None` if there is a leader, or no such entry. The backup ends there, because
+    /// later entries could revoke the permission for it.
     fn begin_without_leader(&mut self) -> impl Future<Output = Option<(LogIndex, Option<Digest>)>>;
 
-    /// A chunk of the installed snapshot, or `None` if there is no snapshot. It is empty and not `done` while the server
-    /// still writes the snapshot.
+    /// Returns a chunk of the installed snapshot, or `None` if there is no snapshot. It is empty and not `done` while
+    /// the server still writes the snapshot.
     fn snapshot_chunk(&mut self, offset: u64) -> impl Future<Output = Result<Option<SnapshotChunk>, BackupError>>;
 
-    /// The hash of the entry before `first`, and at least one of these entries.
+    /// Returns the hash of the entry before `first`, and the entries from `first` on: at least one, and none after
+    /// `last`.
     fn entries(
         &mut self,
         first: LogIndex,
@@ -87,7 +94,7 @@ pub enum BackupError {
         /// The server.
         server: NodeId,
     },
-    /// A backup never replaces a file.
+    /// The file exists. A backup never replaces one.
     #[error("the file already exists: choose another name")]
     Exists,
     /// The state machine cannot restore the snapshot in the backup.
@@ -117,13 +124,14 @@ pub enum BackupError {
         /// The group that was to be restored.
         expected: GroupId,
     },
-    /// Each restored server is a cluster of its own, so only the listed server with the lowest id may be restored.
+    /// This is not the listed server with the lowest id. Each restored server is a cluster of its own, so only that one
+    /// may be restored.
     #[error("restore the backup on server {first} only. The other servers then join it with empty directories")]
     NotFirst {
         /// The server to restore.
         first: NodeId,
     },
-    /// A restore never replaces data.
+    /// The storage has data. A restore never replaces any.
     #[error("the storage is not empty: delete it, or restore the backup into another one")]
     NotEmpty,
     /// The options are invalid, or the new storage cannot be written.
@@ -143,24 +151,34 @@ pub(crate) fn check_not_restoring(storage: &impl Storage) -> Result<(), ServerEr
     }
 }
 
+/// Writes a backup under a temporary name, verifies it, and renames it to `path`.
 async fn save(mut source: impl BackupSource, path: PathBuf) -> Result<BackupInfo, BackupError> {
+    // Fail before the long copy. The check that counts comes at the end.
     if path.try_exists()? {
         return Err(BackupError::Exists);
     }
+
     let incomplete = IncompleteFile(path.with_added_extension(format!("incomplete-{:x}", rand::random::<u32>())));
     let mut file = create_private(&incomplete.0)?;
     copy_with_retries(&mut source, &file).await?;
     file.sync_all()?;
+
+    // Reading the file back verifies it.
     file.rewind()?;
     let info = BackupInfo::of_file(&file)?;
+
     // Reserves the name, because a rename would replace a file that was created meanwhile.
     create_private(&path)?;
     std::fs::rename(&incomplete.0, &path)?;
+
+    // The new name is durable only after a sync of the directory. The parent of a bare file name is an empty path.
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
     Ok(info)
 }
 
+/// Writes a whole backup into the empty `file`. Begins again if the source fails during the copy, up to `ATTEMPTS_MAX`
+/// attempts.
 async fn copy_with_retries(source: &mut impl BackupSource, mut file: &File) -> Result<(), BackupError> {
     let mut attempts = 1;
     loop {
@@ -168,7 +186,8 @@ async fn copy_with_retries(source: &mut impl BackupSource, mut file: &File) -> R
         let mut out = BackupWriter::begin(BufWriter::new(file))?;
         let copied = copy_state(source, end, async |section| out.write(&section)).await;
         match copied.and_then(|end| out.finish(end)) {
-            // A new snapshot may have replaced the old one meanwhile.
+            // The server may have replaced the snapshot meanwhile, so the next attempt may succeed. It cannot continue
+            // this one, because the parts would not fit together.
             Err(BackupError::Interrupted | BackupError::Unreadable { .. } | BackupError::Request(_))
                 if attempts < ATTEMPTS_MAX =>
             {
@@ -176,6 +195,7 @@ async fn copy_with_retries(source: &mut impl BackupSource, mut file: &File) -> R
             }
             result => return result,
         }
+
         file.set_len(0)?;
         file.rewind()?;
         tokio::time::sleep(RETRY_PAUSE).await;
@@ -186,33 +206,42 @@ async fn copy_with_retries(source: &mut impl BackupSource, mut file: &File) -> R
 pub(crate) async fn find_end(source: &mut impl BackupSource) -> Result<EndMark, BackupError> {
     let ((last, hash), may_be_old) = match source.begin().await {
         Ok(confirmed) => (confirmed, false),
-        // An operator needs a backup most when the majority is gone.
-        Err(error) => (source.begin_without_leader().await.ok_or(error)?, true),
+        // An operator needs a backup most when the majority is gone. Without a leader no read can be confirmed, so the
+        // backup has only what this server has applied.
+        Err(error) => match source.begin_without_leader().await {
+            Some(applied) => (applied, true),
+            None => return Err(error),
+        },
     };
     Ok(EndMark { group: source.group(), last, hash, may_be_old })
 }
 
-/// Copies at least up to `end`. Returns the actual end, which is later if the snapshot is.
+/// Passes the snapshot and the entries after it to `write`, at least up to `end`. Returns the actual end, which is
+/// later if the snapshot is.
 pub(crate) async fn copy_state(
     source: &mut impl BackupSource,
     end: EndMark,
     mut write: impl AsyncFnMut(BackupSection) -> Result<(), BackupError>,
 ) -> Result<EndMark, BackupError> {
     let mut last = match copy_snapshot(source, &mut write).await? {
+        // The server has taken a snapshot since `end` was chosen. It covers all that the backup needs.
         Some(meta) if meta.last_included_index > end.last => {
             return Ok(EndMark { last: meta.last_included_index, hash: meta.digest, ..end });
         }
-        meta => meta.map_or(LogIndex(0), |meta| meta.last_included_index),
+        Some(meta) => meta.last_included_index,
+        None => LogIndex(0),
     };
+
     while last < end.last {
         let (previous, entries) = source.entries(last.next(), end.last).await?;
+        // Without an entry, this loop would never end.
         last = entries.last().ok_or(BackupError::Interrupted)?.index;
         write(BackupSection::Entries { previous, entries }).await?;
     }
     Ok(end)
 }
 
-/// Returns `None` if the server has no snapshot.
+/// Passes all chunks of the server's snapshot to `write`. Returns its description, or `None` if there is no snapshot.
 async fn copy_snapshot(
     source: &mut impl BackupSource,
     write: &mut impl AsyncFnMut(BackupSection) -> Result<(), BackupError>,
@@ -221,9 +250,11 @@ async fn copy_snapshot(
         match source.snapshot_chunk(0).await? {
             None => return Ok(None),
             Some(chunk) if chunk.done || !chunk.data.is_empty() => break chunk,
+            // The server is still writing the snapshot.
             Some(_) => tokio::time::sleep(SNAPSHOT_PAUSE).await,
         }
     };
+
     let meta = chunk.meta.clone();
     loop {
         let end = chunk.offset.saturating_add(chunk.data.len() as u64);
@@ -232,11 +263,16 @@ async fn copy_snapshot(
         if done {
             return Ok(Some(meta));
         }
-        chunk = source.snapshot_chunk(end).await?.filter(|next| next.meta == meta).ok_or(BackupError::Interrupted)?;
+        chunk = match source.snapshot_chunk(end).await? {
+            Some(next) if next.meta == meta => next,
+            // The server has replaced the snapshot.
+            _ => return Err(BackupError::Interrupted),
+        };
     }
 }
 
-/// Runs a task that blocks. If the caller gives up, the task ends at its next `await`.
+/// Runs an async task that also blocks, such as on files, on a new thread with its own runtime. If the caller drops
+/// this future, the task ends at its next `await`.
 pub(crate) async fn on_thread<T: Send + 'static, E: From<io::Error> + From<ServerError> + Send + 'static, F>(
     task: impl FnOnce() -> F + Send + 'static,
 ) -> Result<T, E>
@@ -256,9 +292,12 @@ where
         });
         drop(sender.send(result));
     })?;
+
+    // The thread drops the sender without a result only if it panics.
     result.await.unwrap_or_else(|_| Err(ServerError::Panicked.into()))
 }
 
+/// Creates a new file that only its owner can read, because a backup has all data of the cluster.
 fn create_private(path: &Path) -> Result<File, BackupError> {
     let created = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path);
     created
@@ -271,9 +310,12 @@ impl Drop for IncompleteFile {
     }
 }
 
+/// Each attempt copies everything again, and a server that keeps interrupting it would do so forever. So they are few.
 const ATTEMPTS_MAX: u32 = 3;
 
+/// The time between two attempts, in which a brief failure of the server can pass.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// The time between two requests while the server writes a snapshot.
+/// The time between two requests while the server writes a snapshot. It adds little to a backup, and 20 requests per
+/// second cost the server little.
 pub(crate) const SNAPSHOT_PAUSE: Duration = Duration::from_millis(50);

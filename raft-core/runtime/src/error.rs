@@ -1,4 +1,9 @@
-//! Errors, grouped by what the caller does next.
+//! The errors of the public API, grouped by what the caller does next.
+//!
+//! * `Error` is the result of a request. Its variant says whether the request took effect, and so whether it is safe to
+//!   repeat it.
+//! * `Rejection` is the reason for a request that had no effect.
+//! * `ServerError` is about a whole server or group: why it does not start, or has stopped.
 
 use std::sync::Arc;
 
@@ -18,8 +23,8 @@ pub enum Error {
     /// server.
     #[error("no response in time, the outcome is unknown: check whether the command was applied before you repeat it")]
     OutcomeUnknown,
-    /// A change of the members has begun, but a new server does not get its vote. Remove the obstacle and repeat the call, or remove the
-    /// server.
+    /// A change of the members has begun, but a new server does not get its vote. Remove the obstacle and repeat the
+    /// call, or remove the server.
     #[error("{0}")]
     Blocked(Box<Obstacle>),
     /// The write was applied. This server has received it as a part of a snapshot, or its reply cannot be encoded.
@@ -73,7 +78,8 @@ pub enum ServerError {
         /// The id.
         id: NodeId,
     },
-    /// A restore or a forced recovery of a group is refused, because it would exist twice (fault C7). Nothing has changed.
+    /// A restore or a forced recovery of a group is refused, because it would exist twice: another server still runs
+    /// it. Nothing has changed.
     #[error("server {id} runs group {group}: shut the group down there first")]
     GroupRuns {
         /// The group.
@@ -81,7 +87,8 @@ pub enum ServerError {
         /// The other server.
         id: NodeId,
     },
-    /// The same, but the other server does not respond.
+    /// A restore or a forced recovery of a group is refused, because another server does not respond, and may still run
+    /// it. Nothing has changed.
     #[error(
         "server {id} does not respond, and may run group {group}: start its host. If it is gone for good, name it in `assume_stopped`"
     )]
@@ -115,7 +122,8 @@ pub enum ServerError {
         /// The name in the refused call.
         given: String,
     },
-    /// A delete cannot clear the database of a group that was not open since the start of the host. Nothing has changed.
+    /// A delete cannot clear the database of a group that was not open since the start of the host. Nothing has
+    /// changed.
     #[error("group {group} has a database: open the group before you delete it, or use `force_delete_storage`")]
     DatabaseUnknown {
         /// The group.
@@ -130,7 +138,7 @@ pub enum ServerError {
         /// The group.
         group: GroupId,
     },
-    /// The timeouts contradict each other.
+    /// The election timeout is below 15 ms, or shorter than the [drift of leases](crate::RaftOptions::lease_drift).
     #[error("the election timeout must be at least 15 ms, and not shorter than the drift of leases")]
     Timeouts,
     /// The initial state cannot be encoded and decoded again.
@@ -139,7 +147,7 @@ pub enum ServerError {
     /// The storage cannot be opened or repaired.
     #[error("{0}")]
     Storage(Arc<dyn std::error::Error + Send + Sync>),
-    /// The storage has only a part of a backup (fault D16).
+    /// The storage has only a part of a backup, because its restore was interrupted.
     #[error("a restore was interrupted: delete the storage, and restore the backup again")]
     RestoreInterrupted,
     /// A forced recovery has found no log.
@@ -154,13 +162,15 @@ pub enum ServerError {
     /// The operating system has refused a thread or a timer.
     #[error("the server cannot run: {0}")]
     System(Arc<std::io::Error>),
-    /// The server has halted. It still reports its status.
+    /// The server has halted: it cannot continue safely, so it refuses all requests. It still reports its status.
     #[error(transparent)]
     Halted(Fault),
-    /// The storage or the state machine has panicked (fault P5). A panic while an entry is applied is a [`Fault::Panicked`] instead.
+    /// The storage or the state machine has panicked. A panic while an entry is applied is a [`Fault::Panicked`]
+    /// instead.
     #[error("the server cannot run: the state machine or the storage has panicked")]
     Panicked,
-    /// A shutdown has given up. The server keeps its storage and its database open, so that no second instance uses them.
+    /// A shutdown has given up. The server keeps its storage and its database open, so that no second instance uses
+    /// them.
     #[error(
         "the database cannot be closed, because a command or a read does not return: wait for `closed`, or end the process"
     )]
@@ -185,16 +195,21 @@ impl ServerError {
         if let Self::Halted(Fault::Panicked(panic)) = self { Some(panic.step) } else { None }
     }
 
+    /// Wraps an error of a storage. A `GroupError` in it keeps its own variant, so that callers can match it.
     pub(crate) fn from_storage(cause: Cause) -> Self {
-        cause.downcast().map_or_else(|cause| Self::Storage(cause.into()), |error| Self::Group(*error))
+        match cause.downcast::<GroupError>() {
+            Ok(error) => Self::Group(*error),
+            Err(cause) => Self::Storage(cause.into()),
+        }
     }
 
-    /// The result of a shutdown that has ended for this reason.
+    /// Converts the reason for which a server has stopped into the result of a shutdown: only `ShutDown` is a success.
     pub(crate) fn unless_shut_down(self) -> Result<(), Self> {
         if matches!(self, Self::ShutDown) { Ok(()) } else { Err(self) }
     }
 
-    /// The error for requests between a run that has ended for this reason and the next one.
+    /// Returns the error for requests while the server recovers from this fault. They may be repeated soon, except
+    /// after a panic: that needs an operator, so the error names it.
     pub(crate) fn while_recovering(&self) -> Error {
         if self.panicked_step().is_some() { self.clone().into() } else { Rejection::Recovering.into() }
     }
@@ -202,6 +217,7 @@ impl ServerError {
 
 impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
+        // The runtime cancels a request when its time is up, so that is the reason which the caller needs.
         Self::NotApplied(if refusal == Refusal::Cancelled { Rejection::Timeout } else { Rejection::Refused(refusal) })
     }
 }

@@ -1,18 +1,21 @@
-//! The event loop of a host, with its only timer.
+//! The event loop of a host: one thread that runs the Raft protocol of all its groups, with one timer.
 //!
 //! ```text
 //!   wait for a tick or a wake-up ──> poll each group that has work ──> flush the transport ──> let it read its sockets
 //! ```
 //!
-//! One such round is a *pass*. At a tick, all groups have work, so their heartbeats share one write per peer. Only an idle group
-//! [rests](raft_core::host::Scheduler::end_of_rest): it gets its ticks with its next poll, because most of its cost is to load its memory into the cache.
+//! One such cycle is a *pass*. A *tick* is the protocol's unit of time. At a tick, all groups have work, so their
+//! heartbeats share one write per peer. Only an idle group [rests](raft_core::host::Scheduler::end_of_rest): it skips
+//! some ticks, and gets them with its next poll. That saves loading its memory into the cache, which is most of its
+//! cost.
 //!
-//! A group is a future (`group/supervisor.rs`), which the loop *polls*. One poll handles the inputs that wait at that moment, which its
-//! shares of the budgets limit. It hands all work that may block to a pool.
+//! A group is a future (`group/supervisor.rs`), which the loop *polls*. One poll handles the inputs that wait at that
+//! moment, as far as the group's shares of the budgets allow. The loop sends the heartbeats, so a group hands all work
+//! that may block to a pool. `event_loop/thread.rs` starts the loop.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::mem::{replace, swap};
+use std::mem::swap;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -41,15 +44,20 @@ struct EventLoop {
     context: Rc<LoopContext>,
     /// Empty between passes. It is swapped with that of the host, to reuse its memory.
     work: Work,
+    /// The summary of the groups that was last logged.
     reported: HostStatus,
     last_tick: Instant,
 }
 
+/// A group that the loop polls.
 struct OpenGroup {
     shared: Arc<Shared>,
     future: GroupFuture,
+    /// Requests another poll of this group.
     waker: Waker,
+    /// Names the group in its log lines.
     span: Span,
+    /// The tick at which the rest of an idle group ends. `None` if the group needs each tick.
     end_of_rest: Option<u64>,
 }
 
@@ -60,11 +68,15 @@ impl EventLoop {
         Self { host, groups: BTreeMap::new(), context, work: Work::default(), reported, last_tick: Instant::now() }
     }
 
-    /// Ticks that are missed while the process is stopped are skipped (fault P1).
+    /// Runs passes until the host stops, and returns the reason.
     async fn run(mut self) -> ServerError {
         let mut ticks = interval(self.host.options.tick());
+        // Ticks that are missed while the process is paused are skipped. A burst of them would start an election before
+        // the waiting heartbeats are read (fault P1).
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Otherwise the first tick would come at once.
         ticks.reset();
+
         let mut is_tick = false;
         loop {
             self.take_work();
@@ -74,10 +86,11 @@ impl EventLoop {
             if let Some(reason) = self.poll_ready_groups() {
                 return reason;
             }
-            if self.host.is_stopping() && self.host.groups().iter_mut().len() == 0 && self.host.pools.storage.is_idle()
-            {
+            if self.is_shutdown_complete() {
                 return ServerError::ShutDown;
             }
+
+            // The timer comes first, so that constant wake-ups cannot delay a tick.
             is_tick = yield_until(async {
                 tokio::select! {
                     biased;
@@ -89,6 +102,14 @@ impl EventLoop {
         }
     }
 
+    /// Whether the host was asked to stop, and nothing uses its storage any more. A task such as a delete may still do
+    /// so after all groups have closed.
+    fn is_shutdown_complete(&self) -> bool {
+        self.host.is_stopping() && self.host.groups().iter_mut().len() == 0 && self.host.pools.storage.is_idle()
+    }
+
+    /// Takes the work that other threads have left: starts the new groups, and sends the responses for groups without a
+    /// replica. The woken groups remain in `work.ready`.
     fn take_work(&mut self) {
         swap(&mut self.work, &mut lock(&self.host.work));
         for (shared, start) in self.work.opened.drain(..) {
@@ -107,41 +128,56 @@ impl EventLoop {
         }
     }
 
+    /// Counts a tick, marks the groups that need it as ready, and does the periodic work of the host.
     fn tick(&mut self) {
         let HostShared { options, pools, kind, .. } = &*self.host;
         self.context.busy.borrow_mut().tick(options);
         self.context.ticks.update(|ticks| ticks + 1);
         self.context.scheduler.borrow_mut().tick(self.groups.len());
+
+        // More than one tick has elapsed if the process was paused, or the loop was busy.
         let now = Instant::now();
-        let elapsed_ticks = (now - replace(&mut self.last_tick, now)).div_duration_f32(options.tick()) as u32;
+        let elapsed_ticks = (now - self.last_tick).div_duration_f32(options.tick()) as u32;
+        self.last_tick = now;
         self.context.skipped_ticks.set(elapsed_ticks.saturating_sub(1));
         pools.tick(now, self.groups.len());
-        // After a pause, heartbeats are due at once.
-        let is_due = |end| end <= self.context.ticks.get() || elapsed_ticks > 1;
-        let due = self.groups.iter().filter(|(_, group)| group.end_of_rest.is_none_or(is_due));
+
+        // Skipped ticks end all rests, because heartbeats are then due at once.
+        let ticks = self.context.ticks.get();
+        let is_rest_over = |end: u64| end <= ticks || elapsed_ticks > 1;
+        let due = self.groups.iter().filter(|(_, group)| group.end_of_rest.is_none_or(is_rest_over));
         self.work.ready.extend(due.map(|(id, _)| id));
+        // A group that was also woken needs only one poll.
         self.work.ready.sort_unstable();
         self.work.ready.dedup();
-        if self.context.ticks.get().is_multiple_of(options.ticks(RESPONSE_PEERS_MAX_AGE).into()) {
+
+        let is_time_for = |period: Duration| ticks.is_multiple_of(options.ticks(period).into());
+        if is_time_for(RESPONSE_PEERS_MAX_AGE) {
             self.context.transport.borrow_mut().keep_peers_of(|group| self.groups.contains_key(&group));
         }
-        if *kind == HostKind::ManyGroups
-            && self.context.ticks.get().is_multiple_of(options.ticks(REPORT_INTERVAL).into())
-            && replace(&mut self.reported, self.host.status()) != self.reported
-        {
-            self.reported.report();
+        if *kind == HostKind::ManyGroups && is_time_for(REPORT_INTERVAL) {
+            let status = self.host.status();
+            if status != self.reported {
+                self.reported = status;
+                self.reported.report();
+            }
         }
     }
 
-    /// Returns a reason if the host stops together with a group.
+    /// Polls each ready group, closes those that have stopped, and flushes the transport. Returns a reason if the host
+    /// stops together with its only group.
     fn poll_ready_groups(&mut self) -> Option<ServerError> {
         let mut needs_pause = !self.work.ready.is_empty();
         let mut ready = self.work.ready.drain(..);
         while let Some(id) = ready.next() {
             self.context.is_last_poll.set(ready.len() == 0);
-            if let Some(Poll::Ready(reason)) = self.groups.get_mut(&id).map(|group| group.poll(&self.context)) {
+            // A wake-up may arrive after its group has closed.
+            let polled = self.groups.get_mut(&id).map(|group| group.poll(&self.context));
+            if let Some(Poll::Ready(reason)) = polled {
                 match reason {
+                    // `HostShared::close` publishes the end of this group, once the transport is closed too.
                     _ if self.host.kind == HostKind::OneGroup => return Some(reason),
+                    // A planned end needs no warning.
                     ServerError::ShutDown | ServerError::Removed => {}
                     _ => warn!("group {id} has stopped: {reason}"),
                 }
@@ -149,10 +185,12 @@ impl EventLoop {
                 self.context.transport.borrow_mut().set_peers(id, BTreeMap::new());
                 self.host.close_group(id, reason);
             }
-            // A pause would delay a group that does not wait for writes.
+            // The loop pauses only if all polled groups wait for more writes. It would delay any other group.
             needs_pause &= self.context.needs_pause.take();
         }
+
         self.context.transport.borrow_mut().flush();
+        // Gives callers a moment to add their writes to the open batches (`policy/open_batch.rs`).
         if needs_pause {
             std::thread::sleep(PAUSE);
         }
@@ -161,6 +199,7 @@ impl EventLoop {
 }
 
 impl OpenGroup {
+    /// Polls the future of the group once, and notes how long it may rest.
     fn poll(&mut self, context: &LoopContext) -> Poll<ServerError> {
         let _span = self.span.enter();
         self.shared.begin_poll();
@@ -170,17 +209,23 @@ impl OpenGroup {
     }
 }
 
-/// Lets the other tasks read their sockets even if `event` is ready, so that their requests share one disk write.
+/// Waits for `event`, and yields at least once. So the other tasks of this thread read their sockets even if the event
+/// is ready, and their inputs share one disk write.
 async fn yield_until<R>(event: impl Future<Output = R>) -> R {
     let mut event = pin!(event);
-    let Poll::Ready(result) = poll_fn(|context| Poll::Ready(event.as_mut().poll(context))).await else {
+    let first_poll = poll_fn(|context| Poll::Ready(event.as_mut().poll(context))).await;
+    let Poll::Ready(result) = first_poll else {
+        // The wait itself lets the other tasks run.
         return event.await;
     };
     yield_now().await;
     result
 }
 
+/// How often a host with many groups checks whether its summary has changed. This limits the summaries in the log to
+/// one per second.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A closed group keeps the address of a server that it has responded to for at most this time.
+/// A closed group keeps the address of a server that it has responded to for at most this time. Without a limit, such
+/// addresses would accumulate in the transport.
 const RESPONSE_PEERS_MAX_AGE: Duration = Duration::from_secs(10);

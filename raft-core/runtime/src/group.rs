@@ -1,4 +1,10 @@
-//! One group on the event loop. Begin with `supervisor.rs`, which opens the storage and starts a run (`run.rs`).
+//! Runs one group (one instance of Raft) on the event loop of its host. Begin with `supervisor.rs`.
+//!
+//! * `supervisor.rs` opens the storage, starts a replica on it, and starts another one after a repair.
+//! * `run.rs` drives one such replica: it passes requests, messages and ticks in, and replies out.
+//! * `workers.rs` runs the slow work of a replica on other threads.
+//! * `recovery.rs` repairs or resets the storage between two replicas.
+//! * `new_lineage.rs` runs in place of the supervisor during a restore or a forced recovery.
 
 pub(crate) mod new_lineage;
 mod recovery;

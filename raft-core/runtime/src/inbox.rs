@@ -1,17 +1,24 @@
-//! Everything that reaches a server from other threads and tasks: messages, writes, reads and jobs.
+//! The input queues of a server, into which other threads and tasks put messages, writes, reads and jobs.
 //!
-//! One lock protects all queues, and the event loop takes them as a whole. So all writes that wait become one batch, and all
-//! reads share one confirmation. A request costs no task and no timer: the event loop checks the deadlines once per tick.
+//! Only the event loop may use the replica. So a caller adds its request to a queue, wakes the event loop, and waits on
+//! a channel for the result. The event loop takes the queues as a whole (`group/run/inputs.rs`). All waiting writes can
+//! therefore become one batch, and all waiting reads share one *confirmation*: the check with a quorum that the state
+//! has every completed write. A request costs no task and no timer, because the event loop checks the timeouts once per
+//! tick.
 //!
-//! A write stays here until the replica has room for it (backpressure, `fair_queue.rs`). Until then its bytes belong to its caller, who takes
-//! them back when it gives up.
+//! * A write (`Inbox::write_in`) gets its reply once the state machine has applied it.
+//! * A read (`Inbox::confirm`) gets the lock of the state machine, and the caller then reads the state itself
+//!   (`inbox/machine.rs`).
+//!
+//! A write stays here until the replica has room for it (backpressure, `policy/fair_queue.rs`). If its caller gives up
+//! before that, the command is freed at once.
 
 use std::any::Any;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use metrics::counter;
@@ -54,41 +61,57 @@ pub(crate) use shared::{Queues, ServerState, Shared};
 #[derive(Clone)]
 pub struct Inbox {
     pub(crate) shared: Arc<Shared>,
+    /// A fixed limit for each request. Without one, a write or a read fails after `STALL_MAX` without progress.
     pub(crate) timeout: Option<Duration>,
+    /// Whether requests fail as soon as this server has no leader.
     needs_leader: bool,
     /// Identifies the reads of [one client](Self::for_client).
     client: Option<u64>,
 }
 
+/// A command that waits for the replica, with its caller.
 pub(crate) struct Write {
+    /// Ascends in the order of arrival. A dropped `WriteFuture` finds its write by this number.
     number: u64,
+    /// The queue in which the write waits if the replica has no room.
     pub(crate) lane: Lane,
     pub(crate) command: Vec<u8>,
-    /// `None` if the command cannot be decoded.
+    /// The version, the work and the space that the command needs. `None` if it cannot be decoded.
     pub(crate) needs: Option<CommandNeeds>,
-    /// The only term in which the command may apply.
+    /// The only term in which the command may apply. `None` allows any term.
     pub(crate) term: Option<Term>,
     pub(crate) caller: Waiting<(Position, Bytes)>,
 }
 
+/// An input for the replica that is no message, write or read.
 pub(crate) enum Job {
+    /// See [`Inbox::unreachable`].
     Unreachable(NodeId),
+    /// See [`Inbox::peer_cannot_greet`].
     PeerCannotGreet,
+    /// See [`Inbox::change`].
     Change(ClusterRequest, Waiting<()>),
+    /// See [`Inbox::check_stoppable`].
     CheckStoppable(NodeId, Waiting<()>),
+    /// See [`Raft::snapshot`](crate::Raft::snapshot).
     Snapshot(Waiting<()>),
 }
 
+/// A closure from [`Inbox::inspect`]. It sends its own result.
 type Inspection = Box<dyn FnOnce(&mut dyn ServerView) + Send>;
 
 /// A caller that waits for a `T`.
 pub(crate) struct Waiting<T> {
+    /// The channel for the result. It is closed once the caller has given up.
     pub(crate) sender: oneshot::Sender<Result<T, Error>>,
+    /// When the request began.
     pub(crate) since: Instant,
     /// `None`: the request fails only if the server makes no progress.
     pub(crate) timeout: Option<Duration>,
+    /// Whether the request fails as soon as this server has no leader.
     pub(crate) needs_leader: bool,
-    /// Whether this is a write or a read from the client thread.
+    /// Whether this is a write or a read from the client thread, which serves the remote clients. Such requests change
+    /// threads in batches, and fail while the server is unavailable.
     pub(crate) is_remote: bool,
 }
 
@@ -96,19 +119,23 @@ pub(crate) struct Waiting<T> {
 #[derive(Clone)]
 pub(crate) struct ConfirmedState {
     pub(crate) machine: Arc<MachineLock>,
+    /// An entry that the state includes. The state may have advanced further by the time it is read.
     pub(crate) index: LogIndex,
+    /// The digest of that entry, if the storage has one.
     pub(crate) digest: Option<Digest>,
 }
 
 /// [`StateMachine::check_command`](raft_core::StateMachine::check_command). It runs on the thread of the caller.
 type CheckCommand = fn(&[u8]) -> Result<CommandNeeds, DecodeError>;
 
+/// A closure that runs on the client thread, usually to spawn a task there.
 pub(crate) type StartTask = Box<dyn FnOnce() + Send>;
 
-/// Takes its command back if it is dropped.
+/// Waits for the result of a write. Dropping it frees the command, if that is still in the inbox.
 pub(crate) struct WriteFuture {
     /// `None` once the write is complete.
     shared: Option<Arc<Shared>>,
+    /// The number and the lane locate the write in the queues.
     number: u64,
     lane: Lane,
     result: oneshot::Receiver<Result<(Position, Bytes), Error>>,
@@ -121,19 +148,19 @@ impl Inbox {
         self.shared.receive(message);
     }
 
-    /// Reports that a part of a message from this server has arrived. This is optional: on a narrow link, it keeps a large
-    /// message from being taken for a failure (fault N12).
+    /// Reports that a part of a message from `peer` has arrived. This is optional: on a narrow link, a large message
+    /// delays the heartbeats, and the peer would otherwise seem to have failed (fault N12).
     pub fn receiving(&self, peer: NodeId) {
         self.shared.queues().receiving.insert(peer);
     }
 
-    /// Reports that messages to this server were lost. This is optional: it only makes them be sent again sooner.
+    /// Reports that messages to `peer` were lost. This is optional: it only makes them be sent again sooner.
     pub fn unreachable(&self, peer: NodeId) {
         let _ = self.push_job(Job::Unreachable(peer));
     }
 
-    /// Reports a member that may have data but cannot respond, for example because it runs another release. An empty server
-    /// then creates no cluster for a while (fault M12).
+    /// Reports a member that may have data but cannot respond, for example because it runs another release. An empty
+    /// server then creates no cluster for a while, because that could be a second one beside the member's (fault M12).
     pub fn peer_cannot_greet(&self) {
         let _ = self.push_job(Job::PeerCannotGreet);
     }
@@ -158,6 +185,7 @@ impl Inbox {
     /// See [`Raft::status`](crate::Raft::status).
     #[must_use]
     pub fn status(&self) -> StatusWatch {
+        // An idle group skips the periodic updates of its status until a caller has asked for it.
         self.shared.was_status_read.store(true, Relaxed);
         StatusWatch { status: self.shared.status.subscribe(), state: self.shared.state.subscribe() }
     }
@@ -172,22 +200,25 @@ impl Inbox {
         Self { needs_leader: true, ..self.clone() }
     }
 
-    /// Returns an inbox for one remote client. Under overload, the reads of all clients run round-robin (fault P8).
+    /// Returns an inbox for one remote client. Under overload, the reads of all clients run round-robin, so a client
+    /// gains nothing from many concurrent reads.
     #[must_use]
     pub fn for_client(&self) -> Self {
         Self { client: Some(rand::random()), ..self.clone() }
     }
 
-    /// Like [`Raft::write`](crate::Raft::write), for a command of the [`StateMachine`](raft_core::StateMachine). Returns
-    /// its position in the log, and its reply.
+    /// Like [`Raft::write`](crate::Raft::write), for a command of the [`StateMachine`](raft_core::StateMachine).
+    /// Returns its position in the log, and its reply.
     pub fn write(&self, command: Vec<u8>) -> impl Future<Output = Result<(Position, Bytes), Error>> + Unpin + use<> {
         self.write_in(None, None, command)
     }
 
-    /// Like [`write`](Self::write), for the remote client with this number. Under overload, the clients are served round-robin (fault P8). The
-    /// writes of one client keep their order, except the [urgent](CommandNeeds::is_urgent) ones.
+    /// Like [`write`](Self::write), for the remote client with this number. Under overload, the clients are served
+    /// round-robin (fault P8). The writes of one client keep their order, except the [urgent](CommandNeeds::is_urgent)
+    /// ones.
     ///
-    /// On the [client thread](Self::spawn), drop a large reply soon: all writes wait while such replies have more than 8 MiB.
+    /// On the [client thread](Self::spawn), drop a large reply soon: all writes wait while such replies have more than
+    /// 8 MiB.
     pub fn write_for(
         &self,
         client: u64,
@@ -199,15 +230,18 @@ impl Inbox {
     /// Like [`Raft::read`](crate::Raft::read), for a query of the [`StateMachine`](raft_core::StateMachine). Returns an
     /// entry that the state includes, the digest of that entry, and the answer.
     ///
-    /// The query runs on a blocking thread of the current Tokio runtime, unless it is [fast](raft_core::StateMachine::has_fast_queries).
+    /// The query runs on a blocking thread of the current Tokio runtime, unless it is
+    /// [fast](raft_core::StateMachine::has_fast_queries).
     pub async fn query(&self, query: &[u8]) -> Result<(LogIndex, Option<Digest>, Bytes), Error> {
         let ConfirmedState { machine, index, digest } = self.confirm().await?;
         Ok((index, digest, machine.query(self, query).await?))
     }
 
-    /// Like [`query`](Self::query), but without an encoding: `read` gets the state machine, which must have the type `M`.
+    /// Like [`query`](Self::query), but without an encoding: `read` gets the state machine, which must have the type
+    /// `M`.
     ///
-    /// `read` runs on the calling thread. After 2 ms of such reads, the other tasks of that thread run first (fault P6).
+    /// `read` runs on the calling thread. After 2 ms of such reads, the other tasks of that thread run first, so that
+    /// costly reads do not block the other clients.
     pub async fn read<M: Any, R>(&self, read: impl Fn(&M) -> R) -> Result<R, Error> {
         let machine = self.confirm().await?.machine;
         Ok(machine.read_in_slice(self, |machine| machine.downcast().map(&read)).await??)
@@ -219,17 +253,17 @@ impl Inbox {
         Ok(machine.read_in_slice(self, |machine| machine.downcast().map(&read)).await??)
     }
 
-    /// Completes once entries were applied, or a snapshot was restored, after this call. With [`read_local`](Self::read_local), this
-    /// gives what [`Raft::watch`](crate::Raft::watch) does. Keep it only while you wait: the server applies smaller batches meanwhile,
-    /// and the leader sends it more messages.
+    /// Completes once entries were applied, or a snapshot was restored, after this call. With
+    /// [`read_local`](Self::read_local), this gives what [`Raft::watch`](crate::Raft::watch) does. Keep it only while
+    /// you wait: the server applies smaller batches meanwhile, and the leader sends it more messages.
     pub fn applied(&self) -> impl Future<Output = ()> + Send + '_ {
         let mut applied = self.shared.applied.subscribe();
         // `self` keeps the sender alive, so this does not fail.
         async move { applied.changed().await.unwrap_or_default() }
     }
 
-    /// Changes the members, the leader or the version, and waits for at most `timeout` until that is complete. The request always
-    /// continues during an election, which it may cause itself.
+    /// Changes the members, the leader or the version, and waits for at most `timeout` until that is complete. The
+    /// request always continues during an election, which it may cause itself.
     pub async fn change(&self, request: ClusterRequest, timeout: Duration) -> Result<(), Error> {
         self.request(timeout, |caller| Job::Change(request, Waiting { needs_leader: false, ..caller })).await
     }
@@ -246,15 +280,19 @@ impl Inbox {
     ) -> Result<R, Error> {
         let (sender, result) = oneshot::channel();
         let inspection: Inspection = Box::new(|server| {
+            // The caller may have given up while the inspection was queued.
             if !sender.is_closed() {
                 drop(sender.send(look(server)));
             }
         });
         self.shared.push(|queues| queues.check_open().map(|()| queues.inspections.push_back(inspection)))?;
+
+        // The channel fails if the run has ended first. If the inbox is open again, a new run has already begun.
         result.await.map_err(|_| self.shared.queues().closed.clone().unwrap_or(Rejection::Recovering.into()))
     }
 
-    /// Begins the [check of the storage](crate::OpenStorage::check) now. Its result appears in the [remarks](Self::remarks).
+    /// Begins the [check of the storage](crate::OpenStorage::check) now. Its result appears in the
+    /// [remarks](Self::remarks).
     ///
     /// # Errors
     /// The storage has no check, or the server has stopped.
@@ -262,7 +300,11 @@ impl Inbox {
         let shared = self.shared.clone();
         // On the event loop, this does not compete for the storage with the running check.
         let restarted = self.inspect(move |_| shared.restart_check.get().map(|restart| restart())).await?;
-        Ok(restarted.ok_or(Rejection::Recovering)?.map_err(|what| Rejection::Invalid { what })?)
+        match restarted {
+            Some(Ok(())) => Ok(()),
+            Some(Err(what)) => Err(Rejection::Invalid { what }.into()),
+            None => Err(Rejection::Recovering.into()),
+        }
     }
 
     /// Updates the [gauges](crate#metrics) of this group now, for example before a scrape.
@@ -270,16 +312,18 @@ impl Inbox {
         self.shared.record_gauges();
     }
 
-    /// Lines for operators, such as the results of repairs.
+    /// Returns lines for operators, such as the results of repairs.
     #[must_use]
     pub fn remarks(&self) -> Vec<String> {
         lock(&self.shared.remarks).clone()
     }
 
-    /// Runs a task on the *client thread* until the host stops. That thread serves all remote clients, and has a Tokio runtime of its
-    /// own. The task may call [`tokio::task::spawn_local`]. If it blocks, it delays the other clients, but no heartbeat (fault P9).
+    /// Runs a task on the *client thread* until the host stops. That thread serves all remote clients, and has a Tokio
+    /// runtime of its own. The task may call [`tokio::task::spawn_local`]. If it blocks, it delays the other clients,
+    /// but no heartbeat (fault P9).
     ///
-    /// The writes and reads of these tasks reach the server in batches, and fail while it is [unavailable](Self::check_available).
+    /// The writes and reads of these tasks reach the server in batches, and fail while it is
+    /// [unavailable](Self::check_available).
     pub fn spawn<F: Future<Output = ()> + 'static>(&self, task: impl FnOnce() -> F + Send + 'static) {
         self.host().spawn(task);
     }
@@ -290,41 +334,52 @@ impl Inbox {
         Self { shared, timeout: None, needs_leader: false, client: None }
     }
 
+    /// Queues a write at once, and returns the future of its result. `client` is the remote client, if any. With a
+    /// `term`, the command applies only in that term.
     pub(crate) fn write_in(&self, client: Option<u64>, term: Option<Term>, command: Vec<u8>) -> WriteFuture {
+        // The command is decoded here, so that the event loop need not do it.
         let needs = (self.shared.check_command)(&command).ok();
-        let lane = Lane { client, is_urgent: client.is_some() && needs.is_some_and(|needs| needs.is_urgent) };
-        let (caller, result) = self.waiting(self.timeout);
+        // The writes of callers in this process apply in the order of the calls, so none of them may overtake.
+        let is_urgent = client.is_some() && needs.is_some_and(|needs| needs.is_urgent);
+        let lane = Lane { client, is_urgent };
+
+        let (caller, result) = self.new_caller(self.timeout);
         let number = self.shared.push_request(Request::Write { bytes: command.len() }, caller.is_remote, |queues| {
             queues.last_write = queues.last_write.saturating_add(1);
+            let number = queues.last_write;
             match queues.admit(&caller) {
-                Ok(()) => {
-                    queues.writes.push_back(Write { number: queues.last_write, lane, command, needs, term, caller })
-                }
+                Ok(()) => queues.writes.push_back(Write { number, lane, command, needs, term, caller }),
+                // The future returns a refusal like any other result.
                 Err(error) => caller.finish(Err(error)),
             }
-            queues.last_write
+            number
         });
         WriteFuture { shared: Some(self.shared.clone()), number, lane, result }
     }
 
+    /// Waits until the state of this server has all writes that were complete before this call, and returns it.
     pub(crate) async fn confirm(&self) -> Result<ConfirmedState, Error> {
-        let (caller, result) = self.waiting(self.timeout);
+        let (caller, result) = self.new_caller(self.timeout);
         self.shared.push_request(Request::Read, caller.is_remote, |queues| {
             queues.admit(&caller).map(|()| queues.reads.push(caller))
         })?;
+        // A run that ends in order answers all its callers, so only a panic drops the sender.
         result.await.unwrap_or(Err(ServerError::Panicked.into()))
     }
 
+    /// Queues the job that `job` builds, and waits for its result. `timeout` applies unless this inbox has its own.
     pub(crate) async fn request(&self, timeout: Duration, job: impl FnOnce(Waiting<()>) -> Job) -> Result<(), Error> {
-        let (caller, result) = self.waiting(Some(self.timeout.unwrap_or(timeout)));
-        // An operator may need this request to make the server available.
+        let (caller, result) = self.new_caller(Some(self.timeout.unwrap_or(timeout)));
+        // An unavailable server refuses remote callers. But an operator may need this request to make it available.
         self.push_job(job(Waiting { is_remote: false, ..caller }))?;
         result.await.unwrap_or(Err(Error::OutcomeUnknown))
     }
 
-    /// Waits while the server starts, but not while it recovers: that may need the other servers.
+    /// Returns the state machine without a confirmation, for a local read. Waits while the server starts, but not while
+    /// it recovers: that may need the other servers.
     pub(crate) async fn machine(&self) -> Result<Arc<MachineLock>, Error> {
         let mut found = self.shared.state.borrow().machine();
+        // The server is starting. Only this rare case needs a subscription.
         if found.is_none() {
             let is_found = |state: &ServerState| {
                 found = state.machine();
@@ -339,7 +394,8 @@ impl Inbox {
         self.shared.push(|queues| queues.check_open().map(|()| queues.jobs.push(job)))
     }
 
-    fn waiting<T>(&self, timeout: Option<Duration>) -> (Waiting<T>, oneshot::Receiver<Result<T, Error>>) {
+    /// Returns the two ends of a request that begins now: the one for the queue, and the one that the caller awaits.
+    fn new_caller<T>(&self, timeout: Option<Duration>) -> (Waiting<T>, oneshot::Receiver<Result<T, Error>>) {
         let (sender, result) = oneshot::channel();
         let is_remote = ClientThread::is_current(&self.shared);
         (Waiting { sender, since: Instant::now(), timeout, needs_leader: self.needs_leader, is_remote }, result)
@@ -353,6 +409,7 @@ impl fmt::Debug for Inbox {
 }
 
 impl<T> Waiting<T> {
+    /// Sends the result to the caller.
     pub(crate) fn finish(self, result: Result<T, Error>) {
         // Fails if the caller has given up.
         drop(self.sender.send(result));
@@ -363,18 +420,21 @@ impl Future for WriteFuture {
     type Output = Result<(Position, Bytes), Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.result).poll(context).map(|result| {
-            self.shared = None;
-            let result = result.unwrap_or(Err(Error::OutcomeUnknown));
-            if let Err(
-                Error::OutcomeUnknown
-                | Error::NotApplied(Rejection::Timeout | Rejection::Refused(Refusal::Unavailable(_))),
-            ) = result
-            {
-                count_failed_write();
-            }
-            result
-        })
+        let received = ready!(Pin::new(&mut self.result).poll(context));
+        self.shared = None;
+        // If the sender was dropped without a result, the command may already be in the log.
+        let result = received.unwrap_or(Err(Error::OutcomeUnknown));
+
+        // The metric shows failures of the cluster. Other refusals, such as that of an invalid command, do not count.
+        let has_cluster_failed = matches!(
+            result,
+            Err(Error::OutcomeUnknown
+                | Error::NotApplied(Rejection::Timeout | Rejection::Refused(Refusal::Unavailable(_))))
+        );
+        if has_cluster_failed {
+            count_failed_write();
+        }
+        Poll::Ready(result)
     }
 }
 
@@ -382,23 +442,31 @@ impl Drop for WriteFuture {
     fn drop(&mut self) {
         let Some(shared) = &self.shared else { return };
         count_failed_write();
-        // The event loop skips the empty command, because its channel is closed.
+
+        // Close the channel first. The event loop skips such a write, and so never submits the emptied command.
         self.result.close();
+
+        // The write is among the new ones or the deferred ones, unless the replica already has it. Emptying it frees
+        // its memory now, and is cheaper than a removal from the middle of a queue.
         let Queues { writes, deferred, .. } = &mut *shared.queues();
-        let found = writes.binary_search_by_key(&self.number, |write| write.number);
-        let found = found.ok().and_then(|at| writes.get_mut(at));
-        if let Some(write) = found.or_else(|| deferred.find_mut(self.lane, self.number, |write| write.number)) {
+        let position = writes.binary_search_by_key(&self.number, |write| write.number);
+        let queued = match position {
+            Ok(position) => writes.get_mut(position),
+            Err(_) => deferred.find_mut(self.lane, self.number, |write| write.number),
+        };
+        if let Some(write) = queued {
             write.command = Vec::new();
         }
     }
 }
 
-/// The cluster has not applied a write in time, or its caller has given up.
+/// Counts a write that the cluster has not applied in time, or whose caller has given up.
 fn count_failed_write() {
     counter!("raft_server_proposals_failed_total").increment(1);
 }
 
-/// Far more than correct servers send before they wait for a response.
+/// Limits the received messages that wait in a host; its groups share it. Correct servers send far fewer before they
+/// wait for a response.
 pub(crate) const MESSAGES_MAX: usize = 1 << 16;
 
 /// Without a timeout of its own, a request fails after this time in which no write was applied.

@@ -1,7 +1,7 @@
 //! An async handle for a Raft server, with any storage and any transport.
 //!
-//! [`Raft`] replicates an [`Application`] in memory, or a [`Database`] on disk. `raft-net-tcp` starts it with a durable log and
-//! TCP; [`Raft::builder`] takes your own parts:
+//! [`Raft`] replicates an [`Application`] in memory, or a [`Database`] on disk. `raft-net-tcp` starts it with a durable
+//! log and TCP; [`Raft::builder`] takes your own parts:
 //!
 //! ```
 //! use raft_core::MemStorage;
@@ -37,7 +37,9 @@
 //!
 //! # Threads
 //!
-//! This crate gives a [`Replica`](raft_core::Replica) threads and a clock. The replica makes all decisions.
+//! A [`Replica`](raft_core::Replica) makes all decisions of a server, but has no threads and no clock. This crate adds
+//! them. One thread, the *event loop*, owns the replica. Callers and the transport reach it through queues, the
+//! *inbox*. Pools of further threads apply commands and write snapshots, so that slow ones do not delay the heartbeats.
 //!
 //! ```text
 //!   callers (any thread) ──> inbox ──> event loop ──> Replica ──> transport, storage
@@ -46,16 +48,19 @@
 //!   callers read ──> state machine <── its pool ── frozen state ──> the pool for snapshots
 //! ```
 //!
-//! To follow a write, read `handle/raft.rs`, `inbox.rs` and `group/run.rs`. `group/supervisor.rs` begins a new run after a repair.
-//! The callers for remote clients share another thread (`inbox/client_thread.rs`). `policy/` has the rules for batches and fairness.
+//! To follow a write, read `handle/raft.rs`, `inbox.rs` and `group/run.rs`. `group/supervisor.rs` begins a new run
+//! after a repair. The connections of remote clients share another thread (`inbox/client_thread.rs`). `policy/` has the
+//! rules for batches and fairness.
 //!
-//! A [`Host`] runs many groups on the same threads (`event_loop.rs`, `threads/pool.rs`). [`Raft::builder`] starts a host with one group.
+//! A [`Host`] runs many *groups*, which are independent instances of Raft, on the same threads (`event_loop.rs`,
+//! `threads/pool.rs`). [`Raft::builder`] starts a host with one group.
 //!
 //! The server logs with `tracing`. `docs/FAULTS.md` in the repository explains ids such as "fault P4".
 //!
 //! # Metrics
 //!
-//! The server records these through the crate `metrics`: install a recorder before it starts. `docs/alerts.yml` has rules for them.
+//! The server records these through the crate `metrics`: install a recorder before it starts. `docs/alerts.yml` has
+//! rules for them.
 //!
 //! | gauges, updated twice per second, or once per election timeout if that is longer | value |
 //! |---|---|
@@ -67,8 +72,8 @@
 //! | `raft_server_uncommitted_bytes`, `raft_state_bytes`, `raft_state_quota_bytes` | bytes; the last two if the state has a size, and a quota |
 //! | `raft_follower_has_responded`, `raft_follower_lag` | on a leader, per `peer`: 0 or 1, and the entries that it lacks |
 //!
-//! A gauge that no longer applies is NaN. On a [`Host`], each has the label `group`, and there are also `raft_host_open_groups`,
-//! `raft_host_led_groups` and `raft_host_unready_groups`.
+//! A gauge that no longer applies is NaN. On a [`Host`], each has the label `group`, and there are also
+//! `raft_host_open_groups`, `raft_host_led_groups` and `raft_host_unready_groups`.
 //!
 //! The histogram `raft_server_commit_duration_seconds`, and the counters `raft_server_leader_changes_seen_total` and
 //! `raft_server_proposals_failed_total`, are sums over all groups.

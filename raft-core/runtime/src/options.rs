@@ -1,6 +1,9 @@
 //! Options of a server that do not depend on its storage or its transport.
 //!
 //! `raft_net_tcp::Options` contains the same type, so each option exists once.
+//!
+//! The options give times as durations, but the protocol has no clock: it counts *ticks*, each a fifteenth of the
+//! election timeout. `RaftOptions::node_config` converts the options into the configuration of the protocol.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,49 +19,54 @@ use crate::error::ServerError;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct RaftOptions {
-    /// This server, from 1.
+    /// The id of this server. Ids begin at 1.
     pub id: NodeId,
-    /// The group. A [`Host`](crate::Host) sets it. Set it yourself only to restore or recover a group of a stopped host. Default: 0.
+    /// The group. A [`Host`](crate::Host) sets it. Set it yourself only to restore or recover a group of a stopped
+    /// host. Default: 0.
     pub group: GroupId,
     /// The list of servers, with their addresses in the format of the transport.
     ///
-    /// Empty servers create a cluster of these members, and need the same ids for that. Afterwards the list only says where to look for a
-    /// server: it may grow, shrink, and differ between servers. A listed address is used unless [`add_member`](crate::Raft::add_member)
-    /// has set another one since that entry last changed (fault M11).
+    /// Empty servers create a cluster of these members, and need the same ids for that. Afterwards the list only says
+    /// where to look for a server: it may grow, shrink, and differ between servers. A listed address is used unless
+    /// [`add_member`](crate::Raft::add_member) has set another one since that entry last changed (fault M11).
     pub members: Vec<(NodeId, String)>,
     /// The address under which the others reach this server. Default: the one in [`members`](Self::members).
     pub address: Option<String>,
     /// Join a running cluster instead of creating one: the server waits until it is [added](crate::Raft::add_member).
     /// Needed at the first start of a new server, and of one that has lost its storage.
     pub join: bool,
-    /// A new cluster begins only after all [`members`](Self::members) have responded. With `false`, a majority begins after two
-    /// seconds, even if a stopped member has the data of an existing cluster (fault A7). Default: `true`.
+    /// A new cluster begins only after all [`members`](Self::members) have responded. With `false`, a majority begins
+    /// after two seconds, even if a stopped member has the data of an existing cluster (fault A7). Default: `true`.
     pub waits_for_all_members: bool,
-    /// The name of the cluster. Servers with different names refuse each other (fault N3).
+    /// The name of the cluster. Servers with different names refuse each other, so that a wrong address cannot mix two
+    /// clusters. Default: `"raft"`.
     pub cluster: String,
     /// A follower starts an election if the leader has sent nothing for this time. Default: 300 ms.
     pub election_timeout: Duration,
     /// Lets the leader answer reads without a round of messages. The clocks of two servers must not drift apart by more
     /// than this time within an election timeout ([`LeaderLease`]). Default: `None`.
     pub lease_drift: Option<Duration>,
-    /// The named server asks for the leadership once it has been a ready voter for 5 s, unless its disk is low. The wait doubles after a failure
-    /// or a short leadership. Use the same value on all servers. An id that is not a voter has no effect. Default: `None`.
+    /// The named server asks for the leadership once it has been a ready voter for 5 s, unless its disk is low. The
+    /// wait doubles after a failure or a short leadership. Use the same value on all servers. An id that is not a voter
+    /// has no effect. Default: `None`.
     pub preferred_leader: Option<NodeId>,
     /// Sizes of commands and queues, and the intervals of snapshots and of comparisons of the states.
     pub limits: Limits,
-    /// If exactly this step panics, the server requests to [skip](crate::Raft::skip) it, and its start waits for the decision. Default:
-    /// the environment variable `RAFT_SKIP`, so that an operator can also continue a program that exits after a halt.
-    /// It also skips a step in which a [`Database`](crate::Database) returns an error on all servers.
+    /// If exactly this step panics, the server requests to [skip](crate::Raft::skip) it, and its start waits for the
+    /// decision. Default: the environment variable `RAFT_SKIP`, so that an operator can also continue a program that
+    /// exits after a halt. It also skips a step in which a [`Database`](crate::Database) returns an error on all
+    /// servers.
     pub skip: Option<ApplyStep>,
-    /// The [version](crate::Application::VERSION) with which a new cluster begins. Name the older one while a rollback must stay
-    /// possible. Default: the newest one that all members support.
+    /// The [version](crate::Application::VERSION) with which a new cluster begins. Name the older one while a rollback
+    /// must stay possible. Default: the newest one that all members support.
     pub initial_version: Option<u32>,
-    /// The initial members of a group of a host, which its list does not determine. They are empty unless the host creates the group.
+    /// The initial members of a group of a host, which replace the ids in `members`. They are empty unless the host
+    /// creates the group. `None` without a host.
     pub(crate) group_members: Option<Configuration>,
 }
 
 impl RaftOptions {
-    /// Server `id`, with this [list of servers](Self::members).
+    /// Returns the default options for server `id`, with this [list of servers](Self::members).
     pub fn new(id: impl Into<NodeId>, members: impl IntoIterator<Item = (impl Into<NodeId>, impl ToString)>) -> Self {
         Self {
             id: id.into(),
@@ -84,11 +92,17 @@ impl RaftOptions {
         self.address.as_deref().or(self.listed_address(self.id))
     }
 
-    /// Refuses invalid options. A server does this before it touches a file or a port (fault N11).
+    /// Refuses invalid options. A server does this itself, before it touches a file or a port.
+    ///
+    /// # Errors
+    /// An id is 0 or is listed twice, the election timeout is below 15 ms, or the drift of leases exceeds it.
     pub fn check(&self) -> Result<(), ServerError> {
         let mut ids = BTreeSet::new();
-        if let Some((id, _)) = self.members.iter().find(|(id, _)| !ids.insert(*id)) {
-            return Err(ServerError::DuplicateId { id: *id });
+        for (id, _) in &self.members {
+            let is_new = ids.insert(*id);
+            if !is_new {
+                return Err(ServerError::DuplicateId { id: *id });
+            }
         }
         if self.id == NodeId(0) || ids.contains(&NodeId(0)) {
             return Err(ServerError::ZeroId);
@@ -101,26 +115,31 @@ impl RaftOptions {
 
     /// The members for a new storage; none if the server joins.
     pub(crate) fn initial_configuration(&self) -> Configuration {
-        let listed = self.members.iter().map(|(id, _)| *id).filter(|_| !self.join);
-        self.group_members.clone().unwrap_or_else(|| Configuration::new(listed))
+        match &self.group_members {
+            Some(members) => members.clone(),
+            None if self.join => Configuration::new([]),
+            None => Configuration::new(self.members.iter().map(|(id, _)| *id)),
+        }
     }
 
     pub(crate) fn listed_address(&self, server: NodeId) -> Option<&str> {
         self.members.iter().find(|(id, _)| *id == server).map(|(_, address)| address.as_str())
     }
 
-    /// A shutdown or a delete waits this long for a state machine.
+    /// How long a shutdown or a delete waits for a state machine before it reports an error: 9 s by default.
     pub(crate) const fn close_timeout(&self) -> Duration {
         self.election_timeout.saturating_mul(30)
     }
 
+    /// The length of one tick: 20 ms by default.
     pub(crate) fn tick(&self) -> Duration {
         self.election_timeout / ELECTION_TICKS
     }
 
-    /// The configuration for one run. `address` is that of this server.
+    /// Returns the configuration of the protocol for one replica, with a new random seed and boot id. `address` is that
+    /// of this server.
     pub(crate) fn node_config(&self, address: Option<&str>) -> Config {
-        // One more, because the ticks of two servers do not begin at the same time.
+        // The drift gets one more tick, because the ticks of two servers do not begin at the same time.
         let lease = |drift| LeaderLease { drift_ticks: self.ticks(drift).saturating_add(1).min(ELECTION_TICKS) };
         let own = address.map(|address| (self.id, address.to_owned()));
         let mut config = Config {
@@ -137,6 +156,8 @@ impl RaftOptions {
             skippable: self.skip,
             ..Config::new(self.id)
         };
+
+        // The servers compare these settings, which must be equal on all of them.
         let settings = &mut config.shared_settings;
         settings.set("cluster", &self.cluster);
         if self.lease_drift.is_some() {
@@ -146,12 +167,13 @@ impl RaftOptions {
         config
     }
 
-    /// Rounds up.
+    /// Converts a time into ticks, rounding up.
     pub(crate) fn ticks(&self, time: Duration) -> u32 {
         u32::try_from(time.as_nanos().div_ceil(self.tick().as_nanos().max(1))).unwrap_or(u32::MAX)
     }
 }
 
+/// Reads the step to skip from `RAFT_SKIP`. Logs an invalid value, and ignores it.
 fn step_from_environment() -> Option<ApplyStep> {
     let text = std::env::var("RAFT_SKIP").ok().filter(|text| !text.is_empty())?;
     let step = ApplyStep::parse(&text);
@@ -161,12 +183,16 @@ fn step_from_environment() -> Option<ApplyStep> {
     step
 }
 
+/// The ticks per election timeout. More ticks would make the timers more precise, but wake an idle server more often.
 pub(crate) const ELECTION_TICKS: u32 = 15;
 
+/// The ticks between two heartbeats. Five fit into an election timeout, so a few lost ones cause no election.
 pub(crate) const HEARTBEAT_TICKS: u32 = 3;
 
-/// A server that crashes soon after each start must not become the leader.
+/// How long the preferred leader must have been a ready voter before it asks for the leadership. A server that crashes
+/// soon after each start must not become the leader.
 pub(crate) const PREFERRED_AFTER: Duration = Duration::from_secs(5);
 
-/// An empty server waits this long for the other initial members, because connecting takes time (fault M12).
+/// The time that an empty server allows for connecting to the other initial members, one of which may have the data of
+/// an existing cluster (fault M12). With the default election timeout on top, it waits two seconds.
 const CONNECTING_MAX: Duration = Duration::from_millis(1700);

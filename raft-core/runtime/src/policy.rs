@@ -1,4 +1,15 @@
-//! Rules of the runtime, each as a type without threads, locks or a clock. The time is an argument, or is counted in ticks.
+//! The rules of the runtime, each as a type without threads, locks or a clock. The time is an argument, or is counted
+//! in ticks, so a test can try any order of events. `inbox/` and `group/` apply the rules.
+//!
+//! | module | decides |
+//! |---|---|
+//! | `handover` | when new requests pass to the event loop |
+//! | `fair_queue` | which waiting write is next, once the replica has room |
+//! | `open_batch` | how long a batch waits for more commands |
+//! | `task_pace` | when committed entries are applied |
+//! | `read_scheduler` | how reads share the state machine with commands, and with each other |
+//! | `availability` | when a server refuses its remote clients |
+//! | `commit_timer` | which entries are timed for the metrics |
 
 pub(crate) mod availability;
 pub(crate) mod commit_timer;

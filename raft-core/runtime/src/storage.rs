@@ -1,4 +1,11 @@
-//! How a server opens its storage.
+//! The traits by which a server opens a storage that the user provides.
+//!
+//! A server needs more than one open [`Storage`]: after a fault it closes the storage, may repair or reset it, and
+//! opens it again. So the user provides an *opener*, an [`OpenStorage`], of which only `open` is required. A host with
+//! several groups gets one opener per group from a [`HostStorage`].
+//!
+//! A *run* is the time from one opening until the fault or the shutdown that ends it. A *reset* replaces a storage that
+//! cannot be repaired by an empty one, with which the server rejoins the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -58,7 +65,8 @@ pub trait OpenStorage: Send + 'static {
         Ok(None)
     }
 
-    /// The argument of the last [reset](DamagedStorage::reset), unless [`rejoined`](Self::rejoined) was called since.
+    /// Returns the role in which the server must rejoin: the argument of the last [reset](DamagedStorage::reset),
+    /// unless [`rejoined`](Self::rejoined) was called since. Default: `None`.
     fn former_membership(&self, storage: &Self::Storage) -> Option<FormerMembership> {
         let _ = storage;
         None
@@ -88,7 +96,8 @@ pub trait HostStorage: Send + Sync + 'static {
     /// Opens the storage of one group.
     type Group: OpenStorage;
 
-    /// Finishes interrupted deletes, and lists the groups. The host calls this once, before the other methods. May block.
+    /// Finishes interrupted deletes, and lists the groups. The host calls this once, before the other methods. May
+    /// block.
     fn open(&mut self) -> Result<StoredGroups, Cause>;
 
     /// Returns the opener for a group. It must not block, and must create nothing yet.
@@ -97,8 +106,9 @@ pub trait HostStorage: Send + Sync + 'static {
     /// Stores a short text durably, which describes the [type](crate::Group::type_name) of this open group. May block.
     fn store_type(&self, id: GroupId, text: &str) -> Result<(), Cause>;
 
-    /// Records durably that this closed group is deleted, and frees its data and its type. A crash must keep either all data or the fact of the deletion.
-    /// May block, and may be repeated after an error.
+    /// Records durably that this closed group is deleted, and frees its data and its type. A crash must keep either all
+    /// data or the fact of the deletion, because the group could otherwise be created a second time. May block, and may
+    /// be repeated after an error.
     fn delete(&self, id: GroupId) -> Result<(), Cause>;
 }
 
@@ -113,7 +123,7 @@ pub struct StoredGroups {
     pub types: BTreeMap<GroupId, String>,
 }
 
-/// The parameters of a storage.
+/// The parameters that a server passes to its storage when it opens it.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct StorageContext {
@@ -125,15 +135,17 @@ pub struct StorageContext {
     pub cluster: String,
     /// The initial members, for a new storage. There are none if the server joins a cluster.
     pub configuration: Configuration,
-    /// A random identifier, for a new storage (fault M10).
+    /// A random identifier, for a new storage. By it, the other servers notice that a member has lost its disk, and
+    /// with it its votes and entries (fault M10).
     pub incarnation: Incarnation,
     /// A storage that writes in the background wakes this whenever a write has become durable, or has failed.
     pub waker: Waker,
+    /// The threads on which a `BlockingStorage` commits. The groups of a host share them.
     pub(crate) writers: Arc<Pool>,
 }
 
 impl StorageContext {
-    /// The parameters for a server with these options, and a new incarnation. Tests of a storage need this.
+    /// Returns the parameters for a server with these options, and a new incarnation. Tests of a storage need this.
     #[must_use]
     pub fn new(options: &RaftOptions, waker: Waker) -> Self {
         Self {

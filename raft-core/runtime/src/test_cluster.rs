@@ -1,4 +1,8 @@
 //! A cluster in memory, for the unit tests of an application.
+//!
+//! Each server is a real [`Raft`], with its own threads. Only two parts are replaced: the transport puts messages
+//! directly into the receiver's inbox, unless the test has cut that link, and the storage is a map that outlives its
+//! server.
 #![allow(clippy::panic, reason = "tests fail by panicking, and only tests use this module")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,10 +24,11 @@ use crate::storage::StorageContext;
 use crate::storage::blocking::{BackendChange, BlockingBackend, BlockingStorage};
 use crate::threads::lock;
 
-/// Servers with the ids 1, 2, 3, … that need no ports and no files. They run in real time, with the code of real servers.
+/// Servers with the ids 1, 2, 3, … that need no ports and no files. They run in real time, with the code of real
+/// servers.
 ///
-/// [`advance`](Self::advance) skips time. While a cluster exists, a paused clock of Tokio follows the real one, because it would
-/// otherwise end each timeout before the servers can respond.
+/// [`advance`](Self::advance) skips time. While a cluster exists, a paused clock of Tokio follows the real one, because
+/// it would otherwise end each timeout before the servers can respond.
 ///
 /// ```
 /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -46,23 +51,27 @@ use crate::threads::lock;
 /// # Panics
 /// The methods fail the test if a server does not exist or cannot start, or if there is no leader within 30 s.
 pub struct TestCluster<A> {
-    /// Includes stopped servers.
+    /// The handle and the data of each server, also of a stopped one.
     servers: BTreeMap<NodeId, (Raft<A>, MemoryBackend)>,
     network: MemoryTransport,
-    /// Those of server 1.
+    /// The options of server 1. The other servers get a copy with their own id and address.
     options: RaftOptions,
+    /// Returns the state of a server before the first command.
     initial: Box<dyn Fn(NodeId) -> A + Send + Sync>,
     /// Runs [`pace_paused_clock`] until it is dropped.
     _pacer: JoinSet<()>,
 }
 
+/// The transport of all servers: each has a clone.
 #[derive(Clone, Default)]
 struct MemoryTransport(Arc<Mutex<Network>>);
 
+/// The links between the servers, and their common clock.
 #[derive(Default)]
 struct Network {
+    /// The connected servers. [`TestCluster::stop`] removes one, which then neither sends nor receives.
     inboxes: BTreeMap<NodeId, Inbox>,
-    /// Each is cut off from all servers outside of it.
+    /// Each set is cut off from all servers outside of it.
     partitions: Vec<BTreeSet<NodeId>>,
     /// These servers can only send.
     unreachable: BTreeSet<NodeId>,
@@ -70,6 +79,7 @@ struct Network {
     clock_offset: Duration,
 }
 
+/// The disk of one server. Clones share the data, so it survives a restart.
 #[derive(Clone, Default)]
 struct MemoryBackend(Arc<Mutex<BTreeMap<Vec<u8>, Bytes>>>);
 
@@ -91,6 +101,7 @@ impl<A: Replicated> TestCluster<A> {
         // A test may stop a server before the others have reached it.
         options.waits_for_all_members = false;
         configure(&mut options);
+
         let servers = BTreeMap::new();
         let network = MemoryTransport::default();
         let mut cluster = Self {
@@ -106,7 +117,7 @@ impl<A: Replicated> TestCluster<A> {
         cluster
     }
 
-    /// The handle of a server. After a restart, get the new one.
+    /// Returns the handle of a server. After a restart, get the new one.
     #[must_use]
     pub fn server(&self, id: impl Into<NodeId>) -> Raft<A> {
         self.find(id.into()).0.clone()
@@ -118,6 +129,8 @@ impl<A: Replicated> TestCluster<A> {
         let start = Instant::now();
         while start.elapsed() < ELECTION_MAX {
             for (raft, _) in self.servers.values().filter(|(raft, _)| leads(raft)) {
+                // A leader that was cut off keeps its role for a while, but cannot confirm a read. A follower can, so
+                // the role is checked again afterwards.
                 if raft.inbox.failing_without_leader().confirm().await.is_ok() && leads(raft) {
                     return raft.clone();
                 }
@@ -127,18 +140,22 @@ impl<A: Replicated> TestCluster<A> {
         panic!("no leader within {ELECTION_MAX:?}: a majority of the servers must run and be connected")
     }
 
-    /// Advances the [log time](crate::LogTime) and the wall clocks in one step, and waits until the timers that are due have
-    /// fired on the leader. Elections and the timeouts of requests are not affected.
+    /// Advances the [log time](crate::LogTime) and the wall clocks in one step, and waits until the timers that are due
+    /// have fired on the leader. Elections and the timeouts of requests are not affected.
     pub async fn advance(&self, time: Duration) {
         // Log time passes only while there is a leader.
         let leader = self.leader().await.with_timeout(ELECTION_MAX);
         lock(&self.network.0).skip(time);
+
+        // The time reaches the state and the next leader only in an entry. With sessions, there is a command for such
+        // an entry that the application does not see.
         if A::HAS_SESSIONS {
-            // The time reaches the state and the next leader only in an entry. The application does not see this command.
             let command = codec::encode(&SessionCommand::<()>::OpenSession { client: 0, nonce: 0 });
             drop(leader.inbox.write(command.to_vec()).await);
         }
-        // The lag grows until an entry has the new time.
+
+        // If a timer is due, the leader proposes an entry with the new time. Until then, the lag of the log time behind
+        // its clock is at least `time`, and grows. So wait until the lag falls, or no timer needs an entry.
         let mut previous = time;
         while let Ok(Some(lag)) = self.leader().await.inbox.inspect(|server| server.timer_lag()).await
             && lag >= previous
@@ -146,6 +163,7 @@ impl<A: Replicated> TestCluster<A> {
             previous = lag;
             tokio::time::sleep(self.options.tick()).await;
         }
+
         // This confirms a read, which waits until that entry is applied.
         self.leader().await;
     }
@@ -171,7 +189,9 @@ impl<A: Replicated> TestCluster<A> {
     /// Stops a server, and keeps its data. To the others this looks like a crash: a leader transfers no leadership.
     pub async fn stop(&self, id: impl Into<NodeId>) {
         let id = id.into();
+        // Disconnect first, so that no message of the shutdown arrives.
         lock(&self.network.0).inboxes.remove(&id);
+        // A shutdown normally waits until the log has a digest of the state, which cannot happen without messages.
         self.server(id).inbox.shared.queues().skips_digest_entry = true;
         // It may have stopped before, for any reason.
         drop(self.server(id).shutdown().await);
@@ -184,8 +204,8 @@ impl<A: Replicated> TestCluster<A> {
         self.restart_as(id, (self.initial)(id)).await
     }
 
-    /// Shuts a server down, and starts it with another release of the application, to test an upgrade. Only the returned handle
-    /// can read its state; that from [`server`](Self::server) still sends the commands of `A`.
+    /// Shuts a server down, and starts it with another release of the application, to test an upgrade. Only the
+    /// returned handle can read its state; that from [`server`](Self::server) still sends the commands of `A`.
     pub async fn restart_as<B: Replicated>(&mut self, id: impl Into<NodeId>, initial: B) -> Raft<B> {
         let id = id.into();
         self.server(id).inbox.shared.stop();
@@ -208,6 +228,7 @@ impl<A: Replicated> TestCluster<A> {
         self.start_server(id, true, MemoryBackend::default(), (self.initial)(id)).await
     }
 
+    /// Starts a server on the data in `backend`, and connects it. With `join`, it waits to be added to the cluster.
     async fn start_server<B: Replicated>(
         &mut self,
         id: NodeId,
@@ -221,11 +242,13 @@ impl<A: Replicated> TestCluster<A> {
         let builder = Raft::builder(options)
             .storage(move |context: &StorageContext| Ok(BlockingStorage::open(data.clone(), context)?))
             .transport(move |inbox| {
+                // A server that starts after an `advance` must have the same time as the others.
                 let clock_offset = lock(&transport.0).clock_offset;
                 inbox.shared.queues().clock_offset = clock_offset;
                 lock(&transport.0).inboxes.insert(id, inbox);
                 Ok(transport)
             });
+
         let started = builder.start(initial).await;
         let raft = started.unwrap_or_else(|error| panic!("server {id} cannot start: {error}"));
         self.servers.insert(id, (raft.cast(), backend));
@@ -238,6 +261,7 @@ impl<A: Replicated> TestCluster<A> {
 }
 
 impl Network {
+    /// Moves the clocks of all connected servers forward.
     fn skip(&mut self, time: Duration) {
         self.clock_offset = self.clock_offset.saturating_add(time);
         self.inboxes.values().for_each(|inbox| inbox.shared.queues().clock_offset = self.clock_offset);
@@ -251,7 +275,7 @@ impl Transport for MemoryTransport {
         let to = message.to;
         let is_cut = network.partitions.iter().any(|inside| inside.contains(&from) != inside.contains(&to));
         let is_lost = is_cut || network.unreachable.contains(&to) || !network.inboxes.contains_key(&from);
-        if let Some(inbox) = network.inboxes.get(&to).filter(|_| !is_lost) {
+        if !is_lost && let Some(inbox) = network.inboxes.get(&to) {
             inbox.receive(message);
         }
     }
@@ -276,7 +300,10 @@ impl BlockingBackend for MemoryBackend {
     }
 }
 
-/// An idle runtime advances a paused clock to its next timer, but not while a blocking task runs.
+/// Makes a paused clock of Tokio advance no faster than the real one.
+///
+/// An idle runtime advances a paused clock to its next timer, but not while a blocking task runs. So each step blocks
+/// for as much real time as its timer then adds.
 async fn pace_paused_clock() {
     const STEP: Duration = Duration::from_millis(10);
     loop {
@@ -288,4 +315,5 @@ fn address(id: NodeId) -> String {
     format!("memory:{id}")
 }
 
+/// How long a test waits for a leader. It is 100 default election timeouts, so that a busy machine fails no test.
 const ELECTION_MAX: Duration = Duration::from_secs(30);

@@ -1,4 +1,5 @@
-//! Threads, locks and the clocks of the system.
+//! Helpers for threads and locks. The submodules have the thread pools, the clocks of the system, and the warning about
+//! a busy event loop.
 
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -22,12 +23,15 @@ pub(crate) fn spawn_thread(
 ) -> io::Result<JoinHandle<()>> {
     let subscriber = dispatcher::get_default(Dispatch::clone);
     thread::Builder::new().name(name).spawn(move || {
-        let _subscriber = (!subscriber.is::<NoSubscriber>()).then(|| dispatcher::set_default(&subscriber));
+        // If the caller has no subscriber, the thread sets none, so that it uses a global one that is installed later.
+        let has_subscriber = !subscriber.is::<NoSubscriber>();
+        let _subscriber = if has_subscriber { Some(dispatcher::set_default(&subscriber)) } else { None };
         let _span = server.map(|id| info_span!("server", message = %id).entered());
         run();
     })
 }
 
+/// Creates a Tokio runtime with timers and sockets, which runs its tasks on one thread.
 pub(crate) fn new_runtime() -> io::Result<Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
@@ -38,5 +42,6 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A thread that ends gives its tasks this time to send their last responses.
+/// A thread that ends gives its tasks this time to send their last responses. Each shutdown waits for it, so it is
+/// short.
 pub(crate) const LINGER: Duration = Duration::from_millis(5);

@@ -1,20 +1,32 @@
 //! One transport for all groups of a host.
+//!
+//! A `Replica` expects a `Transport` of its own, but the groups of a host share their connections. So each replica gets
+//! an `Outbox`, which only records its calls. After each step of the group, the event loop replays them on the
+//! `SharedTransport`, which wraps the user's `HostTransport`:
+//!
+//! ```text
+//!   Replica ──> Outbox ──> SharedTransport ──> HostTransport
+//!   (one per group)        (one per host)
+//! ```
+//!
+//! `OneGroup` and `WithoutGroup` convert between the two traits.
 
 use std::collections::BTreeMap;
-use std::mem::take;
 
 use raft_core::config::{AddressSource, PeerAddress};
 use raft_core::{GroupId, Message, NodeId, Transport};
 
-/// Sends the messages of all groups of a [`Host`](crate::Host). The receiving side passes each message with its group to
-/// [`HostInbox::receive`](crate::HostInbox::receive).
+/// Sends the messages of all groups of a [`Host`](crate::Host). The receiving side passes each message with its group
+/// to [`HostInbox::receive`](crate::HostInbox::receive).
 ///
-/// The contract of [`Transport`] applies. Let the groups take turns on a connection, so that the data of one delays no other.
+/// The contract of [`Transport`] applies. Serve the groups round-robin on a connection, so that the data of one delays
+/// no other.
 pub trait HostTransport {
     /// Sends `message` to this group on the server `message.to`, or drops it.
     fn send(&mut self, group: GroupId, message: Message);
 
-    /// The host has polled all groups that had work. A transport that collects messages sends them here. Default: does nothing.
+    /// Sends the messages that the transport has collected, if it collects any. The host calls this after it has polled
+    /// all groups that had work. Default: does nothing.
     fn flush(&mut self) {}
 
     /// Like [`Transport::discard_data`], for the data of one group. Default: does nothing.
@@ -22,8 +34,8 @@ pub trait HostTransport {
         let _ = group;
     }
 
-    /// Like [`Transport::set_peers`], for one group. A group that closes has no peers. Groups may have different addresses for a server.
-    /// Default: does nothing.
+    /// Like [`Transport::set_peers`], for one group. A group that closes has no peers. Groups may have different
+    /// addresses for a server. Default: does nothing.
     fn set_peers(&mut self, group: GroupId, peers: &BTreeMap<NodeId, PeerAddress>) {
         let _ = (group, peers);
     }
@@ -45,6 +57,7 @@ pub(crate) struct WithoutGroup<T>(pub(crate) T);
 #[derive(Default)]
 pub(crate) struct Outbox(Vec<Call>);
 
+/// A recorded call of a [`Transport`] method.
 enum Call {
     Send(Message),
     DiscardData,
@@ -54,7 +67,9 @@ enum Call {
 /// The transport of a host, with the peers of its groups.
 pub(crate) struct SharedTransport {
     transport: Box<dyn HostTransport>,
+    /// The addresses that the transport last got for each group. A group without peers has no entry.
     peers: BTreeMap<GroupId, BTreeMap<NodeId, PeerAddress>>,
+    /// Whether a group has used the transport since the last flush.
     needs_flush: bool,
 }
 
@@ -63,9 +78,12 @@ impl SharedTransport {
         Self { transport, peers: BTreeMap::new(), needs_flush: false }
     }
 
+    /// Replays the calls in the outbox of a group, and empties it.
     pub(crate) fn send(&mut self, group: GroupId, outbox: &mut Outbox) {
         self.needs_flush |= !outbox.0.is_empty();
-        // A replica reports its peers after the step that has changed them. But the first message to a new member needs its address.
+
+        // A replica reports its peers after the step that has changed them. But the first message to a new member needs
+        // its address. So add the new addresses first, and keep the old ones for the messages to removed members.
         for call in &outbox.0 {
             if let Call::SetPeers(newer) = call {
                 let mut peers = self.peers.remove(&group).unwrap_or_default();
@@ -73,6 +91,7 @@ impl SharedTransport {
                 self.set_peers(group, peers);
             }
         }
+
         for call in outbox.0.drain(..) {
             match call {
                 Call::Send(message) => self.transport.send(group, message),
@@ -82,33 +101,41 @@ impl SharedTransport {
         }
     }
 
-    /// Responds for a group without a replica. Some transports need an address of the receiver for that, such as the `listed` one.
+    /// Sends a response on behalf of a group that has no replica. `listed` is the address of the receiver in the
+    /// options of the host.
     pub(crate) fn respond(&mut self, group: GroupId, response: Message, listed: Option<&str>) {
-        if !self.peers.get(&group).is_some_and(|peers| peers.contains_key(&response.to)) {
-            // An open group may know of a move that the list lacks.
+        // Some transports can only send to a peer whose address they have, and no replica has reported one.
+        let has_address = self.peers.get(&group).is_some_and(|peers| peers.contains_key(&response.to));
+        if !has_address {
+            // Prefer the address that another group uses: the server may have moved since the list was written.
             let in_use = self.peers.values().find_map(|peers| peers.get(&response.to)).cloned();
             let listed = listed.map(|address| PeerAddress { address: address.into(), source: AddressSource::List });
             let mut peers = self.peers.remove(&group).unwrap_or_default();
-            peers.extend(in_use.or(listed).map(|address| (response.to, address)));
+            if let Some(address) = in_use.or(listed) {
+                peers.insert(response.to, address);
+            }
             self.set_peers(group, peers);
         }
         self.transport.send(group, response);
         self.needs_flush = true;
     }
 
-    /// Forgets the peers that only [responses](Self::respond) have needed.
+    /// Forgets the peers of the groups that are not open. Only [responses](Self::respond) have needed them.
     pub(crate) fn keep_peers_of(&mut self, is_open: impl Fn(GroupId) -> bool) {
         for (group, _) in self.peers.extract_if(.., |group, _| !is_open(*group)) {
             self.transport.set_peers(group, &BTreeMap::new());
         }
     }
 
+    /// Flushes the transport, if it was used since the last flush.
     pub(crate) fn flush(&mut self) {
-        if take(&mut self.needs_flush) {
+        if self.needs_flush {
+            self.needs_flush = false;
             self.transport.flush();
         }
     }
 
+    /// Replaces the peers of a group, here and in the transport.
     pub(crate) fn set_peers(&mut self, group: GroupId, peers: BTreeMap<NodeId, PeerAddress>) {
         self.transport.set_peers(group, &peers);
         if peers.is_empty() {

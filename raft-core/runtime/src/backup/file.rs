@@ -1,20 +1,25 @@
-//! The file of a backup: a sequence of frames. Each has the length and the CRC-32C of its body, in four little-endian bytes
-//! each, and a [`BackupSection`] as its body:
+//! The format of a backup file: how it is written, read and verified.
+//!
+//! A backup is a sequence of frames. Each has the length and the CRC-32C of its body, in four little-endian bytes each,
+//! and a [`BackupSection`] as its body:
 //!
 //! ```text
 //!   Begin, Snapshot (a chunk) ..., Entries ..., End
 //! ```
 //!
-//! A backup that was sent as a stream also has a *trailer*, as `etcdctl snapshot save` requires: zeros up to a multiple of 512 bytes,
-//! and then the SHA-256 of all earlier bytes.
+//! A *block* is a log entry, and its *height* is its index. In a storage with a *hash chain*, the hash of each block
+//! covers the one before it. The *end mark* is the last section, and names the block at which the backup must end.
 //!
-//! There are three checks (fault D16):
+//! A backup that was sent as a stream also has a *trailer*, as `etcdctl snapshot save` requires: zeros up to a multiple
+//! of 512 bytes, and then the SHA-256 of all earlier bytes.
+//!
+//! A backup that lacks a part must never be restored as complete (fault D16). There are three checks:
 //!
 //! * The checksum of a frame detects damage within it.
 //! * The checksum in the end mark detects frames that are missing, repeated, reordered or from another backup.
-//! * The blocks must be consecutive up to the height in the end mark. If the storage has a hash chain, they must also lead to
-//!   the hash there. The server reports both separately from the blocks, so this also detects blocks that were wrong before
-//!   they reached the file.
+//! * The blocks must be consecutive up to the height in the end mark. If the storage has a hash chain, they must also
+//!   lead to the hash there. The server reports both separately from the blocks, so this also detects blocks that were
+//!   wrong before they reached the file.
 
 use std::io::{BufReader, Read, Write};
 
@@ -28,31 +33,36 @@ use sha2::{Digest as _, Sha256};
 
 use super::BackupError;
 
+/// The body of one frame.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum BackupSection {
-    Begin {
-        format: u32,
-    },
+    /// The first section, with the version of the format.
+    Begin { format: u32 },
+    /// The next chunk of the snapshot. A backup of a server without a snapshot has none.
     Snapshot(Box<SnapshotChunk>),
+    /// The next entries after the snapshot.
     Entries {
         /// Hash of the block before the first entry.
         previous: Option<Digest>,
         entries: Vec<Entry>,
     },
-    /// With the SHA-256 of all earlier frames.
+    /// The last section, with the SHA-256 of all earlier frames.
     End(EndMark, Digest),
 }
 
+/// The point in the log of a group at which a backup ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EndMark {
     pub(crate) group: GroupId,
+    /// The height of the last block.
     pub(crate) last: LogIndex,
     /// Hash of the last block, if the blocks form a chain by [`link`].
     pub(crate) hash: Option<Digest>,
-    /// Whether the server had no leader.
+    /// Whether the server had no leader, so that the backup may lack completed writes.
     pub(crate) may_be_old: bool,
 }
 
+/// Writes sections as frames. It does not check them, so the caller must [`read`] the result back.
 pub(crate) struct BackupWriter<W> {
     out: W,
     checksum: Checksum,
@@ -60,24 +70,33 @@ pub(crate) struct BackupWriter<W> {
 
 /// Encodes a backup with a trailer. A stream cannot be read back, so this checks each section.
 pub(crate) struct StreamEncoder {
+    /// Its buffer has the bytes that have not been returned yet.
     writer: BackupWriter<Vec<u8>>,
     position: ReadPosition,
 }
 
-/// Covers all bytes of a file up to some point.
+/// The SHA-256 and the length of all bytes of a file up to some point.
 #[derive(Default)]
 struct Checksum {
     hasher: Sha256,
     length: usize,
 }
 
-/// How far the sections of a file have continued the chain.
+/// The state machine that checks the order of the sections: what the sections so far have contained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ReadPosition {
     BeforeBegin,
     AfterBegin,
-    InSnapshot { index: LogIndex, offset: u64 },
-    AfterBlock { height: LogIndex, hash: Option<Digest> },
+    /// Within the snapshot that ends at block `index`. Its next chunk must begin at byte `offset`.
+    InSnapshot {
+        index: LogIndex,
+        offset: u64,
+    },
+    /// The file is complete up to this block, by its snapshot or its entries. `hash` is `None` without a hash chain.
+    AfterBlock {
+        height: LogIndex,
+        hash: Option<Digest>,
+    },
 }
 
 impl BackupSection {
@@ -96,12 +115,14 @@ impl BackupSection {
 }
 
 impl<W: Write> BackupWriter<W> {
+    /// Writes the first section of a backup to `out`.
     pub(crate) fn begin(out: W) -> Result<Self, BackupError> {
         let mut writer = Self { out, checksum: Checksum::default() };
         writer.write(&BackupSection::Begin { format: FORMAT })?;
         Ok(writer)
     }
 
+    /// Writes one section as a frame.
     pub(crate) fn write(&mut self, section: &BackupSection) -> Result<(), BackupError> {
         let body = codec::encode(section);
         let length = u32::try_from(body.len()).map_err(|_| damaged("a block is too large for a frame"))?;
@@ -111,6 +132,7 @@ impl<W: Write> BackupWriter<W> {
         Ok(self.out.write_all(&body)?)
     }
 
+    /// Writes the end mark, and flushes.
     pub(crate) fn finish(mut self, end: EndMark) -> Result<(), BackupError> {
         self.write(&BackupSection::End(end, self.checksum.digest()))?;
         Ok(self.out.flush()?)
@@ -122,7 +144,7 @@ impl StreamEncoder {
         Ok(Self { writer: BackupWriter::begin(Vec::new())?, position: ReadPosition::AfterBegin })
     }
 
-    /// Returns the next bytes of the file.
+    /// Checks that `section` continues the backup, and returns the next bytes of the file.
     pub(crate) fn encode(&mut self, section: &BackupSection) -> Result<Vec<u8>, BackupError> {
         self.position = self.position.after(section)?;
         self.writer.write(section)?;
@@ -148,14 +170,17 @@ impl Checksum {
         Digest(self.hasher.clone().finalize().into())
     }
 
+    /// Returns the two parts of the trailer that would follow here: the zeros, and the checksum that includes them.
     fn trailer(mut self) -> (Vec<u8>, Digest) {
+        // The distance to the next multiple. The wrapping is harmless, because the alignment is a power of two.
         let zeros = vec![0; self.length.wrapping_neg() % TRAILER_ALIGNMENT];
         self.hasher.update(&zeros);
         (zeros, self.digest())
     }
 }
 
-/// Passes the sections before the end mark to `handle`. They are verified only when this returns successfully.
+/// Reads a whole backup, and returns its end mark. Passes the sections before that to `handle`. They are verified only
+/// when this returns successfully.
 pub(crate) fn read(
     file: impl Read,
     mut handle: impl FnMut(BackupSection) -> Result<(), BackupError>,
@@ -165,6 +190,7 @@ pub(crate) fn read(
     let mut checksum = Checksum::default();
     loop {
         let (header, body) = read_frame(&mut file).map_err(|error| match (&position, error) {
+            // If even the first frame is invalid, the file is more likely of another kind than damaged.
             (ReadPosition::BeforeBegin, BackupError::Damaged { .. }) => {
                 damaged("it does not begin like one. If it is compressed, unpack it")
             }
@@ -172,19 +198,23 @@ pub(crate) fn read(
         })?;
         let section = codec::decode(&body).map_err(|error| damaged(error.to_string()))?;
         position = position.after(&section)?;
+
+        // The checksum in the end mark excludes the frame of the mark, but that in the trailer includes it.
         if let BackupSection::End(end, expected) = section {
             if expected != checksum.digest() {
                 return Err(damaged("its content does not have the checksum in its end mark"));
             }
             checksum.add_frame(&header, &body);
-            return check_trailer(file, checksum).map(|()| end);
+            check_trailer(file, checksum)?;
+            return Ok(end);
         }
+
         checksum.add_frame(&header, &body);
         handle(section)?;
     }
 }
 
-/// The snapshot in a file that [`read`] has verified.
+/// Returns a reader for the bytes of the snapshot, in a file that [`read`] has verified and that has one.
 pub(crate) fn read_snapshot<'a>(file: impl Read + 'a) -> SnapshotReader<'a> {
     let mut file = BufReader::new(file);
     let mut is_done = false;
@@ -193,6 +223,7 @@ pub(crate) fn read_snapshot<'a>(file: impl Read + 'a) -> SnapshotReader<'a> {
             let (_, body) = read_frame(&mut file).map_err(|error| RestoreError { what: error.to_string() })?;
             if let Ok(BackupSection::Snapshot(chunk)) = codec::decode(&body) {
                 is_done = chunk.done;
+                // The reader would take an empty chunk for the end of the snapshot.
                 if !chunk.data.is_empty() {
                     return Ok(chunk.data);
                 }
@@ -202,15 +233,18 @@ pub(crate) fn read_snapshot<'a>(file: impl Read + 'a) -> SnapshotReader<'a> {
     })
 }
 
+/// Checks that the rest of the file is either empty or the right trailer. `checksum` covers all bytes before it.
 fn check_trailer(file: impl Read, checksum: Checksum) -> Result<(), BackupError> {
     let (mut trailer, checksum) = checksum.trailer();
     trailer.extend(checksum.0);
+
+    // One more byte shows whether anything follows the trailer.
     let mut rest = Vec::new();
     file.take(trailer.len() as u64 + 1).read_to_end(&mut rest)?;
     if rest.is_empty() || rest == trailer { Ok(()) } else { Err(damaged("there is data after its end mark")) }
 }
 
-/// Returns the header and the body.
+/// Reads one frame and verifies its checksum. Returns the header and the body.
 fn read_frame(file: &mut impl Read) -> Result<(Vec<u8>, Vec<u8>), BackupError> {
     let header = read_bytes(file, 8)?;
     let ([length, checksum], _) = header.as_chunks() else { return Err(damaged("its end is missing")) };
@@ -219,7 +253,8 @@ fn read_frame(file: &mut impl Read) -> Result<(Vec<u8>, Vec<u8>), BackupError> {
     if is_intact { Ok((header, body)) } else { Err(damaged("a frame has a wrong checksum")) }
 }
 
-/// Memory grows with the bytes in the file, not with a length that may be damaged.
+/// Reads exactly `count` bytes. The buffer grows with the bytes that arrive, so that a damaged length cannot allocate
+/// more memory than the file has bytes.
 fn read_bytes(file: &mut impl Read, count: u32) -> Result<Vec<u8>, BackupError> {
     let mut bytes = Vec::new();
     file.take(count.into()).read_to_end(&mut bytes)?;
@@ -227,16 +262,25 @@ fn read_bytes(file: &mut impl Read, count: u32) -> Result<Vec<u8>, BackupError> 
 }
 
 impl ReadPosition {
+    /// Returns the position after `section`, or an error if the section cannot follow here.
     fn after(self, section: &BackupSection) -> Result<Self, BackupError> {
         match (self, section) {
+            // `Begin` comes first, and only once.
             (Self::BeforeBegin, BackupSection::Begin { format: FORMAT }) => Ok(Self::AfterBegin),
             (Self::BeforeBegin, BackupSection::Begin { format }) => Err(BackupError::Format { format: *format }),
             (Self::BeforeBegin, _) => Err(damaged("its beginning is missing")),
             (_, BackupSection::Begin { .. }) => Err(damaged("it has a second beginning")),
+
+            // A snapshot must be complete before anything else follows.
             (_, BackupSection::Snapshot(chunk)) => self.after_chunk(chunk),
             (Self::InSnapshot { .. }, _) => Err(damaged("the end of its snapshot is missing")),
+
+            // Without a snapshot, the entries begin at block 1, and only the section has the hash before them. All
+            // later hashes are computed here, so that a wrong entry changes the last one.
             (Self::AfterBegin, BackupSection::Entries { previous, entries }) => chain(LogIndex(0), *previous, entries),
             (Self::AfterBlock { height, hash }, BackupSection::Entries { entries, .. }) => chain(height, hash, entries),
+
+            // The blocks must have reached the height in the end mark, and its hash if it has one.
             (Self::AfterBegin, BackupSection::End(..)) => Err(damaged("it has no blocks")),
             (Self::AfterBlock { height, .. }, BackupSection::End(end, _)) if height != end.last => {
                 Err(damaged(format!("its last block is {height}, but should be {}", end.last)))
@@ -250,6 +294,7 @@ impl ReadPosition {
         }
     }
 
+    /// Returns the position after a chunk. It must begin the snapshot directly after `Begin`, or continue it.
     fn after_chunk(self, chunk: &SnapshotChunk) -> Result<Self, BackupError> {
         let index = chunk.meta.last_included_index;
         let offset = chunk.offset;
@@ -257,12 +302,14 @@ impl ReadPosition {
         if self != expected {
             return Err(damaged("a chunk of its snapshot is missing or out of place"));
         }
+
         let hash = chunk.meta.digest;
         let offset = offset.saturating_add(chunk.data.len() as u64);
         Ok(if chunk.done { Self::AfterBlock { height: index, hash } } else { Self::InSnapshot { index, offset } })
     }
 }
 
+/// Returns the position after `entries`, which must be consecutive and follow the block with this height and hash.
 fn chain(mut height: LogIndex, mut hash: Option<Digest>, entries: &[Entry]) -> Result<ReadPosition, BackupError> {
     for entry in entries {
         if entry.index != height.next() {
@@ -274,13 +321,15 @@ fn chain(mut height: LogIndex, mut hash: Option<Digest>, entries: &[Entry]) -> R
     Ok(ReadPosition::AfterBlock { height, hash })
 }
 
-/// Whether this file format can verify the hash chain of `storage`. Any other chain is treated like none.
+/// Whether this file format can verify the hash chain of `storage`: whether the storage hashes a sample entry as
+/// [`link`] does. Any other chain is treated like none.
 pub(crate) fn has_known_chain(storage: &dyn Storage) -> bool {
     let previous = Digest([0; 32]);
     let entry = Entry { index: LogIndex(1), term: Term(1), payload: Payload::Noop };
     storage.link(&previous, &entry) == Some(link(&previous, &entry))
 }
 
+/// Returns the hash of `entry`, given the hash of the entry before it.
 pub(crate) fn link(previous: &Digest, entry: &Entry) -> Digest {
     previous.link(entry.index, entry.term, entry.payload.kind(), entry.payload.bytes())
 }
@@ -289,8 +338,10 @@ pub(crate) fn damaged(what: impl Into<String>) -> BackupError {
     BackupError::Damaged { what: what.into() }
 }
 
+/// The version of the format. Raise it whenever the encoding of a section changes: other versions are refused.
 const FORMAT: u32 = 11;
 
+/// `etcdctl` expects the length of a snapshot to be a multiple of this, plus the 32 bytes of the SHA-256.
 const TRAILER_ALIGNMENT: usize = 512;
 
 #[cfg(test)]

@@ -1,4 +1,12 @@
 //! Reads a backup without a server: its description, and the state that it holds.
+//!
+//! There are three levels, each of which includes the one before:
+//!
+//! 1. [`BackupInfo::verify`] checks that the file is complete and undamaged. It needs no state machine.
+//! 2. `Contents::check` checks that a state machine can use it. A restore does this before it writes anything.
+//! 3. [`BackupInfo::replay`] also applies the entries, and returns the state.
+//!
+//! A backup may be large, so each step reads the file again instead of keeping it in memory.
 
 use std::fs::File;
 use std::io::Seek as _;
@@ -29,7 +37,9 @@ pub struct BackupInfo {
 /// The result of reading a whole file.
 pub(crate) struct Contents {
     pub(crate) end: EndMark,
+    /// The newest configuration, from the entries or else from the snapshot.
     pub(crate) members: Configuration,
+    /// `None` if the backup has the whole log instead.
     snapshot: Option<SnapshotMeta>,
 }
 
@@ -50,9 +60,14 @@ impl BackupInfo {
         if machine.durable().is_some() {
             return Err(RestoreError { what: "a replay would change the database".into() }.into());
         }
+
+        // The check also gives the snapshot to the machine.
         let mut file = &File::open(path)?;
         let Contents { end, snapshot, .. } = Contents::check(file, &mut machine)?;
         let mut replay = Replay::new(machine, snapshot.map_or_else(ApplyState::new, |meta| meta.apply_state));
+
+        // An operator's decision to skip a step that panics comes after that step in the log. So a first pass collects
+        // these decisions.
         file.rewind()?;
         read(file, |section| {
             if let BackupSection::Entries { entries, .. } = section {
@@ -60,11 +75,13 @@ impl BackupInfo {
             }
             Ok(())
         })?;
+
+        // The second pass applies the entries.
         file.rewind()?;
         read(file, |section| {
             let BackupSection::Entries { previous, entries } = section else { return Ok(()) };
             // Without a hash in the end mark, the storage has no chain, or one that `link` cannot continue.
-            let mut hash = end.hash.and(previous);
+            let mut hash = if end.hash.is_some() { previous } else { None };
             for entry in entries {
                 hash = hash.map(|previous| link(&previous, &entry));
                 replay.apply(entry, hash).map_err(BackupError::Replay)?;
@@ -74,18 +91,18 @@ impl BackupInfo {
         Ok(replay.into_machine())
     }
 
+    /// Verifies an open file, whose position must be at its start.
     pub(super) fn of_file(file: &File) -> Result<Self, BackupError> {
-        let Contents { end, members, .. } = Contents::read(file, |_| Ok(()))?;
+        let Contents { end, members, .. } = Contents::scan(file, |_| Ok(()))?;
         Ok(Self { group: end.group, last: end.last, members, may_be_old: end.may_be_old })
     }
 }
 
 impl Contents {
-    /// Checks the file, decodes its entries and restores its snapshot, as a server does when it starts. A database gets the snapshot
-    /// only at that start, because a trial would change it.
+    /// Checks the file, decodes its entries and restores its snapshot into `machine`, as a server does when it starts.
     pub(crate) fn check<M: StateMachine>(mut file: &File, machine: &mut M) -> Result<Self, BackupError> {
         let versions = machine.versions();
-        let contents = Self::read(file, |section| match section {
+        let contents = Self::scan(file, |section| match section {
             BackupSection::Entries { entries, .. } => {
                 let check = |entry| check_entry::<M>(entry, versions);
                 entries.iter().try_for_each(check).map_err(BackupError::OtherCommands)
@@ -93,22 +110,30 @@ impl Contents {
             _ => Ok(()),
         })?;
         let Some(meta) = &contents.snapshot else { return Ok(contents) };
+
+        // The version is 0 until the first batch of the cluster sets it, but programs support versions from 1 on.
         let version = meta.apply_state.version().max(1);
         if !versions.contains(version) {
             let what = format!("it has version {version}, but this program supports {versions}");
             return Err(RestoreError { what }.into());
         }
+
+        // Trying the snapshot would change a database, so that gets it only when the restored server starts.
         if machine.durable().is_none() {
             file.rewind()?;
             machine.restore(&mut read_snapshot(file))?;
-            if !meta.state.is_some_and(|state| state.agrees_with(machine.digest().comparable(versions, version))) {
+            // Another application or release may accept the bytes, and still arrive at another state.
+            let has_same_state =
+                meta.state.is_some_and(|state| state.agrees_with(machine.digest().comparable(versions, version)));
+            if !has_same_state {
                 return Err(BackupError::OtherDigest);
             }
         }
         Ok(contents)
     }
 
-    fn read(
+    /// Reads and verifies the whole file. `check` receives each section, and may refuse it.
+    fn scan(
         file: &File,
         mut check: impl FnMut(&BackupSection) -> Result<(), BackupError>,
     ) -> Result<Self, BackupError> {

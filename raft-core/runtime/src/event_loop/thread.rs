@@ -1,4 +1,10 @@
-//! The thread of a host: opens the transport and the storage, runs the event loop, and closes both.
+//! The main thread of a host: opens the transport and the storage, runs the event loop, and closes both.
+//!
+//! `Builder` and `Host` call `spawn`. The thread has a Tokio runtime of its own, so that the work of the application
+//! delays no heartbeat. However it ends, even by a panic, it then closes the host, so that no caller waits forever.
+//!
+//! Dropping the last handle stops a host in the background. A new host with the same id waits for that, because it
+//! needs the same port and the same files.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -24,7 +30,8 @@ pub(crate) struct RunningHost(Arc<HostShared>);
 /// Hosts that stop in the background because their handles were dropped.
 static DROPPED: Mutex<Vec<Weak<HostShared>>> = Mutex::new(Vec::new());
 
-/// The thread keeps the result of `open_storage` until all groups are closed.
+/// Starts the thread of a host, and returns the value that keeps it running. `tasks` has the closures for the client
+/// thread. The thread keeps the result of `open_storage` until all groups are closed.
 pub(crate) fn spawn<T: HostTransport + 'static, S: 'static>(
     host: Arc<HostShared>,
     tasks: UnboundedReceiver<StartTask>,
@@ -35,10 +42,20 @@ pub(crate) fn spawn<T: HostTransport + 'static, S: 'static>(
     let id = host.options.id;
     let spawned = spawn_thread(format!("raft-{id}"), Some(id), move || {
         let run = || run_tasks(&host, Box::pin(serve(host.clone(), open_transport, open_storage)), tasks);
-        let ended = catch_unwind(AssertUnwindSafe(run));
-        host.close(ended.map_or(ServerError::Panicked, |ended| ended.unwrap_or_else(Into::into)));
+        let reason = match catch_unwind(AssertUnwindSafe(run)) {
+            Ok(Ok(reason)) => reason,
+            // The runtime or the client thread could not be created.
+            Ok(Err(error)) => ServerError::from(error),
+            Err(_) => ServerError::Panicked,
+        };
+        host.close(reason);
     });
-    spawned.map_err(ServerError::from).inspect_err(|error| running.0.close(error.clone()))?;
+    if let Err(error) = spawned {
+        // No thread will close the host, and a later host with this id would wait for it.
+        let error = ServerError::from(error);
+        running.0.close(error.clone());
+        return Err(error);
+    }
     Ok(Arc::new(running))
 }
 
@@ -51,25 +68,31 @@ fn run_tasks(
     let runtime = new_runtime()?;
     let clients = ClientThread::start(host.clone(), tasks)?;
     let reason = runtime.block_on(async {
+        // The tasks of the transport run in this set, and end with it.
         let server_tasks = LocalSet::new();
         server_tasks.run_until(server_tasks.spawn_local(server)).await
     });
+    // Waits until the sockets of the clients are closed.
     drop(clients);
     // Does not wait for a slow name lookup.
     runtime.shutdown_background();
     Ok(reason.unwrap_or(ServerError::Panicked))
 }
 
+/// Opens the transport and the storage, and runs the event loop. Returns the reason for which the host has stopped, or
+/// could not start.
 async fn serve<T: HostTransport + 'static, S>(
     host: Arc<HostShared>,
     open_transport: impl FnOnce(HostInbox) -> Result<T, Cause>,
     open_storage: impl FnOnce(&HostShared) -> Result<S, Cause>,
 ) -> ServerError {
     wait_for_dropped(host.options.id, Some(&host)).await;
+
     let transport = match open_transport(HostInbox(host.clone())) {
         Ok(transport) => transport,
         Err(cause) => return ServerError::Transport(cause.into()),
     };
+    // The transport has the actual address, for example if the options have port 0.
     if let Some(address) = transport.address().or_else(|| host.options.own_address().map(String::from)) {
         host.address.get_or_init(|| address);
     }
@@ -77,18 +100,23 @@ async fn serve<T: HostTransport + 'static, S>(
         Ok(storage) => storage,
         Err(cause) => return ServerError::Storage(cause.into()),
     };
+
     let reason = EventLoop::new(host.clone(), Box::new(transport)).run().await;
-    // Lets the tasks of the transport send their last responses.
+
+    // Asks the connections to end, and lets them send their last responses. Then waits a limited time for those that
+    // hold a `StopGuard`.
     host.draining.send_replace(true);
     sleep(LINGER).await;
     drop(timeout(host.options.election_timeout, host.draining.closed()).await);
     reason
 }
 
-/// A dropped host with this id may still have the port and the files of a new one.
+/// Waits until the dropped hosts with this id have stopped: they may still have the port and the files. `new` is the
+/// host that needs these, if the caller is one.
 pub(crate) async fn wait_for_dropped(id: NodeId, new: Option<&Arc<HostShared>>) {
     let dropped: Vec<Arc<HostShared>> = lock(&DROPPED).iter().filter_map(Weak::upgrade).collect();
-    // Only earlier ones, so that two hosts never wait for each other.
+    // `new` may have been dropped too. It waits only for earlier hosts, so that it never waits for itself, and two
+    // hosts never wait for each other.
     let earlier = dropped.iter().take_while(|host| new.is_none_or(|new| !Arc::ptr_eq(host, new)));
     for host in earlier.filter(|host| host.options.id == id) {
         host.stopped().await;

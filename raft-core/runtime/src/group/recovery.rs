@@ -1,4 +1,14 @@
-//! Watches the storage during a run, and drives the recovery between two runs. [`raft_core::recovery`] makes the decisions.
+//! Watches the storage during a run, and carries out the remedy for a fault between two runs.
+//!
+//! A *run* is the life of one replica. When a fault has ended it, the supervisor asks `next_step` for the remedy, and
+//! calls `perform`. There are four remedies:
+//!
+//! * *Retry*: wait a moment, because the system lacks a resource.
+//! * *Rebuild the state*: only start again, because each run builds its state from the storage.
+//! * *Repair*: fetch the damaged parts of the storage from the other servers.
+//! * *Reset*: discard the log, and rejoin the cluster in the same role. The storage keeps a marker until that is done.
+//!
+//! [`raft_core::recovery`] makes the decisions. This file gives it threads, ticks and the transport.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
@@ -23,7 +33,7 @@ use crate::storage::OpenStorage;
 use crate::threads::lock;
 use crate::transport::Outbox;
 
-/// Outlasts the runs of a server.
+/// Carries out the remedies for one group, and keeps the facts that the next run or a repair needs from the last run.
 pub(crate) struct RecoveryDriver<S> {
     shared: Arc<Shared>,
     context: Rc<LoopContext>,
@@ -33,29 +43,37 @@ pub(crate) struct RecoveryDriver<S> {
     former: Option<FormerMembership>,
     /// The removal of that marker, once it has begun.
     rejoined: Option<PoolCall>,
-    /// The panic that has ended the last run.
+    /// The panic that has ended the last run. The next run stops before that entry, instead of panicking again.
     panic: Option<MachinePanic>,
-    /// The lineage and the other members at the end of the last run; unknown and empty before the first one.
+    /// The lineage (the identity of the cluster's log) at the end of the last run; unknown before the first one. A
+    /// damaged storage may no longer show it, and a repair must not fetch data of another lineage.
     lineage: LineageId,
+    /// The other members at the end of the last run, which a repair can ask. Empty before the first run.
     peers: BTreeMap<NodeId, PeerAddress>,
+    /// The results of the last remedies, oldest first, for operators.
     remarks: VecDeque<String>,
 }
 
+/// Waits for work that has begun on the pool for storages.
 type PoolCall = Pin<Box<dyn Future<Output = Result<(), ServerError>>>>;
 
+/// A repair or a reset that can move to a thread of the pool.
 type SendRecovery = Recovery<dyn DamagedStorage + Send>;
 
 impl<S: OpenStorage> RecoveryDriver<S> {
     pub(crate) fn new(shared: Arc<Shared>, context: Rc<LoopContext>, opener: Arc<Mutex<S>>) -> Self {
         let policy = RecoveryPolicy::default();
         let remarks = VecDeque::new();
-        // An inbox may outlive its server, and must not keep the storage.
+
+        // `Inbox::check_storage` calls this closure on the event loop, so it must not wait for the lock. The reference
+        // is weak, because an inbox may outlive its server, and must not keep the storage.
         let weak = Arc::downgrade(&opener);
         let restart_check = move || match weak.upgrade().as_deref().map(Mutex::try_lock) {
             Some(Ok(mut opener)) => opener.restart_check(),
             _ => Err("the storage is busy: try again".into()),
         };
         shared.restart_check.get_or_init(|| Box::new(restart_check));
+
         Self {
             shared,
             context,
@@ -75,7 +93,7 @@ impl<S: OpenStorage> RecoveryDriver<S> {
         Config { panic: self.panic.clone(), ..self.node_config() }
     }
 
-    /// Returns the policy for a run that has started.
+    /// Records that a run has started, and returns a copy of the policy for it.
     pub(crate) fn run_started(&mut self, run: &Run<impl Replicated, S::Storage>) -> RecoveryPolicy {
         self.panic = None;
         self.former = run.former;
@@ -83,9 +101,13 @@ impl<S: OpenStorage> RecoveryDriver<S> {
         self.policy.clone()
     }
 
-    /// Called after each iteration of a run. Returns the fault that a check of the storage has found.
+    /// Returns the fault that the background check of the storage has found, if any. Also removes the marker of a reset
+    /// once the server has rejoined. Called after each iteration of a run.
     pub(crate) fn check(&mut self, replica: &Replica<S::Storage, Outbox, impl StateMachine>) -> Option<Fault> {
-        if let Some(former) = self.former.take_if(|_| !replica.is_rejoining()) {
+        if !replica.is_rejoining()
+            && let Some(former) = self.former.take()
+        {
+            // The removal writes to the disk, so it runs on the pool. `end_run` waits for it.
             let opener = self.opener.clone();
             self.rejoined = Some(Box::pin(self.shared.on_storage_pool(move || {
                 if let Err(error) = lock(&opener).rejoined(former) {
@@ -94,6 +116,8 @@ impl<S: OpenStorage> RecoveryDriver<S> {
                 }
             })));
         }
+
+        // The pool may hold the lock for that removal. The event loop must not block, so it skips the check then.
         match self.opener.try_lock().ok()?.check(replica.node().storage()) {
             Ok(None) => {}
             Ok(Some(remark)) => self.publish_remarks(Some(remark)),
@@ -102,7 +126,8 @@ impl<S: OpenStorage> RecoveryDriver<S> {
         None
     }
 
-    /// Call this before the storage is closed.
+    /// Saves the facts that a repair needs, and waits for the removal of the marker. Call this before the storage is
+    /// closed.
     pub(crate) async fn end_run(&mut self, run: &Run<impl Replicated, S::Storage>) {
         let node = run.replica.node();
         self.lineage = node.lineage();
@@ -113,16 +138,20 @@ impl<S: OpenStorage> RecoveryDriver<S> {
         }
     }
 
-    /// The step after a run that has ended for this reason; `None` if the server stops.
+    /// Returns the remedy after a run that has ended for this reason; `None` if the server stops.
     pub(crate) fn next_step(&mut self, end: &ServerError) -> Option<RecoveryStep> {
         if let ServerError::Halted(Fault::Panicked(panic)) = end {
             self.panic = Some(panic.clone());
         }
+
         let step = match end {
             ServerError::Halted(fault) => return self.policy.after_fault(fault),
             ServerError::Start(error) => self.policy.after_start_error(error),
+            // Of the other reasons, only a storage that could not be opened may have a remedy.
             _ => self.policy.after_fault(&storage_error(end)?.clone().into()),
         };
+
+        // A halt was logged as a notice, but a failed start was not.
         if let Some(StorageError::Damaged { place, .. }) = storage_error(end) {
             // The repair logs the details.
             warn!("the files are damaged ({place}); repairing them");
@@ -130,11 +159,12 @@ impl<S: OpenStorage> RecoveryDriver<S> {
         step
     }
 
-    /// Prepares the next run. Fails with `cause` if the storage does not support the step.
+    /// Carries out a remedy, so that the next run can begin. Fails with `cause` if the storage does not support it.
     pub(crate) async fn perform(&mut self, step: RecoveryStep, cause: ServerError) -> Result<(), ServerError> {
         self.shared.status.send_replace(Arc::new(None));
         let remark = match step {
             RecoveryStep::Retry(line) => return self.pause(&line).await,
+            // The next run rebuilds the state in any case.
             RecoveryStep::RebuildState(line) => line,
             RecoveryStep::Repair | RecoveryStep::Reset(_) => {
                 let mut recovery = self.open_recovery().await?.ok_or(cause)?;
@@ -146,6 +176,7 @@ impl<S: OpenStorage> RecoveryDriver<S> {
                 outcome.to_string()
             }
         };
+
         warn!("{remark}");
         if self.remarks.len() >= REMARKS_MAX {
             self.remarks.pop_front();
@@ -155,6 +186,7 @@ impl<S: OpenStorage> RecoveryDriver<S> {
         Ok(())
     }
 
+    /// Opens the damaged storage for a repair or a reset. Returns `None` if this kind of storage supports neither.
     async fn open_recovery(&self) -> Result<Option<SendRecovery>, ServerError> {
         let storage = loop {
             let opener = self.opener.clone();
@@ -162,52 +194,69 @@ impl<S: OpenStorage> RecoveryDriver<S> {
             match self.shared.on_storage_pool(move || lock(&opener).open_damaged(&context)).await? {
                 Ok(storage) => break storage,
                 Err(cause) => match cause.downcast_ref() {
+                    // A lack of resources, such as file descriptors, may pass.
                     Some(StorageError::Exhausted { what }) => self.pause(&format!("{what}; trying again")).await?,
                     _ => return Err(ServerError::Storage(cause.into())),
                 },
             }
         };
+
         let config = self.node_config();
         let tick = self.shared.options.tick();
         let peers = self.peers.clone();
         Ok(storage.map(|storage| Recovery::new(config, tick, peers, storage).with_lineage(self.lineage)))
     }
 
-    /// Each step runs on the pool, because it may read or write the whole storage.
+    /// Exchanges messages with the other servers until the recovery has an outcome, or the server is stopped.
     async fn drive(&self, mut recovery: SendRecovery) -> Result<RecoveryOutcome, ServerError> {
         let mut peers = BTreeMap::new();
         let mut last_tick = None;
         let outcome = loop {
+            // A step may outlast several ticks. The recovery then gets only one, so its own work causes no timeout.
             let tick = self.context.ticks.get();
-            let is_tick = last_tick.replace(tick) != Some(tick);
+            let is_tick = last_tick != Some(tick);
+            last_tick = Some(tick);
+            // The step runs on the pool, because it may read or write the whole storage.
             let shared = self.shared.clone();
             recovery = self.shared.on_storage_pool(move || step(recovery, &shared, is_tick)).await?;
+
             let mut outbox = Outbox::default();
             if peers != *recovery.peers() {
                 peers.clone_from(recovery.peers());
                 outbox.set_peers(&peers);
             }
-            std::iter::from_fn(|| recovery.next_notice()).for_each(|line| info!("{line}"));
-            std::iter::from_fn(|| recovery.next_message()).for_each(|message| outbox.send(message));
+            while let Some(line) = recovery.next_notice() {
+                info!("{line}");
+            }
+            while let Some(message) = recovery.next_message() {
+                outbox.send(message);
+            }
             self.context.send(self.shared.options.group, &mut outbox);
+
             if let Some(outcome) = recovery.take_outcome() {
                 break outcome.map_err(|error| ServerError::Storage(Arc::new(error)));
             }
             if self.shared.is_stopping() {
                 break Err(ServerError::ShutDown);
             }
+
+            // The next step needs a tick or a message.
             while self.context.ticks.get() == tick && self.shared.queues().messages.is_empty() {
                 self.context.next_poll().await;
             }
         };
+
+        // This releases the storage, which may block.
         self.shared.on_storage_pool(move || drop(recovery)).await?;
         outcome
     }
 
+    /// Logs `line`, and waits for `RETRY_PAUSE`. Fails if the server is stopped meanwhile.
     async fn pause(&self, line: &str) -> Result<(), ServerError> {
         warn!("{line}");
         for _ in 0..self.shared.options.ticks(RETRY_PAUSE) {
             self.context.wait_ticks(1).await;
+            // No replica handles these, and the senders repeat them.
             self.shared.queues().messages.clear();
             if self.shared.is_stopping() {
                 return Err(ServerError::ShutDown);
@@ -220,13 +269,13 @@ impl<S: OpenStorage> RecoveryDriver<S> {
         self.shared.options.node_config(self.shared.host.address())
     }
 
-    /// `check` is the last result of the background check.
+    /// Updates the lines of `Inbox::remarks`. `check` is the last result of the background check.
     fn publish_remarks(&self, check: Option<String>) {
         *lock(&self.shared.remarks) = self.remarks.iter().cloned().chain(check).collect();
     }
 }
 
-/// Passes the waiting inputs to a recovery.
+/// Passes a tick, if one is due, and the waiting messages to a recovery.
 fn step(mut recovery: SendRecovery, shared: &Shared, is_tick: bool) -> SendRecovery {
     if is_tick {
         recovery.tick();
@@ -238,7 +287,7 @@ fn step(mut recovery: SendRecovery, shared: &Shared, is_tick: bool) -> SendRecov
     recovery
 }
 
-/// The error of the storage that has prevented a start.
+/// Returns the error of the storage, if that is what has prevented a start.
 fn storage_error(error: &ServerError) -> Option<&StorageError> {
     match error {
         ServerError::Storage(cause) => cause.downcast_ref(),
@@ -247,6 +296,8 @@ fn storage_error(error: &ServerError) -> Option<&StorageError> {
     }
 }
 
+/// The wait after a lack of resources. Each attempt logs a warning, so this also limits those to one per second.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
+/// Limits the remarks, which would otherwise grow with each recovery. The log has the older ones.
 const REMARKS_MAX: usize = 16;

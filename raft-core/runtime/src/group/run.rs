@@ -1,12 +1,24 @@
-//! One run of a group: passes the inbox and the ticks to the replica, and its replies to the callers.
+//! Drives the replica of a group during one *run*: from the opening of its storage to a stop or a repair.
+//!
+//! A `Replica` makes all decisions of a server, but has no threads and no clock. `Run` gives it the contents of the
+//! inbox and the ticks, and passes its replies to the callers. The supervisor calls `Run::drive`, which does one
+//! *iteration* (`Run::iterate`) each time the event loop polls the group. The event loop also sends the heartbeats of
+//! all groups, so an iteration must not block.
 //!
 //! # The path of a write
 //!
 //! 1. The caller puts its command into the inbox, and wakes the event loop.
-//! 2. The event loop submits all waiting commands. The replica makes them one batch, which it appends to the log or sends
-//!    to the leader (**group commit**, `open_batch.rs`).
+//! 2. The event loop submits all waiting commands. The replica makes them one batch, which it appends to the log or
+//!    sends to the leader (**group commit**, `open_batch.rs`).
 //! 3. The storage and the transport wake the event loop until the batch is committed.
 //! 4. A thread of the pool for state machines applies the batch. The next iteration passes the replies to the callers.
+//!
+//! # The path of a read
+//!
+//! 1. The caller puts a request for a confirmation into the inbox, and wakes the event loop.
+//! 2. The event loop makes all waiting reads one request to the replica (`run/inputs.rs`).
+//! 3. The replica replies once its state has every write that was complete before that request.
+//! 4. Each caller receives the lock of the state (`run/outputs.rs`), and reads the state on its own thread.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -45,12 +57,13 @@ use monitor::Monitor;
 use outputs::Published;
 use tasks::Tasks;
 
+/// A replica, with the requests, tasks and clocks that end together with it.
 pub(crate) struct Run<A: Replicated, S> {
     shared: Arc<Shared>,
     pub(crate) replica: Replica<S, Outbox, SharedMachine<A::Machine>>,
     state: State<A::Machine>,
 
-    // The path of a request, in its order.
+    // These fields are in the order in which a write passes them.
     inputs: Inputs,
     batch: OpenBatch,
     tasks: Tasks<A::Machine>,
@@ -58,13 +71,17 @@ pub(crate) struct Run<A: Replicated, S> {
     published: Published,
 
     clocks: Clocks,
+    /// Detects that the group is idle, so that it needs fewer polls and fewer updates of its status.
     activity: Activity,
     monitor: Monitor,
 
-    /// The server is ready once it has applied this entry, which was committed before it started.
+    /// Callers may read the state once this entry is applied. An earlier state could lack acknowledged writes, or be
+    /// unverified. `None` if the server does not wait for an entry: it is ready, has halted, or is blocked by a panic.
     ready_at: Option<LogIndex>,
-    /// The marker of a reset that the storage had at the start.
+    /// The role that this server had before a reset discarded its log. `Some` if it still had to rejoin the cluster
+    /// when this run began.
     pub(crate) former: Option<FormerMembership>,
+    /// The reason for which the replica has halted.
     fault: Option<Fault>,
     /// Decides whether a fault ends the run.
     policy: RecoveryPolicy,
@@ -72,13 +89,19 @@ pub(crate) struct Run<A: Replicated, S> {
 
 /// The locks of the state machine.
 struct State<M> {
+    /// The replica applies commands to this.
     machine: Arc<MachineLock<M>>,
     /// Callers read this. It is `machine`, unless a database has a [reader](crate::Database::reader).
     readable: Arc<MachineLock<M>>,
+    /// Whether the state is in a database, rather than in memory.
     is_database: bool,
 }
 
 impl<A: Replicated, S: Storage + 'static> Run<A, S> {
+    /// Starts a replica on an open storage. This reads the storage, so it may block.
+    ///
+    /// `initial` provides the empty state machine. `initial_command` writes the initial state to the log of a new
+    /// cluster.
     pub(crate) fn new(
         shared: Arc<Shared>,
         config: Config,
@@ -87,17 +110,21 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         initial_command: Option<Vec<u8>>,
     ) -> Result<Self, ServerError> {
         check_not_restoring(&storage)?;
+
         let options = &shared.options;
         let machine = SharedMachine::new(initial.machine());
         let lock = machine.lock.clone();
         let is_database = machine.is_durable;
         let former = config.rejoin;
         let activity = Activity::new(&config);
-        // Two new groups could otherwise both find a shared database empty, and both claim it (fault S12).
+
+        // A group with an empty log claims its database when the replica starts. Without the lock, two new groups could
+        // both find a shared database empty, and both claim it (fault S12).
         let is_new_database = is_database && storage.last_index() == LogIndex(0);
-        let claim = is_new_database.then(|| crate::threads::lock(&shared.host.database_claim));
+        let claim = if is_new_database { Some(crate::threads::lock(&shared.host.database_claim)) } else { None };
         let replica = Replica::new(config, options.limits, storage, Outbox::default(), machine)?;
         drop(claim);
+
         Ok(Self {
             state: State { readable: lock.for_reads(A::reader)?, machine: lock.clone(), is_database },
             inputs: Inputs::new(initial_command),
@@ -125,9 +152,15 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         self.replica.storage_mut()
     }
 
-    /// Runs until the server is stopped or removed, `check` returns a fault, or `policy` has a remedy for a fault. Then it transfers
-    /// its leadership, and finishes its writes. `applied` is the last entry that any run has applied: callers must not read an older
-    /// state.
+    /// Runs the replica until the run ends, and returns the reason. By then, it has tried to transfer the leadership
+    /// and to finish its disk writes.
+    ///
+    /// The run ends if the server is stopped or removed, if `check` returns a fault, or if the replica halts with a
+    /// fault for which `policy` has a remedy. After any other halt it continues, so that operators can still see the
+    /// status.
+    ///
+    /// `applied` is the last entry that any run has applied, and this call updates it. Callers may have seen that
+    /// state, so they must not read an older one.
     pub(crate) async fn drive(
         &mut self,
         context: &LoopContext,
@@ -138,23 +171,33 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         self.policy = policy;
         self.ready_at = self.ready_at.max(Some(*applied));
         self.publish_status();
+
+        // A new server does nothing until it is added, so tell the operator how. One that rejoins asks for that by
+        // itself.
         let is_empty = self.replica.node().storage().last_index() == LogIndex(0);
         if self.shared.options.join && is_empty && !self.replica.is_rejoining() {
             self.log_waiting();
         }
-        let reason = |this: &Self| match &this.fault {
-            _ if this.shared.is_stopping() => Some(ServerError::ShutDown),
-            _ if this.replica.is_removed() && this.replica.is_replaced() => Some(ServerError::Replaced),
-            _ if this.replica.is_removed() => Some(ServerError::Removed),
-            fault => {
-                check(&this.replica).or_else(|| fault.clone().filter(|it| this.has_remedy(it))).map(ServerError::Halted)
+
+        let reason = |this: &Self| {
+            if this.shared.is_stopping() {
+                return Some(ServerError::ShutDown);
             }
+            if this.replica.is_removed() {
+                return Some(if this.replica.is_replaced() { ServerError::Replaced } else { ServerError::Removed });
+            }
+            let fault = check(&this.replica).or_else(|| this.fault.clone().filter(|fault| this.has_remedy(fault)));
+            fault.map(ServerError::Halted)
         };
         let end = match self.run_until(context, reason).await {
             Ok(end) => end,
+            // A task has panicked, so the replica cannot finish in order.
             Err(error) => return error,
         };
+
+        // After a fault, another run usually follows. So callers get an error that lets them try again.
         let error = if matches!(end, ServerError::Halted(_)) { end.while_recovering() } else { end.clone().into() };
+        // Only a planned stop completes the accepted requests. A removed or faulty server could not.
         if matches!(end, ServerError::ShutDown)
             && let Err(error) = self.prepare_shutdown(context).await
         {
@@ -162,19 +205,24 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         }
         self.shared.close(&error);
         let finished = self.finish(context).await;
+
+        // Answer all remaining callers. The replica goes first, because it can tell which writes were never sent, and
+        // are therefore safe to repeat.
         self.replica.cancel(|_| true);
         self.send_replies(Some(&error));
         self.callers.fail_all(&error);
         self.state.readable.reads.end(error);
+
         *applied = self.replica.node().last_applied().max(*applied);
         finished.err().unwrap_or(end)
     }
 
+    /// Whether the supervisor would recover from this fault. It asks a copy, because the policy records each decision.
     fn has_remedy(&self, fault: &Fault) -> bool {
         self.policy.clone().after_fault(fault).is_some()
     }
 
-    /// Runs one iteration per poll, and begins with a tick.
+    /// Runs one iteration per poll, until `result` returns a value. Begins with a tick. Fails if a task has panicked.
     async fn run_until<R>(
         &mut self,
         context: &LoopContext,
@@ -183,44 +231,64 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         let mut ticks = 1;
         loop {
             if ticks > 0 {
+                // Updates this group's permits, and its shares of the budgets of the host.
                 context.scheduler.borrow_mut().poll(self.shared.options.group, &mut self.replica);
-                if let count @ 1.. = context.skipped_ticks.get() {
-                    self.replica.skip_ticks(count);
+                // The process was paused or busy. The followers' timers have run meanwhile, so a heartbeat may be due.
+                let skipped_ticks = context.skipped_ticks.get();
+                if skipped_ticks > 0 {
+                    self.replica.skip_ticks(skipped_ticks);
                 }
-                (0..ticks).for_each(|_| self.tick());
+                // After a rest, the group gets all ticks of the rest at once.
+                for _ in 0..ticks {
+                    self.tick();
+                }
             }
+
             self.iterate(context)?;
             if let Some(result) = result(self) {
                 return Ok(result);
             }
+
+            // Tell the event loop when this group needs its next poll.
             context.needs_pause.set(self.batch.needs_pause());
             context.end_of_rest.set(self.end_of_rest(context));
             ticks = context.next_poll().await;
         }
     }
 
+    /// Returns the tick until which this group may *rest*: the event loop then polls it only if it is woken. `None` if
+    /// the group needs the next tick.
     fn end_of_rest(&self, context: &LoopContext) -> Option<u64> {
-        // The replica detects a pause of the process at the tick after it, and must not take a rest for one (fault P7).
-        let could_hide_pause = context.skipped_ticks.get() > 0 || self.shared.options.tick() > RESTING_TICK_MAX;
-        // The timeouts of callers are checked at each tick.
-        if could_hide_pause || !self.callers.is_empty() {
+        // After a long pause of the process, the server must stop reporting that it is ready (fault P7). The replica
+        // detects the pause at the next tick, so a rest must not delay that tick.
+        let was_paused = context.skipped_ticks.get() > 0;
+        // With long ticks, the replica would take the rest itself for such a pause.
+        let has_long_ticks = self.shared.options.tick() > RESTING_TICK_MAX;
+        // Waiting callers need each tick, which checks their timeouts.
+        if was_paused || has_long_ticks || !self.callers.is_empty() {
             return None;
         }
         context.scheduler.borrow().end_of_rest(&self.replica, &self.activity, context.ticks.get())
     }
 
+    /// Advances the timers of the replica and of the callers by one tick.
     fn tick(&mut self) {
         let receiving = {
             let mut queues = self.shared.queues();
+            // Take the requests that the client thread is still collecting, in case that thread hangs.
             queues.handover.finish();
             take(&mut queues.receiving)
         };
+        // A large message delays the heartbeats behind it. Its first bytes show that the sender is alive.
         receiving.into_iter().for_each(|peer| self.replica.receiving(peer));
         self.replica.set_watched(self.shared.has_watchers());
         self.update_preference();
+
+        // With leader leases, their clock decides how many ticks are due (`clocks.rs`).
         for _ in 0..self.clocks.lease_ticks().unwrap_or(1) {
             self.replica.tick();
         }
+
         // A slow batch or a large entry on its way is progress, although no write completes.
         let is_applying = self.tasks.pace.tick(self.state.machine.applied.load(Relaxed));
         if is_applying || self.replica.node().is_transferring() {
@@ -229,10 +297,13 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         self.callers.tick(Instant::now(), self.replica.node().leader().is_some());
         self.callers.expire_queued(&mut self.shared.queues());
         if !self.callers.is_empty() {
+            // The replica replies to each overdue request that it can cancel, and says whether it may still apply. The
+            // callers of the other overdue writes must stop waiting too.
             self.replica.cancel(|request| self.callers.has_given_up(request));
             self.send_replies(None);
             self.callers.abandon_overdue_writes();
         }
+
         self.state.readable.reads.tick();
         self.continue_snapshots();
         self.activity.tick(&self.replica);
@@ -240,61 +311,82 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         self.report_availability();
     }
 
-    /// A server that stops must not ask for the leadership.
+    /// Tells the replica whether it is the preferred leader. A server that stops must not ask for the leadership.
     fn update_preference(&mut self) {
         let is_preferred = self.shared.is_preferred.load(Relaxed) && !self.shared.is_stopping();
-        self.replica.prefer_as_leader(is_preferred.then(|| self.shared.options.ticks(PREFERRED_AFTER)));
+        let after_ticks = if is_preferred { Some(self.shared.options.ticks(PREFERRED_AFTER)) } else { None };
+        self.replica.prefer_as_leader(after_ticks);
     }
 
-    /// Call this before all other events, so that a leader lease ends in time.
+    /// Gives the replica the ticks that are due by the clock for leader leases; does nothing without leases. Call this
+    /// before all other events. Otherwise a leader could use its lease after a pause in which the lease has expired.
     fn count_lease_ticks(&mut self) {
         let ticks = self.clocks.lease_ticks().unwrap_or(0);
         (0..ticks).for_each(|_| self.replica.tick());
     }
 
+    /// Passes all waiting inputs to the replica, lets it work, and passes its outputs on. Fails if a task has panicked.
     fn iterate(&mut self, context: &LoopContext) -> Result<(), ServerError> {
         self.finish_tasks()?;
         self.take_inbox();
-        // After the commands have arrived, so that their timers are never early.
+
+        // Read the clocks after the commands have arrived. With an earlier time, their timers would expire too early.
         let now = Instant::now();
         let [monotonic, unix] = self.clocks.read(now);
         self.replica.set_time(monotonic, unix);
-        if self.batch.stays_open(self.replica.poll_writes(), now) {
+
+        // Each batch costs a disk sync. While it still grows, wait one more iteration for further commands.
+        let batch_bytes = self.replica.poll_writes();
+        let stays_open = self.batch.stays_open(batch_bytes, now);
+        if stays_open {
             self.shared.request_poll();
         } else {
             self.replica.poll();
         }
         self.handle_notices();
         self.monitor.record_iteration(&mut self.replica, now);
-        // In this order, the other threads and servers work while this one sends.
+
+        // Tasks and messages go first, so that the other threads and servers work while this one replies to its
+        // callers.
         self.start_tasks(now);
         context.send(self.shared.options.group, self.replica.transport_mut());
         self.shared.may_be_deleted.store(self.replica.may_be_deleted(), Relaxed);
         self.send_replies(None);
-        if self.ready_at.take_if(|index| *index <= self.replica.node().last_applied()).is_some() {
+
+        let has_become_ready = self.ready_at.is_some_and(|index| index <= self.replica.node().last_applied());
+        if has_become_ready {
+            self.ready_at = None;
             self.publish_state();
         }
         self.wake_watchers();
         Ok(())
     }
 
-    /// A snapshot that was in progress may lack entries that a caller waits for. Then another one follows.
+    /// Answers the callers of `Raft::snapshot` whose entry is in a durable snapshot, and requests a snapshot for the
+    /// others.
     fn continue_snapshots(&mut self) {
         if self.callers.snapshots.is_empty() {
             return;
         }
+
+        // Publish first, so that a caller finds its snapshot in the status.
         let installed = self.replica.status().snapshot_index;
         self.publish_status();
         let is_durable = self.replica.is_snapshot_durable();
         for (_, caller) in self.callers.snapshots.extract_if(.., |(index, _)| is_durable && *index <= installed) {
             caller.finish(Ok(()));
         }
-        // A halted replica refuses, which ends the wait.
-        if self.callers.snapshots.iter().any(|(index, _)| *index > installed || self.replica.is_halted()) {
+
+        // A snapshot that was already in progress may lack a caller's entry, so another one must follow. A halted
+        // replica is always asked: it refuses, which ends the wait.
+        let needs_request =
+            self.callers.snapshots.iter().any(|(index, _)| *index > installed || self.replica.is_halted());
+        if needs_request {
             self.replica.create_snapshot();
         }
     }
 }
 
-/// With longer ticks, an idle group costs little even without rests.
+/// The longest tick with which a group may rest. A rest of six ticks then stays below the 5 s that the replica takes
+/// for a pause. With longer ticks, an idle group costs little even without rests.
 const RESTING_TICK_MAX: Duration = Duration::from_millis(500);

@@ -1,4 +1,7 @@
-//! A group from its opening to its end, as a future on the event loop of its host.
+//! Runs a group from its opening to its end, as a future on the event loop of its host.
+//!
+//! `Builder::spawn` and `Host` call `open`. A replica that meets a fault halts, and cannot continue. Many faults have a
+//! remedy, though, so the supervisor then closes the storage, applies the remedy, and starts a new replica:
 //!
 //! ```text
 //!     ┌──> open the storage ──> run a replica ──> stopped or removed: the end
@@ -8,7 +11,8 @@
 //!     └── repair the storage, reset the server, or try again (recovery.rs)
 //! ```
 //!
-//! Each cycle is a *run*. The inbox outlasts the runs. Opening, repairing and closing may block, so they run on a pool.
+//! Each cycle is a *run*. The inbox outlasts the runs, so the handles of callers stay valid. Opening, repairing and
+//! closing may block, so they run on a pool.
 
 use std::convert::{Infallible, identity};
 use std::future::poll_fn;
@@ -35,13 +39,16 @@ use crate::options::{ELECTION_TICKS, RaftOptions};
 use crate::storage::OpenStorage;
 use crate::threads::lock;
 
-/// The locks pass these parts to the threads of a pool.
+/// The parts from which each run is built. They have locks, because the threads of a pool use them.
 pub(crate) struct Parts<A, S> {
+    /// The application's initial value, which provides a new state machine for each run.
     pub(crate) initial: Arc<Mutex<A>>,
+    /// The command that writes the initial state to the log of a new cluster, if the state machine needs one.
     initial_command: Option<Vec<u8>>,
     opener: Arc<Mutex<S>>,
 }
 
+/// The state of a group that outlasts its runs.
 struct Supervisor<A, S> {
     shared: Arc<Shared>,
     context: Rc<LoopContext>,
@@ -51,7 +58,7 @@ struct Supervisor<A, S> {
     applied: LogIndex,
 }
 
-/// Adds a group to a host, which starts it in its next pass.
+/// Adds a group to a host, and returns its inbox at once. The event loop starts the group in its next pass.
 pub(crate) fn open<A: Replicated, S: OpenStorage>(
     host: &Arc<HostShared>,
     options: RaftOptions,
@@ -65,17 +72,21 @@ pub(crate) fn open<A: Replicated, S: OpenStorage>(
         Supervisor { shared, context, parts: Arc::new(parts), recovery, applied: LogIndex(0) }
     };
     host.open_group(&inbox.shared, mode, Box::new(|context| Box::pin(catch_panic(supervisor(context).supervise()))))?;
+
+    // This task of the client thread passes the requests of remote clients to the event loop.
     let shared = inbox.shared.clone();
     inbox.spawn(|| collect_requests(shared));
     Ok(inbox)
 }
 
 impl<A: Replicated, S: OpenStorage> Parts<A, S> {
+    /// Fails if the initial state cannot be encoded.
     pub(crate) fn new(initial: A, opener: S) -> Result<Self, ServerError> {
         let initial_command = initial.initial_command().map_err(|error| ServerError::InitialState(Arc::new(error)))?;
         Ok(Self { initial: Arc::new(Mutex::new(initial)), initial_command, opener: Arc::new(Mutex::new(opener)) })
     }
 
+    /// Opens the storage, and starts a replica on it. May block.
     fn open(&self, shared: Arc<Shared>, config: Config) -> Result<Box<Run<A, S::Storage>>, ServerError> {
         let mut opener = lock(&self.opener);
         let storage = opener.open(&shared.storage_context()).map_err(ServerError::from_storage)?;
@@ -84,6 +95,7 @@ impl<A: Replicated, S: OpenStorage> Parts<A, S> {
         Run::new(shared, config, storage, &*lock(&self.initial), self.initial_command.clone()).map(Box::new)
     }
 
+    /// Closes the storage and the database of a run. May block.
     fn close(&self, mut run: Run<A, S::Storage>) {
         lock(&self.opener).close(run.storage());
         run.close(&lock(&self.initial));
@@ -91,11 +103,15 @@ impl<A: Replicated, S: OpenStorage> Parts<A, S> {
 }
 
 impl<A: Replicated, S: OpenStorage> Supervisor<A, S> {
+    /// Repeats runs until one ends without a remedy, and returns the reason for which the group has stopped.
     async fn supervise(mut self) -> ServerError {
         let reason = loop {
             self.shared.open();
+            // A failed start may have a remedy too, so it counts like the end of a run.
             let end = self.run_once().await.unwrap_or_else(identity);
             let Some(step) = self.recovery.next_step(&end) else { break end };
+
+            // The repair may take long, so requests fail instead of waiting.
             self.shared.close(&end.while_recovering());
             self.shared.end_run(ServerState::Recovering);
             // Boxed, because it is rare and would enlarge the future of each group.
@@ -103,22 +119,31 @@ impl<A: Replicated, S: OpenStorage> Supervisor<A, S> {
                 break error;
             }
         };
+
         let Self { shared, context, parts, recovery, .. } = self;
         shared.close(&reason.clone().into());
+        // Dropping the opener or the initial state may block. `recovery` shares the opener, so it must release it
+        // first.
         drop(recovery);
         without_replica(&shared, &context, move || drop(parts)).await.err().unwrap_or(reason)
     }
 
-    /// Returns the reason for which the run has ended. Fails if the storage cannot be opened or closed.
+    /// Opens the storage, drives a replica, and closes the storage again. Returns the reason for which the run has
+    /// ended. Fails if the storage cannot be opened or closed.
     async fn run_once(&mut self) -> Result<ServerError, ServerError> {
         let Self { shared, context, parts, recovery, applied } = self;
         let opened = parts.clone();
         let group = shared.clone();
         let config = recovery.begin_run();
         let mut run = without_replica(shared, context, move || opened.open(group, config)).await??;
+
         let policy = recovery.run_started(&run);
+        // The storage must also be closed after a panic.
         let end = catch_panic(run.drive(context, applied, policy, |replica| recovery.check(replica))).await;
         recovery.end_run(&run).await;
+
+        // Closing waits for the commands and reads that still use the database, so it may take long. The other two
+        // branches never complete: they only do their work during that wait.
         let has_database = run.has_database();
         let closed = parts.clone();
         tokio::select! {
@@ -130,13 +155,14 @@ impl<A: Replicated, S: OpenStorage> Supervisor<A, S> {
     }
 }
 
-/// Runs work that may block. A host with one group has nothing else to do meanwhile, so it runs the work in place. Its clients then wait
-/// for the start, instead of being refused.
+/// Runs work that may block, at a time when the group has no replica.
 async fn without_replica<R: Send + 'static>(
     shared: &Shared,
     context: &LoopContext,
     work: impl FnOnce() -> R + Send + 'static,
 ) -> Result<R, ServerError> {
+    // A host with one group has nothing else to do meanwhile, so it runs the work in place. Its clients then wait for
+    // the start, instead of being refused.
     if shared.host.kind == HostKind::OneGroup {
         return Ok(context.block(work));
     }
@@ -147,7 +173,10 @@ async fn without_replica<R: Send + 'static>(
     }
 }
 
-/// Messages wait for a replica for at most one election timeout. The group may have data, so greetings need a response (fault M12).
+/// Discards the received messages once per election timeout, while the group has no replica. Never returns.
+///
+/// A *greeting* gets a response. An empty server sends it to find out whether a cluster exists. This group may have
+/// data, and without a response the sender could create a second cluster beside it (fault M12).
 async fn refuse_messages(shared: &Shared, context: &LoopContext) -> Infallible {
     loop {
         context.wait_ticks(ELECTION_TICKS).await;
@@ -158,7 +187,8 @@ async fn refuse_messages(shared: &Shared, context: &LoopContext) -> Infallible {
     }
 }
 
-/// Ends a waiting shutdown with an error (fault A8).
+/// Reports `DatabaseBusy` if the database does not close in time during a shutdown. `Raft::shutdown` would otherwise
+/// wait forever for a command that hangs. Never returns.
 async fn report_busy_database(shared: &Shared, context: &LoopContext) -> Infallible {
     loop {
         context.wait_ticks(shared.options.ticks(shared.options.close_timeout())).await;
@@ -168,7 +198,7 @@ async fn report_busy_database(shared: &Shared, context: &LoopContext) -> Infalli
     }
 }
 
-/// Turns a panic into the reason for which a group stops.
+/// Turns a panic into the reason for which a group stops, so that the event loop and its other groups continue.
 async fn catch_panic(future: impl Future<Output = ServerError>) -> ServerError {
     let mut future = pin!(future);
     poll_fn(|context| {

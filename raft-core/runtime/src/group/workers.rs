@@ -1,7 +1,15 @@
 //! Runs the tasks of a replica on a pool, so that slow commands and snapshots do not delay heartbeats (fault P4).
 //!
+//! A *task* is a value that the replica hands out (`run/tasks.rs`), and takes back with the result in it. Only the
+//! event loop may use the storage. So a task that reads or writes a snapshot sends a request for each chunk, and its
+//! thread blocks until the response arrives:
+//!
 //! ```text
-//!   event loop ── task ──> worker ── request for a chunk of a snapshot ──> event loop ── chunk ──> worker ── task ──> event loop
+//!   event loop                         thread of the pool
+//!   Worker::run ─────── task ────────> TaskQueue::run_next
+//!   Worker::serve <──── request ────── TaskQueue::serve       (once per chunk)
+//!                 ───── response ────>
+//!   Worker::finished <─ task ───────── TaskQueue::run_next
 //! ```
 
 use std::collections::VecDeque;
@@ -21,46 +29,54 @@ use crate::inbox::machine::Serve;
 use crate::threads::lock;
 use crate::threads::pool::Pool;
 
-/// Runs tasks one at a time, in their order. Dropping it cancels those that have not begun.
+/// The event loop's end of a queue of tasks. They run one at a time, in their order. Dropping the worker cancels those
+/// that have not begun.
 pub(crate) struct Worker<T> {
     queue: Arc<TaskQueue<T>>,
     /// The number of tasks that [`finished`](Self::finished) has not returned yet.
     unfinished: usize,
     /// The request for which the running task waits.
     request: Option<Request>,
-    /// Disconnects when the queue is dropped.
+    /// Disconnects when the queue is dropped. `None` once `join` has taken it.
     dropped: Option<Receiver<()>>,
 }
 
+/// The part that a worker shares with the pool. It outlives the worker while a task runs.
 struct TaskQueue<T> {
     state: Mutex<State<T>>,
     run: Box<RunTask<T>>,
     pool: Arc<Pool>,
     shared: Arc<Shared>,
-    /// These are the last fields, so they are dropped after the tasks.
+    /// Dropping these ends the waits of `Worker::join` and of a delete of the group. This must be the last field, so
+    /// that it is dropped after the tasks.
     _alive: (SyncSender<()>, watch::Receiver<()>),
 }
 
 struct State<T> {
+    /// The tasks that have not begun.
     inputs: VecDeque<T>,
-    /// `None` once the worker is dropped.
+    /// The outputs that the event loop has not taken yet. `None` once the worker is dropped.
     outputs: Option<VecDeque<Output<T>>>,
-    /// Whether the pool has the queue. It stays set after a panic, so that no further task runs.
+    /// Whether a call of `run_next` waits in the pool or runs. It stays set after a panic, so that no further task
+    /// runs.
     is_scheduled: bool,
 }
 
+/// A message from the pool to the event loop.
 enum Output<T> {
     Request(Request),
     Finished(T),
     Panicked,
 }
 
+/// A request to read or write a chunk of a snapshot, with the channel for its response.
 type Request = (SnapshotRequest, SyncSender<Result<Bytes, StorageError>>);
 
 type RunTask<T> = dyn Fn(T, Serve<'_>) -> T + Send + Sync;
 
 impl<T: Send + 'static> Worker<T> {
-    /// Wakes the group after each request and each task, also if it panics.
+    /// Creates a worker that calls `run` for each task. It wakes the group after each request and each task, also if
+    /// the task panics.
     pub(crate) fn new(
         pool: &Arc<Pool>,
         shared: &Arc<Shared>,
@@ -77,17 +93,23 @@ impl<T: Send + 'static> Worker<T> {
         Self { queue: Arc::new(queue), unfinished: 0, request: None, dropped: Some(dropped) }
     }
 
+    /// Queues a task, without waiting for it.
     pub(crate) fn run(&mut self, task: T) {
         self.unfinished += 1;
         let mut state = lock(&self.queue.state);
         state.inputs.push_back(task);
-        if !replace(&mut state.is_scheduled, true) {
+        // The pool gets one call at a time, which keeps the tasks in order. That call schedules the next one.
+        let was_scheduled = replace(&mut state.is_scheduled, true);
+        if !was_scheduled {
             drop(state);
             self.queue.schedule();
         }
     }
 
+    /// Returns the next finished task, if there is one. Keeps a request of the running task for `serve`. Fails if a
+    /// task has panicked.
     pub(crate) fn finished(&mut self) -> Result<Option<T>, ServerError> {
+        // The counter spares an idle worker the lock.
         while self.unfinished > 0 {
             match lock(&self.queue.state).outputs.as_mut().and_then(VecDeque::pop_front) {
                 Some(Output::Finished(task)) => {
@@ -102,40 +124,49 @@ impl<T: Send + 'static> Worker<T> {
         Ok(None)
     }
 
-    /// Returns whether a request was served.
+    /// Answers the request of the running task, if the replica is ready for it. Returns whether it has sent a response.
     pub(crate) fn serve(&mut self, replica: &mut Replica<impl Storage, impl Transport, impl StateMachine>) -> bool {
-        let request = self.request.take_if(|(request, _)| replica.is_ready_for(request));
-        request.is_some_and(|(request, response)| response.send(replica.serve(request)).is_ok())
+        let ready = self.request.take_if(|(request, _)| replica.is_ready_for(request));
+        let Some((request, response)) = ready else { return false };
+        response.send(replica.serve(request)).is_ok()
     }
 
     /// Blocks until all tasks are dropped. Their requests fail.
     pub(crate) fn join(mut self) {
         let dropped = self.dropped.take();
         drop(self);
-        dropped.map(|dropped| dropped.recv());
+        if let Some(dropped) = dropped {
+            // Nothing is ever sent, so this returns when the queue is dropped.
+            let _ = dropped.recv();
+        }
     }
 }
 
 impl<T> Drop for Worker<T> {
     fn drop(&mut self) {
         let mut state = lock(&self.queue.state);
+        // The tasks are freed after the lock is released. Dropping a request fails it, which unblocks the running task.
         let _tasks = (take(&mut state.inputs), state.outputs.take());
         drop(state);
     }
 }
 
 impl<T: Send + 'static> TaskQueue<T> {
+    /// Asks the pool to run the next task.
     fn schedule(self: &Arc<Self>) {
         let queue = self.clone();
         self.pool.run(self.shared.options.group, Box::new(move || queue.run_next()));
     }
 
-    /// A further task waits behind those of the other groups.
+    /// Runs one task on a thread of the pool. A further one is scheduled anew, so it waits behind those of the other
+    /// groups.
     fn run_next(self: &Arc<Self>) {
+        // The queue is empty if the worker was dropped meanwhile.
         let Some(task) = lock(&self.state).inputs.pop_front() else { return };
         let run = AssertUnwindSafe(|| Output::Finished((self.run)(task, &mut |request| self.serve(request))));
         let Ok(output) = catch_unwind(run) else { return self.send(Output::Panicked) };
         self.send(output);
+
         let mut state = lock(&self.state);
         state.is_scheduled = !state.inputs.is_empty();
         if state.is_scheduled {
@@ -144,12 +175,14 @@ impl<T: Send + 'static> TaskQueue<T> {
         }
     }
 
+    /// Sends a request to the event loop, and blocks until the response arrives or the worker is dropped.
     fn serve(&self, request: SnapshotRequest) -> Result<Bytes, StorageError> {
         let (sender, response) = sync_channel(1);
         self.send(Output::Request((request, sender)));
         response.recv().unwrap_or_else(|_| Err(StorageError::Io { what: "the server has stopped".into() }))
     }
 
+    /// Passes an output to the event loop, and wakes the group. Discards it if the worker is dropped.
     fn send(&self, output: Output<T>) {
         if let Some(outputs) = &mut lock(&self.state).outputs {
             outputs.push_back(output);

@@ -1,4 +1,8 @@
-//! The backup of a server in this process. Its event loop reads the storage, one piece at a time.
+//! Makes a backup of a server in this process, as a file or as a stream.
+//!
+//! A backup is the server's snapshot and the log after it. The module `backup` copies these from any `BackupSource`,
+//! and this file provides the source for a local server. Only the event loop may use the storage, and it must keep
+//! sending heartbeats. So the source asks it for one small piece at a time.
 
 use std::io;
 use std::path::Path;
@@ -18,13 +22,15 @@ use crate::handle::raft::Raft;
 use crate::inbox::Inbox;
 use crate::inbox::server_view::ServerView;
 
+/// Reads the storage of a server through its inbox.
 struct LocalSource(Inbox);
 
 impl<A> Raft<A> {
     /// Saves the state of the cluster in a new file, for [`Builder::restore`](crate::Builder::restore). It contains all
     /// writes that were complete when the backup began, on any server.
     ///
-    /// A server without a leader saves the entries that it has applied. It logs a warning, and the result [may be old](BackupInfo::may_be_old).
+    /// A server without a leader saves the entries that it has applied. It logs a warning, and the result
+    /// [may be old](BackupInfo::may_be_old).
     ///
     /// Only the owner can read the file. It gets its name after it has been read back and verified.
     ///
@@ -36,11 +42,12 @@ impl<A> Raft<A> {
 }
 
 impl Inbox {
-    /// Like [`Raft::backup`], but sends the file in parts of a few MiB at most. Together they have a multiple of 512 bytes. Returns their
-    /// SHA-256, with which the file must end.
+    /// Like [`Raft::backup`], but sends the file in parts of a few MiB at most. Together they have a multiple of 512
+    /// bytes. Returns their SHA-256, with which the file must end.
     ///
     /// # Errors
-    /// The leader does not respond in time. Or the server has compacted its log, after the receiver had paused for 16 election timeouts.
+    /// The leader does not respond in time. Or the server has compacted its log, after the receiver had paused for 16
+    /// election timeouts.
     pub async fn stream_backup(&self, parts: mpsc::Sender<Vec<u8>>) -> Result<Digest, BackupError> {
         let source = LocalSource(self.clone());
         on_thread(move || source.stream(parts)).await
@@ -48,20 +55,25 @@ impl Inbox {
 }
 
 impl LocalSource {
+    /// Sends a whole backup to `parts`, and returns its checksum.
     async fn stream(mut self, parts: mpsc::Sender<Vec<u8>>) -> Result<Digest, BackupError> {
         let send = async |part| parts.send(part).await.map_err(|_| BackupError::Io(io::ErrorKind::BrokenPipe.into()));
         let end = find_end(&mut self).await?;
-        // A stream cannot start again, so it waits for a snapshot that would replace the installed one.
+
+        // A new snapshot would replace the one that is being copied, and a stream cannot start again. So wait until the
+        // snapshot in progress is complete.
         while self.read(|server| Ok(server.status().snapshot_progress.is_some())).await? {
             sleep(SNAPSHOT_PAUSE).await;
         }
+
         let mut encoder = StreamEncoder::new()?;
         let end = copy_state(&mut self, end, async |section| send(encoder.encode(&section)?).await).await?;
         let (last_part, checksum) = encoder.finish(end)?;
         send(last_part).await.map(|()| checksum)
     }
 
-    /// Also delays compaction.
+    /// Runs `read` on the event loop. Each call also delays log compaction, so that the rest of the backup stays
+    /// available.
     async fn read<R: Send + 'static>(
         &self,
         read: impl FnOnce(&mut dyn ServerView) -> Result<R, StorageError> + Send + 'static,
@@ -71,6 +83,7 @@ impl LocalSource {
             read(server)
         });
         inspected.await.map_err(failed)?.map_err(|error| match error {
+            // The server has compacted its log all the same.
             StorageError::Compacted { .. } | StorageError::NoSnapshot { .. } => BackupError::Interrupted,
             _ => BackupError::Unreadable { server: self.0.options().id },
         })
@@ -84,8 +97,11 @@ impl BackupSource for LocalSource {
 
     async fn begin(&mut self) -> Result<(LogIndex, Option<Digest>), BackupError> {
         let state = self.0.confirm().await.map_err(failed)?;
+        // A restore must be able to recompute the hash of the last entry. It cannot if the storage has its own kind of
+        // hash.
         let is_verifiable = self.read(|server| Ok(has_known_chain(server.storage()))).await?;
-        Ok((state.index, state.digest.filter(|_| is_verifiable)))
+        let hash = if is_verifiable { state.digest } else { None };
+        Ok((state.index, hash))
     }
 
     async fn begin_without_leader(&mut self) -> Option<(LogIndex, Option<Digest>)> {
@@ -96,7 +112,9 @@ impl BackupSource for LocalSource {
         };
         let (status, hash) = self.0.inspect(look).await.ok()?;
         let last = status.last_applied;
-        // The log of a halted server may be the wrong one.
+
+        // With a leader, the backup must be confirmed by it. The log of a halted server may be the wrong one. A server
+        // that has applied nothing has nothing to save.
         if status.leader.is_some() || status.fault.is_some() || last == LogIndex(0) {
             return None;
         }

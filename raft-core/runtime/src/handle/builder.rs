@@ -1,4 +1,7 @@
-//! Puts a server together from a storage and a transport. It is a host with one group.
+//! Starts a server from a storage and a transport that the application chooses.
+//!
+//! The type parameters of `Builder` record which of the two are set, so a missing one is a compile error. Internally,
+//! the server is a host (`host.rs`) with a single group.
 
 use std::marker::PhantomData;
 
@@ -33,7 +36,8 @@ impl<A> Builder<A> {
 }
 
 impl<A, S, T> Builder<A, S, T> {
-    /// Sets the storage.
+    /// Sets the opener of the storage, for example a closure. The server calls it at its start, and again after a
+    /// fault.
     pub fn storage<Open: OpenStorage>(self, storage: Open) -> Builder<A, Open, T> {
         Builder { options: self.options, storage, transport: self.transport, application: PhantomData }
     }
@@ -56,27 +60,35 @@ where
     T: FnOnce(Inbox) -> Result<U, Cause> + Send + 'static,
     U: Transport + 'static,
 {
-    /// Starts the server, and waits until it has restored its state. A damaged storage is repaired first. This needs the
-    /// other servers, and waits for them.
+    /// Starts the server, and waits until it has restored its state. A damaged storage is repaired first. This needs
+    /// the other servers, and waits for them.
     ///
     /// `initial` is the state before the first command. The first request to a new cluster writes it to the log, so it
     /// must not be larger than 2 MiB. From then on, this argument has no effect on any server.
     ///
     /// # Errors
-    /// The server cannot start, for example because its address is in use, or because this program cannot decode its log.
+    /// The server cannot start, for example because its address is in use, or because this program cannot decode its
+    /// log.
     pub async fn start(self, initial: A) -> Result<Raft<A>, ServerError> {
         let raft = self.spawn(initial)?;
         raft.started().await.map(|()| raft)
     }
 
     /// Like [`start`](Self::start), but returns at once. Requests wait until the server [has started](Raft::started).
+    ///
+    /// # Errors
+    /// The options or the initial state are invalid, or the operating system refuses a thread. [`Raft::started`]
+    /// reports the errors of the storage and the transport.
     pub fn spawn(self, initial: A) -> Result<Raft<A>, ServerError> {
         let Self { options, storage, transport, .. } = self;
         options.check()?;
         let parts = Parts::new(initial, storage)?;
+
+        // The group is registered before the event loop starts, because the transport needs its inbox.
         let (host, tasks) = HostShared::new(options.clone(), HostKind::OneGroup);
         let inbox = supervisor::open(&host, options, OpenMode::Open, parts)?;
         let receiver = inbox.clone();
+        // The last argument opens the storage of a host with many groups. This one has none: its group opens its own.
         let running = thread::spawn(host, tasks, |_| transport(receiver).map(WithoutGroup), |_| Ok(()))?;
         Ok(Raft::new(inbox, running))
     }

@@ -1,4 +1,8 @@
-//! Many groups in one process. `event_loop/thread.rs` starts a host, and `event_loop.rs` runs its groups.
+//! `Host`, the handle of a server that runs many groups. A *group* is one instance of Raft, with its own members, log
+//! and state.
+//!
+//! This file starts and stops a host, and creates and opens its groups. `host/delete.rs` and `host/restore.rs` add the
+//! other operations. The groups run on one thread (`event_loop.rs`), which `event_loop/thread.rs` starts.
 
 use std::any::TypeId;
 use std::collections::BTreeMap;
@@ -39,6 +43,7 @@ use group::Group;
 /// Clones refer to the same host. It stops when the last clone and the last handle of a group are dropped.
 pub struct Host<S> {
     inbox: HostInbox,
+    /// Stops the host when its last clone is dropped.
     running: Arc<RunningHost>,
     stored: Arc<StoredState<S>>,
 }
@@ -48,14 +53,17 @@ struct StoredState<S> {
     host: Arc<HostShared>,
     /// The thread of the host owns the storage, so that a shutdown releases it.
     storage: Weak<S>,
+    /// The stored type of each group (`group_type.rs`).
     types: Mutex<BTreeMap<GroupId, String>>,
+    /// The last successful open of each group since the start of the host. A delete needs it to clear the database.
     last_opens: Mutex<BTreeMap<GroupId, LastOpen>>,
+    /// The deletes in progress.
     deletions: Mutex<BTreeMap<GroupId, Deletion>>,
 }
 
 impl<S: HostStorage> Host<S> {
-    /// Starts a host without open groups. The [list](RaftOptions::members) in `options` needs only its own address: each group knows
-    /// those of its members. List a server to say that it has moved.
+    /// Starts a host without open groups. The [list](RaftOptions::members) in `options` needs only its own address:
+    /// each group knows those of its members. List a server to say that it has moved.
     ///
     /// `transport` runs once, as for [`Builder::transport`](crate::Builder::transport).
     ///
@@ -68,6 +76,8 @@ impl<S: HostStorage> Host<S> {
     ) -> Result<Self, ServerError> {
         options.check()?;
         let (host, tasks) = HostShared::new(options, HostKind::ManyGroups);
+
+        // The thread of the host opens the storage and keeps it. This call only receives a weak reference.
         let (sender, opened) = oneshot::channel();
         let open_storage = move |host: &HostShared| {
             let StoredGroups { stored, deleted, types } = storage.open()?;
@@ -77,7 +87,9 @@ impl<S: HostStorage> Host<S> {
             Ok(storage)
         };
         let running = thread::spawn(host.clone(), tasks, transport, open_storage)?;
+        // The sender is dropped if the transport or the storage has failed. The host then stops, with that cause.
         let Ok((storage, types)) = opened.await else { return Err(host.stopped().await) };
+
         let stored = StoredState {
             host: host.clone(),
             storage,
@@ -88,14 +100,15 @@ impl<S: HostStorage> Host<S> {
         Ok(Self { inbox: HostInbox(host), running, stored: Arc::new(stored) })
     }
 
-    /// Creates a group with these initial members and their addresses. Each of them calls this once, with the same members. It does not
-    /// wait for the others, but the group serves only after all have done so. `initial` is as for
+    /// Creates a group with these initial members and their addresses. Each of them calls this once, with the same
+    /// members. It does not wait for the others, but the group serves only after all have done so. `initial` is as for
     /// [`Builder::start`](crate::Builder::start).
     ///
     /// After a restart, and above all after the loss of a disk, call [`open`](Self::open) instead.
     ///
     /// # Errors
-    /// This host [stores or has deleted](ServerError::Group) a group with this id, or is not among the members. Also those of `open`.
+    /// This host [stores or has deleted](ServerError::Group) a group with this id, or is not among the members. Also
+    /// those of `open`.
     pub async fn create<A: Replicated>(
         &self,
         group: impl Into<Group>,
@@ -103,26 +116,30 @@ impl<S: HostStorage> Host<S> {
         initial: A,
     ) -> Result<Raft<A>, ServerError> {
         let id = self.inbox.options().id;
+        // These options only serve to check the ids, and to convert the list.
         let listed = RaftOptions::new(id, members);
         listed.check()?;
         let with_address =
             |members: Configuration, (id, address): &(NodeId, String)| members.with_address(*id, address);
         let members = listed.members.iter().fold(listed.initial_configuration(), with_address);
+
         if !members.is_member(id) {
             return Err(StartError::NoMember { id }.into());
         }
         self.run(group.into(), OpenMode::Create, members, initial).await
     }
 
-    /// Continues a stored group, and waits until it has restored its state. If this host does not store the group, it begins with an empty
-    /// replica, which a member can [add](Raft::add_member). It never creates a group. Many calls can run at once.
+    /// Continues a stored group, and waits until it has restored its state. If this host does not store the group, it
+    /// begins with an empty replica, which a member can [add](Raft::add_member). It never creates a group. Many calls
+    /// can run at once.
     ///
     /// The group runs until it is [shut down](Raft::shutdown) or removed, also without a handle.
     ///
     /// # Errors
-    /// The group is [open](ServerError::Group), its [storage](ServerError::Storage) or its [database](StartError::ForeignDatabase) belongs
-    /// to another group, or `A` is not its type: it has [another name](Group::type_name), [cannot decode](ServerError::Start) the log, or
-    /// computes [other results](Fault::ReplayDiffers) from it.
+    /// The group is [open](ServerError::Group), its [storage](ServerError::Storage) or its
+    /// [database](StartError::ForeignDatabase) belongs to another group, or `A` is not its type: it has
+    /// [another name](Group::type_name), [cannot decode](ServerError::Start) the log, or computes
+    /// [other results](Fault::ReplayDiffers) from it.
     pub async fn open<A: Replicated>(&self, group: impl Into<Group>, initial: A) -> Result<Raft<A>, ServerError> {
         self.run(group.into(), OpenMode::Open, Configuration::new([]), initial).await
     }
@@ -140,6 +157,7 @@ impl<S: HostStorage> Host<S> {
         Ok(Raft::new(inbox, self.running.clone()))
     }
 
+    /// Starts a group, and waits until it has restored its state. `members` are the initial members for a new storage.
     async fn run<A: Replicated>(
         &self,
         group: Group,
@@ -150,9 +168,11 @@ impl<S: HostStorage> Host<S> {
         let options = group.options(&self.inbox.0, members);
         let type_name = group.type_name.unwrap_or_else(group_type::default_name::<A>);
         self.stored.check_type(group.id, &type_name)?;
+
         let parts = Parts::new(initial, self.stored.opener(group.id)?)?;
         let initial = parts.initial.clone();
         let inbox = supervisor::open(&self.inbox.0, options, mode, parts)?;
+
         let stored = self.stored.clone();
         let replica = inbox.shared.clone();
         let (sender, result) = oneshot::channel();
@@ -164,10 +184,12 @@ impl<S: HostStorage> Host<S> {
 }
 
 impl<S: HostStorage> StoredState<S> {
+    /// Returns the opener of a group's storage. Fails once the host has stopped.
     fn opener(&self, group: GroupId) -> Result<S::Group, ServerError> {
         Ok(self.storage.upgrade().ok_or(ServerError::ShutDown)?.group(group))
     }
 
+    /// Waits until a group has started, and then records its type and its open.
     async fn finish_open(
         self: Arc<Self>,
         replica: Arc<Shared>,
@@ -175,6 +197,9 @@ impl<S: HostStorage> StoredState<S> {
         initial: Arc<Mutex<impl Replicated>>,
     ) -> Result<(), ServerError> {
         replica.started().await?;
+
+        // A replay with other results than those in the log suggests the wrong type. Close the group, so that the
+        // caller can open it with the right one. After any other halt, the group stays open and reports its status.
         let differs = match &*replica.state.borrow() {
             ServerState::Halted(error @ ServerError::Halted(Fault::ReplayDiffers { .. })) => Some(error.clone()),
             _ => None,
@@ -183,13 +208,15 @@ impl<S: HostStorage> StoredState<S> {
             drop(replica.shutdown().await);
             return Err(error);
         }
+
         // Only now is the database in `initial` known to belong to this group, so that a delete may clear it.
         lock(&self.last_opens).insert(replica.options.group, LastOpen::new(replica.clone(), initial.clone()));
         self.store_type(replica, type_name, initial).await;
         Ok(())
     }
 
-    /// Runs work that may block. A shutdown waits for it if it has begun, and cancels it otherwise.
+    /// Runs work that may block on the pool for storages. A shutdown waits for it if it has begun, and cancels it
+    /// otherwise.
     async fn with_storage(
         &self,
         group: GroupId,
@@ -197,7 +224,10 @@ impl<S: HostStorage> StoredState<S> {
     ) -> Result<(), ServerError> {
         let host = self.host.clone();
         let storage = self.storage.clone();
-        let run = move || work(&*storage.upgrade().filter(|_| !host.is_stopping()).ok_or(ServerError::ShutDown)?);
+        let run = move || match storage.upgrade() {
+            Some(storage) if !host.is_stopping() => work(&storage),
+            _ => Err(ServerError::ShutDown),
+        };
         self.host.pools.storage.call(group, run).await?
     }
 }
@@ -230,17 +260,24 @@ impl<S> Host<S> {
     /// [Shuts down](Raft::shutdown) all groups at once, and waits until the storage and the transport are closed.
     ///
     /// # Errors
-    /// The host had stopped before, for this reason. Or the database of a group stays [busy](ServerError::DatabaseBusy). Or no group
-    /// has closed for 60 election timeouts: after this [timeout](ServerError::ShutdownTimeout), the shutdown continues.
+    /// The host had stopped before, for this reason. Or the database of a group stays
+    /// [busy](ServerError::DatabaseBusy). Or no group has closed for 60 election timeouts: after this
+    /// [timeout](ServerError::ShutdownTimeout), the shutdown continues.
     pub async fn shutdown(&self) -> Result<(), ServerError> {
         self.inbox.0.stop();
         let host = self.inbox.0.clone();
         let (expire, expired) = oneshot::channel();
-        // The caller's runtime may have no timers.
+        // The timer runs on a thread of the host, because the caller's runtime may have no timers.
         self.inbox.spawn(async move || {
-            let mut open = None;
-            while open.replace(host.open_groups()) != open {
-                // A busy database is reported first.
+            // Many groups may take long to close, so only a whole period in which none has closed is a timeout.
+            let mut open_before = None;
+            loop {
+                let open = Some(host.open_groups());
+                if open == open_before {
+                    break;
+                }
+                open_before = open;
+                // Twice the limit for a busy database, so that this more specific error comes first.
                 sleep(host.options.close_timeout().saturating_mul(2)).await;
             }
             drop(expire.send(ServerError::ShutdownTimeout));
@@ -252,6 +289,8 @@ impl<S> Host<S> {
         }
     }
 
+    /// Waits until the host has stopped. Ends early if the database of a group stays busy, because the host cannot stop
+    /// then.
     async fn closed(&self) -> Result<(), ServerError> {
         for group in self.inbox.groups() {
             if let busy @ Err(ServerError::DatabaseBusy) = group.shared.shutdown().await {

@@ -1,4 +1,7 @@
-//! Tasks that run only on the leader.
+//! Lets an application run a task on only one server at a time: the leader.
+//!
+//! A check such as "am I the leader?" is outdated as soon as it returns. So `Raft::leadership` returns a value that
+//! names one term, and writes through that value apply only in this term.
 
 use std::fmt;
 
@@ -13,8 +16,8 @@ use crate::inbox::ServerState;
 /// One term in which a server leads. From [`Raft::leadership`]; it keeps the server running.
 ///
 /// A server learns only after a delay that it no longer leads, so two tasks can overlap. Only one of them can
-/// [`write`](Self::write). For effects on other systems, send the [`term`](Self::term) along as a fencing token, and let those
-/// systems refuse a lower term than they have seen.
+/// [`write`](Self::write). For effects on other systems, send the [`term`](Self::term) along as a fencing token, and
+/// let those systems refuse a lower term than they have seen.
 pub struct Leadership<A> {
     raft: Raft<A>,
     term: Term,
@@ -49,17 +52,23 @@ impl<A: Replicated> Raft<A> {
             if let ServerState::Halted(error) | ServerState::Stopped(error) = &*state.borrow_and_update() {
                 return Err(error.clone().into());
             }
+
             let led = led_term(status.borrow_and_update().as_ref());
             if let Some(term) = led {
-                // A confirmed read follows the first entry of this term.
+                // A confirmed read follows the first entry of this term, so the entries of all earlier leaders are
+                // applied then.
                 match self.inbox.confirm().await {
+                    // A follower can confirm a read too, so check that this server still leads in the same term.
                     Ok(_) if led_term(status.borrow().as_ref()) == led => {
                         return Ok(Leadership { raft: self.clone(), term });
                     }
+                    // This server may still lead, so no change of the status need follow.
                     Err(Error::NotApplied(Rejection::Timeout)) => continue,
+                    // The server no longer leads, or cannot be read. Wait for its next change.
                     _ => {}
                 }
             }
+
             // `self` keeps the senders alive, so neither fails.
             tokio::select! {
                 _ = status.changed() => {}
@@ -76,7 +85,8 @@ impl<A: Replicated> Leadership<A> {
         self.term
     }
 
-    /// Like [`Raft::write`], but the command applies only in an entry of this term. So it never follows a write of a later leader.
+    /// Like [`Raft::write`], but the command applies only in an entry of this term. So it never follows a write of a
+    /// later leader.
     ///
     /// # Errors
     /// Those of [`Raft::write`]. After the term has ended, the command is refused as
@@ -85,15 +95,15 @@ impl<A: Replicated> Leadership<A> {
         self.raft.write_in(Some(self.term), command)
     }
 
-    /// Waits until this server detects that it no longer leads in this term. A leader that is cut off from the majority detects
-    /// it
-    /// within two election timeouts.
+    /// Waits until this server detects that it no longer leads in this term. A leader that is cut off from the majority
+    /// detects it within two election timeouts.
     pub async fn lost(&self) {
         // A stopped server has no status, so this does not fail.
         drop(self.raft.status().wait_for(|status| led_term(status.as_ref()) != Some(self.term)).await);
     }
 }
 
+/// The term in which the server leads. `None` if it is no leader, has halted, or has no status.
 fn led_term(status: Option<&Status>) -> Option<Term> {
     status.filter(|status| status.role == RoleName::Leader && status.fault.is_none()).map(|status| status.term)
 }

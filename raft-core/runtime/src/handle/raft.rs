@@ -1,4 +1,8 @@
-//! The handle of a server.
+//! `Raft`, the handle through which an application writes, reads and manages its cluster.
+//!
+//! The server itself runs on its own thread, the event loop. A method puts a request into the server's *inbox*
+//! (`inbox.rs`), and waits for the reply. The inbox deals in bytes, so this file adds the application's types: it
+//! encodes commands, decodes replies, and finds the typed state in the state machine.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -25,18 +29,19 @@ use crate::options::RaftOptions;
 ///
 /// Every method works on every server, whether it leads or not, and returns when its effect has happened.
 ///
-/// Clones refer to the same server. It has threads of its own, so that other work of the application does not delay it. It
-/// stops when the last clone is dropped.
+/// Clones refer to the same server. It has threads of its own, so that other work of the application does not delay it.
+/// It stops when the last clone is dropped.
 ///
-/// A handle from a [`Host`](crate::Host) refers to one group. That runs as long as its host, also without a handle, until it is
-/// [shut down](Self::shutdown). The transport and the other groups then keep running.
+/// A handle from a [`Host`](crate::Host) refers to one group. That runs as long as its host, also without a handle,
+/// until it is [shut down](Self::shutdown). The transport and the other groups then keep running.
 ///
 /// # Timeouts
 ///
-/// A write or a read fails after 5 s in which this server has applied none of its writes. So a burst is slow, but does not
-/// fail. A change of the members fails after 60 s. [`with_timeout`](Self::with_timeout) sets a fixed limit instead.
+/// A write or a read fails after 5 s in which this server has applied none of its writes. So a burst is slow, but does
+/// not fail. A change of the members fails after 60 s. [`with_timeout`](Self::with_timeout) sets a fixed limit instead.
 pub struct Raft<A> {
     pub(crate) inbox: Inbox,
+    /// Stops the host when its last clone is dropped.
     running: Arc<RunningHost>,
     application: PhantomData<fn() -> A>,
 }
@@ -44,8 +49,8 @@ pub struct Raft<A> {
 impl<A: Replicated> Raft<A> {
     /// Replicates a command, applies it exactly once, and returns its reply.
     ///
-    /// The write begins with this call, not when the future is first polled. Writes through one server are applied in the
-    /// order of their calls. If the future is dropped before the command was sent, the command is cancelled.
+    /// The write begins with this call, not when the future is first polled. Writes through one server are applied in
+    /// the order of their calls. If the future is dropped before the command was sent, the command is cancelled.
     ///
     /// # Errors
     /// Each kind of [`Error`] says whether the command was applied.
@@ -53,42 +58,50 @@ impl<A: Replicated> Raft<A> {
         self.write_in(None, command)
     }
 
+    /// Like [`write`](Self::write). With a `term`, the command applies only in an entry of that term.
     pub(crate) fn write_in(
         &self,
         term: Option<Term>,
         command: A::Command,
     ) -> impl Future<Output = Result<A::Reply, Error>> + Send + use<A> {
+        // This is outside of the async block, so that the order of the calls is the order of the writes.
         let written = A::encode(command).map(|command| self.inbox.write_in(None, term, command));
         async move {
             let (_, reply) = written.map_err(|error| Rejection::Invalid { what: error.to_string() })?.await?;
+            // The command was applied, so the error must not suggest a retry.
             A::decode(reply).map_err(|_| Error::ReplyLost)
         }
     }
 
     /// Reads a state that has every write which was complete when the read began, on any server (linearizability).
     ///
-    /// `read` runs on the calling thread, and commands wait for it, unless a database has a [reader](crate::Database::reader).
+    /// `read` runs on the calling thread, and commands wait for it, unless a database has a
+    /// [reader](crate::Database::reader).
     ///
     /// # Errors
     /// No majority responds in time, `read` panics, or the server has stopped.
     pub async fn read<R>(&self, read: impl FnOnce(&A::State) -> R) -> Result<R, Error> {
-        self.read_from(&self.inbox.confirm().await?.machine, read).await
+        let confirmed = self.inbox.confirm().await?;
+        self.read_from(&confirmed.machine, read).await
     }
 
-    /// Reads the state of this server. It has all writes that this server has acknowledged since it started, but may lack
-    /// others. This needs no majority.
+    /// Reads the state of this server. It has all writes that this server has acknowledged since it started, but may
+    /// lack others. This needs no majority.
     ///
     /// # Errors
     /// `read` panics, the states of the servers differ, or the server is being repaired or has stopped.
     pub async fn read_local<R>(&self, read: impl FnOnce(&A::State) -> R) -> Result<R, Error> {
-        self.read_from(&*self.inbox.machine().await?, read).await
+        let machine = self.inbox.machine().await?;
+        self.read_from(&machine, read).await
     }
 
+    /// Waits for the lock of the state machine, and calls `read` with the application's state.
     async fn read_from<R>(&self, machine: &MachineLock, read: impl FnOnce(&A::State) -> R) -> Result<R, Error> {
         let read = machine.read(self.inbox.timeout, |machine| {
-            // Only a `TestCluster` has handles of another type.
+            // The downcast can only fail in a `TestCluster`, which has handles of other releases.
             A::state(machine.downcast()?).map(read).ok_or(Rejection::Recovering)
         });
+        // The outer error is from the wait or a panic, and the inner one from the closure above.
         Ok(read.await??)
     }
 }
@@ -104,7 +117,7 @@ impl<A> Raft<A> {
         Self { running, inbox, application: PhantomData }
     }
 
-    /// A handle of the same server, for another release of the application.
+    /// Returns a handle of the same server, for another release of the application.
     pub(crate) fn cast<B>(&self) -> Raft<B> {
         Raft { inbox: self.inbox.clone(), running: self.running.clone(), application: PhantomData }
     }
@@ -118,9 +131,9 @@ impl<A> Raft<A> {
         handle
     }
 
-    /// The status of this server: leader, term, role, readiness, members, progress and faults. It is updated after each change of
-    /// the role or the members, and 15 times per election timeout. An idle server skips these updates unless you keep the result.
-    /// `None` while the server is being repaired, and after it has stopped.
+    /// Returns the status of this server: leader, term, role, readiness, members, progress and faults. It is updated
+    /// after each change of the role or the members, and 15 times per election timeout. An idle server skips these
+    /// updates unless you keep the result. `None` while the server is being repaired, and after it has stopped.
     #[must_use]
     pub fn status(&self) -> StatusWatch {
         self.inbox.status()
@@ -144,12 +157,13 @@ impl<A> Raft<A> {
         self.inbox.shared.host.address()
     }
 
-    /// Adds a server that was started with [`RaftOptions::join`], or has [opened](crate::Host::open) the group, and waits until it has
-    /// caught up and votes. For a member, this changes its address. It is safe to repeat the call.
+    /// Adds a server that was started with [`RaftOptions::join`], or has [opened](crate::Host::open) the group, and
+    /// waits until it has caught up and votes. For a member, this changes its address. It is safe to repeat the call.
     ///
     /// # Errors
-    /// [`Error::Blocked`] names the reason for which the server does not catch up: at once if it is refused, and otherwise at the timeout.
-    /// It then remains a learner, and may get its vote later. [`remove_member`](Self::remove_member) cancels that.
+    /// [`Error::Blocked`] names the reason for which the server does not catch up: at once if it is refused, and
+    /// otherwise at the timeout. It then remains a learner, and may get its vote later.
+    /// [`remove_member`](Self::remove_member) cancels that.
     pub async fn add_member(&self, id: impl Into<NodeId>, address: &str) -> Result<(), Error> {
         self.change(ClusterRequest::AddVoter { id: id.into(), address: address.into() }).await
     }
@@ -174,36 +188,39 @@ impl<A> Raft<A> {
         self.change(ClusterRequest::TransferLeadership { target }).await
     }
 
-    /// Changes this server's [preferred leader](RaftOptions::preferred_leader), until its next start. Call it on the old and on the new
-    /// preferred server.
+    /// Changes this server's [preferred leader](RaftOptions::preferred_leader), until its next start. Call it on the
+    /// old and on the new preferred server.
     pub fn set_preferred_leader(&self, server: Option<NodeId>) {
         self.inbox.shared.is_preferred.store(server == Some(self.id()), Relaxed);
     }
 
-    /// Activates a [version](crate::Application::VERSION) after all members were upgraded. From then on, its commands are accepted,
-    /// and older releases cannot run. [`Status::upgrade`] shows beforehand which members block it.
+    /// Activates a [version](crate::Application::VERSION) after all members were upgraded. From then on, its commands
+    /// are accepted, and older releases cannot run. [`Status::upgrade`] shows beforehand which members block it.
     ///
     /// # Errors
-    /// A member does not support the version, or does not respond, until the timeout (default: 3 s). The error names it.
+    /// A member does not support the version, or does not respond, until the timeout (default: 3 s). The error names
+    /// it.
     pub async fn activate(&self, version: u32) -> Result<(), Error> {
         self.inbox.change(ClusterRequest::Activate { version }, ACTIVATION_TIMEOUT).await
     }
 
+    /// Requests a change of the members or the leader. One that is already in effect counts as a success.
     async fn change(&self, change: ClusterRequest) -> Result<(), Error> {
         match self.inbox.change(change, CHANGE_TIMEOUT).await {
-            // An earlier call may have completed after its timeout (fault A8).
+            // An earlier call may have completed after its timeout, and the caller must be able to repeat it.
             Err(Error::NotApplied(Rejection::Refused(Refusal::Unchanged))) => Ok(()),
             result => result,
         }
     }
 
-    /// Writes a snapshot of this server's state, compacts its log, and waits until both are durable. This also happens by itself.
+    /// Writes a snapshot of this server's state, compacts its log, and waits until both are durable. This also happens
+    /// by itself.
     pub async fn snapshot(&self) -> Result<(), Error> {
         self.inbox.request(Duration::MAX, Job::Snapshot).await
     }
 
-    /// Checks that this server may be stopped now: the other voters are a majority that responds and has caught up. In a rolling
-    /// restart, repeat this until it succeeds, restart the server, and wait for [`Status::readiness`].
+    /// Checks that this server may be stopped now: the other voters are a majority that responds and has caught up. In
+    /// a rolling restart, repeat this until it succeeds, restart the server, and wait for [`Status::readiness`].
     ///
     /// # Errors
     /// The cluster needs this server, or its state is unknown after two election timeouts.
@@ -211,15 +228,17 @@ impl<A> Raft<A> {
         self.inbox.check_stoppable(self.id()).await
     }
 
-    /// Refuses new requests, completes those that have begun, has a digest of the state recorded, transfers the leadership
-    /// if this server leads, and waits until its storage and its transport are closed.
+    /// Refuses new requests, completes those that have begun, has a digest (a hash) of the state recorded, transfers
+    /// the leadership if this server leads, and waits until its storage and its transport are closed.
     ///
     /// Before that, it waits for each [`StopGuard`](crate::StopGuard).
     ///
-    /// The writes fail after 5 s without progress, or after three election timeouts if there is no leader. The digest has the same limits.
+    /// The writes fail after 5 s without progress, or after three election timeouts if there is no leader. The digest
+    /// has the same limits.
     ///
     /// # Errors
-    /// The server had stopped before, for this reason. Or its database is still [busy](ServerError::DatabaseBusy) after 30 election timeouts.
+    /// The server had stopped before, for this reason. Or its database is still [busy](ServerError::DatabaseBusy) after
+    /// 30 election timeouts.
     pub async fn shutdown(&self) -> Result<(), ServerError> {
         self.inbox.shared.shutdown().await
     }
@@ -229,19 +248,20 @@ impl<A> Raft<A> {
         self.inbox.shared.started().await
     }
 
-    /// Waits until the server has stopped or halted, and returns the cause. A halted server keeps its storage and its transport
-    /// open, and reports its status, until it is shut down or dropped. After a panic in `apply`, [`skip`](Self::skip) lets it continue.
+    /// Waits until the server has stopped or halted, and returns the cause. A halted server keeps its storage and its
+    /// transport open, and reports its status, until it is shut down or dropped. After a panic in `apply`,
+    /// [`skip`](Self::skip) lets it continue.
     pub async fn stopped(&self) -> ServerError {
         self.inbox.shared.ended(|_| true).await
     }
 
-    /// Waits until the storage and the transport are closed, and returns the cause. Unlike [`stopped`](Self::stopped), it continues to
-    /// wait after a halt, for a program that keeps reporting the status.
+    /// Waits until the storage and the transport are closed, and returns the cause. Unlike [`stopped`](Self::stopped),
+    /// it continues to wait after a halt, for a program that keeps reporting the status.
     pub async fn closed(&self) -> ServerError {
         self.inbox.shared.stopped().await
     }
 
-    /// The inputs of the server, for encoded requests and for tools.
+    /// Returns the input queues of the server, for encoded requests and for tools.
     #[must_use]
     pub const fn inbox(&self) -> &Inbox {
         &self.inbox
@@ -260,6 +280,10 @@ impl<A> fmt::Debug for Raft<A> {
     }
 }
 
+/// The default limit for a change of the members or the leader. It is long, because a new server must first receive the
+/// snapshot and the log.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The default limit for an activation. It is short, because no data is copied: a longer wait would mostly delay the
+/// error that names the member which blocks it.
 const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(3);

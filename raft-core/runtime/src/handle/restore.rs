@@ -1,7 +1,15 @@
-//! The ways to begin a new cluster of one server with old data: a restore, an import, and a forced recovery.
+//! Prepares the storage of a stopped server, so that it begins a new cluster with old data. There are three ways:
 //!
-//! A server must never start with a part of a backup (fault D16). So the first write of a restore is a vote in term 0, which
-//! no server casts, and the last write replaces it. A crash keeps a prefix of the writes, in every storage.
+//! * A *restore* copies a backup into an empty storage.
+//! * An *import* writes the state of a state machine into an empty storage, as a snapshot.
+//! * A *forced recovery* keeps the server's own log, and drops the other members.
+//!
+//! Each makes this server the only member, and begins a new *lineage*: the log gets a new random identity, so that the
+//! servers of the old cluster and of the new one refuse each other.
+//!
+//! A server must never start with a part of a backup (fault D16). So the first write of a restore or an import is a
+//! marker: a vote in term 0, which no server casts. The last write replaces it. Every storage keeps a prefix of its
+//! writes in a crash, so an incomplete one still has the marker, and a server refuses to start with it.
 
 use std::fs::File;
 use std::io::Seek as _;
@@ -27,19 +35,21 @@ use crate::options::RaftOptions;
 use crate::storage::{OpenStorage, StorageContext};
 
 impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {
-    /// Creates the storage of this server from a [backup](crate::Raft::backup), and returns the last entry of the backup.
-    /// At its next start, the server is the only member of a cluster with a new lineage. Add the others with empty storages.
+    /// Creates the storage of this server from a [backup](crate::Raft::backup), and returns the last entry of the
+    /// backup. At its next start, the server is the only member of a cluster with a new lineage. Add the others with
+    /// empty storages.
     ///
-    /// Stop all servers of the old cluster first (fault C7). The backup may come from another kind of storage. `initial` is
-    /// needed for a trial restore of the snapshot.
+    /// Stop all servers of the old cluster first, or two clusters will accept writes. The backup may come from another
+    /// kind of storage. `initial` is needed for a trial restore of the snapshot.
     ///
     /// # Errors
-    /// The storage is not empty, the backup is incomplete or of another group or state machine, or another listed server
-    /// has a lower id. Nothing was changed then. If a write fails, no server starts with the storage.
+    /// The storage is not empty, the backup is incomplete or of another group or state machine, or another listed
+    /// server has a lower id. Nothing was changed then. If a write fails, no server starts with the storage.
     pub async fn restore(self, path: impl AsRef<Path>, initial: A) -> Result<LogIndex, BackupError> {
         let Self { options, mut storage, .. } = self;
         let path = path.as_ref().to_owned();
         check_first(&options)?;
+        // A server that this process has just dropped may still have the storage open.
         wait_for_dropped(options.id, None).await;
         on_thread(move || async move {
             let backup = VerifiedBackup::open(&path, initial.machine())?;
@@ -51,8 +61,9 @@ impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {
 }
 
 impl<A, S: OpenStorage, T> Builder<A, S, T> {
-    /// Like [`restore`](Self::restore), but for data from another system. The state of `machine` becomes a snapshot of entry 2,
-    /// with its newest version and a log time of 0. The server must then start with the same type of state machine.
+    /// Like [`restore`](Self::restore), but for data from another system. The state of `machine` becomes a snapshot of
+    /// entry 2, with its newest version and a log time of 0. The server must then start with the same type of state
+    /// machine.
     ///
     /// # Errors
     /// As for a restore.
@@ -68,10 +79,11 @@ impl<A, S: OpenStorage, T> Builder<A, S, T> {
         .await
     }
 
-    /// Makes this server, which must be stopped, the only member of its cluster, after a majority of the servers is lost for
-    /// good. Returns its last entry, or `None` if it is already the only member. Later writes of the old cluster are lost.
+    /// Makes this server, which must be stopped, the only member of its cluster, after a majority of the servers is
+    /// lost for good. Returns its last entry, or `None` if it is already the only member. Later writes of the old
+    /// cluster are lost.
     ///
-    /// Stop all other servers first (fault C7). See [`raft_core::recovery::force_new_cluster`].
+    /// Stop all other servers first, or two clusters may accept writes. See [`raft_core::recovery::force_new_cluster`].
     ///
     /// # Errors
     /// The storage is empty, or cannot be read or written.
@@ -86,18 +98,21 @@ impl<A, S: OpenStorage, T> Builder<A, S, T> {
 /// A backup that this program can restore.
 pub(crate) struct VerifiedBackup {
     file: File,
+    /// The last section of the file, as it was verified. It identifies the content.
     end: EndMark,
     /// The newest members in it.
     pub(crate) members: Configuration,
 }
 
 impl VerifiedBackup {
+    /// Reads and checks the whole file. `machine` is used for a trial restore of its snapshot.
     pub(crate) fn open(path: &Path, mut machine: impl StateMachine) -> Result<Self, BackupError> {
         let file = File::open(path)?;
         let Contents { end, members, .. } = Contents::check(&file, &mut machine)?;
         Ok(Self { file, end, members })
     }
 
+    /// Fails if the backup is of another group.
     pub(crate) fn check_group(&self, expected: GroupId) -> Result<(), BackupError> {
         let found = self.end.group;
         if found == expected { Ok(()) } else { Err(BackupError::OtherGroup { found, expected }) }
@@ -111,7 +126,8 @@ impl VerifiedBackup {
     }
 }
 
-/// Makes this server the only member of the storage's log.
+/// Carries out a forced recovery. Returns the last entry of the old cluster, or `None` if this server was already its
+/// only member.
 pub(crate) fn force_storage(
     open: &mut impl OpenStorage,
     options: &RaftOptions,
@@ -119,6 +135,7 @@ pub(crate) fn force_storage(
     with_data(open, options, |storage| begin_lineage(storage, options))
 }
 
+/// Returns the last configuration in the storage: from the log if that has one, and otherwise from the snapshot.
 pub(crate) fn newest_members(open: &mut impl OpenStorage, options: &RaftOptions) -> Result<Configuration, ServerError> {
     with_data(open, options, |storage| match storage.configurations()?.pop() {
         Some((_, newest)) => Ok(newest),
@@ -142,12 +159,17 @@ fn with_data<S: OpenStorage, R>(
     Ok(result)
 }
 
+/// Checks the options, and that this server is the listed one with the lowest id. If an operator restored the backup on
+/// each server, each would become a cluster of its own.
 fn check_first(options: &RaftOptions) -> Result<(), BackupError> {
     options.check()?;
-    let other = options.members.iter().map(|(id, _)| *id).min().filter(|first| *first != options.id);
-    other.map_or(Ok(()), |first| Err(BackupError::NotFirst { first }))
+    match options.members.iter().map(|(id, _)| *id).min() {
+        Some(first) if first != options.id => Err(BackupError::NotFirst { first }),
+        _ => Ok(()),
+    }
 }
 
+/// Opens an empty storage, lets `fill` write the data, and begins a new lineage. The storage has the marker meanwhile.
 fn create_storage<S: OpenStorage>(
     open: &mut S,
     options: &RaftOptions,
@@ -155,9 +177,11 @@ fn create_storage<S: OpenStorage>(
 ) -> Result<(), BackupError> {
     let context = StorageContext::new(options, Waker::noop().clone());
     let mut storage = open.begin_restore(&context).map_err(storage_error)?;
+    // A storage without entries may still have voted, and a vote must not be overwritten.
     if storage.last_index() > LogIndex(0) || storage.hard_state().map_err(storage_error)?.current_term > Term(0) {
         return Err(BackupError::NotEmpty);
     }
+
     let marker = HardState { voted_for: Some(options.id), ..HardState::default() };
     write(&mut storage, WriteOp::HardState(marker)).map_err(storage_error)?;
     fill(&mut storage)?;
@@ -165,7 +189,9 @@ fn create_storage<S: OpenStorage>(
     Ok(open.finish_restore(storage).map_err(storage_error)?)
 }
 
+/// Copies the snapshot and the entries of a backup into the storage. `verified` is the end mark from the earlier check.
 fn write_backup(storage: &mut impl Storage, file: &File, verified: EndMark) -> Result<(), BackupError> {
+    // Whether the storage computes the same hashes for entries as the one from which the backup was made.
     let is_same_chain = verified.hash.is_some() && has_known_chain(storage);
     let end = read(file, |section| {
         let written = match section {
@@ -175,9 +201,11 @@ fn write_backup(storage: &mut impl Storage, file: &File, verified: EndMark) -> R
         };
         Ok(written.map_err(storage_error)?)
     })?;
+    // This is the second pass over the file, and the check has only covered the first.
     if end == verified { Ok(()) } else { Err(damaged("it has changed during the restore")) }
 }
 
+/// Writes the state of `machine` as the snapshot of an empty storage.
 fn write_state(storage: &mut impl Storage, options: &RaftOptions, machine: &impl StateMachine) -> Result<(), Cause> {
     let state = Some(machine.digest());
     let meta = SnapshotMeta {
@@ -190,6 +218,7 @@ fn write_state(storage: &mut impl Storage, options: &RaftOptions, machine: &impl
         state,
         apply_state: ApplyState::of_version(machine.versions().newest),
     };
+
     let mut offset = 0_u64;
     let mut append = |data: Bytes, done| {
         let chunk = SnapshotChunk { meta: meta.clone(), offset, data, done };
@@ -198,27 +227,37 @@ fn write_state(storage: &mut impl Storage, options: &RaftOptions, machine: &impl
     };
     let failed = |error: StorageError| SnapshotError::Failed { what: error.to_string() };
     machine.snapshot().write_to(|data| append(data, false).map_err(failed))?;
+    // Only now is the end known, so an empty chunk marks it.
     Ok(append(Bytes::new(), true)?)
 }
 
+/// Writes one chunk of a snapshot, and installs the snapshot after its last one.
 fn write_chunk(storage: &mut impl Storage, mut chunk: Box<SnapshotChunk>) -> Result<(), StorageError> {
-    // The snapshot has a hash if and only if the new storage has a chain.
-    chunk.meta.digest = storage.digest(LogIndex(0))?.map(|genesis| chunk.meta.digest.unwrap_or(genesis));
+    // The snapshot must have a hash if and only if the new storage chains its entries by hashes. If the source had
+    // none, the chain continues from the *genesis*, the hash before the first entry.
+    let genesis = storage.digest(LogIndex(0))?;
+    chunk.meta.digest = genesis.map(|genesis| chunk.meta.digest.unwrap_or(genesis));
+
     let index = chunk.meta.last_included_index;
     let done = chunk.done;
     write(storage, WriteOp::SnapshotChunk(chunk))?;
     if done { write(storage, WriteOp::InstallSnapshot { index, keep_from: None }) } else { Ok(()) }
 }
 
-/// The entries keep their hashes only after a snapshot, because the genesis depends on the cluster. Otherwise the digests of
-/// the state in the log, which cover hashes, are no longer valid.
+/// Appends entries, with the hashes that this storage computes for them.
 fn write_entries(storage: &mut impl Storage, mut entries: Vec<Entry>, is_same_chain: bool) -> Result<(), StorageError> {
+    // A chain that begins at a snapshot continues the old one. Without a snapshot it begins at the genesis, which
+    // depends on the cluster, so all hashes change.
     let keeps_hashes = is_same_chain && storage.first_index() > LogIndex(1);
     for entry in &mut entries {
+        // A recorded digest of the state covers those hashes. With other hashes, a correct state would no longer match
+        // it.
         if !keeps_hashes && matches!(entry.payload, Payload::StateDigest(_)) {
             entry.payload = Payload::Noop;
         }
     }
+
+    // Each hash covers the previous one. All are `None` if the storage has no chain.
     let mut hash = storage.digest(storage.last_index())?;
     let link = |entry| {
         hash = hash.and_then(|previous| storage.link(&previous, entry));
@@ -228,7 +267,8 @@ fn write_entries(storage: &mut impl Storage, mut entries: Vec<Entry>, is_same_ch
     write(storage, WriteOp::Append { entries: entries.into(), digests })
 }
 
-/// Appends a configuration with the address of this server. The write of the new lineage then completes the restore.
+/// Appends a configuration that has only this server, with its address. The write of the new lineage then replaces the
+/// marker, which completes the restore.
 fn finish(storage: &mut impl Storage, options: &RaftOptions) -> Result<(), StorageError> {
     let last = storage.last_index();
     let payload = Payload::Configuration(alone(storage, options).to_bytes().into());
@@ -237,6 +277,7 @@ fn finish(storage: &mut impl Storage, options: &RaftOptions) -> Result<(), Stora
     begin_lineage(storage, options).map(drop)
 }
 
+/// The configuration in which this server, with this storage, is the only member.
 fn alone(storage: &impl Storage, options: &RaftOptions) -> Configuration {
     let alone = Configuration::new([options.id]).with_incarnation(options.id, storage.incarnation());
     match options.own_address() {
@@ -245,21 +286,25 @@ fn alone(storage: &impl Storage, options: &RaftOptions) -> Configuration {
     }
 }
 
+/// Gives the log a new lineage with this server as its only member, and waits until that is durable. The result is as
+/// for `force_storage`.
 fn begin_lineage(storage: &mut impl Storage, options: &RaftOptions) -> Result<Option<LogIndex>, StorageError> {
     let first = storage.persisted()?.next();
     let unix = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     let last = force_new_cluster(storage, options.id, options.own_address().unwrap_or_default(), rand::random(), unix)?;
+    // `force_new_cluster` has begun two writes.
     wait_until_durable(storage, first.next())?;
     Ok(last)
 }
 
-/// Waits for the write, which limits the memory for writes in progress.
+/// Writes, and blocks until the write is durable. This limits the memory for writes in progress.
 fn write(storage: &mut impl Storage, op: WriteOp) -> Result<(), StorageError> {
     let id = storage.persisted()?.next();
     storage.write(Write { id, op })?;
     wait_until_durable(storage, id)
 }
 
+/// Blocks until this write is durable. It polls, because the storage was opened with a waker that does nothing.
 fn wait_until_durable(storage: &mut impl Storage, id: WriteId) -> Result<(), StorageError> {
     while storage.persisted()? < id {
         std::thread::sleep(WRITE_PAUSE);
@@ -271,4 +316,5 @@ fn storage_error(cause: impl Into<Cause>) -> ServerError {
     ServerError::Storage(cause.into().into())
 }
 
+/// The sleep between two polls of the storage. Each write may wait this much longer than necessary.
 const WRITE_PAUSE: Duration = Duration::from_millis(1);

@@ -1,6 +1,7 @@
-//! Reacts to changes of the state, outside of `apply`.
+//! Lets an application react to changes of the state, outside of `apply`.
 //!
-//! A watch compares values when its caller asks. So it needs no queue, and the server runs none of its code.
+//! The server only signals that it has applied entries. The watch then reads the state on its caller's thread, derives
+//! a value, and compares that with the previous one. So it needs no queue, and the server runs none of its code.
 
 use std::fmt;
 
@@ -13,20 +14,24 @@ use crate::inbox::ServerState;
 
 /// A value that is derived from the state of a server. From [`Raft::watch`]; it keeps the server running.
 ///
-/// It compares states, and does not collect events. So it never repeats a change after a restart, and does not miss one that
-/// arrives in a snapshot. A slow watcher skips values, and delays nobody.
+/// It compares states, and does not collect events. So it never repeats a change after a restart, and does not miss one
+/// that arrives in a snapshot. A slow watcher skips values, and delays nobody.
 pub struct Watch<A, T, F> {
     raft: Raft<A>,
     select: F,
+    /// The value that was last returned.
     last: Option<T>,
+    /// Signals that entries were applied, or a snapshot was restored.
     applied: Receiver<()>,
+    /// Signals that the server has started, is being repaired, or has stopped.
     state: Receiver<ServerState>,
 }
 
 impl<A: Replicated> Raft<A> {
-    /// Watches the result of `select`. It runs like the closure of [`read_local`](Self::read_local), after each batch of
-    /// entries, so it should be fast. The leader announces each commit to a server with a watch at once, but it only receives notice of
-    /// a new watch with a heartbeat. So the first value may lack a completed write, unless a [`read`](Self::read) precedes it.
+    /// Watches the result of `select`. It runs like the closure of [`read_local`](Self::read_local), after each batch
+    /// of entries, so it should be fast. The leader announces each commit to a server with a watch at once, but it only
+    /// receives notice of a new watch with a heartbeat. So the first value may lack a completed write, unless a
+    /// [`read`](Self::read) precedes it.
     ///
     /// ```
     /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -55,14 +60,15 @@ impl<A: Replicated> Raft<A> {
 }
 
 impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, F> {
-    /// Returns the current value at the first call, and then waits until it differs from the previous one. It also waits while the
-    /// server is repaired. Dropping the future loses no change.
+    /// Returns the current value at the first call, and then waits until it differs from the previous one. It also
+    /// waits while the server is repaired. Dropping the future loses no change.
     ///
     /// A value that differs from itself, such as NaN, is returned again after each batch of entries.
     ///
     /// # Errors
-    /// The closure panics, or the server has halted or stopped.
+    /// The closure panics, the states of the servers differ, or the server has halted or stopped.
     pub async fn next(&mut self) -> Result<T, Error> {
+        // Such a value always counts as changed. Without this wait, a loop around `next` would spin.
         if self.last.as_ref().is_some_and(differs_from_itself) {
             self.server_changed().await;
         }
@@ -75,13 +81,18 @@ impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, 
     /// # Errors
     /// As for [`next`](Self::next).
     pub async fn wait_for(&mut self, mut condition: impl FnMut(&T) -> bool) -> Result<T, Error> {
-        // If this future is dropped, `next` must not wait for a notification that the loop has consumed.
-        self.last.take_if(|last| differs_from_itself(last));
+        // If this future is dropped, `next` must not wait for a signal that the loop has consumed.
+        if self.last.as_ref().is_some_and(differs_from_itself) {
+            self.last = None;
+        }
+
         loop {
+            // Clear the signals before the read, so that a change during the read is not missed.
             self.applied.mark_unchanged();
             self.state.mark_unchanged();
             match self.raft.read_local(&mut self.select).await {
                 Ok(value) if condition(&value) => return Ok(self.last.insert(value).clone()),
+                // These errors pass: the server is being repaired, or its state machine is busy.
                 Ok(_) | Err(Error::NotApplied(Rejection::Recovering | Rejection::Timeout)) => {}
                 Err(error) => return Err(error),
             }
@@ -89,6 +100,7 @@ impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, 
         }
     }
 
+    /// Waits until the value may have changed.
     async fn server_changed(&mut self) {
         // `raft` keeps the senders alive, so neither fails.
         tokio::select! {
@@ -98,6 +110,7 @@ impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, 
     }
 }
 
+/// Whether the value is not equal to itself, like NaN.
 fn differs_from_itself<T: PartialEq>(value: &T) -> bool {
     value.ne(value)
 }

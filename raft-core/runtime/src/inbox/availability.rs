@@ -1,4 +1,8 @@
-//! Lets remote clients go when their server is unavailable. `policy/availability.rs` has the rule.
+//! Tells remote clients when their server is unavailable, so that they switch to another one.
+//!
+//! A client switches only after an error, so a server that cannot apply entries must not keep it waiting.
+//! `policy/availability.rs` decides when that is the case. This file has the timer for that rule, and the methods with
+//! which the connections of clients ask for its result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,14 +14,15 @@ use crate::inbox::Inbox;
 use crate::inbox::host::HostShared;
 
 impl Inbox {
-    /// Checks that this server can serve remote clients. Otherwise the writes and linearizable reads of [their tasks](Self::spawn) fail
-    /// at once.
+    /// Checks that this server can serve remote clients. Otherwise the writes and linearizable reads of [their
+    /// tasks](Self::spawn) fail at once.
     ///
     /// # Errors
-    /// The server has halted, is being repaired or has a dispute. Or it has not been [ready](raft_core::status::Readiness) and
-    /// has applied nothing for 3 s, or for 10 s if it has no leader. An election timeout above 500 ms extends
-    /// both times.
+    /// The server has halted, is being repaired or has a dispute. Or it has not been
+    /// [ready](raft_core::status::Readiness) and has applied nothing for 3 s, or for 10 s if it has no leader. An
+    /// election timeout above 500 ms extends both times.
     pub fn check_available(&self) -> Result<(), Error> {
+        // Fails after a halt or a stop, and during a repair or a dispute. A server that is starting passes.
         self.shared.state.borrow().machine().transpose()?;
         self.shared.queues().availability.refusal().map_or(Ok(()), |refusal| Err(refusal.into()))
     }
@@ -26,6 +31,7 @@ impl Inbox {
     pub async fn unavailable(&self) -> Error {
         let mut state = self.shared.state.subscribe();
         loop {
+            // Subscribe before the check, so that no notification between the check and the wait is lost.
             let refusing = self.shared.refusing.notified();
             if let Err(error) = self.check_available() {
                 return error;
@@ -39,14 +45,17 @@ impl Inbox {
     }
 }
 
-/// Counts the time for the rule, and updates the gauges. It runs on the client thread.
+/// Counts the time for the availability of each group, and updates its gauges. It runs on the client thread, so it
+/// continues if the event loop hangs.
 pub(crate) async fn check_periodically(host: Arc<HostShared>) {
     loop {
         sleep(host.options.election_timeout.max(CHECK_INTERVAL_MIN)).await;
-        // The recorder is the application's code, so it must not run under the lock of the groups.
+
+        // The recorder of metrics is the application's code, so it must not run under the lock of the groups.
         let groups: Vec<_> = host.groups().iter_mut().map(|(_, shared)| shared.clone()).collect();
         for shared in groups {
-            if shared.queues().availability.check().is_some() {
+            let refusal = shared.queues().availability.check();
+            if refusal.is_some() {
                 shared.refusing.notify_waiters();
             }
             shared.record_gauges();
@@ -54,4 +63,5 @@ pub(crate) async fn check_periodically(host: Arc<HostShared>) {
     }
 }
 
+/// The least time between two checks. The rule counts checks, so this gives the 3 s and the 10 s of `check_available`.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);

@@ -1,6 +1,10 @@
 //! The thread that serves remote clients, so that their requests delay no heartbeat, whatever they cost (fault P9).
 //!
-//! A thread switch costs as much as a small request, so requests and replies change threads in batches (`policy/handover.rs`):
+//! Each host has one, beside its event loop. It runs the tasks from `Inbox::spawn`, such as the connections of clients,
+//! on a Tokio runtime of its own.
+//!
+//! A thread switch costs as much as a small request, so requests and replies change threads in batches
+//! (`policy/handover.rs`):
 //!
 //! ```text
 //!   client thread   read sockets ── collect requests ──┐                  ┌──> wake the tasks ── write sockets
@@ -26,24 +30,26 @@ use crate::inbox::host::HostShared;
 use crate::inbox::{ConfirmedState, Shared, StartTask, Waiting};
 use crate::threads::{LINGER, new_runtime, spawn_thread};
 
-/// Dropping it ends the tasks, and waits until their sockets are closed.
+/// Owns the thread. Dropping it ends the tasks, and waits until their sockets are closed.
 pub(crate) struct ClientThread(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
 
-/// The successful replies of one iteration of the event loop.
+/// The successful replies of one iteration of the event loop. They reach the client thread with one wake-up.
 #[derive(Default)]
 pub(crate) struct ReplyBatch {
     pub(crate) writes: Replies<(Position, Bytes)>,
     pub(crate) reads: Replies<ConfirmedState>,
 }
 
+/// Callers on the client thread, each with its reply.
 pub(crate) struct Replies<T>(Vec<(Waiting<T>, T)>);
 
 thread_local! {
-    /// Identifies the host whose clients this thread serves.
+    /// Identifies the host whose clients this thread serves; null on other threads. The pointer is only compared.
     static HOST: Cell<*const HostShared> = const { Cell::new(ptr::null()) };
 }
 
 impl ClientThread {
+    /// Starts the thread, which runs each closure from `tasks`.
     pub(crate) fn start(host: Arc<HostShared>, tasks: UnboundedReceiver<StartTask>) -> io::Result<Self> {
         let runtime = new_runtime()?;
         let (stop, stopped) = oneshot::channel();
@@ -61,6 +67,7 @@ impl ClientThread {
 impl Drop for ClientThread {
     fn drop(&mut self) {
         if let Some((stop, thread)) = self.0.take() {
+            // The closed channel is the signal to stop.
             drop(stop);
             drop(thread.join());
         }
@@ -68,8 +75,10 @@ impl Drop for ClientThread {
 }
 
 impl ReplyBatch {
+    /// Passes the replies to the client thread, which gives them to their callers. An empty batch wakes nobody.
     pub(crate) fn send(self, shared: &Shared) {
-        if !(self.writes.0.is_empty() && self.reads.0.is_empty()) {
+        let has_replies = !self.writes.0.is_empty() || !self.reads.0.is_empty();
+        if has_replies {
             shared.host.on_client_thread(move || {
                 self.writes.finish();
                 self.reads.finish();
@@ -79,7 +88,7 @@ impl ReplyBatch {
 }
 
 impl<T> Replies<T> {
-    /// A caller on any other thread gets its reply at once.
+    /// Adds the reply for a caller on the client thread. A caller on any other thread gets its reply at once.
     pub(crate) fn push(&mut self, caller: Waiting<T>, reply: T) {
         if caller.is_remote { self.0.push((caller, reply)) } else { caller.finish(Ok(reply)) }
     }
@@ -95,6 +104,7 @@ impl<T> Default for Replies<T> {
     }
 }
 
+/// The body of the thread: runs the closures from `tasks` until `stopped` completes.
 fn run(
     runtime: Runtime,
     host: &Arc<HostShared>,
@@ -106,6 +116,7 @@ fn run(
         let serve = async {
             spawn_local(check_periodically(host.clone()));
             loop {
+                // The closures come first, so that the last replies reach their callers before the thread stops.
                 tokio::select! {
                     biased;
                     Some(start) = tasks.recv() => start(),
@@ -121,7 +132,7 @@ fn run(
     runtime.shutdown_background();
 }
 
-/// Runs on the client thread until the group stops.
+/// Hands the requests of one group over to the event loop, until the group stops. It runs on the client thread.
 pub(crate) async fn collect_requests(shared: Arc<Shared>) {
     let collecting = spawn_local(hand_over(shared.clone()));
     shared.stopped().await;
@@ -132,8 +143,12 @@ pub(crate) async fn collect_requests(shared: Arc<Shared>) {
 async fn hand_over(shared: Arc<Shared>) {
     loop {
         shared.collecting.notified().await;
+        // The other connections that have input run first, and add their requests.
         yield_now().await;
-        if shared.queues().handover.finish() {
+
+        // A tick, a local caller or a full batch may have ended the collection already.
+        let was_collecting = shared.queues().handover.finish();
+        if was_collecting {
             shared.request_poll();
         }
     }

@@ -1,9 +1,10 @@
 //! Records the status of a group as gauges, on which the alerts in `docs/alerts.yml` depend.
 //!
-//! The client thread does this, so that an event loop that hangs is not reported as ready.
+//! The client thread does this periodically (`availability.rs`). If the event loop did, it could hang and leave the
+//! server reported as ready.
 //!
-//! A recorder cannot forget a gauge. So one that no longer applies, such as the lag of a removed follower, gets the value NaN, which
-//! meets the condition of no alert.
+//! A recorder of metrics cannot forget a gauge. So one that no longer applies, such as the lag of a removed follower,
+//! gets the value NaN, which meets the condition of no alert.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,6 +31,7 @@ pub(super) struct Recorded {
 type GaugeId = (&'static str, Option<NodeId>);
 
 impl Shared {
+    /// Sets the gauges of this group from its last published status.
     pub(crate) fn record_gauges(&self) {
         let is_available = self.queues().availability.refusal().is_none();
         // The status is read under this lock, so that an older one never replaces a newer one.
@@ -42,6 +44,8 @@ impl Shared {
             Some(status) => of_status(status, is_available, self.options.limits.max_state_bytes),
             None => without_status(&self.state.borrow()),
         };
+
+        // These gauges had a value last time, and no longer apply.
         for id in recorded.gauges.iter().filter(|id| !values.contains_key(id)) {
             self.set_gauge(*id, f64::NAN);
         }
@@ -51,6 +55,7 @@ impl Shared {
         *recorded = Recorded { status: Some(published), is_available, gauges: values.into_keys().collect() };
     }
 
+    /// Sets one gauge, with labels for its group and its follower where they are needed.
     fn set_gauge(&self, (name, peer): GaugeId, value: f64) {
         let mut labels = Vec::new();
         if self.host.kind == HostKind::ManyGroups {
@@ -61,6 +66,7 @@ impl Shared {
     }
 }
 
+/// Returns the gauges of a group that has a status. `quota` is the limit of the state, in bytes.
 fn of_status(status: &Status, is_available: bool, quota: Option<u64>) -> BTreeMap<GaugeId, u64> {
     let is_halted = status.fault.is_some() || status.readiness == Readiness::Halted;
     let lost_disks = status.members.iter().filter(|member| member.role == MemberRole::Replaced).count();
@@ -81,17 +87,25 @@ fn of_status(status: &Status, is_available: bool, quota: Option<u64>) -> BTreeMa
         ("raft_growth_is_refused", status.growth_refusal.is_some().into()),
     ];
     let mut values = BTreeMap::from(always.map(|(name, value)| ((name, None), value)));
-    values.extend(status.state_bytes.map(|bytes| (("raft_state_bytes", None), bytes)));
-    values.extend(quota.map(|bytes| (("raft_state_quota_bytes", None), bytes)));
+
+    if let Some(bytes) = status.state_bytes {
+        values.insert(("raft_state_bytes", None), bytes);
+    }
+    if let Some(bytes) = quota {
+        values.insert(("raft_state_quota_bytes", None), bytes);
+    }
     for (follower, progress) in &status.followers {
+        // The lag, in entries, is unknown until the follower has responded.
         let lag = progress.known_match_index().map(|index| status.last_index.0.saturating_sub(index.0));
         values.insert(("raft_follower_has_responded", Some(*follower)), lag.is_some().into());
-        values.extend(lag.map(|lag| (("raft_follower_lag", Some(*follower)), lag)));
+        if let Some(lag) = lag {
+            values.insert(("raft_follower_lag", Some(*follower)), lag);
+        }
     }
     values
 }
 
-/// For a group that starts, is being repaired, or has stopped.
+/// Returns the gauges of a group that starts, is being repaired, or has stopped.
 fn without_status(state: &ServerState) -> BTreeMap<GaugeId, u64> {
     let is_halted = match state {
         // A planned end is no reason for an alert.

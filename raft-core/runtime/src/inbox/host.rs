@@ -1,4 +1,8 @@
 //! Routes the inputs of a host to its groups, and wakes its event loop.
+//!
+//! A *host* is one server process with its threads, its transport and its storage. It runs one or many Raft groups.
+//! `HostShared` has the table of these groups, and the `Work` that other threads leave for the event loop. `HostInbox`
+//! is its public side, to which the transport passes received messages.
 
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
@@ -29,35 +33,41 @@ pub(crate) struct HostShared {
     pub(crate) address: OnceLock<String>,
     /// Take this lock before that of a group, and before `work`.
     groups: Mutex<Groups<Arc<Shared>>>,
-    /// These two change only under the lock of `groups`.
+    /// The number of open groups, which can be read without a lock. It changes only under the lock of `groups`.
     open_groups: AtomicUsize,
+    /// Changes only under the lock of `groups`, so that no group opens after the others were asked to stop.
     is_stopping: AtomicBool,
     pub(crate) work: Mutex<Work>,
+    /// Wakes the event loop when there is `work`, or when the host stops.
     pub(crate) woken: Notify,
     pub(crate) pools: Pools,
-    /// Held while a new group claims its database.
+    /// Held while a new group claims its database, so that two groups cannot both find it empty.
     pub(crate) database_claim: Mutex<()>,
     /// Whether the clients are asked to leave. Each receiver is a [`StopGuard`](crate::StopGuard).
     pub(crate) draining: watch::Sender<bool>,
+    /// The closures for the client thread, which serves the remote clients.
     client_tasks: mpsc::UnboundedSender<StartTask>,
-    /// Set once the storage and the transport are closed.
+    /// The reason for which the host has stopped. Set once the storage and the transport are closed.
     end: SetOnce<ServerError>,
 }
 
+/// How a host was started.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HostKind {
     /// From a [`Builder`](crate::Builder). The host stops together with its group.
     OneGroup,
+    /// From a [`Host`](crate::Host). Groups open and close while it runs.
     ManyGroups,
 }
 
-/// For the next pass of the event loop.
+/// The work for the next pass of the event loop.
 #[derive(Default)]
 pub(crate) struct Work {
+    /// The groups that the loop must start.
     pub(crate) opened: Vec<(Arc<Shared>, StartGroup)>,
-    /// In the order in which they were woken.
+    /// The groups that need a poll, in the order in which they were woken.
     pub(crate) ready: Vec<GroupId>,
-    /// Of groups without a replica.
+    /// The responses to send on behalf of groups that have no replica.
     pub(crate) responses: Vec<(GroupId, Message)>,
 }
 
@@ -66,6 +76,8 @@ impl HostInbox {
     pub fn receive(&self, group: GroupId, message: Message) {
         match self.0.groups().route(group, &message) {
             Route::Deliver(shared) => shared.receive(message),
+            // The group is not open, but the sender must learn that. For example, an empty server must not create a
+            // group of which this host has data.
             Route::Respond(response) => self.0.respond(group, response),
             Route::Drop => {}
         }
@@ -112,7 +124,7 @@ impl HostInbox {
 }
 
 impl HostShared {
-    /// Also returns the tasks for the client thread.
+    /// Returns a host without groups, and the channel from which its client thread receives closures.
     pub(crate) fn new(options: RaftOptions, kind: HostKind) -> (Arc<Self>, mpsc::UnboundedReceiver<StartTask>) {
         let (client_tasks, started) = mpsc::unbounded_channel();
         let host = Self {
@@ -150,6 +162,8 @@ impl HostShared {
         share(budget, self.open_groups())
     }
 
+    /// Registers a group, and lets the event loop call `start`. Fails if the host is stopping, if the group is open or
+    /// being deleted, or if `mode` does not allow it.
     pub(crate) fn open_group(
         &self,
         shared: &Arc<Shared>,
@@ -166,28 +180,36 @@ impl HostShared {
         Ok(())
     }
 
-    /// Call this after the group has closed its storage.
+    /// Unregisters a group, fails its remaining requests, and publishes `reason`. Call this after the group has closed
+    /// its storage.
     pub(crate) fn close_group(&self, group: GroupId, reason: ServerError) {
         let mut groups = self.groups();
         let is_stored = groups.get(group).is_some_and(|shared| shared.has_storage.load(Relaxed));
+        // A group that never had a storage has left no files, so the host must not list it as stored.
         let closed = if is_stored { groups.close(group) } else { groups.cancel_open(group) };
         let Some(shared) = closed else { return };
         self.open_groups.fetch_sub(1, Relaxed);
         drop(groups);
+
         shared.close(&reason.clone().into());
+        // Handles may keep `shared` alive for long, so free the messages now.
         shared.queues().messages = Vec::new();
         shared.status.send_replace(Arc::new(None));
         shared.end_run(ServerState::Stopped(reason));
-        // After an open that has failed, there may be no group that could have halted.
+
+        // The periodic update covers only open groups, so record the end now. After a failed open, the group may not
+        // exist at all, and must not be reported as halted.
         if is_stored {
             shared.record_gauges();
         }
     }
 
+    /// Schedules a poll of a group. Use `Shared::request_poll`, which avoids duplicates.
     pub(crate) fn wake_group(&self, group: GroupId) {
         self.push(|work| work.ready.push(group));
     }
 
+    /// Queues a response on behalf of a group that has no replica. Drops it if too many wait.
     pub(crate) fn respond(&self, group: GroupId, response: Message) {
         self.push(|work| {
             if work.responses.len() < MESSAGES_MAX {
@@ -196,7 +218,7 @@ impl HostShared {
         });
     }
 
-    /// The closures run in the order of the calls.
+    /// Runs a closure on the client thread. The closures run in the order of the calls.
     pub(crate) fn on_client_thread(&self, run: impl FnOnce() + Send + 'static) {
         // Fails once the host has stopped.
         drop(self.client_tasks.send(Box::new(run)));
@@ -206,6 +228,7 @@ impl HostShared {
         self.is_stopping.load(Relaxed)
     }
 
+    /// Asks all groups and the event loop to stop, without waiting for them.
     pub(crate) fn stop(&self) {
         let mut groups = self.groups();
         self.is_stopping.store(true, Relaxed);
@@ -213,21 +236,27 @@ impl HostShared {
         self.woken.notify_one();
     }
 
-    /// Call this after the event loop has ended, and the transport is closed.
+    /// Closes the pools and the remaining groups, and publishes `reason`. Call this after the event loop has ended, and
+    /// the transport is closed.
     pub(crate) fn close(&self, reason: ServerError) {
         self.stop();
+        // These closures own the parts of groups that never started. Drop them outside the lock, and before the end is
+        // published.
         let unstarted = std::mem::take(&mut lock(&self.work).opened);
         drop(unstarted);
         self.pools.close();
+        // Groups remain if the host could not start, has panicked, or has stopped together with its only group.
         let remaining: Vec<GroupId> = self.groups().iter_mut().map(|(group, _)| group).collect();
         remaining.into_iter().for_each(|group| self.close_group(group, reason.clone()));
         drop(self.end.set(reason));
     }
 
+    /// Waits until the host is closed, and returns the reason.
     pub(crate) async fn stopped(&self) -> ServerError {
         self.end.wait().await.clone()
     }
 
+    /// Adds work, and wakes the event loop.
     fn push(&self, push: impl FnOnce(&mut Work)) {
         push(&mut lock(&self.work));
         self.woken.notify_one();

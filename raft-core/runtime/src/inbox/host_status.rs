@@ -1,4 +1,7 @@
-//! Sums over the groups of a host, for its status, its metrics and its log.
+//! Summarizes the groups of a host, for its status, its metrics and its log.
+//!
+//! With many groups, a log line per group would be too much to read. So the event loop reports this summary when it
+//! changes.
 
 use std::fmt;
 
@@ -17,23 +20,30 @@ pub struct HostStatus {
     pub open: usize,
     /// The number of groups that this server leads.
     pub leading: usize,
-    /// The stored groups that do not serve: they are closed, or not [ready](Readiness) on this server. In the order of their ids.
+    /// The stored groups that do not serve: they are closed, or not [ready](Readiness) on this server. In the order of
+    /// their ids.
     pub not_ready: Vec<GroupId>,
 }
 
 impl HostShared {
+    /// Sums up the statuses that the groups have last published.
     pub(crate) fn status(&self) -> HostStatus {
         let mut sum = HostStatus::default();
         let groups = self.groups();
         for group in groups.stored() {
             let Some(shared) = groups.get(group) else {
+                // The group is stored but closed.
                 sum.not_ready.push(group);
                 continue;
             };
             let published = shared.status.borrow();
             let status = Option::as_ref(&published);
             sum.open += 1;
-            sum.leading += usize::from(status.is_some_and(|it| it.role == RoleName::Leader && it.fault.is_none()));
+            // The role of a server that has halted with a fault does not count.
+            if status.is_some_and(|status| status.role == RoleName::Leader && status.fault.is_none()) {
+                sum.leading += 1;
+            }
+            // A group has no status while it opens its storage, or is being repaired.
             if status.is_none_or(|status| status.readiness != Readiness::Ready) {
                 sum.not_ready.push(group);
             }
@@ -43,6 +53,7 @@ impl HostShared {
 }
 
 impl HostStatus {
+    /// Writes the summary to the log and to the gauges of the host.
     pub(crate) fn report(&self) {
         info!("{self}");
         gauge!("raft_host_open_groups").set(self.open as f64);
@@ -66,4 +77,5 @@ impl fmt::Display for HostStatus {
     }
 }
 
+/// The text names at most this many groups, so that it stays one short line.
 const NAMED_MAX: usize = 8;

@@ -1,9 +1,13 @@
-//! The state machine, which the server changes and callers read.
+//! The lock around the state machine, which the replica changes and callers read.
+//!
+//! The replica applies commands in *tasks* on the threads of a pool. It uses a `SharedMachine`, which takes the lock
+//! for each call. Callers use the `MachineLock` itself.
 //!
 //! A read runs on its caller's thread, under a read lock. So it needs no message to the event loop, and a panic in it
 //! harms nobody else. A caller never blocks on the lock: it waits asynchronously (`reads.rs`).
 //!
-//! The query of a remote client arrives on the thread that all clients share. Unless it is fast, it moves to another one (fault A6).
+//! The query of a remote client arrives on the thread that all clients share. A fast one runs there. Any other moves to
+//! a blocking thread, because a query that hangs would stop all clients (fault A6).
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -26,24 +30,30 @@ use crate::error::{Error, Rejection, ServerError};
 use crate::inbox::reads::{Reader, Reads};
 use crate::inbox::{Inbox, STALL_MAX};
 
+/// A state machine whose type is erased, so that an [`Inbox`] needs no type parameter.
 pub(crate) trait AnyMachine: StateMachine + Any + Send + Sync {}
 
 impl<M: StateMachine + Any + Send + Sync> AnyMachine for M {}
 
-/// Passes the request of a task to the event loop, and waits for the response.
+/// Passes a task's request for a chunk of a snapshot to the event loop, and waits for the response.
 pub(crate) type Serve<'a> = &'a mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>;
 
-/// Each run of a server has a new one. A reader therefore never sees a state that is being rebuilt.
+/// A state machine that callers on any thread may read.
+///
+/// After a repair, the new replica gets a new lock. A reader therefore never sees a state that is being rebuilt.
 pub(crate) struct MachineLock<M: ?Sized = dyn AnyMachine> {
+    /// The reads that wait for this lock.
     pub(crate) reads: Reads,
-    /// Set while a task replays entries whose result it has not checked yet (fault A1). Readers wait.
+    /// Set while a task restores a snapshot, or replays entries whose result it has yet to check against a recorded
+    /// digest. The state may be wrong, so readers wait (fault A1).
     is_unverified: AtomicBool,
-    /// Set when the state is wrong, or when the run has ended and its database is closed.
+    /// Set when the state is wrong, or when the replica has ended and its database is closed. Reads then fail.
     is_closed: AtomicBool,
     /// The number of applied commands, which shows the progress within a slow batch.
     pub(crate) applied: AtomicU64,
+    /// A copy of [`StateMachine::has_fast_queries`] that needs no lock.
     has_fast_queries: bool,
-    /// A query keeps its permit until it ends, even if its client has left.
+    /// Limits the threads for slow queries. A query keeps its permit until it ends, even if its client has left.
     query_threads: Arc<Semaphore>,
     machine: RwLock<M>,
 }
@@ -51,22 +61,26 @@ pub(crate) struct MachineLock<M: ?Sized = dyn AnyMachine> {
 /// The state machine of the replica. Each call takes the lock.
 pub(crate) struct SharedMachine<M> {
     pub(crate) lock: Arc<MachineLock<M>>,
+    /// Whether the state is in a database.
     pub(crate) is_durable: bool,
 }
 
 impl<M: ?Sized> MachineLock<M> {
-    /// Reads on a thread that belongs to the caller. Without a timeout, the read fails after [`STALL_MAX`] in which no command was
-    /// applied.
+    /// Reads on a thread that belongs to the caller. Without a timeout, the read fails after [`STALL_MAX`] in which no
+    /// command was applied.
     pub(crate) async fn read<R>(&self, timeout: Option<Duration>, read: impl FnOnce(&M) -> R) -> Result<R, Error> {
         // Most reads find the state unlocked, and take less time than it takes to prepare a wait.
         if let Some(machine) = self.try_lock() {
             let machine = machine?;
             return catch_panic(|| read(&machine));
         }
+
         let mut applied = self.applied.load(Relaxed);
+        // Counts from the beginning of the wait.
         let mut deadline = timeout.unwrap_or(STALL_MAX);
         let check_wait = |waited: Duration| {
             let applied_now = self.applied.load(Relaxed);
+            // The state machine is slow but does not hang, so the read keeps waiting.
             if timeout.is_none() && applied_now != applied {
                 applied = applied_now;
                 deadline = waited + STALL_MAX;
@@ -77,7 +91,8 @@ impl<M: ?Sized> MachineLock<M> {
         catch_panic(|| read(&machine))
     }
 
-    /// Reads for a remote client, on the thread that all clients share. Without a timeout, the read waits as long as the server is available.
+    /// Reads for a remote client, on the thread that all clients share. Without a timeout, the read waits as long as
+    /// the server is available.
     pub(crate) async fn read_in_slice<R>(&self, inbox: &Inbox, read: impl FnOnce(&M) -> R) -> Result<R, Error> {
         let check_wait = |waited: Duration| match inbox.timeout {
             Some(timeout) if waited >= timeout => Err(Rejection::Timeout.into()),
@@ -99,8 +114,11 @@ impl<M: ?Sized> MachineLock<M> {
     /// Runs a task of the state machine, and wakes the readers afterwards.
     pub(crate) fn run_task<N: StateMachine>(&self, task: MachineTask<N>, serve: Serve<'_>) -> MachineTask<N> {
         let result = self.reads.run_task(|| {
+            // The lock is free between two commands, so only this flag keeps readers from an unverified state.
             self.is_unverified.store(task.is_state_unverified(), Release);
+            // The scheduler must learn of the end of the task, so a panic continues only after that.
             let result = catch_unwind(AssertUnwindSafe(|| task.run(serve)));
+            // The check or the restore has failed, so the state is wrong. Close it before the readers stop waiting.
             if result.as_ref().is_ok_and(MachineTask::is_state_unverified) {
                 self.is_closed.store(true, Relaxed);
             }
@@ -110,12 +128,14 @@ impl<M: ?Sized> MachineLock<M> {
         result.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
-    /// Returns `None` if the reader must wait, because the state is being changed.
+    /// Locks the state for a read. Returns `None` if the reader must wait, and an error if this state can never be read
+    /// again.
     fn try_lock(&self) -> Option<Result<RwLockReadGuard<'_, M>, Error>> {
         match self.machine.try_read() {
             Ok(_) if self.is_unverified.load(Acquire) => None,
             Ok(_) if self.is_closed.load(Relaxed) => Some(Err(Rejection::Recovering.into())),
             Ok(machine) => Some(Ok(machine)),
+            // The state machine has panicked in the middle of a change.
             Err(TryLockError::Poisoned(_)) => Some(Err(ServerError::Panicked.into())),
             Err(TryLockError::WouldBlock) => None,
         }
@@ -123,10 +143,12 @@ impl<M: ?Sized> MachineLock<M> {
 }
 
 impl MachineLock {
+    /// Answers the encoded query of a remote client: in place if queries are fast, and otherwise on a blocking thread.
     pub(crate) async fn query(self: Arc<Self>, inbox: &Inbox, query: &[u8]) -> Result<Bytes, Error> {
         if self.has_fast_queries {
             return self.read_in_slice(inbox, |machine| machine.query(query)).await;
         }
+
         let permit = self.query_threads.clone().acquire_owned().await;
         let query = query.to_vec();
         let timeout = inbox.timeout;
@@ -140,6 +162,7 @@ impl MachineLock {
 }
 
 impl dyn AnyMachine {
+    /// Returns the state machine as an `M`. Fails if it has another type.
     pub(crate) fn downcast<M: Any>(&self) -> Result<&M, Rejection> {
         let what = "the server runs another state machine, or another release: use its handle";
         (self as &dyn Any).downcast_ref().ok_or_else(|| Rejection::Invalid { what: what.into() })
@@ -147,7 +170,8 @@ impl dyn AnyMachine {
 }
 
 impl<M: StateMachine> MachineLock<M> {
-    /// The lock for callers: that of the reader which `open` returns, or else this one.
+    /// Returns the lock that callers read. A database may have a separate reader, which `open` returns. That gets a
+    /// lock of its own, so that reads and commands do not wait for each other. Otherwise callers use this lock.
     pub(crate) fn for_reads(
         self: &Arc<Self>,
         open: impl FnOnce(&M) -> Result<Option<M>, DatabaseError>,
@@ -156,7 +180,8 @@ impl<M: StateMachine> MachineLock<M> {
         Ok(reader.map_or_else(|| self.clone(), |reader| SharedMachine::new(reader).lock))
     }
 
-    /// Drops the state machine, although readers may still have this lock. The next run can then open its database.
+    /// Drops the state machine, although readers may still have this lock. The next replica can then open its database.
+    /// `unopened` takes its place, and is never read.
     pub(crate) fn close(&self, unopened: M) {
         self.reads.end(Rejection::Recovering.into());
         let mut machine = self.machine.write().unwrap_or_else(PoisonError::into_inner);
@@ -192,7 +217,7 @@ impl<M: StateMachine> SharedMachine<M> {
 
 impl<M: StateMachine> StateMachine for SharedMachine<M> {
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
-        // Only one thread at a time writes it.
+        // Only one thread at a time writes the counter, so it needs no atomic addition.
         self.lock.applied.store(self.lock.applied.load(Relaxed).wrapping_add(1), Relaxed);
         self.write().apply(at, command)
     }
@@ -272,13 +297,15 @@ impl<M: StateMachine> DurableState for SharedMachine<M> {
     }
 }
 
-/// A panic in a read fails only that read.
+/// Runs a read, and turns its panic into an error. The panic then fails only that read.
 fn catch_panic<R>(read: impl FnOnce() -> R) -> Result<R, Error> {
     catch_unwind(AssertUnwindSafe(read)).map_err(|panic| {
+        // The payload of `panic!` is a `String` if the message was formatted, and otherwise a `&str`.
         let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
         Rejection::Panicked { message: text.unwrap_or_default().into() }.into()
     })
 }
 
-/// Further queries wait for a thread.
+/// The number of slow queries that may run at once; further ones wait. A few that hang leave room for the others, and
+/// many do not get a thread each.
 const QUERY_THREADS_MAX: usize = 16;

@@ -1,4 +1,12 @@
-//! Lets reads wait for the state machine, and its tasks pause for them. `policy/read_scheduler.rs` has the rules.
+//! Lets reads wait for the state machine, and lets its tasks pause for them.
+//!
+//! A *task* applies committed entries on a thread of a pool, and locks the state for each command. Readers are async,
+//! and must not block on that lock. So a read that cannot run sleeps here, until the end of a task, another read or a
+//! tick wakes it. A read of a remote client also waits if such reads have used up their *time slice* on the thread that
+//! all clients share.
+//!
+//! `policy/read_scheduler.rs` makes the decisions. This file adds the lock, the clock and the wakers. Its main caller
+//! is `machine.rs`.
 
 use std::future::poll_fn;
 use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
@@ -15,8 +23,9 @@ use crate::threads::lock;
 #[derive(Default)]
 pub(crate) struct Reads {
     scheduler: Mutex<ReadScheduler<Waker>>,
+    /// Wakes a task that pauses for reads, once none waits any more.
     pause_ended: Condvar,
-    /// The error for reads that would have to wait after the run has ended.
+    /// The error for reads that would have to wait after the replica has ended.
     end: OnceLock<Error>,
 }
 
@@ -29,14 +38,15 @@ pub(crate) enum Reader {
     SharedThread { client: Option<u64> },
 }
 
-/// Gives up its place when it is dropped.
+/// A read that has a place in the scheduler. Dropping it gives the place up, also if its future is cancelled.
 struct WaitingRead<'a> {
     reads: &'a Reads,
     place: Place,
 }
 
 impl Reads {
-    /// Waits until the read may run, and `try_lock` returns the state. Fails once `check_wait` rejects the time that the read has waited.
+    /// Waits until the read may run, and returns the result of `try_lock`, which is `None` while the state is being
+    /// changed. Fails once `check_wait` rejects the time that the read has waited.
     pub(crate) async fn wait<T>(
         &self,
         reader: Reader,
@@ -47,13 +57,19 @@ impl Reads {
             Reader::OwnThread => (false, None),
             Reader::SharedThread { client } => (true, client),
         };
-        let attempt = || if needs_slice && !lock(&self.scheduler).has_time() { None } else { try_lock() };
+        let attempt = || {
+            let is_slice_used_up = needs_slice && !lock(&self.scheduler).has_time();
+            if is_slice_used_up { None } else { try_lock() }
+        };
+        // Most reads can run at once, and need no place in the scheduler.
         if let Some(state) = attempt() {
             return state;
         }
+
         let start = Instant::now();
         let read = WaitingRead { reads: self, place: lock(&self.scheduler).join(client, start) };
         loop {
+            // No timer renews a slice. The first waiting read does, after it has let the thread serve its sockets.
             if needs_slice && lock(&self.scheduler).is_due_to_begin_slice(read.place) {
                 yield_now().await;
                 lock(&self.scheduler).begin_slice();
@@ -61,6 +77,7 @@ impl Reads {
             if let Some(state) = attempt() {
                 return state;
             }
+            // There are no ticks after the end of the replica, so a sleeping read might never wake.
             if let Some(error) = self.end.get() {
                 return Err(error.clone());
             }
@@ -77,28 +94,34 @@ impl Reads {
         result
     }
 
-    /// Runs a task of the state machine, after a pause if reads have waited long. `task` must not panic.
+    /// Runs a task of the state machine, after a pause if reads have waited long. `task` must not panic: the scheduler
+    /// would never learn of its end.
     pub(crate) fn run_task<R>(&self, task: impl FnOnce() -> R) -> R {
         let mut scheduler = lock(&self.scheduler);
-        if let Some(pause) = scheduler.begin_pause(Instant::now()) {
+        let pause = scheduler.begin_pause(Instant::now());
+        // Tasks that follow each other without a gap would starve the reads.
+        if let Some(pause) = pause {
             let paused = self.pause_ended.wait_timeout_while(scheduler, pause, |scheduler| scheduler.is_pause_needed());
             scheduler = paused.unwrap_or_else(PoisonError::into_inner).0;
         }
         scheduler.begin_task(Instant::now());
         drop(scheduler);
+
         let result = task();
         self.update(|scheduler| scheduler.end_task(Instant::now()));
         result
     }
 
-    /// The event loop calls this at each tick, so the timeouts of reads need no timer.
+    /// Wakes all sleeping reads, so that they check their timeouts. The event loop calls this at each tick, so a read
+    /// needs no timer.
     pub(crate) fn tick(&self) {
         let mut sleepers = Vec::new();
         self.update(|scheduler| sleepers = scheduler.tick());
         sleepers.into_iter().for_each(Waker::wake);
     }
 
-    /// Fails the reads that must wait, now or later. No further tick would wake them, and the state machine may hang (fault A8).
+    /// Fails the reads that must wait, now or later. No further tick would wake them, and the state machine may hang
+    /// (fault A8).
     pub(crate) fn end(&self, error: Error) {
         self.end.get_or_init(|| error);
         self.tick();
@@ -120,7 +143,8 @@ impl Reads {
 }
 
 impl WaitingRead<'_> {
-    /// Ends at the next poll, which may have another cause than a wake-up by the scheduler.
+    /// Sleeps until the future is polled again. That may have another cause than a wake-up by the scheduler, so the
+    /// caller must check again whether it can run.
     async fn sleep(&self) {
         let mut has_slept = false;
         poll_fn(|context| {

@@ -1,4 +1,8 @@
-//! Access to the log and the replica of a running server, for tools.
+//! Access to the log and the replica of a running server, for tools such as backups.
+//!
+//! Only the event loop may use a `Replica`, whose type depends on the storage and the state machine. So
+//! `Inbox::inspect` runs a closure there, and gives it this trait instead. Several methods forward to the replica's own
+//! method of the same name.
 
 use std::any::Any;
 use std::borrow::Cow;
@@ -14,7 +18,8 @@ pub trait ServerView {
     /// The current status.
     fn status(&self) -> Status;
 
-    /// Entries of the log, committed or not, starting with `first`. Returns at least one, but not always all up to `last`.
+    /// Entries of the log, committed or not, starting with `first`. Returns at least one, but not always all up to
+    /// `last`.
     fn entries(&self, first: LogIndex, last: LogIndex) -> Result<Cow<'_, [Entry]>, StorageError>;
 
     /// The digest of an entry, if the storage computes digests and has the entry.
@@ -38,8 +43,8 @@ pub trait ServerView {
     /// The number of commands applied since the start.
     fn applied_commands(&self) -> u64;
 
-    /// Returns the elapsed time of the election timer, the time at which it expires, and the votes of this server. `timeout` is
-    /// the configured election timeout.
+    /// Returns the elapsed time of the election timer, the time at which it expires, and the votes of this server.
+    /// `timeout` is the configured election timeout.
     fn election(&self, timeout: Duration) -> (Duration, Duration, usize);
 
     /// See [`Replica::timer_lag`].
@@ -67,6 +72,7 @@ impl<S: Storage + 'static, T: Transport, M: StateMachine> ServerView for Replica
     }
 
     fn delay_compaction(&mut self) {
+        // Reading any chunk keeps the snapshot and the log for a while, so one byte is enough.
         drop(self.snapshot_chunk(0, 1));
     }
 

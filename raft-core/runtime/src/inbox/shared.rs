@@ -1,4 +1,10 @@
-//! The state that the threads share for one group: the queues of its inbox, and the values that its run publishes.
+//! The state that all threads share for one group: the queues of its inbox, and the values that it publishes.
+//!
+//! Callers and the transport fill the `Queues`, and request a *poll*: a call in which the event loop lets the group do
+//! its pending work. In the other direction, the group publishes its state and its status through watch channels.
+//!
+//! A *run* is the life of one replica, from the opening of the storage to a stop or a fault. After a repair, a new run
+//! begins. `Shared` outlasts the runs, so the handles of callers stay valid.
 
 use std::any::TypeId;
 use std::collections::{BTreeSet, VecDeque};
@@ -26,12 +32,14 @@ use crate::policy::handover::{self, Handover, Request};
 use crate::storage::StorageContext;
 use crate::threads::lock;
 
+/// The part of a group that its handles, its workers and the event loop share. It is also the group's waker.
 pub(crate) struct Shared {
     pub(crate) options: RaftOptions,
     pub(crate) host: Arc<HostShared>,
     pub(super) queues: Mutex<Queues>,
     /// Whether the next pass of the event loop polls this group.
     is_poll_requested: AtomicBool,
+    /// Whether the group was asked to stop. It is never reset.
     is_stopping: AtomicBool,
     /// Whether a run has opened or created the storage.
     pub(crate) has_storage: AtomicBool,
@@ -45,31 +53,38 @@ pub(crate) struct Shared {
     pub(crate) collecting: Notify,
     /// Notified periodically while [`Queues::availability`] has a refusal.
     pub(crate) refusing: Notify,
+    /// Whether callers can read the state machine, and otherwise why not.
     pub(crate) state: watch::Sender<ServerState>,
+    /// The last published status. `None` while the group has no replica.
     pub(crate) status: watch::Sender<Arc<Option<Status>>>,
     /// Changes whenever entries were applied, or a snapshot was restored.
     pub(crate) applied: watch::Sender<()>,
-    /// Each worker has a receiver until its last task has ended, which may be after its run.
+    /// Carries no values. Each worker holds a receiver until its last task has ended, which may be after its run. A
+    /// delete of the group waits until no receiver is left.
     pub(crate) workers: watch::Sender<()>,
+    /// See [`Inbox::remarks`](crate::Inbox::remarks).
     pub(crate) remarks: Mutex<Vec<String>>,
     /// Calls [`OpenStorage::restart_check`](crate::OpenStorage::restart_check), once the group has a storage.
     pub(crate) restart_check: OnceLock<Box<dyn Fn() -> Result<(), String> + Send + Sync>>,
     pub(super) gauges: Mutex<Recorded>,
-    /// See `unread_reply.rs`.
+    /// The size of the large replies that no connection has taken yet (`unread_reply.rs`).
     pub(crate) unread_reply_bytes: AtomicUsize,
     pub(super) check_command: CheckCommand,
     /// The type with which the group was opened.
     pub(crate) state_type: TypeId,
 }
 
+/// The phase of a group, as its callers see it.
 #[derive(Clone)]
 pub(crate) enum ServerState {
     /// The server opens its storage, or applies its log.
     Starting,
-    /// The same after a fault, and the repair before it.
+    /// After a fault, the server repairs its storage, and then starts again.
     Recovering,
+    /// Callers may read this state machine.
     Running(Arc<MachineLock>),
-    /// It runs, but its state must not be read (fault A2).
+    /// The server runs, but the states of the servers differ and none has a majority. Its own may be wrong, so it must
+    /// not be read (fault A2).
     Disputed(Refusal),
     /// It does nothing but report its status.
     Halted(ServerError),
@@ -77,24 +92,29 @@ pub(crate) enum ServerState {
     Stopped(ServerError),
 }
 
+/// The inputs that wait for the event loop. One lock protects all of them.
 #[derive(Default)]
 pub(crate) struct Queues {
     pub(crate) messages: Vec<Message>,
     /// The servers from which a part of a message has arrived since the last tick.
     pub(crate) receiving: BTreeSet<NodeId>,
-    /// Ordered by number.
+    /// The new writes, ordered by their numbers.
     pub(crate) writes: VecDeque<Write>,
     /// The earlier writes, for which the replica has had no room.
     pub(crate) deferred: FairQueue<Write>,
+    /// The reads that need a confirmation.
     pub(crate) reads: Vec<Waiting<ConfirmedState>>,
     pub(crate) jobs: Vec<Job>,
-    /// The event loop runs one per iteration, so that their costs do not add up between two heartbeats (fault P9).
+    /// The event loop runs one per iteration, so that their costs do not add up between two heartbeats.
     pub(crate) inspections: VecDeque<Inspection>,
     /// Whether the event loop may take `writes` and `reads`.
     pub(crate) handover: Handover,
+    /// Whether the server refuses the requests of remote clients.
     pub(crate) availability: Availability,
+    /// The number of the latest write.
     pub(super) last_write: u64,
-    /// Whether the server stops without a digest entry of its state, as in a crash.
+    /// Whether the server stops without waiting for the log to record a digest of its state. Set for a group that is
+    /// deleted, and for the simulated crash of a `TestCluster`.
     pub(crate) skips_digest_entry: bool,
     /// Is added to the clocks: see [`TestCluster::advance`](crate::TestCluster::advance).
     pub(crate) clock_offset: Duration,
@@ -109,6 +129,7 @@ impl Shared {
             options,
             host,
             queues: Mutex::default(),
+            // The event loop polls a new group in any case.
             is_poll_requested: true.into(),
             is_stopping: false.into(),
             has_storage: false.into(),
@@ -129,17 +150,22 @@ impl Shared {
         })
     }
 
+    /// Makes the event loop poll this group. All requests before that poll share one wake-up.
     pub(crate) fn request_poll(&self) {
-        if !self.is_poll_requested.swap(true, AcqRel) {
+        let was_requested = self.is_poll_requested.swap(true, AcqRel);
+        if !was_requested {
             self.host.wake_group(self.options.group);
         }
     }
 
-    /// The swap makes the inputs of all earlier requests visible. A later input requests another poll.
+    /// Clears the request just before a poll, so that a later input requests another one.
     pub(crate) fn begin_poll(&self) {
+        // Unlike a store, a swap makes the inputs of all earlier requests visible to this thread.
         self.is_poll_requested.swap(false, AcqRel);
     }
 
+    /// Queues a message from another server. Drops it if the group's share of the queue is full: Raft tolerates lost
+    /// messages.
     pub(crate) fn receive(&self, message: Message) {
         let limit = self.host.share(MESSAGES_MAX).max(MESSAGES_MIN);
         self.push(|queues| {
@@ -158,26 +184,31 @@ impl Shared {
         lock(&self.queues)
     }
 
+    /// Changes the queues under their lock, and then requests a poll.
     pub(super) fn push<R>(&self, push: impl FnOnce(&mut Queues) -> R) -> R {
         let result = push(&mut self.queues());
         self.request_poll();
         result
     }
 
-    /// Adds a write or a read, and wakes the task that passes it on.
+    /// Adds a write or a read with `push`, and wakes the task that passes it on. `is_remote` says whether the caller is
+    /// on the client thread.
     pub(super) fn push_request<R>(&self, request: Request, is_remote: bool, push: impl FnOnce(&mut Queues) -> R) -> R {
         let mut queues = self.queues();
         let result = push(&mut queues);
         let wake = queues.handover.add(request, is_remote);
         drop(queues);
+
         match wake {
             Some(handover::Wake::Collector) => self.collecting.notify_one(),
             Some(handover::Wake::EventLoop) => self.request_poll(),
+            // An earlier request has already woken one of the two.
             None => {}
         }
         result
     }
 
+    /// Starts work that may block on the pool for storages. The future fails if the work panics.
     pub(crate) fn on_storage_pool<R: Send + 'static, F: FnOnce() -> R + Send + 'static>(
         &self,
         work: F,
@@ -185,14 +216,17 @@ impl Shared {
         self.host.pools.storage.call(self.options.group, work)
     }
 
+    /// Returns the context with which this group opens its storage.
     pub(crate) fn storage_context(self: &Arc<Self>) -> StorageContext {
         StorageContext { writers: self.host.pools.writer.clone(), ..StorageContext::new(&self.options, self.waker()) }
     }
 
+    /// Returns a waker that requests a poll of this group.
     pub(crate) fn waker(self: &Arc<Self>) -> Waker {
         self.clone().into()
     }
 
+    /// Asks the group to stop, without waiting for it.
     pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Release);
         self.request_poll();
@@ -202,14 +236,18 @@ impl Shared {
         self.is_stopping.load(Acquire)
     }
 
+    /// Stops the group, and waits until it is closed. A database that stays busy ends the wait with an error, because
+    /// it may never close.
     pub(crate) async fn shutdown(&self) -> Result<(), ServerError> {
         self.stop();
         self.ended(|halt| matches!(halt, ServerError::DatabaseBusy)).await.unless_shut_down()
     }
 
-    /// Publishes the state after a run. The previous one may own the state machine, which the event loop must not drop (fault P9).
+    /// Publishes the state after a run.
     pub(crate) fn end_run(&self, state: ServerState) {
-        if let ServerState::Running(machine) = self.state.send_replace(state) {
+        let previous = self.state.send_replace(state);
+        // This may be the last reference to the state machine. Freeing a large one would delay the event loop.
+        if let ServerState::Running(machine) = previous {
             self.host.pools.storage.run(self.options.group, Box::new(|| drop(machine)));
         }
     }
@@ -219,7 +257,7 @@ impl Shared {
         self.queues().closed = None;
     }
 
-    /// Gives this error to the waiting requests, and to later ones.
+    /// Fails the queued requests with this error, and all later ones until the next [`open`](Self::open).
     pub(crate) fn close(&self, error: &Error) {
         let mut queues = self.queues();
         queues.closed = Some(error.clone());
@@ -228,8 +266,10 @@ impl Shared {
         let writes = std::mem::take(writes);
         let reads = std::mem::take(reads);
         let jobs = std::mem::take(jobs);
+        // An inspection has no channel for errors. Its caller notices that it was dropped, and then reads `closed`.
         let _inspections = std::mem::take(&mut queues.inspections);
         drop(queues);
+
         deferred.into_iter().chain(writes).for_each(|write| write.caller.finish(Err(error.clone())));
         reads.into_iter().for_each(|caller| caller.finish(Err(error.clone())));
         for job in jobs {
@@ -239,7 +279,7 @@ impl Shared {
         }
     }
 
-    /// Waits until the first run has restored the state, or has halted.
+    /// Waits until the server has restored its state, or has halted. Fails if it has stopped instead.
     pub(crate) async fn started(&self) -> Result<(), ServerError> {
         let has_started = |state: &ServerState| !matches!(state, ServerState::Starting | ServerState::Recovering);
         match self.state.subscribe().wait_for(has_started).await.as_deref() {
@@ -253,7 +293,7 @@ impl Shared {
         self.ended(|_| false).await
     }
 
-    /// Waits until the server has stopped, or has halted with a cause that `is_awaited`.
+    /// Waits until the server has stopped, or has halted with a cause that `is_awaited`. Returns the cause.
     pub(crate) async fn ended(&self, is_awaited: fn(&ServerError) -> bool) -> ServerError {
         let has_ended = |state: &ServerState| match state {
             ServerState::Halted(cause) => is_awaited(cause),
@@ -261,6 +301,7 @@ impl Shared {
         };
         match self.state.subscribe().wait_for(has_ended).await.as_deref() {
             Ok(ServerState::Halted(cause) | ServerState::Stopped(cause)) => cause.clone(),
+            // Does not occur: `has_ended` accepts no other state, and `self` keeps the channel open.
             _ => ServerError::Panicked,
         }
     }
@@ -290,19 +331,26 @@ impl ServerState {
 }
 
 impl Queues {
+    /// Checks whether a new write or read may be queued.
     pub(super) fn admit<T>(&self, caller: &Waiting<T>) -> Result<(), Error> {
         self.check_open()?;
-        self.availability.refusal().filter(|_| caller.is_remote).map_or(Ok(()), |refusal| Err(refusal.into()))
+        match self.availability.refusal() {
+            // After an error, a remote client tries another server. A caller in this process has none, so it waits.
+            Some(refusal) if caller.is_remote => Err(refusal.into()),
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn has_writes(&self) -> bool {
         !self.writes.is_empty() || !self.deferred.is_empty()
     }
 
+    /// Fails during a shutdown and between runs.
     pub(super) fn check_open(&self) -> Result<(), Error> {
         self.closed.clone().map_or(Ok(()), Err)
     }
 }
 
-/// With many groups, a smaller share would drop the messages of correct servers.
+/// The least share of `MESSAGES_MAX` for one group. With many groups, a smaller one would drop the messages of correct
+/// servers.
 const MESSAGES_MIN: usize = 1 << 10;

@@ -1,7 +1,7 @@
-//! Follows the status of a server.
+//! Lets callers read the status of a server, and wait for its changes.
 //!
-//! A receiver of Tokio's `watch` lends its value under a lock, for which the event loop would wait. So callers get a shared
-//! copy instead, and none of their code runs under that lock (fault A6).
+//! The event loop publishes the status through Tokio's `watch`. A receiver lends that value under a lock, for which the
+//! event loop would wait. So callers get a shared copy instead, and none of their code runs under that lock (fault A6).
 
 use std::fmt;
 use std::ops::Deref;
@@ -17,6 +17,7 @@ use crate::inbox::ServerState;
 #[derive(Clone)]
 pub struct StatusWatch {
     pub(crate) status: Receiver<Arc<Option<Status>>>,
+    /// Shows when the server has stopped, so that `wait_for` does not wait forever.
     pub(crate) state: Receiver<ServerState>,
 }
 
@@ -53,7 +54,8 @@ impl StatusWatch {
         mut condition: impl FnMut(&Option<Status>) -> bool,
     ) -> Result<StatusRef, ServerError> {
         loop {
-            // A server publishes its last status before it stops.
+            // A server publishes its last status before it stops. So read the state first: if it has stopped, the
+            // condition then sees that last status.
             let cause = match &*self.state.borrow_and_update() {
                 ServerState::Stopped(cause) => Some(cause.clone()),
                 _ => None,
@@ -65,7 +67,8 @@ impl StatusWatch {
             if let Some(cause) = cause {
                 return Err(cause);
             }
-            // The senders are only dropped after the server has stopped.
+
+            // `changed` fails only after the server has stopped, which the next iteration detects.
             tokio::select! {
                 _ = self.status.changed() => {}
                 _ = self.state.changed() => {}

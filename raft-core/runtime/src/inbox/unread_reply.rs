@@ -1,5 +1,8 @@
-//! Counts the large replies to remote clients until their connections have taken them (fault P8). The state machine may produce them
-//! faster than that, so further writes wait meanwhile.
+//! Limits the memory of replies that wait for the connections of remote clients.
+//!
+//! A small command can have a large reply, and the state machine may produce replies faster than the connections take
+//! them. So the event loop wraps each large reply in a value that counts its bytes until it is dropped. While too many
+//! bytes are counted, further writes wait in the inbox (`group/run/inputs.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,13 +12,14 @@ use raft_core::machine::CommandNeeds;
 
 use crate::inbox::Shared;
 
+/// A reply whose bytes are counted in `Shared::unread_reply_bytes`.
 struct UnreadReply {
     reply: Bytes,
     shared: Arc<Shared>,
 }
 
 impl Shared {
-    /// The result counts until it is dropped.
+    /// Returns the same bytes. If they are many, they count as unread until the result and all its clones are dropped.
     pub(crate) fn count_reply(self: &Arc<Self>, reply: Bytes) -> Bytes {
         if reply.len() <= UNCOUNTED_BYTES_MAX {
             return reply;
@@ -24,6 +28,7 @@ impl Shared {
         Bytes::from_owner(UnreadReply { reply, shared: self.clone() })
     }
 
+    /// Whether the unread replies are within this group's share of the limit, so that further writes may begin.
     pub(crate) fn has_room_for_replies(&self) -> bool {
         let unread = self.unread_reply_bytes.load(Relaxed);
         unread == 0 || unread <= self.host.share(CommandNeeds::WORK_MAX)
@@ -38,14 +43,15 @@ impl AsRef<[u8]> for UnreadReply {
 
 impl Drop for UnreadReply {
     fn drop(&mut self) {
-        let unread = self.shared.unread_reply_bytes.fetch_sub(self.reply.len(), Relaxed);
-        if unread > self.shared.host.share(CommandNeeds::WORK_MAX) {
+        let unread_before = self.shared.unread_reply_bytes.fetch_sub(self.reply.len(), Relaxed);
+        // Writes may have been waiting for this room.
+        if unread_before > self.shared.host.share(CommandNeeds::WORK_MAX) {
             self.shared.request_poll();
         }
     }
 }
 
-/// A connection counts at least this much for a pending request.
+/// Replies up to this size are not counted: a connection already counts at least this much for each pending request.
 const UNCOUNTED_BYTES_MAX: usize = 1 << 10;
 
 #[cfg(test)]

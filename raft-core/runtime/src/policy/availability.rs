@@ -1,12 +1,17 @@
-//! Decides when a server lets its remote clients go (fault K3). They switch to another server only after an error.
+//! Decides when a server refuses its remote clients. They switch to another server only after an error, so a server
+//! that cannot serve them must not keep them waiting (fault K3).
 //!
-//! A server is *unavailable* once it has been [not ready](Readiness) for some seconds, and has applied nothing in that time. So neither
-//! an election nor a backlog under load counts. The event loop reports at each tick, but the client thread counts the time. A server
-//! whose event loop hangs therefore becomes unavailable too, and one whose whole process was paused does not.
+//! A server is *unavailable* once it has been [not ready](Readiness) for some seconds, and has applied nothing in that
+//! time. So neither an election nor a backlog under load counts.
+//!
+//! The event loop *reports* at each tick, but the client thread counts the time in periodic *checks*
+//! (`inbox/availability.rs`). A server whose event loop hangs therefore becomes unavailable too, and one whose whole
+//! process was paused does not.
 
 use raft_core::error::Refusal;
 use raft_core::status::Readiness;
 
+/// Counts for how long one group has been unable to serve.
 #[derive(Debug)]
 pub(crate) struct Availability {
     /// As last reported.
@@ -16,23 +21,25 @@ pub(crate) struct Availability {
 }
 
 impl Availability {
+    /// Records the readiness of the server, and whether it has made progress since the last report.
     pub(crate) fn report(&mut self, readiness: Readiness, has_progress: bool) {
+        // A change also restarts the count. Otherwise a long election would use up the shorter time for catching up.
         if has_progress || readiness == Readiness::Ready || readiness != self.readiness {
             *self = Self { readiness, failed_checks: 0 };
         }
     }
 
-    /// The reply to remote clients, if the server is unavailable.
+    /// Returns the reply to remote clients, if the server is unavailable.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
         let (reason, checks_max) = match self.readiness {
             // The replica refuses all requests itself, and names the cause.
             Readiness::Halted | Readiness::StatesDiffer => return None,
             Readiness::CatchingUp | Readiness::NoMember => (self.readiness, CHECKS_MAX),
             Readiness::NoLeader => (self.readiness, LEADERLESS_CHECKS_MAX),
-            // The event loop no longer reports.
+            // Each report of `Ready` resets the count. So it reaches the limit only if the event loop hangs.
             Readiness::Ready => (Readiness::CatchingUp, LEADERLESS_CHECKS_MAX),
         };
-        (self.failed_checks > checks_max).then_some(Refusal::Unavailable(reason))
+        if self.failed_checks > checks_max { Some(Refusal::Unavailable(reason)) } else { None }
     }
 
     /// Counts one interval, and returns the [refusal](Self::refusal).
@@ -48,9 +55,12 @@ impl Default for Availability {
     }
 }
 
+/// The limit for a server that is catching up, or is no member: 3 s at the default interval of 500 ms. Another server
+/// can probably serve its clients.
 const CHECKS_MAX: u32 = 6;
 
-/// Higher, because the other servers often have no leader either.
+/// The limit without a leader: 10 s at the default interval. It is higher, because the other servers often have no
+/// leader either.
 const LEADERLESS_CHECKS_MAX: u32 = 20;
 
 #[cfg(test)]

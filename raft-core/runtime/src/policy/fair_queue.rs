@@ -1,24 +1,37 @@
-//! The order of the writes for which the replica has no room yet (fault P8).
+//! Orders the writes for which the replica has no room yet, so that no client can crowd out the others (fault P8).
 //!
-//! A *lane* has the writes of one client, in their order. It belongs to the *class* of its first write: the costs in a class differ by at
-//! most a factor of four. All classes get the same share of the cost (start-time fair queueing), and the lanes of a class are served round-robin.
+//! In the order of arrival, one client with many costly writes would delay everybody. So `group/run/inputs.rs` puts the
+//! waiting writes here, each with its *cost*: the replica's estimate of its work and its size. The queue has two
+//! levels:
 //!
-//! So a client gains nothing from a long pipeline. With many connections it gains only within a class: a cheap write never waits for
-//! more than a few costly ones. [Urgent](raft_core::machine::CommandNeeds::is_urgent) writes have lanes and a class of their own.
+//! * A *lane* has the writes of one client, in their order.
+//! * A *class* has the lanes whose first writes have similar costs, within a factor of four. It serves them
+//!   round-robin.
+//!
+//! All classes get the same share of the cost (start-time fair queueing). For that, each class has a *virtual time*,
+//! which advances by the cost of each write that leaves it. The class with the earliest time goes next.
+//!
+//! So a client gains nothing from a long pipeline. With many connections it gains only within a class: a cheap write
+//! never waits for more than a few costly ones. [Urgent](raft_core::machine::CommandNeeds::is_urgent) writes have lanes
+//! and a class of their own.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 
+/// The waiting writes of one group.
+///
 /// Invariant: no lane is empty, and each is in the `round_robin` of one class.
 pub(crate) struct FairQueue<T> {
     /// Each write with its cost.
     lanes: BTreeMap<Lane, VecDeque<(u64, T)>>,
-    /// Ordered by cost. `None` is the urgent class.
+    /// By the logarithm of the cost to base 4. `None` is the urgent class. So of two classes with the same `start`, the
+    /// urgent or the cheaper one goes first.
     classes: BTreeMap<Option<u32>, Class>,
     /// The `start` of the last write that has left.
     virtual_time: u128,
 }
 
+/// Identifies a sequence of writes that keep their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Lane {
     /// `None` for the callers in this process.
@@ -26,10 +39,12 @@ pub(crate) struct Lane {
     pub(crate) is_urgent: bool,
 }
 
+/// The lanes whose first writes have similar costs.
 #[derive(Default)]
 struct Class {
     /// The virtual time of its next write. Each write adds its cost.
     start: u128,
+    /// The first of these lanes is served next.
     round_robin: VecDeque<Lane>,
 }
 
@@ -44,9 +59,11 @@ impl<T> FairQueue<T> {
         self.lanes.is_empty()
     }
 
+    /// Adds a write at the end of its lane.
     pub(crate) fn push(&mut self, lane: Lane, cost: u64, write: T) {
         let writes = self.lanes.entry(lane).or_default();
         writes.push_back((cost, write));
+        // A new lane is in no class yet.
         if writes.len() == 1 {
             self.schedule(lane);
         }
@@ -54,10 +71,12 @@ impl<T> FairQueue<T> {
 
     /// Removes the next write, if it `fits`. No other one overtakes it: cheap writes would starve a costly one.
     pub(crate) fn pop_if(&mut self, fits: impl FnOnce(&T) -> bool) -> Option<T> {
-        let class =
-            self.classes.values_mut().filter(|class| !class.round_robin.is_empty()).min_by_key(|class| class.start)?;
+        let waiting_classes = self.classes.values_mut().filter(|class| !class.round_robin.is_empty());
+        let class = waiting_classes.min_by_key(|class| class.start)?;
         let lane = *class.round_robin.front()?;
         let (cost, write) = self.lanes.get_mut(&lane)?.pop_front_if(|(_, write)| fits(write))?;
+
+        // Charge the class, and let the lane queue again: its next write may belong to another class.
         class.round_robin.pop_front();
         self.virtual_time = class.start;
         class.start = class.start.saturating_add(cost.into());
@@ -65,34 +84,45 @@ impl<T> FairQueue<T> {
         Some(write)
     }
 
-    /// The numbers must ascend within a lane.
+    /// Returns the write with this number in a lane. The numbers must ascend within a lane.
     pub(crate) fn find_mut(&mut self, lane: Lane, number: u64, number_of: impl Fn(&T) -> u64) -> Option<&mut T> {
         let writes = self.lanes.get_mut(&lane)?;
         let position = writes.binary_search_by_key(&number, |(_, write)| number_of(write)).ok()?;
         writes.get_mut(position).map(|(_, write)| write)
     }
 
-    /// Removes and returns these writes. A lane keeps its place, unless it now belongs to another class.
+    /// Removes and returns the writes that meet `is_removed`. A lane keeps its place, unless it now belongs to another
+    /// class.
     pub(crate) fn remove_if(&mut self, is_removed: impl Fn(&T) -> bool) -> Vec<T> {
         let mut removed = Vec::new();
-        for writes in self.lanes.values_mut().filter(|writes| writes.iter().any(|(_, write)| is_removed(write))) {
+        for writes in self.lanes.values_mut() {
+            // This runs at each tick and seldom finds a write, so it rebuilds only the lanes that change.
+            if !writes.iter().any(|(_, write)| is_removed(write)) {
+                continue;
+            }
             for (cost, write) in take(writes) {
                 if is_removed(&write) { removed.push(write) } else { writes.push_back((cost, write)) }
             }
         }
         if !removed.is_empty() {
-            let mut displaced = Vec::new();
-            for (key, class) in &mut self.classes {
-                for lane in take(&mut class.round_robin) {
-                    let first = self.lanes.get(&lane).and_then(VecDeque::front);
-                    let stays = first.is_some_and(|(cost, _)| lane.class(*cost) == *key);
-                    if stays { class.round_robin.push_back(lane) } else { displaced.push(lane) }
-                }
-            }
-            // These come last. Otherwise a client could overtake the others again and again, by abandoning a cheap write.
-            displaced.into_iter().for_each(|lane| self.schedule(lane));
+            self.reclassify_lanes();
         }
         removed
+    }
+
+    /// Restores the invariant after a removal: drops the empty lanes, and moves those whose first write now belongs to
+    /// another class.
+    fn reclassify_lanes(&mut self) {
+        let mut displaced = Vec::new();
+        for (key, class) in &mut self.classes {
+            for lane in take(&mut class.round_robin) {
+                let first = self.lanes.get(&lane).and_then(VecDeque::front);
+                let stays = first.is_some_and(|(cost, _)| lane.class(*cost) == *key);
+                if stays { class.round_robin.push_back(lane) } else { displaced.push(lane) }
+            }
+        }
+        // These come last. Otherwise a client could overtake the others again and again, by abandoning a cheap write.
+        displaced.into_iter().for_each(|lane| self.schedule(lane));
     }
 
     /// Puts a lane at the end of its class, or removes it if it is empty.
@@ -102,7 +132,7 @@ impl<T> FairQueue<T> {
             return;
         };
         let class = self.classes.entry(lane.class(*cost)).or_default();
-        // An idle class saves no credit.
+        // A class that was idle has an old time. With that, it would block the others until it had caught up.
         class.start = class.start.max(self.virtual_time);
         class.round_robin.push_back(lane);
     }

@@ -1,19 +1,26 @@
 //! Decides when the requests of a group pass to the event loop.
 //!
-//! A thread switch costs as much as a small request. So the client thread collects the requests of one pass over its sockets, and
-//! wakes the event loop once. A caller on any other thread wakes it at once.
+//! A thread switch costs as much as a small request. So the client thread collects the requests of one pass over its
+//! sockets, and wakes the event loop once. (The *client thread* serves all remote clients.) A caller on any other
+//! thread wakes the event loop at once.
+//!
+//! The requests themselves are in the queues of the inbox (`inbox/shared.rs`). This state only says whether the event
+//! loop may take them, and which task must be woken.
 
 /// The state of the writes and reads in an inbox.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Handover {
+    /// No request has arrived since the event loop last took them.
     #[default]
     Empty,
-    /// The client thread still adds requests, so the event loop leaves them.
+    /// The client thread still adds requests, so the event loop leaves them. So far it has added this number of reads,
+    /// and writes with this total size.
     Collecting { reads: usize, bytes: usize },
     /// The event loop was woken, and takes all requests.
     Ready,
 }
 
+/// The kind and the size of a new request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Request {
     Read,
@@ -29,9 +36,11 @@ pub(crate) enum Wake {
 }
 
 impl Handover {
-    /// Counts a new request. `is_remote` says whether it comes from the client thread.
+    /// Counts a new request, and returns the task to wake, unless that was already woken. `is_remote` says whether the
+    /// request comes from the client thread.
     pub(crate) const fn add(&mut self, request: Request, is_remote: bool) -> Option<Wake> {
         let (mut reads, mut bytes, wake) = match *self {
+            // Only the first request of a collection wakes the collector.
             Self::Empty => (0, 0, Some(Wake::Collector)),
             Self::Collecting { reads, bytes } => (reads, bytes, None),
             // To collect again would hold back the requests that are ready.
@@ -41,7 +50,10 @@ impl Handover {
             Request::Read => reads += 1,
             Request::Write { bytes: more } => bytes = bytes.saturating_add(more),
         }
-        if is_remote && reads < READS_MAX && bytes < BYTES_MAX {
+
+        // A local caller must not wait for the client thread, and a full collection gains nothing from more requests.
+        let is_full = reads >= READS_MAX || bytes >= BYTES_MAX;
+        if is_remote && !is_full {
             *self = Self::Collecting { reads, bytes };
             wake
         } else {
@@ -50,7 +62,8 @@ impl Handover {
         }
     }
 
-    /// Ends the collection, and returns whether there was one. Each tick does so too, because the client thread may hang (fault P9).
+    /// Ends the collection, and returns whether there was one. Each tick does so too, because the client thread may
+    /// hang (fault P9).
     pub(crate) const fn finish(&mut self) -> bool {
         let was_collecting = matches!(self, Self::Collecting { .. });
         if was_collecting {
@@ -59,7 +72,7 @@ impl Handover {
         was_collecting
     }
 
-    /// Returns whether the event loop takes the requests now.
+    /// Returns whether the event loop may take the requests now. If so, it must take all of them.
     pub(crate) const fn take(&mut self) -> bool {
         let may_take = !matches!(self, Self::Collecting { .. });
         if may_take {
@@ -69,10 +82,12 @@ impl Handover {
     }
 }
 
-/// Reads share no disk sync. So the event loop confirms this many, while the client thread decodes the next ones.
+/// A collection ends at this number of reads. Reads share no disk sync, so a larger one saves little. The event loop
+/// confirms these while the client thread decodes the next ones.
 const READS_MAX: usize = 32;
 
-/// From this size on, the bytes of a batch cost more than its sync. So the servers write it while the client thread reads the next one.
+/// A collection ends at this size of its writes. From here on, the bytes of a batch cost more than its sync. So the
+/// servers write it while the client thread reads the next one.
 const BYTES_MAX: usize = 256 << 10;
 
 #[cfg(test)]

@@ -1,28 +1,34 @@
-//! Decides when the leader closes a batch of commands (group commit).
+//! Decides when a server closes a batch of commands (group commit). `group/run.rs` asks once per iteration of the event
+//! loop.
 //!
-//! Each batch costs every server a disk sync, so larger batches are cheaper. When the disk becomes idle, the event loop
-//! first sends its replies and reads the sockets again. It repeats this while more commands arrive, so a single client waits for one
-//! more iteration, not for a timer.
+//! Each batch costs every server a disk sync, so larger batches are cheaper. When a batch could be sent, the event loop
+//! first sends its replies and reads the sockets again. It repeats this while more commands arrive, so a single client
+//! waits for one more iteration, not for a timer.
 //!
-//! Callers often write again after a reply, but need a moment for that. If the first of them got a sync of its own, the others would
-//! wait for two. So while a batch is clearly smaller than the previous one, the event loop pauses between these iterations.
+//! Callers often write again after a reply, but need a moment for that. If the first of them got a sync of its own, the
+//! others would wait for two. So while a batch is clearly smaller than the previous one, the event loop pauses between
+//! these iterations.
 
 use std::time::{Duration, Instant};
 
+/// Follows the growth of the next batch. All sizes are in bytes.
 #[derive(Debug, Default)]
 pub(crate) struct OpenBatch {
     /// Size of the batch in the previous iteration.
     size: usize,
+    /// When the batch was first kept open. `None` if no batch is open.
     since: Option<Instant>,
     /// Size of the last batch that was closed.
     closed_size: usize,
 }
 
 impl OpenBatch {
-    /// Whether a batch that now has this size stays open for another iteration.
+    /// Records the current size of the batch, and returns whether it stays open for another iteration. It does so while
+    /// it grows, for at most `OPEN_MAX`.
     pub(crate) fn stays_open(&mut self, size: usize, now: Instant) -> bool {
         let since = self.since.unwrap_or(now);
-        let stays_open = size > self.size && now.saturating_duration_since(since) < OPEN_MAX;
+        let has_grown = size > self.size;
+        let stays_open = has_grown && now.saturating_duration_since(since) < OPEN_MAX;
         if stays_open {
             self.size = size;
             self.since = Some(since);
@@ -34,17 +40,23 @@ impl OpenBatch {
         stays_open
     }
 
-    /// Whether the event loop should [`PAUSE`] before the next iteration. A single client's batches have similar sizes, so it causes none.
+    /// Whether the event loop should [`PAUSE`] before the next iteration. A single client's batches have similar sizes,
+    /// so it causes none.
     pub(crate) const fn needs_pause(&self) -> bool {
-        self.since.is_some() && self.size < self.closed_size - self.closed_size / 8
+        let is_open = self.since.is_some();
+        let is_clearly_smaller = self.size < self.closed_size - self.closed_size / 8;
+        is_open && is_clearly_smaller
     }
 }
 
-/// Limits the delay if commands arrive without a pause. With thousands of clients, a lower limit causes small batches.
+/// The longest time for which a batch stays open, if commands keep arriving. With thousands of clients, a lower limit
+/// causes small batches.
 const OPEN_MAX: Duration = Duration::from_millis(3);
 
-/// Too short for the timers of Tokio. Linux adds up to 50 µs. It lets the callers that have just had their replies join the next
-/// batch. `benches/handle.rs` shows the effect with 64 callers.
+/// The sleep that lets the callers that have just had their replies join the open batch. `benches/handle.rs` shows the
+/// effect with 64 callers.
+///
+/// It is too short for the timers of Tokio, so the thread itself sleeps. Linux adds up to 50 µs.
 pub(crate) const PAUSE: Duration = Duration::from_micros(5);
 
 #[cfg(test)]

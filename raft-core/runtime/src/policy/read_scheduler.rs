@@ -1,15 +1,16 @@
-//! Shares the time of a state machine between its readers and its tasks (faults P6, P8).
+//! Shares the time of a state machine between its readers and its *tasks*, which apply committed commands. Neither may
+//! starve the other, and no client may starve other clients (fault P8). `inbox/reads.rs` does the actual waiting.
 //!
 //! Most reads find the state unlocked, and run at once. A read waits here for one of two reasons:
 //!
-//! * A task applies commands. Tasks may follow each other without a gap. So once reads have waited for a while, the next task *pauses*
-//!   for them, for about as long as the previous one took.
-//! * It is a read of a remote client, and such reads have used up their *time slice*. All clients share one thread, so their
-//!   sockets must be served before the next slice begins.
+//! * A task applies commands. Tasks may follow each other without a gap. So once reads have waited for a while, the
+//!   next task *pauses* for them, for about as long as the previous one took.
+//! * It is a read of a remote client, and such reads have used up their *time slice*. All clients share one thread, so
+//!   their sockets must be served before the next slice begins.
 //!
-//! The waiting reads are ordered in *rounds*, with one read per client. So a client gains nothing from many concurrent reads. They are
-//! woken in that order, in *waves*: the next wave begins once the previous one has run. A wave doubles in size while the reads fit
-//! into the slice. So cheap reads need few wake-ups, and costly ones run one by one.
+//! The waiting reads are ordered in *rounds*, with one read per client. So a client gains nothing from many concurrent
+//! reads. They are woken in that order, in *waves*: the next wave begins once the previous one has run. A wave doubles
+//! in size while the reads fit into the slice. So cheap reads need few wake-ups, and costly ones run one by one.
 //!
 //! A read that nobody polls holds up the others, and the tasks, for at most two ticks.
 
@@ -17,11 +18,12 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// `W` wakes a read.
+/// The waiting reads of one state machine. `W` wakes a read.
 ///
 /// Invariant: after [`next_wave`](Self::next_wave), a read sleeps only while a task runs or another read is awake.
 #[derive(Debug)]
 pub(crate) struct ReadScheduler<W> {
+    /// The reads that need a wake-up, in the order in which they get it.
     asleep: BTreeMap<Place, W>,
     /// The reads that will try again without a further wake-up.
     awake: BTreeSet<Place>,
@@ -29,17 +31,22 @@ pub(crate) struct ReadScheduler<W> {
     clients: BTreeMap<u64, Client>,
     /// The round that is being served. It never decreases.
     round: u64,
+    /// The number of reads that have ever joined. It orders the reads within a round.
     arrivals: u64,
+    /// The most reads that the last wave could wake. It is unlimited until a slice has been used up.
     wave_size: usize,
     /// The time that the reads of the current slice have taken.
     slice_spent: Duration,
     /// Since when some read has been waiting, without a gap.
     waiting_since: Option<Instant>,
     task: Task,
+    /// Determines the length of the next pause.
     last_task_duration: Duration,
 }
 
 /// The position of a read in the order. The read keeps it until it [leaves](ReadScheduler::leave).
+///
+/// Places compare by `round`, and then by `arrival`, which is unique.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
     round: u64,
@@ -48,22 +55,30 @@ pub(crate) struct Place {
     since: Instant,
 }
 
+/// A client that has waiting reads.
 #[derive(Debug, Default)]
 struct Client {
+    /// The number of its waiting reads; never 0.
     reads: usize,
+    /// The round of its latest read.
     last_round: u64,
 }
 
+/// What the thread that applies commands is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Task {
     None,
+    /// The next task waits, so that reads can run.
     Pausing,
-    Running { since: Instant },
+    Running {
+        since: Instant,
+    },
 }
 
 // For readers.
 impl<W> ReadScheduler<W> {
-    /// Whether a read of a remote client may begin. It may pass the waiting reads: the first of them gets the start of each slice.
+    /// Whether a read of a remote client may begin. It may pass the waiting reads: the first of them gets the start of
+    /// each slice.
     pub(crate) fn has_time(&self) -> bool {
         self.slice_spent < SLICE
     }
@@ -75,15 +90,18 @@ impl<W> ReadScheduler<W> {
 
     /// Adds a read that cannot run yet. It is awake. A read without a `client` counts as the only one of a new client.
     pub(crate) fn join(&mut self, client: Option<u64>, now: Instant) -> Place {
+        // All rounds before that of the first waiting read are complete.
         self.round = self.round.max(self.first().map_or(0, |first| first.round));
         // Joining the current round would let a stream of new clients keep it from ending.
         let mut round = self.round + 1;
         if let Some(client) = client {
             let client = self.clients.entry(client).or_default();
+            // A client has one read per round, so its further reads go to later rounds.
             round = round.max(client.last_round + 1);
             client.last_round = round;
             client.reads += 1;
         }
+
         self.arrivals += 1;
         let place = Place { round, arrival: self.arrivals, client, since: now };
         self.awake.insert(place);
@@ -96,20 +114,22 @@ impl<W> ReadScheduler<W> {
         !self.has_time() && self.first() == Some(place)
     }
 
+    /// Begins a new time slice, after the previous one was used up.
     pub(crate) const fn begin_slice(&mut self) {
         self.slice_spent = Duration::ZERO;
         // The reads are costly, or many. A large wave would mostly find the slice used up again.
         self.wave_size = 1;
     }
 
-    /// The read has found the state locked, or the slice used up.
+    /// Puts a read to sleep that has found the state locked, or the slice used up.
     pub(crate) fn sleep(&mut self, place: Place, waker: W) {
         self.awake.remove(&place);
         self.asleep.insert(place, waker);
+        // A tick may have stopped counting this read, and cleared the time.
         self.waiting_since.get_or_insert(place.since);
     }
 
-    /// The read has the lock of the state, or its caller has given up.
+    /// Removes a read that has the lock of the state, or whose caller has given up.
     pub(crate) fn leave(&mut self, place: Place) {
         self.awake.remove(&place);
         self.asleep.remove(&place);
@@ -124,9 +144,13 @@ impl<W> ReadScheduler<W> {
 
     /// Returns the reads to wake. Call it after each change.
     pub(crate) fn next_wave(&mut self) -> Vec<W> {
-        if self.asleep.is_empty() || !self.awake.is_empty() || matches!(self.task, Task::Running { .. }) {
+        // Each awake read causes another call when it leaves or sleeps, and a task does when it ends.
+        let is_wave_running = !self.awake.is_empty();
+        let is_task_running = matches!(self.task, Task::Running { .. });
+        if self.asleep.is_empty() || is_wave_running || is_task_running {
             return Vec::new();
         }
+
         // Without time, only the first read has something to do: it begins the next slice.
         self.wave_size = if self.has_time() { self.wave_size.saturating_mul(2) } else { 1 };
         let mut wave = Vec::new();
@@ -139,10 +163,14 @@ impl<W> ReadScheduler<W> {
         wave
     }
 
+    /// Returns the earliest place of a waiting read, asleep or awake.
     fn first(&self) -> Option<Place> {
-        self.asleep.keys().next().into_iter().chain(self.awake.first()).min().copied()
+        let first_asleep = self.asleep.keys().next();
+        let first_awake = self.awake.first();
+        first_asleep.into_iter().chain(first_awake).min().copied()
     }
 
+    /// Clears `waiting_since` if no read waits any more. That also ends the pause of a task.
     fn note_if_empty(&mut self) {
         if self.first().is_none() {
             self.waiting_since = None;
@@ -155,10 +183,12 @@ impl<W> ReadScheduler<W> {
     /// Returns the longest time for which the next task pauses, if it must. The pause also ends once it is no longer
     /// [needed](Self::is_pause_needed).
     pub(crate) fn begin_pause(&mut self, now: Instant) -> Option<Duration> {
-        if now.saturating_duration_since(self.waiting_since?) < WAIT_MAX {
+        let waiting_since = self.waiting_since?;
+        if now.saturating_duration_since(waiting_since) < WAIT_MAX {
             return None;
         }
         self.task = Task::Pausing;
+        // Reads get about as much time as the last task has taken, so both make progress.
         Some(self.last_task_duration.clamp(PAUSE_MIN, PAUSE_MAX))
     }
 
@@ -178,8 +208,8 @@ impl<W> ReadScheduler<W> {
         self.task = Task::None;
     }
 
-    /// Returns all sleeping reads, so that they check their timeouts. Stops waiting for those that are still awake, because their
-    /// callers may not poll them. These keep their places.
+    /// Returns all sleeping reads, so that they check their timeouts. Stops waiting for those that are still awake,
+    /// because their callers may not poll them. These keep their places.
     pub(crate) fn tick(&mut self) -> Vec<W> {
         let (places, wakers) = std::mem::take(&mut self.asleep).into_iter().unzip();
         self.awake = places;
@@ -205,16 +235,18 @@ impl<W> Default for ReadScheduler<W> {
     }
 }
 
-/// Thousands of small reads fit into a slice, so serving the sockets between two slices costs little.
+/// The time for reads of remote clients between two passes over the sockets. Thousands of small reads fit into it, so
+/// these passes cost little.
 const SLICE: Duration = Duration::from_millis(2);
 
-/// Shorter waits cause no pause. They are normal: the reads usually run in the gap between two tasks.
+/// A task pauses once reads have waited this long. Shorter waits are normal: the reads usually run in the gap between
+/// two tasks.
 const WAIT_MAX: Duration = Duration::from_millis(10);
 
-/// Long enough for the thread of a reader to wake up.
+/// The lower bound for the limit of a pause: long enough for the thread of a reader to wake up.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// A pause occupies a thread that all groups share.
+/// The longest pause. It occupies a thread that all groups share, and delays the writes.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 #[cfg(test)]

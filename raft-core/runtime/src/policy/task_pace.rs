@@ -1,20 +1,28 @@
 //! Decides when the state machine gets its next task, and detects the progress within a slow one.
+//!
+//! A *task* applies all committed entries that wait, on a thread of a pool. Only one runs at a time. Each costs two
+//! context switches, so a server lets entries accumulate while nobody waits for them (`group/run/tasks.rs`).
+//!
+//! A slow task completes no write for a long time, and the waiting callers would time out. So each tick checks whether
+//! the task still applies commands, which counts as progress.
 
 use std::time::{Duration, Instant};
 
-/// A task applies all committed entries that wait. Only one runs at a time.
+/// The timing of the tasks of one state machine.
 #[derive(Debug)]
 pub(crate) struct TaskPace {
+    /// When the latest task began.
     last_start: Instant,
     task: Task,
 }
 
+/// The running task, as the ticks observe it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Task {
     None,
     /// No tick has seen the running task yet.
     New,
-    /// With the number of applied commands at the last tick.
+    /// A tick has seen the running task. `applied` is the number of applied commands at the last tick.
     Seen {
         applied: u64,
     },
@@ -42,7 +50,8 @@ impl TaskPace {
         self.task != Task::None
     }
 
-    /// Returns whether one task has run since the last tick, and has applied commands in that time.
+    /// Returns whether one task has run since the last tick, and has applied commands in that time. `applied` is the
+    /// state machine's count of all applied commands.
     pub(crate) fn tick(&mut self, applied: u64) -> bool {
         let has_progress = matches!(self.task, Task::Seen { applied: before } if before != applied);
         if self.is_running() {
@@ -52,7 +61,8 @@ impl TaskPace {
     }
 }
 
-/// A task costs two context switches. While nobody waits for it, a server collects entries for this time, or until its next tick.
+/// While nobody waits for its entries, a task begins at least this long after the previous one. That limits such tasks
+/// to 200 per second. No timer ends the wait: the next input or tick does.
 const INTERVAL: Duration = Duration::from_millis(5);
 
 #[cfg(test)]

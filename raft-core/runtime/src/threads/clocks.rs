@@ -1,10 +1,11 @@
-//! Everything in this crate that differs between operating systems: the clocks.
+//! The clocks that `std` does not offer. They are all that differs between operating systems in this crate.
 
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// The time since the machine has started, including the time for which it was suspended.
+/// Returns the time since the machine has started, including the time for which it was suspended. Leader leases need
+/// that: they must also expire during a suspension.
 pub(crate) fn uptime() -> Duration {
     #[cfg(target_os = "linux")]
     return read(ClockId::Boottime);
@@ -12,12 +13,13 @@ pub(crate) fn uptime() -> Duration {
     portable_uptime()
 }
 
-/// The time for which this thread has run. It does not count the time in which other processes run.
+/// Returns the CPU time of this thread. It does not count the time in which the thread waits, or other processes run.
 pub(crate) fn thread_time() -> Duration {
     read(ClockId::ThreadCPUTime)
 }
 
-/// On macOS, this clock continues while the machine sleeps. That of `Instant` does not.
+/// Returns the uptime on systems other than Linux. On macOS, this clock continues while the machine sleeps. That of
+/// `Instant` does not.
 #[cfg(any(test, not(target_os = "linux")))]
 fn portable_uptime() -> Duration {
     read(ClockId::Monotonic)

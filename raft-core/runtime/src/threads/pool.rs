@@ -1,8 +1,13 @@
-//! Threads that all groups of a host share. They start on demand, and end when they are unused.
+//! Thread pools for the work that must not run on the event loop, such as applying commands and writing to the disk.
+//! All groups of a host share them. The threads start on demand, and end when they are unused.
 //!
-//! A thread whose task is *slow* no longer counts towards the size of its pool, so another one replaces it. A group that hangs
-//! therefore delays the others only briefly. If slow tasks have just filled a pool, the waiting ones may hang too. So all replacements are
-//! available at once for a while, and the delay does not grow with the number of groups that hang.
+//! A task may hang, for example in the application's code, and must not stop the other groups. So a thread whose task
+//! is *slow* no longer counts towards the size of its pool, and another one replaces it. The ticks of the event loop
+//! detect such tasks.
+//!
+//! If slow tasks have just filled a pool, the waiting ones may hang too. Each of them would need another second to be
+//! detected. So all replacements are available at once for a while, and the delay does not grow with the number of
+//! groups that hang.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,10 +26,13 @@ use crate::threads::{lock, spawn_thread};
 
 /// One pool per kind of work, so that long tasks do not delay short ones.
 pub(crate) struct Pools {
+    /// Applies entries to the state machines.
     pub(crate) machine: Arc<Pool>,
+    /// Decodes the commands that other servers have forwarded.
     pub(crate) decode: Arc<Pool>,
+    /// Writes snapshots.
     pub(crate) snapshot: Arc<Pool>,
-    /// Opens, repairs, closes and deletes.
+    /// Opens, repairs, closes and deletes storages.
     pub(crate) storage: Arc<Pool>,
     /// Commits the writes of each [`BlockingStorage`](crate::BlockingStorage).
     pub(crate) writer: Arc<Pool>,
@@ -32,19 +40,22 @@ pub(crate) struct Pools {
 
 /// Threads that begin the tasks of several groups in the order of their arrival.
 pub struct Pool {
-    /// `None` for the pools of a storage, which runs without a server too.
+    /// Names the threads and their log lines. `None` for the pools of a storage, which runs without a server too.
     server: Option<NodeId>,
     name: &'static str,
+    /// The most threads, without the replacements for slow ones.
     size_max: usize,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
+    /// The tasks that have not begun.
     queue: VecDeque<(GroupId, Task)>,
     running: Slab<Running>,
-    /// The last one gets the next task, so that the others can end.
+    /// The parked threads. The last one gets the next task, so that the others stay unused and can end.
     idle: Vec<Thread>,
+    /// The number of all threads, busy or idle.
     threads: usize,
     /// The number of running tasks that are slow.
     slow: usize,
@@ -52,12 +63,14 @@ struct State {
     has_newly_slow: bool,
     /// The number of groups that use the pool. More threads would have no work.
     groups: usize,
+    /// Whether a thread ends as soon as it finds no task. A closed pool still runs new tasks.
     is_closed: bool,
 }
 
+/// A task that a thread is running.
 struct Running {
     group: GroupId,
-    /// The first tick during the task. So a short task costs no call of the clock.
+    /// The time of the first tick during the task. So a short task costs no call of the clock.
     since: Option<Instant>,
     is_slow: bool,
 }
@@ -76,11 +89,12 @@ impl Pools {
         }
     }
 
+    /// Lets each pool replace its slow threads. `groups` is the number of open groups.
     pub(crate) fn tick(&self, now: Instant, groups: usize) {
         self.all().into_iter().for_each(|pool| pool.tick(now, groups));
     }
 
-    /// The threads end after their remaining tasks.
+    /// Lets the threads of all pools end after the remaining tasks.
     pub(crate) fn close(&self) {
         self.all().into_iter().for_each(|pool| pool.close());
     }
@@ -91,8 +105,8 @@ impl Pools {
 }
 
 impl Pool {
-    /// Starts a pool of at most `size_max` threads. Its first thread runs until the pool is [closed](Self::close), so tasks make progress
-    /// even if no other can be started.
+    /// Starts a pool of at most `size_max` threads. Its first thread runs until the pool is [closed](Self::close), so
+    /// tasks make progress even if no other can be started.
     ///
     /// # Errors
     /// The system cannot start a thread.
@@ -111,7 +125,8 @@ impl Pool {
         Arc::new(Self { server, name, size_max, state: Mutex::default() })
     }
 
-    /// The writer of a storage that has no host. Its thread ends whenever it has no task.
+    /// Returns a pool for the writes of a storage that has no host. Nobody would close it later, so it starts closed:
+    /// its thread ends whenever it has no task.
     pub(crate) fn without_host(server: NodeId) -> Arc<Self> {
         let pool = Self::new(Some(server), "writer", 1);
         pool.close();
@@ -123,6 +138,7 @@ impl Pool {
         let mut state = lock(&self.state);
         state.queue.push_back((group, task));
         if let Some(thread) = state.idle.pop() {
+            // The thread needs the lock as soon as it wakes.
             drop(state);
             thread.unpark();
         } else {
@@ -130,7 +146,8 @@ impl Pool {
         }
     }
 
-    /// The work begins with this call. The future fails if it panics.
+    /// Like [`run`](Self::run), but returns the result of `work`. The work is queued by this call, not when the future
+    /// is polled. The future fails if it panics.
     pub(crate) fn call<R: Send + 'static, F: FnOnce() -> R + Send + 'static>(
         self: &Arc<Self>,
         group: GroupId,
@@ -142,27 +159,32 @@ impl Pool {
         async { result.await.map_err(|_| ServerError::Panicked) }
     }
 
-    /// The number of tasks that wait before the first one of this group.
+    /// Returns the number of tasks that wait before the first one of this group, or `None` if it has no waiting task.
     #[must_use]
     pub fn position(&self, group: GroupId) -> Option<u64> {
         lock(&self.state).queue.iter().position(|(owner, _)| *owner == group).map(|position| position as u64)
     }
 
+    /// Whether no task waits or runs.
     pub(crate) fn is_idle(&self) -> bool {
         let state = lock(&self.state);
         state.queue.is_empty() && state.running.is_empty()
     }
 
+    /// Marks the tasks that have become slow, and starts threads in their place.
     fn tick(self: &Arc<Self>, now: Instant, groups: usize) {
         let state = &mut *lock(&self.state);
         state.groups = groups;
         state.has_newly_slow = false;
         for (_, task) in &mut state.running {
-            let age = now - *task.since.get_or_insert(now);
+            let since = *task.since.get_or_insert(now);
+            let age = now - since;
+            // The flag lasts for two periods: long enough for the tasks on the replacements to become slow too.
             state.has_newly_slow |= (SLOW_AFTER..3 * SLOW_AFTER).contains(&age);
             if !task.is_slow && age > SLOW_AFTER {
                 task.is_slow = true;
                 state.slow += 1;
+                // With a single group, a slow task delays no other one.
                 if groups > 1 {
                     warn!("group {} has occupied a {} thread for more than {SLOW_AFTER:?}", task.group, self.name);
                 }
@@ -178,9 +200,13 @@ impl Pool {
         state.idle.drain(..).for_each(|thread| thread.unpark());
     }
 
+    /// Starts threads until each task has one, or the limit is reached.
     fn start_threads(self: &Arc<Self>, state: &mut State) {
-        while state.threads < self.threads_max(state).min(state.running.len() + state.queue.len()) {
-            if self.start_thread(state).is_err() {
+        let tasks = state.running.len() + state.queue.len();
+        let wanted = self.threads_max(state).min(tasks);
+        while state.threads < wanted {
+            let started = self.start_thread(state);
+            if started.is_err() {
                 // The next task or tick tries again.
                 return;
             }
@@ -195,11 +221,16 @@ impl Pool {
         Ok(())
     }
 
+    /// Returns the current limit of threads: the size of the pool, and the replacements for slow threads.
     fn threads_max(&self, state: &State) -> usize {
         let size = state.groups.clamp(1, self.size_max);
-        size + if state.has_newly_slow && state.slow >= size { REPLACED_MAX } else { state.slow.min(REPLACED_MAX) }
+        // If slow tasks have just filled the pool, the waiting ones may hang too. Then they all get a thread at once.
+        let is_newly_blocked = state.has_newly_slow && state.slow >= size;
+        let replacements = if is_newly_blocked { REPLACED_MAX } else { state.slow.min(REPLACED_MAX) };
+        size + replacements
     }
 
+    /// The body of a thread: runs tasks, and waits for more, until the pool no longer needs it.
     fn work(&self) {
         let mut state = lock(&self.state);
         let mut is_unused = false;
@@ -209,29 +240,41 @@ impl Pool {
                 drop(state);
                 drop(catch_unwind(AssertUnwindSafe(task)));
                 state = lock(&self.state);
-                state.slow -= usize::from(state.running.try_remove(key).is_some_and(|task| task.is_slow));
+                let finished = state.running.try_remove(key);
+                if finished.is_some_and(|task| task.is_slow) {
+                    state.slow -= 1;
+                }
                 is_unused = false;
-            } else if state.is_closed || state.threads > if is_unused { 1 } else { self.threads_max(&state) } {
+                continue;
+            }
+
+            // A thread that has waited in vain ends, unless it is the last one. Any other ends only if the pool is
+            // above its limit, for example because a slow task has finished.
+            let threads_to_keep = if is_unused { 1 } else { self.threads_max(&state) };
+            if state.is_closed || state.threads > threads_to_keep {
                 state.threads -= 1;
                 return;
-            } else {
-                (state, is_unused) = self.wait(state);
             }
+            (state, is_unused) = self.wait(state);
         }
     }
 
-    /// Also returns whether the thread was not needed in that time. The only thread of a pool waits without a timer.
+    /// Parks this thread without the lock, until it is needed or `IDLE_MAX` has passed. Returns the lock, and whether
+    /// the thread was unused in that time.
     fn wait<'a>(&'a self, mut state: MutexGuard<'a, State>) -> (MutexGuard<'a, State>, bool) {
         let this = thread::current();
         let id = this.id();
         let is_only = state.threads == 1;
         state.idle.push(this);
         drop(state);
+        // The last thread stays in any case, so it needs no timer.
         if is_only {
             thread::park()
         } else {
             thread::park_timeout(IDLE_MAX)
         }
+
+        // `run` and `close` remove the threads that they wake. So a thread that is still listed was not needed.
         let mut state = lock(&self.state);
         let is_unused = state.idle.extract_if(.., |thread| thread.id() == id).count() > 0;
         (state, is_unused)
@@ -244,15 +287,23 @@ impl fmt::Debug for Pool {
     }
 }
 
-/// A state machine may also wait for its database.
+/// A pool that computes has one thread per core, but at least this many: a state machine may also wait for its
+/// database.
 const COMPUTING_THREADS_MIN: usize = 4;
 
+/// The size of the pools for the disk: this many groups can wait for it at once. Their threads mostly wait, so the
+/// number does not depend on the cores.
 const DISK_THREADS: usize = 16;
 
+/// A task is slow after this time. A lower value would replace threads that are only busy, and a higher one would let a
+/// group that hangs delay the others for longer.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 
+/// The most replacements per pool. It bounds the threads if very many groups hang; further tasks then wait.
 const REPLACED_MAX: usize = 64;
 
+/// A thread ends after this time without a task. Under steady load, the threads are thus reused instead of started
+/// again.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

@@ -1,4 +1,10 @@
-//! The callers that wait for the replica, and their timeouts.
+//! The callers that wait for a reply of the replica, and their timeouts.
+//!
+//! The replica identifies a request only by a `RequestId`. `inputs.rs` stores each caller here under a new id, and
+//! `outputs.rs` takes it out when the reply arrives.
+//!
+//! A request has no timer. Instead, each tick looks for *overdue* callers (`TimeLimits`). Their error depends on how
+//! far the request has got: a rejection if it can no longer take effect, and otherwise `OutcomeUnknown`.
 
 use std::collections::VecDeque;
 use std::mem::take;
@@ -13,32 +19,42 @@ use slab::Slab;
 use crate::error::{Error, Rejection};
 use crate::inbox::{ConfirmedState, Queues, STALL_MAX, Waiting};
 
+/// The waiting callers of one run.
 pub(super) struct Callers {
-    /// By [`RequestId`]. An id can be reused, because the replica replies exactly once.
+    /// The requests that the replica has, by [`RequestId`]. An id can be reused, because the replica replies exactly
+    /// once.
     requests: Slab<Caller>,
-    /// Reads for the next confirmation.
+    /// The reads that the replica does not have yet. They will share one request for a confirmation.
     pub(super) unconfirmed: Vec<Waiting<ConfirmedState>>,
     /// Reads whose confirmation has failed. They are repeated after the next tick.
     refused: Vec<Waiting<ConfirmedState>>,
-    /// Each with the entry that its snapshot must cover.
+    /// The callers of `Raft::snapshot`, each with the entry that its snapshot must cover.
     pub(super) snapshots: Vec<(LogIndex, Waiting<()>)>,
     /// Whether the initial state was submitted. After a failure, the next tick resets this.
     has_submitted_initial_state: bool,
-    /// When a write was last applied, or a large one was on its way. Reads do not count: they also succeed while no write can.
+    /// When a write was last applied, or a large one was on its way. Reads do not count: they also succeed while no
+    /// write can.
     pub(super) last_progress: Instant,
-    /// Ends the requests of remote clients while the server is unavailable.
+    /// `Some` while the server is unavailable. The requests of remote clients then end with this refusal, so that they
+    /// try another server.
     pub(super) refusal: Option<Refusal>,
-    /// The time and the situation at the last tick.
+    /// The time of the last tick.
     now: Instant,
+    /// Whether this server had a leader at the last tick.
     has_leader: bool,
 }
 
+/// The receiver of the reply to one request.
 pub(super) enum Caller {
     Write(Waiting<(Position, Bytes)>),
+    /// All reads that share one confirmation.
     Reads(Vec<Waiting<ConfirmedState>>),
+    /// A request without a result value, such as a change of the members.
     Change(Waiting<()>),
+    /// The write of the initial state, which the run submits by itself.
     InitialState,
-    /// The caller of a write has had its error, or the request has no caller.
+    /// Nobody waits for the reply: the caller of a write has had its error, or the request never had a caller. This
+    /// keeps the id in use until the replica replies.
     Gone,
 }
 
@@ -58,6 +74,7 @@ impl Callers {
         }
     }
 
+    /// Whether the replica has replied to all its requests.
     pub(super) fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
@@ -74,29 +91,42 @@ impl Callers {
         self.requests.try_remove(usize::try_from(request.0).ok()?)
     }
 
+    /// Combines the unconfirmed reads into one request, and returns its id. `None` if no read waits.
     pub(super) fn begin_reads(&mut self) -> Option<RequestId> {
-        let reads = Some(take(&mut self.unconfirmed)).filter(|reads| !reads.is_empty())?;
+        let reads = take(&mut self.unconfirmed);
+        if reads.is_empty() {
+            return None;
+        }
         Some(self.insert(Caller::Reads(reads)))
     }
 
+    /// Returns an id for the write of the initial state. `None` if that was already submitted.
     pub(super) fn begin_initial_state(&mut self) -> Option<RequestId> {
-        (!std::mem::replace(&mut self.has_submitted_initial_state, true)).then(|| self.insert(Caller::InitialState))
+        if self.has_submitted_initial_state {
+            return None;
+        }
+        self.has_submitted_initial_state = true;
+        Some(self.insert(Caller::InitialState))
     }
 
+    /// Passes an error to a caller, or keeps its reads for another attempt.
     pub(super) fn fail(&mut self, caller: Caller, error: Error) {
         match caller {
+            // The write was cancelled in time. If the server is unavailable, a remote client gets that reason instead.
             Caller::Write(caller) if matches!(error, Error::NotApplied(Rejection::Timeout)) => {
                 self.limits().expire(caller)
             }
             Caller::Write(caller) => caller.finish(Err(error)),
             Caller::Change(caller) => caller.finish(Err(error)),
-            // A read can be repeated without harm. Remote clients repeat it at another server.
+            // A read can be repeated without harm, so it outlasts a change of the leader. But a retry does not help if
+            // the server has stopped or its state is disputed.
             Caller::Reads(callers) => {
                 let is_final = matches!(
                     error,
                     Error::Stopped(_) | Error::NotApplied(Rejection::Refused(Refusal::StatesDiffer { .. }))
                 );
                 for caller in callers {
+                    // A caller with `needs_leader` is a remote client, which repeats the read at another server.
                     if caller.needs_leader || is_final {
                         caller.finish(Err(error.clone()));
                     } else {
@@ -112,21 +142,25 @@ impl Callers {
         self.snapshots.drain(..).for_each(|(_, caller)| caller.finish(Err(error.clone())));
     }
 
-    /// At the end of a run. The replica has not replied to these writes and changes, so they may still take effect.
+    /// Fails all callers at the end of a run.
     pub(super) fn fail_all(&mut self, error: &Error) {
         self.fail_snapshots(error);
         for caller in take(&mut self.requests).drain() {
+            // The replica has not replied, so a write or a change may still take effect.
             let is_read = matches!(caller, Caller::Reads(_));
             self.fail(caller, if is_read { error.clone() } else { Error::OutcomeUnknown });
         }
+        // This comes last, because `fail` may have kept reads for another attempt.
         self.unconfirmed.drain(..).chain(self.refused.drain(..)).for_each(|caller| caller.finish(Err(error.clone())));
     }
 
-    /// Ends the reads and snapshots that are overdue.
+    /// Records the time, ends the reads and snapshots that are overdue, and lets failed requests be repeated.
     pub(super) fn tick(&mut self, now: Instant, has_leader: bool) {
         self.now = now;
         self.has_leader = has_leader;
         self.unconfirmed.append(&mut self.refused);
+
+        // Reads that share a confirmation have their own timeouts, so they expire one by one.
         let limits = self.limits();
         let confirming = self.requests.iter_mut().filter_map(|(_, caller)| match caller {
             Caller::Reads(reads) => Some(reads),
@@ -135,20 +169,26 @@ impl Callers {
         for reads in confirming.chain([&mut self.unconfirmed]) {
             reads.extract_if(.., |caller| limits.are_exceeded(caller)).for_each(|caller| limits.expire(caller));
         }
+
+        // The snapshot continues without its caller.
         for (_, caller) in self.snapshots.extract_if(.., |(_, caller)| limits.are_exceeded(caller)) {
             caller.finish(Err(Error::OutcomeUnknown));
         }
+
+        // Once the write of the initial state has its reply, it may be submitted again if the state is still missing.
         if self.has_submitted_initial_state {
             self.has_submitted_initial_state = self.requests.iter().any(|(_, it)| matches!(it, Caller::InitialState));
         }
     }
 
-    /// Ends the overdue writes that the replica has not got yet.
+    /// Ends the overdue writes that are still in the inbox.
     pub(super) fn expire_queued(&self, queues: &mut Queues) {
         let limits = self.limits();
         for write in queues.deferred.remove_if(|write| limits.are_exceeded(&write.caller)) {
             limits.expire(write.caller);
         }
+
+        // The partition allocates, so check first whether it is needed.
         if queues.writes.iter().any(|write| limits.are_exceeded(&write.caller)) {
             let (overdue, waiting): (VecDeque<_>, _) =
                 take(&mut queues.writes).into_iter().partition(|write| limits.are_exceeded(&write.caller));
@@ -157,7 +197,7 @@ impl Callers {
         }
     }
 
-    /// Whether the replica should cancel this request.
+    /// Whether the caller of this write or change is overdue, so that the replica should cancel the request.
     pub(super) fn has_given_up(&self, request: RequestId) -> bool {
         match usize::try_from(request.0).ok().and_then(|slot| self.requests.get(slot)) {
             Some(Caller::Write(caller)) => self.limits().are_exceeded(caller),
@@ -166,13 +206,16 @@ impl Callers {
         }
     }
 
-    /// The replica cannot cancel the writes that the state machine is applying.
+    /// Fails the overdue writes that the replica could not cancel, because the state machine is applying them.
     pub(super) fn abandon_overdue_writes(&mut self) {
         let limits = self.limits();
         for (_, caller) in &mut self.requests {
-            if matches!(caller, Caller::Write(write) if limits.are_exceeded(write))
-                && let Caller::Write(write) = std::mem::replace(caller, Caller::Gone)
-            {
+            let is_overdue_write = matches!(caller, Caller::Write(write) if limits.are_exceeded(write));
+            if !is_overdue_write {
+                continue;
+            }
+            let abandoned = std::mem::replace(caller, Caller::Gone);
+            if let Caller::Write(write) = abandoned {
                 write.finish(Err(Error::OutcomeUnknown));
             }
         }
@@ -188,6 +231,8 @@ impl Callers {
     }
 }
 
+/// Decides which callers are overdue. It is a copy of some fields of `Callers`, so that the lists of callers can change
+/// while it is in use.
 #[derive(Clone, Copy)]
 struct TimeLimits {
     now: Instant,
@@ -197,20 +242,26 @@ struct TimeLimits {
 }
 
 impl TimeLimits {
+    /// Whether this caller is overdue, for any reason.
     fn are_exceeded<T>(self, caller: &Waiting<T>) -> bool {
         let (since, timeout) = match caller.timeout {
             Some(timeout) => (caller.since, timeout),
+            // Without a timeout of its own, a caller waits as long as the server makes progress.
             None => (caller.since.max(self.last_progress), STALL_MAX),
         };
-        self.now.saturating_duration_since(since) >= timeout
-            || (caller.needs_leader && !self.has_leader)
-            || (caller.is_remote && self.refusal.is_some())
-            || caller.sender.is_closed()
+        let has_timed_out = self.now.saturating_duration_since(since) >= timeout;
+        let lacks_leader = caller.needs_leader && !self.has_leader;
+        let is_refused = caller.is_remote && self.refusal.is_some();
+        // A closed channel means that the caller has dropped its future.
+        has_timed_out || lacks_leader || is_refused || caller.sender.is_closed()
     }
 
-    /// For a request that has had no effect.
+    /// Rejects an overdue request. The request must have had no effect, because the caller may then repeat it.
     fn expire<T>(self, caller: Waiting<T>) {
-        let rejection = self.refusal.filter(|_| caller.is_remote).map_or(Rejection::Timeout, Rejection::Refused);
+        let rejection = match self.refusal {
+            Some(refusal) if caller.is_remote => Rejection::Refused(refusal),
+            _ => Rejection::Timeout,
+        };
         caller.finish(Err(rejection.into()));
     }
 }

@@ -1,29 +1,39 @@
-//! The clocks of a replica, and the ticks of one with leader leases ([`raft_core::config::LeaderLease`]).
+//! Gives a replica the time, and decides how many ticks it gets if it uses leader leases.
 //!
-//! Without leader leases, a server skips the ticks that it has missed while its process was stopped, so that it reads the waiting
-//! messages before it starts an election (fault P1). With leader leases, the pause must count, or a leader lease would be used after its end
-//! (fault R4). The ticks then follow a clock that also runs while the machine is suspended, and missed ticks come before
-//! every other event.
+//! Normally, a server skips the ticks that it has missed while its process was paused. It then reads the waiting
+//! heartbeats first, and starts no needless election (fault P1).
+//!
+//! A [leader lease](raft_core::config::LeaderLease) lets the leader answer reads alone, for a number of ticks in which
+//! no other leader can be elected. With leases, a pause must count, or the leader would answer reads after its lease
+//! has ended (fault R4). The ticks then follow a clock that also runs while the machine is suspended, and missed ticks
+//! come before every other event.
 
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::options::{ELECTION_TICKS, RaftOptions};
 use crate::threads::clocks::uptime;
 
+/// The clocks of one run.
 #[derive(Debug)]
 pub(super) struct Clocks {
+    /// The zero of the monotonic time.
     start: Instant,
     /// Is added to both clocks: see [`TestCluster::advance`](crate::TestCluster::advance).
     pub(super) offset: Duration,
+    /// `None` without leader leases.
     lease: Option<LeaseClock>,
 }
 
+/// Converts the uptime of the machine into ticks.
 #[derive(Debug)]
 struct LeaseClock {
+    /// The length of one tick.
     tick: Duration,
-    /// Limit per call. Every leader lease has expired after fewer ticks.
+    /// Limits the ticks per call, and so the work after a long pause. Every leader lease has expired after fewer ticks.
     ticks_max: u64,
+    /// The uptime at tick 0.
     start: Duration,
+    /// The ticks from `start` to the last call, including those that `ticks_max` has cut off.
     ticks: u64,
 }
 
@@ -50,6 +60,7 @@ impl LeaseClock {
         Self { tick, ticks_max: 2 * u64::from(ELECTION_TICKS), start: uptime(), ticks: 0 }
     }
 
+    /// Advances to the uptime `now`, and returns the number of new ticks, at most `ticks_max`.
     fn ticks_until(&mut self, now: Duration) -> u64 {
         let elapsed = now.saturating_sub(self.start).as_nanos().checked_div(self.tick.as_nanos()).unwrap_or(0);
         let ticks = u64::try_from(elapsed).unwrap_or(u64::MAX);

@@ -1,5 +1,11 @@
-//! Passes the inbox to the replica. Writes pass in the order of their arrival while the replica has room, and otherwise in that of
-//! `policy/fair_queue.rs`.
+//! Passes the contents of the inbox to the replica, once per iteration: messages, jobs, writes and reads.
+//!
+//! Writes may have to wait, for two reasons:
+//!
+//! * The replica limits its unapplied writes (backpressure). While it has room, writes pass in the order of their
+//!   arrival. The others are *deferred*, and pass in an order that is fair to all clients (`policy/fair_queue.rs`).
+//! * In a new cluster, the first command must be the *initial state* that the application passed at the start. It goes
+//!   through the log, so that all servers begin with the same one. Writes and reads wait until it is applied.
 
 use std::collections::VecDeque;
 use std::mem::{swap, take};
@@ -11,12 +17,13 @@ use super::Run;
 use super::callers::Caller;
 use crate::inbox::{Job, Write};
 
+/// The state that `take_inbox` keeps between iterations.
 pub(super) struct Inputs {
     /// Empty between iterations. They are swapped with the queues of the inbox, to reuse their memory.
     buffers: (Vec<Message>, VecDeque<Write>),
     /// Set while the inbox has deferred writes. New writes must not overtake those.
     has_deferred: bool,
-    /// `Some` until the state machine has its initial state. Requests wait for that.
+    /// The command that writes the initial state. `None` once requests need not wait for it.
     initial_command: Option<Vec<u8>>,
 }
 
@@ -37,32 +44,47 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         let (jobs, inspection) = {
             let mut queues = self.shared.queues();
             swap(&mut queues.messages, &mut messages);
-            if queues.handover.take() {
+            // While the client thread still collects requests, leave them, so that they form one batch.
+            let may_take_requests = queues.handover.take();
+            if may_take_requests {
                 swap(&mut queues.writes, &mut writes);
                 self.callers.unconfirmed.append(&mut queues.reads);
             }
             self.clocks.offset = queues.clock_offset;
             (take(&mut queues.jobs), queues.inspections.pop_front())
         };
-        // After the reads have begun: they must not use a leader lease that ended before.
+
+        // Read the clock only now that the reads are taken. A read must not use a leader lease that ended before it
+        // began.
         self.count_lease_ticks();
+
         messages.iter().for_each(|message| self.activity.receive(message));
+        // A message with commands of another server returns a task, because decoding them could delay the heartbeats.
         for task in messages.drain(..).filter_map(|message| self.replica.begin_receive(message)) {
             self.tasks.decode.run(task);
         }
         jobs.into_iter().for_each(|job| self.run_job(job));
+
+        // An inspection is a closure from `Inbox::inspect`. Only one runs per iteration, so that their costs do not add
+        // up. The next poll takes the next one.
         if let Some(look) = inspection {
             look(&mut self.replica);
             self.activity.record();
             self.shared.request_poll();
         }
-        if self.replica.blocking_panic().is_some() || self.has_initial_state(!writes.is_empty()) {
+
+        // A replica that is blocked by a panic refuses all requests, so they need not wait for the initial state.
+        let is_blocked = self.replica.blocking_panic().is_some();
+        let may_submit = is_blocked || self.ensure_initial_state(!writes.is_empty());
+        if may_submit {
             self.submit(&mut writes);
             if let Some(request) = self.callers.begin_reads() {
                 self.replica.read(request);
             }
         }
-        // These wait for the initial state, before the writes that have arrived meanwhile.
+
+        // The remaining writes wait for the initial state. They return to the inbox, ahead of those that have arrived
+        // meanwhile.
         if !writes.is_empty() {
             let mut queues = self.shared.queues();
             writes.append(&mut queues.writes);
@@ -71,16 +93,21 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         self.inputs.buffers = (messages, writes);
     }
 
-    /// Submits the initial state if it is missing and a request needs it.
-    fn has_initial_state(&mut self, has_writes: bool) -> bool {
+    /// Returns whether requests may pass to the replica. If they must wait for the initial state, submits that state.
+    fn ensure_initial_state(&mut self, has_writes: bool) -> bool {
         let Some(command) = &self.inputs.initial_command else { return true };
+
+        // `None` if the state cannot be read now, for example during a task. A later iteration checks again.
         let lacks_state = self.state.machine.try_read(A::lacks_initial_state);
+        // A halted replica will never get the state. It refuses the requests, which ends their wait.
         if lacks_state == Some(false) || self.replica.is_halted() {
             self.inputs.initial_command = None;
             return true;
         }
+
+        let is_needed = has_writes || !self.callers.unconfirmed.is_empty();
         if lacks_state == Some(true)
-            && (has_writes || !self.callers.unconfirmed.is_empty())
+            && is_needed
             && let Some(request) = self.callers.begin_initial_state()
         {
             self.replica.submit(request, command);
@@ -88,6 +115,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         false
     }
 
+    /// Passes a job to the replica, and registers its caller if it has one.
     fn run_job(&mut self, job: Job) {
         self.activity.record();
         match job {
@@ -98,22 +126,27 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
                 self.replica.check_stoppable(self.callers.insert(Caller::Change(caller)), server);
             }
             Job::Snapshot(caller) => {
+                // The snapshot must cover all that is applied now.
                 self.callers.snapshots.push((self.replica.node().last_applied(), caller));
                 self.continue_snapshots();
             }
         }
     }
 
-    /// Takes all `arrived` writes.
+    /// Submits writes while the replica has room, and defers the others. Leaves `arrived` empty.
     fn submit(&mut self, arrived: &mut VecDeque<Write>) {
+        // Without overload, no write passes through the fair queue.
         while let Some(write) = arrived.pop_front_if(|write| !self.inputs.has_deferred && self.has_room_for(write)) {
             self.submit_one(write);
         }
+
         for write in arrived.drain(..) {
+            // A command that cannot be decoded has no `needs`. It will be refused, which costs almost nothing.
             let cost = write.needs.map_or(1, |needs| self.replica.cost_of(write.command.len(), &needs));
             self.shared.queues().deferred.push(write.lane, cost, write);
             self.inputs.has_deferred = true;
         }
+
         while self.inputs.has_deferred
             && let Some(write) = self.next_deferred()
         {
@@ -121,13 +154,16 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         }
     }
 
+    /// Takes the next deferred write, if the replica has room for it. Updates `has_deferred`.
     fn next_deferred(&mut self) -> Option<Write> {
         let deferred = &mut self.shared.queues().deferred;
         self.inputs.has_deferred = !deferred.is_empty();
+        // A write whose caller has given up is discarded, so it needs no room and must not hold up the others.
         deferred.pop_if(|write| write.caller.sender.is_closed() || self.has_room_for(write))
     }
 
-    /// A write that the replica refuses in any case needs no room.
+    /// Whether this write may pass to the replica now. One that the replica refuses in any case needs no room: it
+    /// cannot be decoded, or the replica is halted, blocked by a panic, or has a disputed state.
     fn has_room_for(&self, write: &Write) -> bool {
         let replica = &self.replica;
         let fits = |needs| replica.has_room(write.command.len(), &needs) && self.shared.has_room_for_replies();
@@ -137,6 +173,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
             || replica.dispute().is_some()
     }
 
+    /// Submits a write, unless its caller has given up. In that case, the caller may already have emptied the command.
     fn submit_one(&mut self, Write { command, needs, term, caller, .. }: Write) {
         if !caller.sender.is_closed() {
             let request = self.callers.insert(Caller::Write(caller));

@@ -1,4 +1,5 @@
-//! The log lines and the metrics of a run. Nothing here affects the replica.
+//! Writes the log lines and the metrics of a run. `Run` passes each notice and each iteration to it. Nothing here
+//! affects the replica.
 
 use std::time::Instant;
 
@@ -12,6 +13,7 @@ use crate::inbox::host::HostKind;
 use crate::policy::commit_timer::CommitTimer;
 use crate::transport::Outbox;
 
+/// The state that avoids repeated log lines, and measures the time to commit.
 pub(super) struct Monitor {
     host: HostKind,
     notices: NoticeLog,
@@ -32,8 +34,10 @@ impl Monitor {
         }
     }
 
+    /// Logs a notice, and counts a change of the leader.
     pub(super) fn record_notice(&mut self, notice: &Notice) {
         self.notices.push(notice, self.host);
+        // A term has at most one leader. A server that loses contact and finds it again has seen no change.
         if let Notice::RoleChanged { term, leader: Some(_), .. } = *notice
             && term > self.led_term
         {
@@ -42,7 +46,8 @@ impl Monitor {
         }
     }
 
-    /// Records the commits and the votes of an iteration. Call it before the messages are sent.
+    /// Records the commits and the votes of an iteration. Call it before the messages are sent, because it finds the
+    /// votes in the outbox.
     pub(super) fn record_iteration(
         &mut self,
         replica: &mut Replica<impl Storage, Outbox, impl StateMachine>,
@@ -52,6 +57,7 @@ impl Monitor {
         if let Some(duration) = self.commit_timer.update(node, now) {
             histogram!("raft_server_commit_duration_seconds").record(duration);
         }
+
         let vote = node.voted_for().map(|candidate| (node.current_term(), candidate));
         for message in replica.transport_mut().messages() {
             self.votes.push(message, vote, self.host);

@@ -1,4 +1,7 @@
-//! Logs the notices of a server, without repetitions that could fill a disk.
+//! Logs the *notices* of a replica: the events that it reports for operators, such as a new leader.
+//!
+//! Some notices repeat as long as their cause lasts. A misconfigured peer, for example, causes one for each of its
+//! messages. These could fill a disk, so each is logged only once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,27 +14,34 @@ use crate::inbox::host::HostKind;
 /// Suppresses a repeated notice about a server until the members or the leader change.
 #[derive(Debug, Default)]
 pub(super) struct NoticeLog {
+    /// The texts that are suppressed, by the sender of the dropped message. `None` has the refused membership changes.
     logged: BTreeMap<Option<NodeId>, BTreeSet<String>>,
     /// The last notice about the members. When a leader records the ids of their disks, the text stays the same.
     members: String,
 }
 
 impl NoticeLog {
+    /// Logs a notice at the level of its severity, unless it is a repetition.
     pub(super) fn push(&mut self, notice: &Notice, host: HostKind) {
+        let is_new = self.record(notice);
+        if !is_new {
+            return;
+        }
         match notice.severity() {
-            _ if !self.allows(notice) => {}
             Severity::Error => error!("{notice}"),
             Severity::Warning => warn!("{notice}"),
-            // The host logs sums instead.
+            // Thousands of groups would flood the log, so their host logs a summary instead.
             Severity::Info if host == HostKind::ManyGroups => debug!("{notice}"),
             Severity::Info => info!("{notice}"),
         }
     }
 
-    fn allows(&mut self, notice: &Notice) -> bool {
+    /// Records a notice, and returns whether it should be logged.
+    fn record(&mut self, notice: &Notice) -> bool {
         let subject = match notice {
             Notice::MessageDropped { from, .. } => Some(*from),
             Notice::MembershipRefused(_) => None,
+            // With other members or another leader, an old problem is worth reporting again.
             Notice::MembershipAppended { .. } | Notice::RoleChanged { leader: Some(_), .. } => {
                 self.logged.clear();
                 return true;
@@ -39,10 +49,13 @@ impl NoticeLog {
             Notice::MembershipChanged(_) => {
                 self.logged.clear();
                 let text = notice.to_string();
-                return std::mem::replace(&mut self.members, text.clone()) != text;
+                let has_changed = text != self.members;
+                self.members = text;
+                return has_changed;
             }
             _ => return true,
         };
+
         // A peer that connects under a new id each time must not fill the memory.
         if self.logged.len() >= SERVERS_MAX {
             self.logged.clear();
@@ -51,6 +64,7 @@ impl NoticeLog {
     }
 }
 
+/// Limits the servers whose notices are remembered. It is far above the size of a usual cluster.
 const SERVERS_MAX: usize = 64;
 
 #[cfg(test)]
@@ -63,7 +77,7 @@ mod tests {
     #[test]
     fn a_repeated_notice_is_logged_again_after_a_change() {
         let mut log = NoticeLog::default();
-        let mut is_logged = |notice: Notice| log.allows(&notice);
+        let mut is_logged = |notice: Notice| log.record(&notice);
         let dropped = |from, reason| Notice::MessageDropped { from: NodeId(from), reason };
         let replaced = |from| dropped(from, PeerFault::OtherIncarnation);
         let refused = || Notice::MembershipRefused(Refusal::ChangeInProgress);

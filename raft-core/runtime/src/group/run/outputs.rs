@@ -1,4 +1,9 @@
-//! Passes the replies, notices and status of the replica on to callers and operators.
+//! Passes the outputs of the replica on to callers and operators.
+//!
+//! * A *reply* ends one request, and goes to its caller.
+//! * A *notice* reports an event, such as a new leader or a halt. It is logged, and may change the `ServerState`, which
+//!   tells callers whether they can read the state machine.
+//! * The *status* is a summary for `Raft::status`. The addresses for the transport are updated together with it.
 
 use std::collections::BTreeMap;
 use std::mem::replace;
@@ -33,9 +38,11 @@ pub(super) struct Published {
 }
 
 impl<A: Replicated, S: Storage + 'static> Run<A, S> {
+    /// Logs the new notices of the replica, and reacts to those that affect callers.
     pub(super) fn handle_notices(&mut self) {
         let mut has_changed = false;
         while let Some(notice) = self.replica.next_notice() {
+            // `continue_snapshots` repeats its request at each tick while a snapshot is written. That is no failure.
             if notice == Notice::SnapshotRefused(Refusal::SnapshotInProgress) {
                 continue;
             }
@@ -46,7 +53,8 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
                 Notice::Dispute { .. } | Notice::DisputeEnded => self.publish_state(),
                 Notice::Blocked(panic) => self.block(*panic),
                 Notice::Unblocked => self.unblock(),
-                // A server that rejoins asks for that by itself.
+                // This empty server has found a cluster to which an operator must add it. One that rejoins asks for
+                // that by itself.
                 Notice::ClusterFound { is_member: false, .. } if !self.replica.is_rejoining() => self.log_waiting(),
                 Notice::SnapshotInstalled { .. } => self.continue_snapshots(),
                 Notice::SnapshotRefused(refusal) => {
@@ -56,6 +64,8 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
                 _ => {}
             }
         }
+
+        // Publish the change now, instead of at the next tick.
         if has_changed {
             self.activity.record();
             self.publish_status();
@@ -63,9 +73,12 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         }
     }
 
+    /// Records that the replica has halted, and stops callers from reading its state. If the fault has a remedy,
+    /// `drive` then ends the run.
     fn halt(&mut self, fault: Fault) {
         let error = ServerError::Halted(fault.clone());
         self.callers.fail_snapshots(&error.clone().into());
+
         let state = if self.has_remedy(&fault) { ServerState::Recovering } else { ServerState::Halted(error) };
         self.fault = Some(fault);
         self.ready_at = None;
@@ -73,18 +86,24 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         self.shared.state.send_replace(state);
     }
 
-    /// Lets callers read the state, unless it is too old or may be wrong.
+    /// Lets callers read the state, or tells them that it is disputed. Does nothing while the server is catching up
+    /// after its start, is halted, or is blocked by a panic.
     pub(super) fn publish_state(&mut self) {
-        if self.ready_at.is_none() && !self.replica.is_halted() && self.replica.blocking_panic().is_none() {
-            self.publish_status();
-            let running = ServerState::Running(self.state.readable.clone());
-            self.shared.state.send_replace(self.replica.dispute().map_or(running, ServerState::Disputed));
+        if self.ready_at.is_some() || self.replica.is_halted() || self.replica.blocking_panic().is_some() {
+            return;
         }
+        // The status goes first, so that it is current when a caller's wait for the start ends.
+        self.publish_status();
+        let running = ServerState::Running(self.state.readable.clone());
+        self.shared.state.send_replace(self.replica.dispute().map_or(running, ServerState::Disputed));
     }
 
+    /// Handles a replica that has stopped before a step in which the state machine panics. It continues only after an
+    /// operator has decided to skip that step.
     fn block(&mut self, panic: MachinePanic) {
         self.ready_at = None;
         if self.shared.options.skip == Some(panic.step) {
+            // The operator has decided in advance. The server reports no halt, so its start waits for the skip.
             info!("requesting to skip step {}, as RAFT_SKIP or the options specify", panic.step);
             self.replica.request(self.callers.insert(Caller::Gone), ClusterRequest::Skip(panic.step));
         } else {
@@ -93,11 +112,13 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         }
     }
 
+    /// Handles the end of such a block. As after a start, callers wait until the committed entries are applied.
     fn unblock(&mut self) {
         self.ready_at = self.ready_at.max(Some(self.replica.node().commit_index().max(self.replica.replay_end())));
         self.shared.state.send_replace(ServerState::Starting);
     }
 
+    /// Tells the operator how to add this server to a cluster.
     pub(super) fn log_waiting(&self) {
         if self.shared.host.kind == HostKind::ManyGroups {
             // The summary of the host lists the group as not ready.
@@ -108,9 +129,12 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         info!("waiting to be added to a cluster; run this command in a client: add {id} {address}");
     }
 
-    /// Publishes the status if it is due. That allocates, so an idle group avoids it: only the timers in its status change.
+    /// Publishes the status if it is due. That allocates, so an idle group avoids it: only the timers in its status
+    /// change.
     pub(super) fn tick_status(&mut self) {
         let is_due = match self.activity.idle_ticks() {
+            // Nobody holds a `StatusWatch`. A caller that has read the status before may do so again, so it gets one
+            // update per election timeout.
             Some(ticks) if self.shared.status.is_closed() => {
                 self.shared.was_status_read.load(Relaxed) && ticks.is_multiple_of(ELECTION_TICKS.into())
             }
@@ -121,23 +145,30 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         }
     }
 
+    /// Passes the addresses of the peers to the transport, and the status to callers, each only if it has changed.
     pub(super) fn publish_status(&mut self) {
         let peers = self.replica.peers();
         if peers != self.published.peers {
             self.replica.transport_mut().set_peers(&peers);
             self.published.peers = peers;
         }
+
         let status = self.replica.status();
-        // A snapshot advances, and a peer that is no member expires, without any message.
-        if status.snapshot_progress.is_some() || self.published.peers.len() >= status.members.len() {
+        // The peers do not include this server, so they are normally one fewer than the members.
+        let has_other_peers = self.published.peers.len() >= status.members.len();
+        // A snapshot advances, and a peer that is no member expires, without any message. The group must not count as
+        // idle then, or these changes would not be published.
+        if status.snapshot_progress.is_some() || has_other_peers {
             self.activity.record();
         }
+
         let status = Some(status);
         if **self.shared.status.borrow() != status {
             self.shared.status.send_replace(status.into());
         }
     }
 
+    /// Wakes the callers that watch the state, if entries were applied since the last call.
     pub(super) fn wake_watchers(&mut self) {
         let applied = self.replica.node().last_applied();
         if self.published.applied != applied {
@@ -147,24 +178,32 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         }
     }
 
-    /// Call this after the status was published.
+    /// Reports the readiness and the progress of this server to `policy/availability.rs`, which decides whether remote
+    /// clients are refused. Call this after the status was published.
     pub(super) fn report_availability(&mut self) {
         let published = self.shared.status.borrow().clone();
         let Some(status) = &*published else { return };
+
+        // The number of commands also shows progress within one slow entry.
         let applied = (status.last_applied, self.state.machine.applied.load(Relaxed));
         let has_applied = replace(&mut self.published.progress, applied) != applied;
+        // A large entry on its way counts as progress, if the state machine only waits for it. A snapshot does not
+        // count.
         let awaits_snapshot = matches!(status.snapshot_progress, Some(SnapshotProgress::Receiving { .. }));
         let awaits_large_entry =
             self.replica.node().is_transferring() && !awaits_snapshot && !self.tasks.pace.is_running();
+
         let availability = &mut self.shared.queues().availability;
         availability.report(status.readiness, has_applied || awaits_large_entry);
         self.callers.refusal = availability.refusal();
     }
 
-    /// `end` is the error for requests that were cancelled because the run ends.
+    /// Passes all replies of the replica to their callers. `end` is the error for requests that were cancelled because
+    /// the run ends.
     pub(super) fn send_replies(&mut self, end: Option<&Error>) {
         let mut has_applied = false;
         let mut has_confirmed = false;
+        // Replies for remote clients pass to the client thread together, which saves thread switches.
         let mut replies = ReplyBatch::default();
         while let Some(Reply { request, outcome }) = self.replica.next_reply() {
             let Some(caller) = self.callers.remove(request) else { continue };
@@ -172,6 +211,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
             has_confirmed |= matches!(outcome, Outcome::Readable { .. });
             match (caller, outcome) {
                 (Caller::Write(caller), Outcome::Applied { position, reply }) => {
+                    // A large reply counts against a budget until its connection has taken it.
                     let reply = if caller.is_remote { self.shared.count_reply(reply) } else { reply };
                     replies.writes.push(caller, (position, reply))
                 }
@@ -181,9 +221,11 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
                     callers.into_iter().for_each(|caller| replies.reads.push(caller, state.clone()));
                 }
                 (Caller::Change(caller), Outcome::Done) => {
+                    // The caller must find its change in the status as soon as the call returns.
                     self.publish_status();
                     caller.finish(Ok(()));
                 }
+                // Nobody waits for this reply. `inputs.rs` finds the initial state in the state machine.
                 (Caller::InitialState, Outcome::Applied { .. } | Outcome::ReplyLost) => {}
                 (caller, outcome) => {
                     let error = self.error(&outcome, end);
@@ -192,16 +234,20 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
             }
         }
         replies.send(&self.shared);
+
         if has_applied {
             self.callers.last_progress = Instant::now();
         }
-        // The replica may have room again.
-        if (has_applied || has_confirmed) && (self.shared.queues().has_writes() || !self.callers.unconfirmed.is_empty())
-        {
+        // The replica may have room again, or the initial state may have arrived. No other event announces that to the
+        // waiting requests before the next tick.
+        let has_completed = has_applied || has_confirmed;
+        if has_completed && (self.shared.queues().has_writes() || !self.callers.unconfirmed.is_empty()) {
             self.shared.request_poll();
         }
     }
 
+    /// Converts the outcome of a failed request into the error for its caller. A refusal only says that the server has
+    /// halted or panicked, so this adds the cause. `end` is as for `send_replies`.
     fn error(&self, outcome: &Outcome, end: Option<&Error>) -> Error {
         if let (Outcome::Refused(Refusal::Panicked { .. }), Some(panic)) = (outcome, self.replica.blocking_panic()) {
             return ServerError::Halted(Fault::Panicked(panic.clone())).into();

@@ -1,4 +1,13 @@
-//! The end of a run.
+//! Ends a run in order, so that a planned stop fails as few requests as possible and causes no election timeout.
+//!
+//! `Run::drive` calls the first three steps only for a planned stop (`prepare_shutdown`), and the others also after a
+//! fault or a removal (`finish`). The replica keeps running during all of them, and each wait has a time limit.
+//!
+//! 1. Let the connections of remote clients complete their calls.
+//! 2. Refuse new requests, and complete the accepted ones.
+//! 3. Have the cluster record a digest (a hash) of the state in the log.
+//! 4. Transfer the leadership.
+//! 5. Wait for the disk, and *seal* the log: record where its durable part ends.
 
 use std::time::{Duration, Instant};
 
@@ -12,46 +21,52 @@ use crate::inbox::host::HostKind;
 use crate::inbox::loop_context::LoopContext;
 
 impl<A: Replicated, S: Storage + 'static> Run<A, S> {
-    /// Completes the accepted requests, and waits until the log has a digest of their result (fault A1).
+    /// Completes the accepted requests, and waits until the log has a digest of the resulting state. The next start
+    /// checks its replay against that digest, and so detects a release that computes other results (fault A1).
     pub(super) async fn prepare_shutdown(&mut self, context: &LoopContext) -> Result<(), ServerError> {
         self.drain_connections(context).await?;
         self.complete_requests(context).await?;
+
+        // A group that is deleted has no next start, and a simulated crash must not wait.
         if self.shared.queues().skips_digest_entry {
             return Ok(());
         }
         let start = Instant::now();
         self.replica.request_digest_entry();
-        self.run_until(context, |this| {
-            (!this.replica.awaits_digest_entry() || start.elapsed() > STALL_MAX).then_some(())
-        })
-        .await
+        self.wait_until(context, |this| !this.replica.awaits_digest_entry() || start.elapsed() > STALL_MAX).await
     }
 
-    /// Runs until all [guards](crate::StopGuard) are dropped. A call of a remote client may need further requests (fault K3).
+    /// Asks the connections of remote clients to end, and runs until all [guards](crate::StopGuard) are dropped. The
+    /// inbox stays open, because a call that a connection has accepted may need further requests (fault K3).
     async fn drain_connections(&mut self, context: &LoopContext) -> Result<(), ServerError> {
         let start = Instant::now();
         let host = &self.shared.host;
-        if (host.kind == HostKind::OneGroup || host.is_stopping()) && !host.draining.is_closed() {
+        // The guards belong to the host. If only one group among many stops, the connections stay.
+        let is_host_stopping = host.kind == HostKind::OneGroup || host.is_stopping();
+        // The channel is closed while no guard exists.
+        if is_host_stopping && !host.draining.is_closed() {
             host.draining.send_replace(true);
-            self.run_until(context, |this| {
-                (this.shared.host.draining.is_closed() || start.elapsed() > this.wait_max()).then_some(())
-            })
-            .await?;
+            self.wait_until(context, |this| this.shared.host.draining.is_closed() || start.elapsed() > this.wait_max())
+                .await?;
         }
         Ok(())
     }
 
-    /// Refuses new requests, and runs until the accepted reads and writes have their replies, or make no progress (fault A8).
+    /// Refuses new requests, and runs until the accepted reads and writes have their replies, or make no progress.
     async fn complete_requests(&mut self, context: &LoopContext) -> Result<(), ServerError> {
         self.shared.queues().closed = Some(ServerError::ShutDown.into());
         let start = Instant::now();
-        self.run_until(context, |this| {
+        self.wait_until(context, |this| {
             let is_complete = !this.shared.queues().has_writes() && !this.callers.has_reads_or_writes();
-            (is_complete || start.max(this.callers.last_progress).elapsed() > this.wait_max()).then_some(())
+            // Each applied write extends the wait, so that a long backlog completes too.
+            let stalled_since = start.max(this.callers.last_progress);
+            is_complete || stalled_since.elapsed() > this.wait_max()
         })
         .await
     }
 
+    /// How long a shutdown waits for connections or requests. Without a leader they cannot complete, so it only waits
+    /// for one election.
     fn wait_max(&self) -> Duration {
         let election_max = self.shared.options.election_timeout.saturating_mul(LEADERLESS_TIMEOUTS).min(STALL_MAX);
         if self.replica.node().leader().is_some() { STALL_MAX } else { election_max }
@@ -61,17 +76,26 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
     pub(super) async fn finish(&mut self, context: &LoopContext) -> Result<(), ServerError> {
         let start = Instant::now();
         self.replica.resign_leadership();
-        let is_over = |this: &Self| start.elapsed() > TRANSFER_MAX && !this.replica.node().is_transferring();
-        self.run_until(context, |this| (this.replica.status().transfer.is_none() || is_over(this)).then_some(()))
-            .await?;
+        self.wait_until(context, |this| {
+            let has_transfer_ended = this.replica.status().transfer.is_none();
+            // The successor needs the whole log first. So the wait continues while large entries make progress.
+            has_transfer_ended || (start.elapsed() > TRANSFER_MAX && !this.replica.node().is_transferring())
+        })
+        .await?;
+
         let start = Instant::now();
-        self.run_until(context, |this| (this.replica.is_idle() || start.elapsed() > SHUTDOWN_MAX).then_some(()))
-            .await?;
+        self.wait_until(context, |this| this.replica.is_idle() || start.elapsed() > SHUTDOWN_MAX).await?;
         self.replica.seal();
         Ok(())
     }
 
-    /// Waits until the database of the state machine is closed, if it has one. A state in memory is dropped by its last user.
+    /// Keeps the replica running until `is_done` holds.
+    async fn wait_until(&mut self, context: &LoopContext, is_done: impl Fn(&Self) -> bool) -> Result<(), ServerError> {
+        self.run_until(context, |this| if is_done(this) { Some(()) } else { None }).await
+    }
+
+    /// Drops the run, and blocks until the database of the state machine is closed, so that the next run can open it. A
+    /// state in memory needs no wait: its last user drops it.
     pub(crate) fn close(self, initial: &A) {
         if self.state.is_database {
             self.tasks.join();
@@ -84,7 +108,10 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
 /// Writes wait for a leader for this number of election timeouts. A failover usually takes at most two.
 const LEADERLESS_TIMEOUTS: u32 = 3;
 
-/// An election takes a few milliseconds if another server is available.
+/// Limits the wait for the transfer of the leadership. The election takes a few milliseconds if another server is
+/// available.
 const TRANSFER_MAX: Duration = Duration::from_millis(300);
 
+/// Limits the wait for the last disk writes and the last task, so that a slow one does not hold up the end of the run.
+/// No write is acknowledged before it is durable, so giving up is safe.
 const SHUTDOWN_MAX: Duration = Duration::from_millis(500);

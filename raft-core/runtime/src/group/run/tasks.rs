@@ -1,4 +1,8 @@
-//! Passes the tasks of the replica to the pools, and their results back.
+//! Passes the tasks of the replica to the thread pools, and their results back.
+//!
+//! A *task* is work that runs the application's code, and so may take too long for the event loop. The replica hands it
+//! out as a value, and takes it back with the result. Each kind of task has its own `Worker`, so that a long snapshot
+//! does not delay commands.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,11 +18,15 @@ use crate::inbox::Shared;
 use crate::inbox::machine::{MachineLock, SharedMachine};
 use crate::policy::task_pace::TaskPace;
 
-/// Invariant: `pace` has a running task exactly while `machine` has one.
+/// The workers of one run. Invariant: `pace` has a running task exactly while `machine` has one.
 pub(super) struct Tasks<M> {
+    /// Applies committed entries, and does the other work that needs the state machine.
     machine: Worker<MachineTask<SharedMachine<M>>>,
+    /// Turns a frozen copy of the state into a snapshot.
     snapshot: Worker<SnapshotTask>,
+    /// Checks whether the commands in a message of another server can be decoded.
     pub(super) decode: Worker<DecodeTask<SharedMachine<M>>>,
+    /// Decides when `machine` gets its next task.
     pub(super) pace: TaskPace,
 }
 
@@ -41,6 +49,7 @@ impl<M: StateMachine + Send + Sync + 'static> Tasks<M> {
 }
 
 impl<A: Replicated, S: Storage + 'static> Run<A, S> {
+    /// Returns the finished tasks to the replica. Fails if a task has panicked.
     pub(super) fn finish_tasks(&mut self) -> Result<(), ServerError> {
         if let Some(task) = self.tasks.machine.finished()? {
             self.count_lease_ticks();
@@ -57,7 +66,10 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         Ok(())
     }
 
+    /// Starts the tasks that are due, and serves the running ones that wait for the storage.
     pub(super) fn start_tasks(&mut self, now: Instant) {
+        // A task costs two context switches. So while nobody waits for the committed entries, they accumulate for a
+        // moment.
         let is_awaited = !self.callers.is_empty()
             || self.inputs.has_deferred()
             || self.ready_at.is_some()
@@ -73,8 +85,12 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         if let Some(task) = self.replica.take_snapshot_task() {
             snapshot.run(task);
         }
-        // Both may wait for a chunk of a snapshot, so `||` would not do.
-        if machine.serve(&mut self.replica) | snapshot.serve(&mut self.replica) {
+
+        // Only the replica may use the storage, so a task asks it to read or write each chunk of a snapshot. The
+        // replica continues with that chunk in its next poll.
+        let has_served_machine = machine.serve(&mut self.replica);
+        let has_served_snapshot = snapshot.serve(&mut self.replica);
+        if has_served_machine || has_served_snapshot {
             self.shared.request_poll();
         }
     }

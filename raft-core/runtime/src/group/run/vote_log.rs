@@ -1,5 +1,7 @@
-//! Logs the votes of a server when it sends them. Pre-votes are left out: they bind nobody, and a server that is cut off
-//! requests them without end.
+//! Logs the votes of a server, so that an operator can follow an election. `Monitor` passes each outgoing message to
+//! it.
+//!
+//! Pre-votes are left out: they bind nobody, and a server that is cut off requests them without end.
 
 use raft_core::message::Body;
 use raft_core::{Message, NodeId, Term};
@@ -7,9 +9,10 @@ use tracing::{debug, info};
 
 use crate::inbox::host::HostKind;
 
+/// Logs votes without immediate repetitions.
 #[derive(Debug, Default)]
 pub(super) struct VoteLog {
-    /// The last line. A candidate sends its request to each voter, and may repeat it.
+    /// The last line that was logged. A candidate sends its request to each voter, and may repeat it.
     last: String,
 }
 
@@ -22,6 +25,7 @@ impl VoteLog {
             Body::RequestVoteResponse(response) if response.vote_granted => {
                 format!("voting for server {to} in term {term}")
             }
+            // A refusal has no reason in it. Name the one that this server's own vote shows.
             Body::RequestVoteResponse(..) => match vote {
                 Some((vote_term, other)) if other != *to && vote_term == *term => {
                     format!("refusing to vote for server {to} in term {term}: the vote went to server {other}")
@@ -30,10 +34,11 @@ impl VoteLog {
             },
             _ => return,
         };
+
         if line == self.last {
             return;
         }
-        // Thousands of groups may hold elections at once.
+        // Thousands of groups may hold elections at once, which would flood the log.
         if host == HostKind::ManyGroups {
             debug!("{line}");
         } else {

@@ -1,4 +1,8 @@
-//! Deletes the replica of a group. [`Groups`](raft_core::host::Groups) decides whether that is allowed.
+//! Deletes the replica of a group from this host: it stops the group, clears its database, and erases its storage.
+//!
+//! A member that loses its log may take acknowledged writes with it. So a delete needs a confirmed removal from the
+//! group, unless it is forced; [`Groups`](raft_core::host::Groups) decides that. The work runs as a task of the host,
+//! and so continues if its caller gives up.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
@@ -18,27 +22,29 @@ use crate::inbox::Shared;
 use crate::storage::HostStorage;
 use crate::threads::lock;
 
-/// Outlasts the closing of a group, because only [`Host::open`] has the type of its state.
+/// The parts of a group's last open that a delete needs. They are kept after the group has closed, because only
+/// [`Host::open`] has the type of its state, and so can reach its database.
 #[derive(Clone)]
 pub(super) struct LastOpen {
     shared: Arc<Shared>,
     clear_database: Arc<dyn Fn() -> Result<(), DatabaseError> + Send + Sync>,
 }
 
-/// The result of a delete in progress. All its callers share it.
+/// Receives the result of a delete; `None` while that is in progress. All its callers share it.
 pub(super) type Deletion = watch::Receiver<Option<Result<(), ServerError>>>;
 
 impl<S: HostStorage> Host<S> {
-    /// Deletes a group on this server, after the server was [removed](Raft::remove_member) from it. This stops the replica, clears its
-    /// [`Database`](crate::Database), and deletes its storage. From then on, this server cannot create the group, but may [open](Self::open) it to be
-    /// added again.
+    /// Deletes a group on this server, after the server was [removed](Raft::remove_member) from it. This stops the
+    /// replica, clears its [`Database`](crate::Database), and deletes its storage. From then on, this server cannot
+    /// create the group, but may [open](Self::open) it to be added again.
     ///
     /// Wait until [`Raft::stopped`] returns [`ServerError::Removed`]. After a restart, open the group first:
     /// only a running replica learns of its removal.
     ///
     /// # Errors
     /// The host [refuses](ServerError::Group), because it lacks the group or may still be a member. After a
-    /// [timeout](ServerError::DeleteTimeout) of 30 election timeouts, the delete continues. After any other error, repeat the call.
+    /// [timeout](ServerError::DeleteTimeout) of 30 election timeouts, the delete continues. After any other error,
+    /// repeat the call.
     pub async fn delete(&self, group: impl Into<GroupId>) -> Result<(), ServerError> {
         self.delete_in_time(group.into(), false).await
     }
@@ -46,25 +52,29 @@ impl<S: HostStorage> Host<S> {
     /// Like [`delete`](Self::delete), but also for a member. Call it on all members to end a group.
     ///
     /// # Errors
-    /// Also fails if the group [has a database](ServerError::DatabaseUnknown), and was not open since the start of this host.
+    /// Also fails if the group [has a database](ServerError::DatabaseUnknown), and was not open since the start of this
+    /// host.
     pub async fn force_delete(&self, group: impl Into<GroupId>) -> Result<(), ServerError> {
         let group = group.into();
+        // Without an open, the host cannot reach the database, and would leave its data behind.
         if !lock(&self.stored.last_opens).contains_key(&group) && self.stored.has_database(group) {
             return Err(ServerError::DatabaseUnknown { group });
         }
         self.force_delete_storage(group).await
     }
 
-    /// Like [`force_delete`](Self::force_delete), but also for a group that cannot be opened. Delete its database yourself then.
+    /// Like [`force_delete`](Self::force_delete), but also for a group that cannot be opened. Delete its database
+    /// yourself then.
     pub async fn force_delete_storage(&self, group: impl Into<GroupId>) -> Result<(), ServerError> {
         self.delete_in_time(group.into(), true).await
     }
 
+    /// Begins a delete, and waits for its result or the timeout.
     async fn delete_in_time(&self, group: GroupId, is_forced: bool) -> Result<(), ServerError> {
         let mut deletion = self.begin_delete(group, is_forced)?;
         let limit = self.inbox.options().close_timeout();
         let (expire, expired) = oneshot::channel();
-        // The caller's runtime may have no timers.
+        // The timer runs on a thread of the host, because the caller's runtime may have no timers.
         self.inbox.spawn(async move || {
             sleep(limit).await;
             drop(expire.send(ServerError::DeleteTimeout { group }));
@@ -72,15 +82,20 @@ impl<S: HostStorage> Host<S> {
         tokio::select! {
             biased;
             Ok(result) = deletion.wait_for(Option::is_some) => result.clone().unwrap_or(Ok(())),
+            // If the host stops first, it drops the timer.
             error = expired => Err(error.unwrap_or(ServerError::ShutDown)),
         }
     }
 
+    /// Starts the task that deletes a group, if that is allowed. Returns the delete in progress, if there already is
+    /// one.
     fn begin_delete(&self, group: GroupId, is_forced: bool) -> Result<Deletion, ServerError> {
         let mut deletions = lock(&self.stored.deletions);
         if let Some(deletion) = deletions.get(&group) {
             return Ok(deletion.clone());
         }
+
+        // A removed replica stops by itself. Then only its last open shows that a leader has confirmed the removal.
         let last = lock(&self.stored.last_opens).get(&group).map(|last| last.shared.clone());
         let mut groups = self.inbox.0.groups();
         let replica = groups.get(group).cloned().or(last);
@@ -88,32 +103,41 @@ impl<S: HostStorage> Host<S> {
             groups.record_removal(group);
         }
         groups.begin_delete(group, is_forced)?;
+
         let (sender, deletion) = watch::channel(None);
         deletions.insert(group, deletion.clone());
         let host = self.clone();
         self.inbox.spawn(async move || {
             let result = host.stop_and_erase(group, replica).await;
             lock(&host.stored.deletions).remove(&group);
+            // This clone would keep the host running after the caller has had the result and has dropped its own.
             drop(host);
             sender.send_replace(Some(result));
         });
         Ok(deletion)
     }
 
+    /// Stops the replica, waits until nothing uses its data any more, and erases that data.
     async fn stop_and_erase(&self, group: GroupId, replica: Option<Arc<Shared>>) -> Result<(), ServerError> {
         if let Some(replica) = replica {
+            // A shutdown normally records a digest of the state for the next start. There will be none.
             replica.queues().skips_digest_entry = true;
             replica.stop();
             replica.stopped().await;
+            // A task may outlast its replica, and still use the database or the storage.
             replica.workers.closed().await;
         }
+
         let last = lock(&self.stored.last_opens).get(&group).cloned();
         let erase = move |storage: &S| {
-            // In this order, a crash leaves no database without its group.
-            last.map_or(Ok(()), |last| (last.clear_database)()).map_err(StartError::from)?;
+            // The database goes first, so that a crash leaves no database without its group.
+            if let Some(last) = last {
+                (last.clear_database)().map_err(StartError::from)?;
+            }
             storage.delete(group).map_err(ServerError::from_storage)
         };
         self.stored.with_storage(group, erase).await?;
+
         lock(&self.stored.types).remove(&group);
         lock(&self.stored.last_opens).remove(&group);
         self.inbox.0.groups().finish_delete(group);
@@ -126,6 +150,7 @@ impl LastOpen {
     pub(super) fn new<A: Replicated>(shared: Arc<Shared>, initial: Arc<Mutex<A>>) -> Self {
         let clear_database = move || {
             let mut machine = lock(&initial).machine();
+            // A state in memory has nothing to clear.
             let Some(database) = machine.durable() else { return Ok(()) };
             database.open()?;
             database.clear()?;

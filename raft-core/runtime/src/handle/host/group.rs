@@ -1,12 +1,14 @@
-//! The description of a group.
+//! `Group`, with which an application names a group when it creates, opens or restores it on a host.
+//!
+//! The groups of a host share almost all options. This type has the few that may differ between them.
 
 use raft_core::{Configuration, GroupId, NodeId};
 
 use crate::inbox::host::HostShared;
 use crate::options::RaftOptions;
 
-/// The id of a group, with options. Where a [`Host`](crate::Host) takes a group, its id alone will do. The other options are those of the
-/// host.
+/// The id of a group, with options. Where a [`Host`](crate::Host) takes a group, its id alone will do. The other
+/// options are those of the host.
 #[derive(Clone, Debug)]
 pub struct Group {
     pub(super) id: GroupId,
@@ -33,8 +35,9 @@ impl Group {
         Self { initial_version: Some(version), ..self }
     }
 
-    /// Names the type of the state. A host stores the name when it first opens the group, and [refuses](crate::ServerError::OtherType)
-    /// any other from then on. After you rename the type, pass its former name here.
+    /// Names the type of the state. A host stores the name when it first opens the group, and
+    /// [refuses](crate::ServerError::OtherType) any other from then on. After you rename the type, pass its former name
+    /// here.
     ///
     /// Default: the name of the Rust type without its modules, such as `Counter` or `OnDisk<Users>`.
     #[must_use]
@@ -42,7 +45,8 @@ impl Group {
         Self { type_name: Some(name.into()), ..self }
     }
 
-    /// `members` are those for a new storage.
+    /// Returns the options of the host, with the settings of this group. `members` are the initial members for a new
+    /// storage.
     pub(super) fn options(&self, host: &HostShared, members: Configuration) -> RaftOptions {
         RaftOptions {
             group: self.id,

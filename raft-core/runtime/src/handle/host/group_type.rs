@@ -1,6 +1,10 @@
-//! The stored type of a group.
+//! Stores the name of each group's state type, and refuses to open the group with another one.
 //!
-//! The host stores it after the first open that succeeds. So a type that cannot decode a restored log is never stored.
+//! The groups of a host may have different types, and an application could confuse their ids. The wrong type might then
+//! decode the log without an error, and build a wrong state.
+//!
+//! The host stores the name after the first open that succeeds. So a type that cannot decode a restored log is never
+//! stored. The stored text also says whether the state is in a database, which a delete must clear.
 
 use std::sync::{Arc, Mutex};
 
@@ -15,6 +19,7 @@ use crate::storage::HostStorage;
 use crate::threads::lock;
 
 impl<S: HostStorage> StoredState<S> {
+    /// Fails if the group has a stored type with another name. A group without a stored type accepts any.
     pub(super) fn check_type(&self, group: GroupId, name: &str) -> Result<(), ServerError> {
         match lock(&self.types).get(&group).map(|text| text.strip_suffix(DATABASE_SUFFIX).unwrap_or(text)) {
             Some(stored) if stored != name => {
@@ -24,11 +29,13 @@ impl<S: HostStorage> StoredState<S> {
         }
     }
 
+    /// Whether the stored type of the group keeps its state in a database.
     pub(super) fn has_database(&self, group: GroupId) -> bool {
         lock(&self.types).get(&group).is_some_and(|text| text.ends_with(DATABASE_SUFFIX))
     }
 
-    /// A failure is only logged, because a group must also open on a full disk (fault D6).
+    /// Stores the type of an open group, unless it is already stored. A failure is only logged, because a group must
+    /// also open on a full disk (fault D6).
     pub(super) async fn store_type(
         self: &Arc<Self>,
         replica: Arc<Shared>,
@@ -38,10 +45,15 @@ impl<S: HostStorage> StoredState<S> {
         let group = replica.options.group;
         let stored = self.clone();
         let store = move |storage: &S| {
-            // A delete stops the replica, and then waits for its workers.
+            // A delete stops the replica, and then waits for its workers. By counting as one, this either sees the stop
+            // or ends before the delete erases the group. So it leaves no type behind.
             let _worker = replica.workers.subscribe();
             let text = name + lock(&initial).machine().durable().map_or("", |_| DATABASE_SUFFIX);
-            if replica.is_stopping() || lock(&stored.types).insert(group, text.clone()).as_ref() == Some(&text) {
+            if replica.is_stopping() {
+                return Ok(());
+            }
+            let previous = lock(&stored.types).insert(group, text.clone());
+            if previous.as_ref() == Some(&text) {
                 return Ok(());
             }
             storage.store_type(group, &text).map_err(ServerError::from_storage)
@@ -54,10 +66,12 @@ impl<S: HostStorage> StoredState<S> {
 
 /// The name of a type without any modules, so that it stays the same if the type moves.
 pub(super) fn default_name<A>() -> String {
+    // Each piece is one path with the delimiter after it, such as `core::option::Option<`. Only its last segment stays.
     let paths = std::any::type_name::<A>().split_inclusive(['<', '(', '[', ' ', '&']);
     paths.filter_map(|path| path.rsplit("::").next()).collect()
 }
 
+/// Follows the name in the stored text if the state is in a database.
 const DATABASE_SUFFIX: &str = " (database)";
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
 //! Restores or recovers one group, while the other groups of the host keep running.
+//!
+//! Both operations write the storage as `handle/restore.rs` does for a stopped server, and then open the group. A
+//! running host has a transport, so it can first check that no other host still runs the group
+//! (`group/new_lineage.rs`).
 
 use std::path::Path;
 
@@ -17,15 +21,17 @@ use crate::inbox::Shared;
 use crate::storage::HostStorage;
 
 impl<S: HostStorage> Host<S> {
-    /// Creates a group from its [backup](Raft::backup), with this server as its only member, and opens it. To grow it again,
-    /// [`open`](Self::open) it on the other hosts and [add](Raft::add_member) them.
+    /// Creates a group from its [backup](Raft::backup), with this server as its only member, and opens it. To grow it
+    /// again, [`open`](Self::open) it on the other hosts and [add](Raft::add_member) them.
     ///
-    /// [Delete](Self::force_delete) the group on all hosts first. This asks the members in the backup and all listed servers whether they
-    /// still run it (fault C7). `assume_stopped` names those that are gone for good, and need not answer.
+    /// [Delete](Self::force_delete) the group on all hosts first. This asks the members in the backup and all listed
+    /// servers whether they still run it, because it would then exist twice. `assume_stopped` names those that are gone
+    /// for good, and need not answer.
     ///
     /// # Errors
-    /// The backup is incomplete, or of another [group](BackupError::OtherGroup) or type. This host still stores the group. Another one
-    /// [runs](ServerError::GroupRuns) it or [does not answer](ServerError::GroupMayRun). Nothing was changed then.
+    /// The backup is incomplete, or of another [group](BackupError::OtherGroup) or type. This host still stores the
+    /// group. Another one [runs](ServerError::GroupRuns) it or [does not answer](ServerError::GroupMayRun). Nothing was
+    /// changed then.
     pub async fn restore<A: Replicated>(
         &self,
         group: impl Into<Group>,
@@ -39,7 +45,8 @@ impl<S: HostStorage> Host<S> {
         Ok(self.restore_verified(group, backup, initial, assume_stopped).await?)
     }
 
-    /// Like [`restore`](Self::restore), but the backup may be of any group. Use it to look at old data beside the running group.
+    /// Like [`restore`](Self::restore), but the backup may be of any group. Use it to look at old data beside the
+    /// running group.
     pub async fn restore_as<A: Replicated>(
         &self,
         group: impl Into<Group>,
@@ -51,8 +58,9 @@ impl<S: HostStorage> Host<S> {
         Ok(self.restore_verified(group.into(), backup, initial, assume_stopped).await?)
     }
 
-    /// Makes this server the only member of a group whose majority is lost for good, and opens the group. Later writes of the old group
-    /// are lost. [Shut it down](Raft::shutdown) here and on all other hosts first. `assume_stopped` is as for [`restore`](Self::restore).
+    /// Makes this server the only member of a group whose majority is lost for good, and opens the group. Later writes
+    /// of the old group are lost. [Shut it down](Raft::shutdown) here and on all other hosts first. `assume_stopped` is
+    /// as for [`restore`](Self::restore).
     ///
     /// # Errors
     /// The group is open or has no data on this host. Another one [runs](ServerError::GroupRuns) it or
@@ -64,6 +72,7 @@ impl<S: HostStorage> Host<S> {
         assume_stopped: &[NodeId],
     ) -> Result<Raft<A>, ServerError> {
         let group = group.into();
+        // Opening the storage of an unknown group would create it.
         if !self.inbox.is_stored(group.id) {
             return Err(GroupError::NotFound { group: group.id }.into());
         }
@@ -80,6 +89,7 @@ impl<S: HostStorage> Host<S> {
         self.open(group, initial).await
     }
 
+    /// Writes a backup to a new storage for `group`, and opens the group.
     async fn restore_verified<A: Replicated>(
         &self,
         group: Group,
@@ -102,6 +112,7 @@ impl<S: HostStorage> Host<S> {
     }
 }
 
+/// Reads and checks a backup on another thread. It is no `async fn`, so that its future does not borrow `initial`.
 fn verify(path: &Path, initial: &impl Replicated) -> impl Future<Output = Result<VerifiedBackup, BackupError>> + Send {
     let path = path.to_owned();
     let machine = initial.machine();

@@ -1,6 +1,17 @@
 //! The keys and values of a [`BlockingStorage`](super::BlockingStorage), and the rules for the order of writes.
 //!
-//! A value is its data, followed by the CRC-32C of key and data.
+//! The storage passes each write to [`Layout::apply`], which checks it against the contract of `Storage`, and
+//! translates it to changes of the backend. This file does no I/O. The keys sort in this order, so one range deletes
+//! the beginning or the end of the log, or a snapshot:
+//!
+//! | key | data |
+//! |---|---|
+//! | `0` | the [`Layout`] |
+//! | `1`, index | one entry |
+//! | `2`, index, number | one *page*: `PAGE_BYTES` of the snapshot that ends at that index, or its last bytes |
+//! | `3` | the address book |
+//!
+//! A value is its data, followed by the CRC-32C of key and data. So a value under a wrong key is detected too.
 
 use std::fmt::Display;
 
@@ -13,7 +24,8 @@ use serde::{Deserialize, Serialize};
 use super::BackendChange;
 use crate::storage::StorageContext;
 
-/// Everything except the entries and the bytes of snapshots. Each commit stores it.
+/// The summary of a storage: everything except the entries, the bytes of snapshots and the address book. It stays in
+/// memory, and each commit stores it.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Layout {
     format: u32,
@@ -21,12 +33,14 @@ pub(super) struct Layout {
     group: GroupId,
     pub(super) incarnation: Incarnation,
     pub(super) hard_state: HardState,
+    /// The installed snapshot. In a new storage it covers no entry, and has only the initial members.
     pub(super) snapshot: StoredSnapshot,
+    /// The first entry of the log. It is `last + 1` if the log is empty.
     pub(super) first: LogIndex,
     pub(super) last: LogIndex,
     /// Each term with the index at which it begins, ascending. Covers the entries from `first - 1` to `last`.
     terms: Vec<(LogIndex, Term)>,
-    /// Always newer than `snapshot`. It begins again after a restart (fault S3).
+    /// Always newer than `snapshot`. It is not stored, so its transfer begins again after a restart (fault S3).
     #[serde(skip)]
     unfinished: Option<UnfinishedSnapshot>,
 }
@@ -34,16 +48,20 @@ pub(super) struct Layout {
 #[derive(Serialize, Deserialize)]
 pub(super) struct StoredSnapshot {
     pub(super) meta: SnapshotMeta,
+    /// The total length of its pages.
     bytes: u64,
 }
 
+/// A snapshot that is being written, or that waits for its installation.
 struct UnfinishedSnapshot {
     snapshot: StoredSnapshot,
     /// The bytes after the last full page. The next chunk writes that page again.
     last_page: Vec<u8>,
+    /// Whether its last chunk has arrived.
     is_complete: bool,
 }
 
+/// A key in the backend.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Key {
     Layout,
@@ -54,6 +72,7 @@ pub(super) enum Key {
 }
 
 impl Layout {
+    /// Returns the layout of an empty storage.
     pub(super) fn new(context: &StorageContext) -> Self {
         Self {
             format: FORMAT,
@@ -69,7 +88,8 @@ impl Layout {
         }
     }
 
-    /// A storage of another release, cluster or group is not damaged, so that the server stops and keeps it.
+    /// Decodes a stored layout, and checks that it belongs to this release, cluster and group. The error is never
+    /// `Damaged`, which could lead to a reset: the server must stop, and keep such a storage.
     pub(super) fn decode(bytes: &[u8], context: &StorageContext) -> Result<Self, StorageError> {
         let refuse = |what| Err(StorageError::Io { what });
         match codec::decode::<Self>(bytes) {
@@ -84,20 +104,25 @@ impl Layout {
         }
     }
 
+    /// Returns the change that stores this layout.
     pub(super) fn to_change(&self) -> BackendChange {
         Key::Layout.put(codec::encode(self))
     }
 
+    /// Fails unless the log has the entry at `index`.
     pub(super) fn check_contains(&self, index: LogIndex) -> Result<(), StorageError> {
-        let Self { first, last, .. } = *self;
-        match index {
-            _ if index < first => Err(StorageError::Compacted { index, first }),
-            _ if index > last => Err(StorageError::OutOfRange { index, last }),
-            _ => Ok(()),
+        if index < self.first {
+            Err(StorageError::Compacted { index, first: self.first })
+        } else if index > self.last {
+            Err(StorageError::OutOfRange { index, last: self.last })
+        } else {
+            Ok(())
         }
     }
 
+    /// Returns the term of an entry, without reading it.
     pub(super) fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
+        // The entry before the first one keeps its term, which the consistency check of an append needs.
         if index != self.first.prev() {
             self.check_contains(index)?;
         }
@@ -105,14 +130,16 @@ impl Layout {
         found.map(|(_, term)| *term).ok_or_else(|| Key::Layout.damaged("a term is missing"))
     }
 
-    /// The length of the installed or the unfinished snapshot that ends at `index`.
+    /// Returns the length of the installed or the unfinished snapshot that ends at `index`. The placeholder of a new
+    /// storage, at index 0, does not count.
     pub(super) fn snapshot_bytes(&self, index: LogIndex) -> Option<u64> {
         let mut snapshots = self.unfinished.iter().map(|unfinished| &unfinished.snapshot).chain([&self.snapshot]);
         let found = snapshots.find(|snapshot| snapshot.meta.last_included_index == index && index > LogIndex(0));
         found.map(|snapshot| snapshot.bytes)
     }
 
-    /// Returns the changes of entries and pages. A write that is refused changes nothing (contract 1).
+    /// Applies a write to the layout, and returns the changes of entries and pages that it needs. A write that does not
+    /// continue the log is refused, and changes nothing.
     pub(super) fn apply(&mut self, op: WriteOp) -> Result<Vec<BackendChange>, StorageError> {
         match op {
             WriteOp::HardState(hard_state) => {
@@ -121,18 +148,22 @@ impl Layout {
             }
             WriteOp::Append { entries, .. } => self.append(&entries),
             WriteOp::Truncate(from) => self.truncate(from),
-            WriteOp::SnapshotChunk(chunk) => self.receive(*chunk),
+            WriteOp::SnapshotChunk(chunk) => self.add_chunk(*chunk),
             WriteOp::DiscardSnapshot => Ok(vec![self.discard_snapshot()]),
             WriteOp::InstallSnapshot { index, keep_from } => self.install(index, keep_from),
         }
     }
 
+    /// Forgets the unfinished snapshot. Returns the change that deletes all pages after those of the installed one, so
+    /// it also covers pages from before a restart.
     pub(super) fn discard_snapshot(&mut self) -> BackendChange {
         self.unfinished = None;
         delete(Key::Page(self.snapshot.meta.last_included_index.next(), 0), LAST_PAGE)
     }
 
+    /// Appends entries. They must directly follow the log, and their terms must not decrease.
     fn append(&mut self, entries: &[Entry]) -> Result<Vec<BackendChange>, StorageError> {
+        // Check all entries before the layout changes.
         let mut last = self.last;
         let mut term = self.term(self.last)?;
         let mut new_terms = Vec::new();
@@ -146,11 +177,13 @@ impl Layout {
             last = entry.index;
             term = entry.term;
         }
+
         self.last = last;
         self.terms.extend(new_terms);
         Ok(entries.iter().map(|entry| Key::Entry(entry.index).put(codec::encode(entry))).collect())
     }
 
+    /// Removes the entry `from` and all later ones. The entries that the snapshot covers are committed, and must stay.
     fn truncate(&mut self, from: LogIndex) -> Result<Vec<BackendChange>, StorageError> {
         if from <= self.snapshot.meta.last_included_index || from > self.last {
             return out_of_order(format!("cannot truncate entry {from}: it is not in the log after the snapshot"));
@@ -160,13 +193,16 @@ impl Layout {
         Ok(vec![delete(Key::Entry(from), FIRST_PAGE)])
     }
 
-    fn receive(&mut self, chunk: SnapshotChunk) -> Result<Vec<BackendChange>, StorageError> {
+    /// Adds a chunk to the unfinished snapshot. A chunk at offset 0 begins a new one instead.
+    fn add_chunk(&mut self, chunk: SnapshotChunk) -> Result<Vec<BackendChange>, StorageError> {
         let SnapshotChunk { meta, offset, data, done } = chunk;
         let index = meta.last_included_index;
         let mut changes = Vec::new();
         if index <= self.snapshot.meta.last_included_index {
             return out_of_order(format!("the snapshot of entry {index} is not newer than the installed one"));
         }
+
+        // Chunks need not end where pages do. So `bytes` begins at the start of the page that contains `offset`.
         let continues = |old: &mut UnfinishedSnapshot| {
             !old.is_complete && old.snapshot.meta == meta && old.snapshot.bytes == offset
         };
@@ -179,15 +215,22 @@ impl Layout {
             return out_of_order(format!("the snapshot chunk at offset {offset} does not continue the previous one"));
         };
         bytes.extend_from_slice(&data);
-        let pages = bytes.chunks(PAGE_BYTES as usize).zip(offset / PAGE_BYTES..);
+
+        let first_page = offset / PAGE_BYTES;
+        let pages = bytes.chunks(PAGE_BYTES as usize).zip(first_page..);
         changes.extend(pages.map(|(page, number)| Key::Page(index, number).put(page.to_vec())));
+
         let last_page = bytes.chunks_exact(PAGE_BYTES as usize).remainder().to_vec();
         let snapshot = StoredSnapshot { meta, bytes: offset.saturating_add(data.len() as u64) };
         self.unfinished = Some(UnfinishedSnapshot { snapshot, last_page, is_complete: done });
         Ok(changes)
     }
 
+    /// Replaces the installed snapshot by the complete one that ends at `index`. Removes the entries before
+    /// `keep_from`, or all entries if that is `None`.
     fn install(&mut self, index: LogIndex, keep_from: Option<LogIndex>) -> Result<Vec<BackendChange>, StorageError> {
+        // Kept entries must exist, and leave no gap after the snapshot. They also must belong to the same history: the
+        // log must have the snapshot's last entry, with the same term.
         let term_in_log = self.term(index).ok();
         let can_keep = keep_from.is_none_or(|first| (self.first..=index.next()).contains(&first));
         let is_installable = |new: &mut UnfinishedSnapshot| {
@@ -198,7 +241,9 @@ impl Layout {
         let Some(UnfinishedSnapshot { snapshot, .. }) = self.unfinished.take_if(is_installable) else {
             return out_of_order(format!("there is no complete snapshot of entry {index} that fits the kept entries"));
         };
+
         if let Some(first) = keep_from {
+            // Of the terms that begin before the new first entry, the last one stays: it is the term of `first - 1`.
             let begun = self.terms.partition_point(|(start, _)| *start < first);
             self.terms.drain(..begun.saturating_sub(1));
         } else {
@@ -207,13 +252,15 @@ impl Layout {
         }
         self.first = keep_from.unwrap_or(index.next());
         self.snapshot = snapshot;
-        let entries = delete(Key::Entry(LogIndex(0)), keep_from.map_or(FIRST_PAGE, Key::Entry));
-        Ok(vec![entries, delete(FIRST_PAGE, Key::Page(index, 0))])
+
+        let old_entries = delete(Key::Entry(LogIndex(0)), keep_from.map_or(FIRST_PAGE, Key::Entry));
+        let old_pages = delete(FIRST_PAGE, Key::Page(index, 0));
+        Ok(vec![old_entries, old_pages])
     }
 }
 
 impl Key {
-    /// Numbers are big-endian, so that the keys sort like them.
+    /// Encodes the key. Numbers are big-endian, so that the keys sort like them.
     pub(super) fn to_bytes(self) -> Vec<u8> {
         match self {
             Self::Layout => vec![0],
@@ -223,7 +270,7 @@ impl Key {
         }
     }
 
-    /// Returns the data in a value of this key.
+    /// Verifies the checksum of a value of this key, and returns the data without it.
     pub(super) fn verify(self, value: Bytes) -> Result<Bytes, StorageError> {
         match value.split_last_chunk() {
             Some((data, stored)) if *stored == checksum(&self.to_bytes(), data) => Ok(value.slice(..data.len())),
@@ -231,6 +278,7 @@ impl Key {
         }
     }
 
+    /// Returns the error for damage to the value of this key.
     pub(super) fn damaged(self, what: impl Display) -> StorageError {
         let place = match self {
             Self::Layout => "the description of the log".into(),
@@ -241,6 +289,7 @@ impl Key {
         StorageError::Damaged { place, what: what.to_string() }
     }
 
+    /// Returns the change that stores `data` under this key, with its checksum.
     pub(super) fn put(self, mut data: Vec<u8>) -> BackendChange {
         let key = self.to_bytes();
         data.extend(checksum(&key, &data));
@@ -248,6 +297,7 @@ impl Key {
     }
 }
 
+/// Returns the change that deletes the keys from `start` up to, but not including, `end`.
 fn delete(start: Key, end: Key) -> BackendChange {
     BackendChange::Delete(start.to_bytes()..end.to_bytes())
 }
@@ -263,13 +313,15 @@ fn out_of_order<T>(what: String) -> Result<T, StorageError> {
     Err(StorageError::OutOfOrder { what })
 }
 
-/// Snapshots are stored in pages of this size, so that a read can compute their keys. With its key and checksum, a page stays
-/// below a power of two, to which databases round their allocations.
+/// Snapshots are stored in pages of this size, so that a read can compute their keys. With its key and checksum, a page
+/// stays below a power of two, to which databases round their allocations.
 pub(super) const PAGE_BYTES: u64 = 63 << 10;
 
-/// Sorts after all entries.
+/// Sorts after all entries and before all pages, so it ends a range of the former or begins one of the latter.
 const FIRST_PAGE: Key = Key::Page(LogIndex(0), 0);
 
+/// Sorts after all real pages, and before the address book.
 const LAST_PAGE: Key = Key::Page(LogIndex(u64::MAX), u64::MAX);
 
+/// The version of the keys and values. Raise it whenever their encoding changes: other versions are refused.
 const FORMAT: u32 = 6;
