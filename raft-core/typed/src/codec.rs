@@ -1,5 +1,9 @@
 //! Encodes values as bytes, for the log, the network and snapshots. This is the only module that names bincode.
 //!
+//! It serves the library's own types, such as sessions, messages and the commands of the store. The encoding is compact
+//! because it has no names, so the order of fields and variants is part of the format. The values of an `Application`
+//! have another encoding, with names (`value.rs`).
+//!
 //! The format is bincode 2's `legacy` configuration: little-endian integers of fixed width, lengths as `u64`, enum
 //! variants numbered from 0 as `u32`, and one byte that says whether an `Option` has a value. `wincode`, a maintained
 //! crate, reads and writes the same bytes.
@@ -19,7 +23,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 pub mod digest;
 
-/// The longest encoding of one value: 64 MiB.
+/// The longest encoding of one value that is decoded: 64 MiB.
 pub const ENCODED_BYTES_MAX: usize = 64 << 20;
 
 /// Returns the encoding of `value`.
@@ -27,10 +31,13 @@ pub const ENCODED_BYTES_MAX: usize = 64 << 20;
 /// A type without an encoding is a bug: this asserts in debug builds, and returns no bytes in release builds.
 #[must_use]
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
-    // Encoding a short value costs less than measuring it.
+    // Try a buffer on the stack first: encoding a short value costs less than measuring it.
     let mut short = [0; 64];
     let encoded = bincode::serde::encode_into_slice(value, &mut short, CONFIGURATION);
-    encoded.ok().and_then(|len| short.get(..len)).map_or_else(|| encode_long(value), <[u8]>::to_vec)
+    match encoded.ok().and_then(|len| short.get(..len)) {
+        Some(bytes) => bytes.to_vec(),
+        None => encode_long(value),
+    }
 }
 
 /// Returns the encoding of `head`, followed by `tail` without a length. [`decode_next`] separates them.
@@ -43,7 +50,8 @@ pub(crate) fn encode_with_tail(head: &impl Serialize, tail: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Measures the value first, because a buffer without spare capacity becomes [`Bytes`] without a copy.
+/// Encodes a value that does not fit into the buffer on the stack. It measures the value first, because a buffer
+/// without spare capacity becomes [`Bytes`] without a copy.
 fn encode_long<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     let mut buffer = Vec::with_capacity(encoded_len(value));
     encode_into(value, &mut buffer);
@@ -54,7 +62,7 @@ fn encode_long<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
 #[must_use]
 pub fn encoded_len<T: Serialize + ?Sized>(value: &T) -> usize {
     let mut counter = ByteCounter(0);
-    // `encode_into` reports a type without an encoding.
+    // The error is ignored here, because `encode_into` reports a type without an encoding.
     _ = bincode::serde::encode_into_writer(value, &mut counter, CONFIGURATION);
     counter.0
 }
@@ -72,8 +80,8 @@ pub fn encode_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) -> bo
 
 /// Decodes a value from all of `bytes`.
 ///
-/// A byte string that claims more than the length of `bytes` is refused before it is allocated (fault N1).
-/// Sequences of empty elements, like `Vec<()>`, are not limited.
+/// A byte string that claims more than the length of `bytes` is refused before it is allocated, so that a short message
+/// cannot exhaust the memory (fault N1). Sequences of empty elements, like `Vec<()>`, are not limited.
 pub fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, CodecError> {
     if bytes.len() > ENCODED_BYTES_MAX {
         return Err(CodecError::TooLong { bytes: bytes.len() });
@@ -86,21 +94,29 @@ pub fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, CodecErro
 /// Decodes the value at the front of `bytes`, and advances `bytes` past it unless there is an error.
 pub fn decode_next<'de, T: Deserialize<'de>>(bytes: &mut &'de [u8]) -> Result<T, CodecError> {
     let mut decoder = DecoderImpl::new(Unread(bytes), CONFIGURATION, ());
-    // bincode allocates what a length claims, up to its limit, before it looks for the bytes. The limit is a constant, so
-    // this uses up the part that exceeds the input.
-    let decoded = decoder.claim_bytes_read(ENCODED_BYTES_MAX.saturating_sub(bytes.len()));
-    let BorrowCompat(value) = decoded.and_then(|()| BorrowCompat::borrow_decode(&mut decoder)).map_err(malformed)?;
+
+    // bincode allocates what a length claims, up to its limit, before it looks for the bytes. The limit is a constant.
+    // To lower it to the length of the input, count the excess as already read.
+    let excess = ENCODED_BYTES_MAX.saturating_sub(bytes.len());
+    decoder.claim_bytes_read(excess).map_err(malformed)?;
+
+    let BorrowCompat(value) = BorrowCompat::borrow_decode(&mut decoder).map_err(malformed)?;
     *bytes = decoder.reader().0;
     Ok(value)
 }
 
+/// Converts an error of bincode.
 #[cold]
 fn malformed(error: DecodeError) -> CodecError {
+    // `decode_next` lowers the limit to the length of the input, and `Unread` reports its end with the same error.
     let is_short = matches!(error, DecodeError::LimitExceeded);
     CodecError::Malformed { what: if is_short { "the bytes end early".into() } else { error.to_string() } }
 }
 
 /// A decoded byte string: owned ([`Bytes`]) or borrowed from the input (`&[u8]`).
+///
+/// A type that is generic over this trait can be decoded with or without a copy of its bytes. Name these functions in
+/// `#[serde(deserialize_with = "...")]`.
 pub trait ByteField<'de>: Sized {
     /// Decodes the field.
     fn read<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error>;
@@ -177,6 +193,7 @@ impl From<TryGetError> for CodecError {
 const CONFIGURATION: Configuration<LittleEndian, Fixint, Limit<ENCODED_BYTES_MAX>> =
     bincode::config::legacy().with_limit();
 
+/// The input that is not decoded yet. Unlike bincode's `SliceReader`, it gives access to the remaining bytes.
 struct Unread<'de>(&'de [u8]);
 
 impl Reader for Unread<'_> {
@@ -193,6 +210,7 @@ impl<'de> BorrowReader<'de> for Unread<'de> {
     }
 }
 
+/// Lets bincode append to an existing buffer.
 struct Appender<'a>(&'a mut Vec<u8>);
 
 impl Writer for Appender<'_> {
@@ -203,7 +221,7 @@ impl Writer for Appender<'_> {
     }
 }
 
-/// Needs fewer instructions than bincode's `SizeWriter`.
+/// Counts the bytes of an encoding without storing them. It needs fewer instructions than bincode's `SizeWriter`.
 struct ByteCounter(usize);
 
 impl Writer for &mut ByteCounter {

@@ -1,4 +1,11 @@
-//! Encodes the replies of a typed state machine, and hashes them together with their commands.
+//! Applies encoded commands to a typed state, and maintains the *command digest*: a hash of all commands and their
+//! replies.
+//!
+//! The servers compare digests to detect a replica that has diverged. A hash of the state depends on its types, so it
+//! can differ between releases. Commands and replies must be the same in all releases, so the command digest also works
+//! during an upgrade.
+//!
+//! `Typed` and `OnDisk` pass each command through [`CommandDigest::apply`].
 
 use bytes::Bytes;
 use raft_core::Digest;
@@ -9,6 +16,7 @@ use twox_hash::XxHash3_128;
 use super::{NO_REPLY, UNKNOWN, encode_into, reply_hash};
 use crate::value::receive;
 
+/// The command digest of one state machine.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CommandDigest {
     /// A hash chain over all commands and their replies; 0 before the first. It detects accidents, but not attackers.
@@ -22,33 +30,50 @@ impl CommandDigest {
         Self { hash: 0, buffer: Vec::new() }
     }
 
-    /// Decodes a command, applies it, and returns its encoded reply. `apply` returns `None` if its database has failed.
+    /// Whether no command has been recorded yet.
+    pub(super) const fn is_empty(&self) -> bool {
+        self.hash == 0
+    }
+
+    /// Decodes a command, applies it, records it, and returns its encoded reply. `apply` returns `None` if its database
+    /// has failed.
     pub(super) fn apply<C: DeserializeOwned, R: Serialize>(
         &mut self,
         command: &[u8],
         apply: impl FnOnce(C) -> Option<R>,
     ) -> Bytes {
         let Ok(known) = receive::decode(command) else {
+            // `check_command` normally stops such a command earlier. If one arrives here, the digest must differ from
+            // that of the servers that could apply it.
             self.record(UNKNOWN, UNKNOWN);
             return Bytes::from_static(UNKNOWN);
         };
-        let reply = apply(known).map_or(Bytes::from_static(NO_REPLY), |reply| self.encode_reply(&reply));
+
+        let reply = match apply(known) {
+            Some(reply) => self.encode_reply(&reply),
+            None => Bytes::from_static(NO_REPLY),
+        };
         self.record(command, &reply);
         reply
     }
 
+    /// Extends the hash chain by a command and its encoded reply.
     pub(super) fn record(&mut self, command: &[u8], reply: &[u8]) {
+        // A command has the same bytes on every server. A reply may not, because of the order of a `HashMap`.
         let step = XxHash3_128::oneshot(command) ^ u128::from(reply_hash(reply));
         self.hash = XxHash3_128::oneshot(&concatenate(self.hash, step));
     }
 
-    /// A reply of one byte, such as `()`, `None` or a small number, needs no allocation.
+    /// Returns the encoding of `reply`, or [`NO_REPLY`] if it is too large or cannot be serialized.
     fn encode_reply(&mut self, reply: &impl Serialize) -> Bytes {
         self.buffer.clear();
         if encode_into(reply, &mut self.buffer).is_err() {
+            // Free the buffer, which a reply above the size limit has enlarged.
             self.buffer = Vec::new();
             return Bytes::from_static(NO_REPLY);
         }
+
+        // A reply of one byte, such as `()`, `None` or a small number, needs no allocation.
         if let [byte] = *self.buffer
             && let Some(byte) = SINGLE_BYTES.get(usize::from(byte))
         {
@@ -61,7 +86,8 @@ impl CommandDigest {
     }
 }
 
-/// All releases have the same command digest, `commands`. Only releases with the same version have the same `state`.
+/// Builds the digest of a state machine from its two halves. All releases have the same first half, `commands`. Only
+/// releases with the same version have the same second half, `state`.
 pub(super) fn digest(commands: u128, state: u128) -> Digest {
     Digest(concatenate(commands, state))
 }
@@ -73,7 +99,7 @@ fn concatenate(first: u128, second: u128) -> [u8; 32] {
     bytes
 }
 
-/// Each byte value at its own index.
+/// Each byte value at its own index. A reply of one byte points into this table.
 static SINGLE_BYTES: [u8; 256] = {
     let mut bytes = [0; 256];
     let mut byte = 0;
@@ -86,5 +112,6 @@ static SINGLE_BYTES: [u8; 256] = {
     bytes
 };
 
-/// A longer reply takes over the buffer instead of being copied from it.
+/// The longest reply that is copied out of the buffer. A longer one takes over the buffer, which saves a large copy,
+/// but makes the next reply allocate a new buffer.
 pub(super) const COPIED_BYTES_MAX: usize = 4 << 10;

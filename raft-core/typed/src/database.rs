@@ -1,4 +1,15 @@
-//! Replicates the content of an embedded database, such as SQLite or redb (fault S12).
+//! Replicates the content of an embedded database, such as SQLite or redb.
+//!
+//! A state in memory is rebuilt from a snapshot and the log at each start. A database survives a restart, so the server
+//! must know exactly which entries it contains. Otherwise it would apply entries twice after a crash, or lose them
+//! (fault S12). The library therefore stores its position in the log in *metadata rows* of the same database, and
+//! commits them in the same transaction as the data.
+//!
+//! The user implements [`Database`]. [`OnDisk`] turns it into a state machine: it begins the transactions, and keeps
+//! the sessions of remote clients.
+//!
+//! Most methods of a state machine cannot return an error. So [`Connection`] stores the first error of the database.
+//! The server finds it through [`DurableState::failure`], and halts.
 
 use std::error::Error;
 use std::fmt;
@@ -33,8 +44,9 @@ pub type MetadataRow = (u32, Vec<u8>);
 
 /// A replicated type whose state is in its own database, and may be larger than the memory. [`OnDisk`] runs it.
 ///
-/// Each command is applied exactly once, also across crashes, because the database stores the library's [`MetadataRow`]s in the same
-/// transaction as the data. They have the position in the log, and the sessions of remote clients. The library calls:
+/// Each command is applied exactly once, also across crashes, because the database stores the library's
+/// [`MetadataRow`]s in the same transaction as the data. They have the position in the log, and the sessions of remote
+/// clients. The library calls:
 ///
 /// ```text
 ///   at the start                  metadata_rows
@@ -46,14 +58,15 @@ pub type MetadataRow = (u32, Vec<u8>);
 /// # Contract
 ///
 /// 1. `migrate`, `advance` and `apply` are deterministic, as for an [`Application`](super::Application).
-/// 2. They change the database only within the transaction. A crash keeps all of a transaction or none of it. Dropping the
-///    database, as after a panic, rolls an open transaction back.
-/// 3. A failure that is the same on every server, such as a violated constraint, is a reply. Any other one, such as a full
-///    disk, is an `Err`. That halts the server, and names the step, which `RAFT_SKIP` can skip if it fails everywhere.
+/// 2. They change the database only within the transaction. A crash keeps all of a transaction or none of it. Dropping
+///    the database, as after a panic, rolls an open transaction back.
+/// 3. A failure that is the same on every server, such as a violated constraint, is a reply. Any other one, such as a
+///    full disk, is an `Err`. That halts the server, and names the step, which `RAFT_SKIP` can skip if it fails
+///    everywhere.
 /// 4. A new database has the same content on every server, in the schema of version 1.
 ///
-/// A read may run between `begin` and `commit`, so give reads a connection of their own. Commands wait for a read, unless
-/// there is a [`reader`](Self::reader).
+/// A read may run between `begin` and `commit`, so give reads a connection of their own. Commands wait for a read,
+/// unless there is a [`reader`](Self::reader).
 ///
 /// `raft_suite::database` checks this contract.
 pub trait Database: Sized + Send + Sync + 'static {
@@ -71,7 +84,7 @@ pub trait Database: Sized + Send + Sync + 'static {
     /// See [`Application::QUERIES`](super::Application::QUERIES).
     const QUERIES: Queries<Self> = Queries::NONE;
 
-    /// All stored metadata rows, in any order. A new database has none.
+    /// Returns all stored metadata rows, in any order. A new database has none.
     fn metadata_rows(&self) -> Result<Vec<MetadataRow>, Cause>;
 
     /// Begins a transaction.
@@ -80,44 +93,46 @@ pub trait Database: Sized + Send + Sync + 'static {
     /// Applies a committed command, within the transaction.
     fn apply(&mut self, command: Self::Command) -> Result<Self::Reply, Cause>;
 
-    /// Inserts or replaces these metadata rows within the transaction, and commits it. This need not wait for the disk: the log has
-    /// the commands. A power failure may undo the last transactions.
+    /// Inserts or replaces these metadata rows within the transaction, and commits it. This need not wait for the disk:
+    /// the log has the commands. A power failure may undo the last transactions.
     fn commit(&mut self, metadata_rows: impl Iterator<Item = MetadataRow>) -> Result<(), Cause>;
 
     /// Waits until all committed transactions survive a power failure.
     fn flush(&mut self) -> Result<(), Cause>;
 
-    /// Freezes the committed content, for example by a read transaction, and returns a function that writes it. That function
-    /// runs on another thread, while commands are applied. It may leave out the metadata rows.
+    /// Freezes the committed content, for example by a read transaction, and returns a function that writes it. That
+    /// function runs on another thread, while commands are applied. It may leave out the metadata rows.
     fn snapshot(&self) -> Result<impl FnOnce(&mut dyn Write) -> Result<(), Cause> + Send + 'static, Cause>;
 
-    /// Replaces all data by a snapshot, and inserts or replaces these metadata rows. A crash must keep either the old data with the
-    /// old metadata rows, or the new data with the new ones.
+    /// Replaces all data by a snapshot, and inserts or replaces these metadata rows. A crash must keep either the old
+    /// data with the old metadata rows, or the new data with the new ones.
     fn restore(
         &mut self,
         snapshot: &mut dyn Read,
         metadata_rows: impl Iterator<Item = MetadataRow>,
     ) -> Result<(), Cause>;
 
-    /// Atomically returns to the content of a new database, without metadata rows. A server calls this when it has discarded its
-    /// damaged log, and copies the state from the others.
+    /// Atomically returns to the content of a new database, without metadata rows. A server calls this when it has
+    /// discarded its damaged log, and copies the state from the others.
     fn clear(&mut self) -> Result<(), Cause>;
 
-    /// Opens a second instance on the same data, once per start. It gets all reads and queries, which then run beside commands
-    /// (fault A6). The library calls none of this trait's methods on it. Default: there is none, so commands wait for reads.
+    /// Opens a second instance on the same data, once per start. It gets all reads and queries, which then run beside
+    /// commands, so that a slow read delays no write. The library calls none of this trait's methods on it. Default:
+    /// there is none, so commands wait for reads.
     ///
-    /// It must see each `commit` and `restore` as a whole, at the latest when that has returned. The data may change during a
-    /// read, so a read of several steps needs a read transaction.
+    /// It must see each `commit` and `restore` as a whole, at the latest when that has returned. The data may change
+    /// during a read, so a read of several steps needs a read transaction.
     fn reader(&self) -> Result<Option<Self>, Cause> {
         Ok(None)
     }
 
-    /// A hash of the data, by which the servers compare their databases (fault A2). Default: 0, so that only the commands and their
-    /// replies are compared.
+    /// Returns a hash of the data, by which the servers compare their databases. Default: 0, so that only the commands
+    /// and their replies are compared.
     ///
     /// It includes the changes of the open transaction, but not the metadata rows or the layout of the files. Raise
-    /// [`VERSION`](Self::VERSION) when you add or change it. Commands wait for it, so a large database should store a sum of the hashes
-    /// of its rows, and update that with each change. An error stops only this server, and does not count as a difference.
+    /// [`VERSION`](Self::VERSION) when you add or change it. Commands wait for it, so a large database should store a
+    /// sum of the hashes of its rows, and update that with each change. An error stops only this server, and does not
+    /// count as a difference.
     fn checksum(&self) -> Result<u64, Cause> {
         Ok(0)
     }
@@ -128,7 +143,8 @@ pub trait Database: Sized + Send + Sync + 'static {
         Self::VERSION
     }
 
-    /// See [`Application::migrate`](super::Application::migrate). Change the schema here, not when the database is opened.
+    /// See [`Application::migrate`](super::Application::migrate). Change the schema here, not when the database is
+    /// opened.
     fn migrate(&mut self, version: u32) -> Result<(), Cause> {
         let _ = version;
         Ok(())
@@ -140,14 +156,15 @@ pub trait Database: Sized + Send + Sync + 'static {
         Ok(())
     }
 
-    /// See [`Application::next_deadline`](super::Application::next_deadline). Called outside of a transaction: at the start, and
-    /// after each `commit` and `restore`, unless the timers are suspended. A panic counts as a timer that is due.
+    /// See [`Application::next_deadline`](super::Application::next_deadline). Called outside of a transaction: at the
+    /// start, and after each `commit` and `restore`, unless the timers are suspended. A panic counts as a timer that is
+    /// due.
     fn next_deadline(&self) -> Result<Option<Duration>, Cause> {
         Ok(None)
     }
 
-    /// See [`Application::size`](super::Application::size). Called like [`next_deadline`](Self::next_deadline). It must decrease
-    /// after deletes, so do not count the free pages of a file.
+    /// See [`Application::size`](super::Application::size). Called like [`next_deadline`](Self::next_deadline). It must
+    /// decrease after deletes, so do not count the free pages of a file.
     fn size(&self) -> Result<Option<u64>, Cause> {
         Ok(None)
     }
@@ -162,49 +179,59 @@ pub trait Database: Sized + Send + Sync + 'static {
 /// The state machine of a [`Database`], with client sessions. Its commands are
 /// [`SessionCommand`](crate::session::SessionCommand)s.
 pub struct OnDisk<D> {
+    /// The user's function that opens or creates the database.
     open: Arc<dyn Fn() -> Result<D, Cause> + Send + Sync>,
     connection: Connection<D>,
+    /// A hash of all applied commands and their replies.
     command_digest: CommandDigest,
+    /// The current sessions, including the changes of the open transaction.
     sessions: SessionTable,
+    /// The sessions as the metadata rows have them, so that a commit writes only those that have changed.
     stored_sessions: SessionSlots,
 }
 
+/// The user's database, or the reason why there is none.
 enum Connection<D> {
+    /// The database has not been opened yet.
     Closed,
     Open {
         database: D,
+        /// Whether `begin` has been called since the last commit.
         is_in_transaction: bool,
-        /// The next call closes the database with this error.
+        /// The first error of a read. A read has only `&self`, so it cannot drop the database. The next `call` does
+        /// that.
         read_error: OnceLock<DatabaseError>,
     },
-    /// The database was dropped, which rolls its transaction back.
+    /// The database has returned this error, and was dropped. That rolls its transaction back.
     Failed(DatabaseError),
 }
 
 impl<D: Database> OnDisk<D> {
+    /// Creates the state machine without opening the database.
+    ///
     /// `open` opens or creates the database. The server calls it when it starts, and again after a repair of its log.
     pub fn new(open: impl Fn() -> Result<D, Cause> + Send + Sync + 'static) -> Self {
         Self::closed(Arc::new(open))
     }
 
-    /// Another state machine for the same database, which has not opened it yet.
+    /// Returns another state machine for the same database, which has not opened it yet.
     #[must_use]
     pub fn unopened(&self) -> Self {
         Self::closed(self.open.clone())
     }
 
-    /// The database. `None` before it is opened, and after an error.
+    /// Returns the database; `None` before it is opened, and after an error.
     #[must_use]
     pub const fn database(&self) -> Option<&D> {
         if let Connection::Open { database, .. } = &self.connection { Some(database) } else { None }
     }
 
-    /// A state machine for the [reader](Database::reader) of the open database.
+    /// Opens the [reader](Database::reader) of the database, and wraps it in a state machine that serves only reads.
+    /// Returns `None` if the database is not open, or has no reader.
     pub(crate) fn open_reader(&self) -> Result<Option<Self>, DatabaseError> {
-        let opened = self.database().map_or(Ok(None), D::reader);
-        let reader = opened.map_err(|cause| DatabaseError { what: cause.to_string() })?;
-        let connection = reader.map(Connection::new);
-        Ok(connection.map(|connection| Self { connection, ..self.unopened() }))
+        let Some(database) = self.database() else { return Ok(None) };
+        let reader = D::reader(database).map_err(|cause| DatabaseError { what: cause.to_string() })?;
+        Ok(reader.map(|reader| Self { connection: Connection::new(reader), ..self.unopened() }))
     }
 
     fn closed(open: Arc<dyn Fn() -> Result<D, Cause> + Send + Sync>) -> Self {
@@ -214,7 +241,8 @@ impl<D: Database> OnDisk<D> {
         Self { open, connection: Connection::Closed, command_digest, sessions, stored_sessions }
     }
 
-    /// Reads the metadata rows, and returns the position in them.
+    /// Loads the sessions and the command digest from the metadata rows. Returns the stored position in the log; `None`
+    /// for a new database.
     fn load(&mut self) -> Result<Option<Bytes>, DatabaseError> {
         let loaded = self.connection.call(|database| Ok(metadata::decode(database.metadata_rows()?)?))?;
         let (head, sessions, stored_sessions) = loaded;
@@ -224,7 +252,8 @@ impl<D: Database> OnDisk<D> {
         Ok(head.map(|head| head.position))
     }
 
-    /// The metadata rows that have changed.
+    /// Returns the rows of the changed sessions, and the head row with `position`. They count as stored from now on, so
+    /// the caller must write them.
     fn changed_metadata_rows(&mut self, position: &[u8]) -> impl Iterator<Item = MetadataRow> + use<D> {
         let mut changed = self.stored_sessions.changes(&self.sessions);
         changed.push(Head::to_row(position, self.command_digest.hash, &self.sessions, &self.stored_sessions));
@@ -237,6 +266,7 @@ impl<D: Database> Connection<D> {
         Self::Open { database, is_in_transaction: false, read_error: OnceLock::new() }
     }
 
+    /// Returns the first error of the database, if there was one.
     fn failure(&self) -> Option<DatabaseError> {
         match self {
             Self::Closed => None,
@@ -245,18 +275,28 @@ impl<D: Database> Connection<D> {
         }
     }
 
-    /// Returns `None` if the database is closed, or after a [failure](Self::failure).
+    /// Runs `read` on the database. Returns `None` if the database is not open, or if `read` fails. That error becomes
+    /// the [failure](Self::failure).
     fn read<R>(&self, read: impl FnOnce(&D) -> Result<R, Cause>) -> Option<R> {
         let Self::Open { database, read_error, .. } = self else { return None };
-        read(database).map_err(|cause| read_error.set(DatabaseError { what: cause.to_string() })).ok()
+        match read(database) {
+            Ok(result) => Some(result),
+            Err(cause) => {
+                // An earlier error stays.
+                _ = read_error.set(DatabaseError { what: cause.to_string() });
+                None
+            }
+        }
     }
 
-    /// After a failure, all bits are set, which means "unknown" in a digest.
+    /// Returns the checksum of the data. If it cannot be read, all bits are set. That means "unknown" in a digest, so
+    /// that an I/O error does not count as a diverged state.
     fn checksum(&self) -> u128 {
         self.read(D::checksum).map_or(u128::MAX, u128::from)
     }
 
-    /// The first error closes the database for good.
+    /// Runs `call` on the database, unless that has failed before. Any error drops the database, and all later calls
+    /// return the same error.
     fn call<R>(&mut self, call: impl FnOnce(&mut D) -> Result<R, Cause>) -> Result<R, DatabaseError> {
         let error = match (self.failure(), &mut *self) {
             (Some(error), _) => error,
@@ -266,18 +306,22 @@ impl<D: Database> Connection<D> {
             },
             (None, _) => DatabaseError { what: "it is not open".into() },
         };
+
+        // The transaction may contain a part of a command. Dropping the database rolls it back.
         *self = Self::Failed(error.clone());
         Err(error)
     }
 
+    /// Like [`call`](Self::call), but within a transaction. Begins one if none is open.
     fn change<R>(&mut self, change: impl FnOnce(&mut D) -> Result<R, Cause>) -> Result<R, DatabaseError> {
-        if !self.set_in_transaction(true) {
+        let was_in_transaction = self.set_in_transaction(true);
+        if !was_in_transaction {
             self.call(D::begin)?;
         }
         self.call(change)
     }
 
-    /// Returns the previous value.
+    /// Records whether a transaction is open, and returns the previous value. Returns `false` without an open database.
     const fn set_in_transaction(&mut self, value: bool) -> bool {
         if let Self::Open { is_in_transaction, .. } = self {
             std::mem::replace(is_in_transaction, value)
@@ -287,11 +331,14 @@ impl<D: Database> Connection<D> {
     }
 }
 
-/// Errors are reported by [`DurableState::failure`].
+/// Most of these methods cannot return an error of the database. The connection stores it, and
+/// [`DurableState::failure`] reports it.
 impl<D: Database> StateMachine for OnDisk<D> {
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
+        // The sessions filter out retries. The command digest decodes the operation, and encodes the reply.
         self.sessions.apply(at, command, |operation| {
-            self.command_digest.apply(operation, |command| self.connection.change(|it| it.apply(command)).ok())
+            self.command_digest
+                .apply(operation, |command| self.connection.change(|database| database.apply(command)).ok())
         })
     }
 
@@ -304,11 +351,16 @@ impl<D: Database> StateMachine for OnDisk<D> {
     }
 
     fn snapshot(&self) -> FrozenState {
-        let intact = self.database().filter(|_| self.failure().is_none());
-        let write = intact.ok_or_else(|| Cause::from("the database is not open")).and_then(D::snapshot);
+        // The content is frozen now. This method cannot fail, so an error is returned when the snapshot is written.
+        let write = match self.database() {
+            Some(database) if self.failure().is_none() => D::snapshot(database),
+            _ => Err(Cause::from("the database is not open")),
+        };
         let frozen = FrozenState::stream(move |out| {
             write.and_then(|write| write(out)).map_err(|cause| SnapshotError::Failed { what: cause.to_string() })
         });
+
+        // The snapshot has three parts: the sessions, the command digest, and the user's data.
         self.sessions.prepend_to(crate::state::with_header(frozen, &self.command_digest.hash))
     }
 
@@ -316,6 +368,9 @@ impl<D: Database> StateMachine for OnDisk<D> {
         let sessions = SessionTable::read(snapshot)?;
         self.command_digest.hash = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
         self.sessions = sessions;
+
+        // The stored rows describe the old state. Without them, every restored session counts as changed, and is
+        // written.
         self.stored_sessions = SessionSlots::default();
         let metadata_rows = self.changed_metadata_rows(snapshot.position());
         let restored = self.connection.call(|database| database.restore(snapshot, metadata_rows));
@@ -323,8 +378,9 @@ impl<D: Database> StateMachine for OnDisk<D> {
     }
 
     fn digest(&self) -> Digest {
-        // Before its first command, a database may not be migrated yet.
-        let checksum = if self.command_digest.hash == 0 { 0 } else { self.connection.checksum() };
+        // Before its first command, a database may not be migrated yet, so it may lack the schema that `checksum`
+        // reads.
+        let checksum = if self.command_digest.is_empty() { 0 } else { self.connection.checksum() };
         command_digest::digest(self.command_digest.hash ^ u128::from(self.sessions.opened()), checksum)
     }
 
@@ -358,7 +414,7 @@ impl<D: Database> StateMachine for OnDisk<D> {
 }
 
 impl<D: Database> DurableState for OnDisk<D> {
-    /// If the database is open, this only reads its metadata rows again.
+    /// Opens the database, and returns its position. If it is already open, this only reads its metadata rows again.
     fn open(&mut self) -> Result<Option<Bytes>, DatabaseError> {
         if matches!(self.connection, Connection::Closed) {
             let database = (self.open)().map_err(|cause| DatabaseError { what: cause.to_string() })?;
@@ -380,6 +436,7 @@ impl<D: Database> DurableState for OnDisk<D> {
 
     fn clear(&mut self) -> Result<(), DatabaseError> {
         self.connection.call(D::clear)?;
+        // The database now has no metadata rows, so this resets the sessions and the command digest.
         self.load().map(drop)
     }
 

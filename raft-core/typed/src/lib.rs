@@ -1,5 +1,10 @@
 //! Replicates a Rust type. Its commands and replies are Rust types too.
 //!
+//! Raft applies bytes to a [`StateMachine`]. With this crate, you implement [`Application`] instead, and [`Typed`]
+//! turns it into a state machine: it decodes the commands, encodes the replies, writes the snapshots, and hashes the
+//! state so that the servers can compare it. A state that does not fit into memory implements [`Database`]. The module
+//! [`session`] applies the retried writes of remote clients only once.
+//!
 //! ```
 //! use raft_core::{LogIndex, StateMachine, Term};
 //! use raft_core::machine::Position;
@@ -33,47 +38,55 @@
 //!
 //! # Changing the types
 //!
+//! A *release* is a build of your program. The *active version* is the one under which the cluster applies commands. An
+//! operator activates a new version after all servers run a release that supports it.
+//!
 //! Everything is encoded with the names of fields and variants. So a new version of a program reads the
 //! log and the snapshots of the old one:
 //!
-//! * You may add variants, and fields that have `#[serde(default)]`. To remove a field, make it an `Option` with `default`
-//!   and `skip_serializing_if`, and clear it in [`Application::migrate`]. Until then, the old release still needs it.
-//! * Raise [`Application::VERSION`], and name the commands that need the new version in [`Application::version_of`]. The
-//!   cluster refuses them until all servers are upgraded and that version is activated.
-//! * A new field of an old command or query is an `Option`. An old server ignores it while it is `None`. With another value, the
-//!   command needs the new version. Only `version_of` can tell `None` from a value with the same encoding: `()`, or a `Some(None)`
-//!   that a `deserialize_with` reads from JSON's `null`.
-//! * Within a type with `tag`, `untagged` or `flatten`, serde shows that `None` to the old type. A tuple or a struct with
-//!   `deny_unknown_fields` then refuses it, and a flattened map collects it. In these places, give the new field
+//! * You may add variants, and fields that have `#[serde(default)]`. To remove a field, make it an `Option` with
+//!   `default` and `skip_serializing_if`, and clear it in [`Application::migrate`]. Until then, the old release still
+//!   needs it.
+//! * Raise [`Application::VERSION`], and name the commands that need the new version in [`Application::version_of`].
+//!   The cluster refuses them until all servers are upgraded and that version is activated.
+//! * A new field of an old command or query is an `Option`. An old server ignores it while it is `None`. With another
+//!   value, the command needs the new version. Only `version_of` can tell `None` from a value with the same encoding:
+//!   `()`, or a `Some(None)` that a `deserialize_with` reads from JSON's `null`.
+//! * Within a type with `tag`, `untagged` or `flatten`, serde shows that `None` to the old type. A tuple or a struct
+//!   with `deny_unknown_fields` then refuses it, and a flattened map collects it. In these places, give the new field
 //!   `#[serde(default, skip_serializing_if = "Option::is_none")]`.
 //!
-//! A server never skips a command, a variant or a value that it cannot decode. It stops, names the entry, and keeps its files. There
-//! are two exceptions, both in the state:
+//! A server never skips a command, a variant or a value that it cannot decode. It stops, names the entry, and keeps its
+//! files. There are two exceptions, both in the state:
 //!
 //! * An old release drops unknown fields from a state that a release with a higher version has written. This allows a
 //!   rollback, so leave a new field unused until its version is active.
-//! * Serde itself drops unknown fields in types with `tag`, `untagged` or `flatten`, unless they have `deny_unknown_fields`.
+//! * Serde itself drops unknown fields in types with `tag`, `untagged` or `flatten`, unless they have
+//!   `deny_unknown_fields`.
 //!
 //! # Supported types
 //!
-//! Types that work with JSON work here. So do NaN, `Some(None)`, and maps with any keys. A command is refused before the log if it
-//! would be decoded to another value, and such a state gets no snapshot. That check sees only what `Serialize` writes: it cannot
-//! see a field with `skip` or `skip_serializing`, or distinguish variants of a nested untagged enum that have the same content.
-//! A state is decoded from a stream, so its types cannot borrow a `&str` from the input.
+//! Types that work with JSON work here. So do NaN, `Some(None)`, and maps with any keys. A command is refused before
+//! the log if it would be decoded to another value, and such a state gets no snapshot. That check sees only what
+//! `Serialize` writes: it cannot see a field with `skip` or `skip_serializing`, or distinguish variants of a nested
+//! untagged enum that have the same content. A state is decoded from a stream, so its types cannot borrow a `&str` from
+//! the input.
 //!
 //! # Comparison of the servers' states
 //!
-//! The [digest](StateMachine::digest) covers all commands with their replies, and everything that `Serialize` writes of the state.
-//! Only releases with the same [`Application::VERSION`] compare the state, so raise it when you change the types in the state.
+//! The [digest](StateMachine::digest) covers all commands with their replies, and everything that `Serialize` writes of
+//! the state. Only releases with the same [`Application::VERSION`] compare the state, so raise it when you change the
+//! types in the state.
 //!
-//! Serde writes a `HashSet` like a `Vec`, so the order within sequences and maps is not compared, in a state or in a reply. To compare
-//! the order of a list, define [`Application::checksum`]. Keys stay bound to their values, and texts and bytes keep their order. So
-//! if you serialize a set as one text or as a `Vec<u8>`, sort it first.
+//! Serde writes a `HashSet` like a `Vec`, so the order within sequences and maps is not compared, in a state or in a
+//! reply. To compare the order of a list, define [`Application::checksum`]. Keys stay bound to their values, and texts
+//! and bytes keep their order. So if you serialize a set as one text or as a `Vec<u8>`, sort it first.
 //!
 //! A field of the state that is zero, `false`, `None` or empty counts as absent. The bits of a NaN are not compared.
 //!
-//! Until its version is active, a new release must give the same replies as the old one. Otherwise it has another digest, and
-//! halts. A new field of a reply is therefore an `Option`, which is `None` until then: fields that are `None` are not compared.
+//! Until its version is active, a new release must give the same replies as the old one. Otherwise it has another
+//! digest, and halts. A new field of a reply is therefore an `Option`, which is `None` until then: fields that are
+//! `None` are not compared.
 
 use std::time::Duration;
 
@@ -102,11 +115,11 @@ use value::{encoder, receive, send};
 
 /// A replicated type.
 ///
-/// `apply` must be deterministic: it uses no clock, no random numbers, and no iteration order of a `HashMap`. If it panics,
-/// the servers name the entry, and wait until an operator skips the command or starts a corrected release.
+/// `apply` must be deterministic: it uses no clock, no random numbers, and no iteration order of a `HashMap`. If it
+/// panics, the servers name the entry, and wait until an operator skips the command or starts a corrected release.
 ///
-/// A snapshot begins with a `clone`, during which no command is applied. To make it cheap for a large state, use persistent
-/// collections, such as those of the crate `imbl`. A state that outgrows the memory is a [`Database`].
+/// A snapshot begins with a `clone`, during which no command is applied. To make it cheap for a large state, use
+/// persistent collections, such as those of the crate `imbl`. A state that outgrows the memory is a [`Database`].
 pub trait Application: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// A change.
     type Command: Serialize + DeserializeOwned;
@@ -120,56 +133,57 @@ pub trait Application: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// The oldest version that this release supports. It refuses to start on older entries or snapshots. Default: 1.
     const OLDEST_VERSION: u32 = 1;
 
-    /// The queries that remote clients can send. Default: none. Callers in the server's process need no queries, because
-    /// they read the state with a closure.
+    /// The queries that remote clients can send. Default: none. Callers in the server's process need no queries,
+    /// because they read the state with a closure.
     const QUERIES: Queries<Self> = Queries::NONE;
 
     /// Applies a committed command.
     fn apply(&mut self, command: Self::Command) -> Self::Reply;
 
-    /// The version that a command needs. The cluster refuses the command until that version is active. Default:
+    /// Returns the version that a command needs. The cluster refuses the command until that version is active. Default:
     /// [`VERSION`](Self::VERSION), so an upgraded server refuses all commands until the activation.
     fn version_of(command: &Self::Command) -> u32 {
         let _ = command;
         Self::VERSION
     }
 
-    /// Converts the state from the previous version to this one. Every server calls it at the same entry. A new cluster calls it
-    /// for each version from 2 on, so write the initial state as for version 1. Default: does nothing.
+    /// Converts the state from the previous version to this one. Every server calls it at the same entry. A new cluster
+    /// calls it for each version from 2 on, so write the initial state as for version 1. Default: does nothing.
     fn migrate(&mut self, version: u32) {
         let _ = version;
     }
 
-    /// Reports the time of the log, before the commands of each entry. Store it if `apply` needs it, and fire the timers that
-    /// are due. Default: does nothing.
+    /// Reports the time of the log, before the commands of each entry. Store it if `apply` needs it, and fire the
+    /// timers that are due. Default: does nothing.
     fn advance(&mut self, time: LogTime) {
         let _ = time;
     }
 
-    /// The [log time](LogTime::now) of the next timer, at which [`advance`](Self::advance) is called even without a command.
-    /// Default: there is no timer.
+    /// Returns the [log time](LogTime::now) of the next timer, at which [`advance`](Self::advance) is called even
+    /// without a command. Default: there is no timer.
     fn next_deadline(&self) -> Option<Duration> {
         None
     }
 
-    /// A hash that the servers compare in addition to the serialized state, for example of the order of a queue (fault A2). Default: 0,
-    /// so a different order alone is not noticed.
+    /// Returns a hash that the servers compare in addition to the serialized state, for example of the order of a
+    /// queue. Default: 0, so a different order alone is not noticed.
     ///
-    /// It must be the same on every server, with every compiler, and after a snapshot is restored. Raise [`VERSION`](Self::VERSION)
-    /// when you add or change it. Commands wait for it.
+    /// It must be the same on every server, with every compiler, and after a snapshot is restored. Raise
+    /// [`VERSION`](Self::VERSION) when you add or change it. No command is applied while it runs.
     fn checksum(&self) -> u64 {
         0
     }
 
-    /// An upper estimate of the state's size in bytes, which must be fast to compute. With it, the cluster refuses the commands that
-    /// [may grow](Self::may_grow) the state before the disks are full, and at its [quota](raft_core::replica::Limits::max_state_bytes). Default:
-    /// unknown, so all commands are accepted until the disks are full.
+    /// Returns an upper estimate of the state's size in bytes. It must be fast to compute. With it, the cluster refuses
+    /// the commands that [may grow](Self::may_grow) the state before the disks are full, and at its
+    /// [quota](raft_core::replica::Limits::max_state_bytes). Default: unknown, so all commands are accepted until the
+    /// disks are full.
     fn size(&self) -> Option<u64> {
         None
     }
 
-    /// Whether a command can increase the [size](Self::size). Return `false` for deletes, which are then still accepted. Default:
-    /// `true`.
+    /// Whether a command can increase the [size](Self::size). Return `false` for deletes, which are then still
+    /// accepted. Default: `true`.
     fn may_grow(command: &Self::Command) -> bool {
         let _ = command;
         true
@@ -178,16 +192,18 @@ pub trait Application: Clone + Serialize + DeserializeOwned + Send + 'static {
 
 /// The state machine of an [`Application`].
 ///
-/// Another thread encodes a snapshot from a clone of the state. It replaces the log only if it decodes to the same state.
+/// Another thread encodes a snapshot from a clone of the state. The snapshot replaces the log only if it decodes to the
+/// same state.
 #[derive(Clone, Debug)]
 pub struct Typed<A> {
     application: A,
+    /// A hash of all applied commands and their replies. It is empty until the first command or the initial state.
     command_digest: CommandDigest,
     /// Whether the first command must be an [initial state](encode_initial_state).
     needs_initial_state: bool,
     /// The active version.
     version: u32,
-    /// The time of the last entry, for an initial state in it.
+    /// The time of the last entry. An initial state in that entry arrives after `advance`, and still needs this time.
     time: LogTime,
 }
 
@@ -233,13 +249,14 @@ pub fn encode_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) -> Re
     append_limited(buffer, |buffer| encoder::append(value, buffer).map(drop))
 }
 
-/// Like [`encode`], but fails if the command would be decoded to another value (fault A4).
+/// Like [`encode`], but fails if the command would be decoded to another value. The servers would otherwise apply a
+/// command that the caller never sent (fault A4).
 pub fn encode_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<Vec<u8>, TypedError> {
     encode_command_after(&[], command)
 }
 
-/// Encodes the command that gives a machine from [`Typed::without_initial_state`] its state. Only the first such command
-/// in the log has an effect. The state must not be larger than 2 MiB.
+/// Encodes the command that gives a machine from [`Typed::without_initial_state`] its state. Only the first such
+/// command in the log has an effect. The state must not be larger than 2 MiB.
 pub fn encode_initial_state<A: Application>(state: &A) -> Result<Vec<u8>, TypedError> {
     let mut encoded = Vec::new();
     state::write(state, &mut encoded).map_err(|error| TypedError::Encode(error.to_string()))?;
@@ -251,6 +268,8 @@ pub fn encode_initial_state<A: Application>(state: &A) -> Result<Vec<u8>, TypedE
 }
 
 /// Decodes the result of [`encode`]. It skips unknown fields, so that a client can read the replies of newer servers.
+///
+/// A server reports a failure with a reserved reply, which this function returns as an error.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TypedError> {
     match bytes {
         UNKNOWN => Err(TypedError::Unknown),
@@ -269,8 +288,9 @@ impl<A: Application> Typed<A> {
         Self { application, command_digest: CommandDigest::new(), needs_initial_state: false, version: 1, time }
     }
 
-    /// Takes the [initial state](encode_initial_state) from the log, so that it is the same on every server and at every
-    /// start (fault N10). Until then, each reply is [`TypedError::NoInitialState`]. `placeholder` has no effect.
+    /// Creates a machine that takes its [initial state](encode_initial_state) from the log. That state is the same on
+    /// every server and at every start, even if the program builds it from a clock or from local settings. Until it
+    /// arrives, each reply is [`TypedError::NoInitialState`]. `placeholder` has no effect.
     pub const fn without_initial_state(placeholder: A) -> Self {
         let mut machine = Self::new(placeholder);
         machine.needs_initial_state = true;
@@ -285,19 +305,25 @@ impl<A: Application> Typed<A> {
     /// Whether the [initial state](Self::without_initial_state) is still missing. [`application`](Self::application)
     /// then returns the placeholder.
     pub fn lacks_initial_state(&self) -> bool {
-        self.needs_initial_state && self.command_digest.hash == 0
+        self.needs_initial_state && self.command_digest.is_empty()
     }
 
-    /// The initial state has missed the migrations and the time of this entry.
+    /// Replaces the application by the initial state in `command`. `state` is that command without its first byte.
     fn apply_initial_state(&mut self, command: &[u8], mut state: &[u8]) {
-        if self.command_digest.hash == 0
-            && let Ok(application) = state::read(&mut state)
-        {
-            self.application = application;
-            (2..=self.version).for_each(|version| self.application.migrate(version));
-            self.application.advance(self.time);
-            self.command_digest.record(command, &[]);
+        // Several servers may submit an initial state. A later one must not overwrite the effects of earlier commands.
+        if !self.command_digest.is_empty() {
+            return;
         }
+        // `check_command` has already decoded this state.
+        let Ok(application) = state::read(&mut state) else { return };
+        self.application = application;
+
+        // The migrations so far, and the time of this entry, have only reached the replaced state. Repeat them.
+        for version in 2..=self.version {
+            self.application.migrate(version);
+        }
+        self.application.advance(self.time);
+        self.command_digest.record(command, &[]);
     }
 }
 
@@ -307,6 +333,7 @@ impl<A: Application> StateMachine for Typed<A> {
             self.apply_initial_state(command, state);
             return Bytes::new();
         }
+        // The placeholder may differ between the servers, so no command may run on it.
         if self.lacks_initial_state() {
             return Bytes::from_static(NO_INITIAL_STATE);
         }
@@ -315,6 +342,7 @@ impl<A: Application> StateMachine for Typed<A> {
 
     fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
         let needs = match command {
+            // An initial state is written as for version 1, and migrated when it is applied.
             [INITIAL_STATE, state @ ..] => state::read::<A>(&mut &*state).map(|_| CommandNeeds::of_version(1)),
             _ => receive::needs_of(command, A::version_of, A::may_grow),
         };
@@ -345,8 +373,9 @@ impl<A: Application> StateMachine for Typed<A> {
         Ok(())
     }
 
-    /// Reads the whole state.
+    /// Combines the command digest with a hash of the state. This reads the whole state.
     fn digest(&self) -> Digest {
+        // Servers with different placeholders have not diverged.
         let state = if self.lacks_initial_state() { 0 } else { state::state_hash(&self.application) };
         command_digest::digest(self.command_digest.hash, state.into())
     }
@@ -366,10 +395,13 @@ impl<A: Application> StateMachine for Typed<A> {
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        self.application.next_deadline().filter(|_| !self.lacks_initial_state())
+        let deadline = self.application.next_deadline();
+        // The timers of the placeholder are not part of the replicated state.
+        if self.lacks_initial_state() { None } else { deadline }
     }
 }
 
+/// Like [`encode_command`], but puts `prefix` before the command. The prefix does not count towards the size limit.
 fn encode_command_after<C: Serialize + DeserializeOwned>(prefix: &[u8], command: &C) -> Result<Vec<u8>, TypedError> {
     let mut encoded = Vec::with_capacity(COMMAND_BYTES_TYPICAL);
     encoded.extend_from_slice(prefix);
@@ -377,7 +409,8 @@ fn encode_command_after<C: Serialize + DeserializeOwned>(prefix: &[u8], command:
     Ok(encoded)
 }
 
-/// Undoes `append` if it fails, or appends too much.
+/// Runs `append` on `buffer`. If it fails, or appends more than [`ENCODED_BYTES_MAX`], this undoes it and returns an
+/// error.
 fn append_limited(buffer: &mut Vec<u8>, append: impl FnOnce(&mut Vec<u8>) -> value::Result) -> Result<(), TypedError> {
     let start = buffer.len();
     let reason = match append(buffer) {
@@ -389,13 +422,16 @@ fn append_limited(buffer: &mut Vec<u8>, append: impl FnOnce(&mut Vec<u8>) -> val
     Err(TypedError::Encode(reason))
 }
 
-/// Most commands then need one allocation.
+/// The initial capacity of a command's buffer. Most commands fit, and then need only one allocation.
 const COMMAND_BYTES_TYPICAL: usize = 512;
 
-/// The first byte of the command that contains the initial state. No value begins with it.
+// No encoded value begins with the byte 0xc1 (`value/token.rs`). So the following markers cannot be confused with a
+// command or a reply of the application.
+
+/// The first byte of the command that contains the initial state.
 const INITIAL_STATE: u8 = 0xc1;
 
-/// The reply to an unknown command or query. No value has this encoding.
+/// The reply to a command or query that the server cannot decode.
 const UNKNOWN: &[u8] = &[0xc1];
 
 /// The reply in place of one that cannot be encoded.
@@ -407,7 +443,8 @@ const NO_INITIAL_STATE: &[u8] = &[0xc1, 0xc1, 0xc1];
 /// The reply to a query if the application has none.
 const NO_QUERIES: &[u8] = &[0xc1, 0xc1, 0xc1, 0xc1];
 
-/// A reply must fit into a network frame.
+/// The size limit of an encoded command, query, reply or initial state. Each must fit into a network frame of 4 MiB,
+/// together with its headers.
 const ENCODED_BYTES_MAX: usize = 2 << 20;
 
 const TOO_LARGE: &str = "it is larger than 2 MiB";

@@ -1,4 +1,8 @@
 //! Queries of remote clients.
+//!
+//! A caller in the server's process reads the state with a closure. A remote client cannot send a closure, so it sends
+//! a value that implements [`Query`]. The server receives only bytes, and must know which type to decode. The
+//! application therefore names that type in a [`Queries`] constant.
 
 use std::any::type_name;
 
@@ -51,15 +55,17 @@ pub trait Query<A>: Serialize + DeserializeOwned {
 /// Names the type of an application's queries: the value of [`Application::QUERIES`](super::Application::QUERIES).
 #[derive(Debug)]
 pub struct Queries<A> {
+    /// Decodes a query, and returns its encoded answer.
     answer: fn(&A, &[u8]) -> Bytes,
+    /// Returns the name of the queries' type. `None` if the application has no queries.
     type_name: Option<fn() -> &'static str>,
 }
 
 impl<A> Queries<A> {
-    /// Each query fails with [`TypedError::NoQueries`].
+    /// The application has no queries. Each one fails with [`TypedError::NoQueries`].
     pub const NONE: Self = Self { answer: |_, _| Bytes::from_static(NO_QUERIES), type_name: None };
 
-    /// The queries have the type `Q`.
+    /// Declares that the queries have the type `Q`.
     #[must_use]
     pub const fn of<Q: Query<A>>() -> Self {
         let answer = |state: &A, query: &[u8]| {
@@ -69,15 +75,19 @@ impl<A> Queries<A> {
         Self { answer, type_name: Some(type_name::<Q>) }
     }
 
-    /// A query of another type is refused here, because a server could decode its bytes as the named type.
+    /// Encodes a query on the client, if it has the declared type.
     pub(super) fn encode<Q: Query<A>>(&self, query: &Q) -> Result<Vec<u8>, TypedError> {
-        let expected = self.type_name.ok_or(TypedError::NoQueries)?();
+        let Some(declared_type_name) = self.type_name else { return Err(TypedError::NoQueries) };
+        let expected = declared_type_name();
+        // The encoding has no names of types. A server could decode the bytes of another type as the declared one, and
+        // answer a different question.
         if expected != type_name::<Q>() {
             return Err(TypedError::OtherQuery { expected });
         }
         encode_command(query)
     }
 
+    /// Answers an encoded query on the server. A failure is a reserved reply, which `decode` turns into an error.
     pub(super) fn answer(&self, state: &A, query: &[u8]) -> Bytes {
         (self.answer)(state, query)
     }

@@ -1,4 +1,11 @@
 //! The kinds of state that a server replicates: an [`Application`], a database [`OnDisk`], or a [`Raw`] state machine.
+//!
+//! The handle `Raft` of `raft-runtime` is generic over [`Replicated`], so it has the same `write` and `read` for all
+//! three. For a write, it encodes the command, replicates the bytes, and decodes the reply. For a read, it passes the
+//! state within the state machine to the caller's closure.
+//!
+//! Callers in the server's process need no session, because the server submits their writes exactly once. Their
+//! commands therefore begin with [`DIRECT_PREFIX`], which bypasses the sessions of remote clients.
 
 use bytes::Bytes;
 use raft_core::StateMachine;
@@ -9,8 +16,8 @@ use super::{
 };
 use crate::session::{DIRECT_PREFIX, SessionLimits, Sessions};
 
-/// Connects the types of a server's handle with a [`StateMachine`], which works with bytes. You do not implement this trait:
-/// implement [`Application`], or wrap a [`Database`] in [`OnDisk`], or a state machine in [`Raw`].
+/// Connects the types of a server's handle with a [`StateMachine`], which works with bytes. You do not implement this
+/// trait: implement [`Application`], or wrap a [`Database`] in [`OnDisk`], or a state machine in [`Raw`].
 pub trait Replicated: Send + 'static {
     /// The argument of a write.
     type Command;
@@ -24,7 +31,7 @@ pub trait Replicated: Send + 'static {
     /// Whether the commands of the state machine are [`SessionCommand`](crate::session::SessionCommand)s.
     const HAS_SESSIONS: bool = true;
 
-    /// Returns the state machine before the first command.
+    /// Returns a new state machine, in the state before the first command.
     fn machine(&self) -> Self::Machine;
 
     /// Returns the state within the state machine; `None` if its database is closed.
@@ -35,7 +42,7 @@ pub trait Replicated: Send + 'static {
         Ok(None)
     }
 
-    /// Encodes a command.
+    /// Encodes the command of a caller in the server's process, as the state machine expects it.
     fn encode(command: Self::Command) -> Result<Vec<u8>, TypedError>;
 
     /// Encodes a query, if it has the type in [`Application::QUERIES`].
@@ -43,7 +50,7 @@ pub trait Replicated: Send + 'static {
         Err(TypedError::NoQueries)
     }
 
-    /// Decodes a reply.
+    /// Decodes the state machine's reply to such a command.
     fn decode(reply: Bytes) -> Result<Self::Reply, TypedError>;
 
     /// Encodes the command that writes this state to the log as the initial one, if the state machine needs that.
@@ -69,6 +76,8 @@ impl<A: Application + Sync> Replicated for A {
     type Machine = Sessions<Typed<A>>;
 
     fn machine(&self) -> Self::Machine {
+        // `self` may differ between servers and between starts, so it is only a placeholder. The state that counts
+        // arrives through the log, as the `initial_command` of one server.
         Sessions::new(Typed::without_initial_state(self.clone()), SessionLimits::default())
     }
 

@@ -16,16 +16,16 @@
 //! All servers must decide alike whether to apply a write. So decisions depend only on the log, never on a clock or on
 //! when a server started (fault C2), and snapshots contain the sessions with their replies (fault C3).
 //!
-//! **The id of a session is never used twice** (fault C6). A counter is not enough: after a forced recovery or a restore it
-//! goes back, and a client that still has the id would get the replies of another one. So the id is a hash of the counter
-//! and of a random number from the client. The counter gives a delayed copy of the request another id, so that it cannot
-//! revive an expired session.
+//! **The id of a session is never used twice** (fault C6). A counter is not enough: it goes back after a forced
+//! recovery or a restore, and a client that still has the id would get the replies of another one. So the id is a hash
+//! of the counter and of a *nonce*, a random number from the client. The counter gives a delayed copy of the request
+//! another id, so that it cannot revive an expired session.
 //!
 //! Memory is limited:
 //!
 //! * **Replies.** Each write acknowledges earlier ones, whose replies are discarded. If the remaining replies of a
-//!   session are too large, the oldest are discarded too, and another copy of such a write is refused as stale. The same
-//!   happens to the least recently used sessions if the replies of all sessions together are too large (fault N8).
+//!   session are too large, the oldest are discarded too, and another copy of such a write is refused as stale. The
+//!   same happens to the least recently used sessions if the replies of all sessions together are too large (fault N8).
 //! * **Sessions.** If there are too many, the least recently used one expires. Its writes are refused, because nothing
 //!   shows any more whether they were applied.
 //!
@@ -78,34 +78,41 @@ impl Default for SessionLimits {
     }
 }
 
-/// A session of a client.
+/// The server's side of a session: the writes of one client that were applied, with their replies.
 #[derive(Clone, Debug)]
 pub struct Session {
+    /// The client that opened the session. No other one may use it.
     client: u64,
+    /// The last command of this session. The session with the lowest position expires first.
     last_used: CommandPosition,
+    /// The client needs no reply up to this number, and no such write is applied any more.
     acknowledged: u64,
-    /// The applied writes above `acknowledged`; `None` if the reply was discarded. Invariant: ascending, and at most
-    /// [`OUTSTANDING_MAX`] above `acknowledged`.
+    /// The number and the reply of each applied write above `acknowledged`. A discarded reply is `None`: its number
+    /// stays, so that a copy of the write is not applied again.
+    ///
+    /// Invariant: the numbers ascend, and are at most [`OUTSTANDING_MAX`] above `acknowledged`.
     replies: VecDeque<(u64, Option<StoredReply>)>,
-    /// Invariant: the size of all stored replies. It exceeds the limit only if there is just one.
+    /// The size of all stored replies. Invariant: it exceeds the limit of a session only if there is just one reply.
     reply_bytes: usize,
 }
 
-/// The index of the log entry, and the number of the command in this entry.
+/// The place of a command in the log: the index of its entry, and its number in this entry.
 type CommandPosition = (u64, u32);
 
-/// Differs after each change of a session: its last use, and the size of its replies.
+/// Identifies the state of a session, so that `OnDisk` can see whether it must store the session again. It consists of
+/// the last use, and of the size of the replies, which shrinks without a use if other sessions need the memory.
 pub(crate) type SessionChange = (CommandPosition, usize);
 
-/// The open sessions.
+/// The open sessions. They are part of the replicated state.
 #[derive(Clone, Debug)]
 pub(crate) struct SessionTable {
     limits: SessionLimits,
     /// The number of opened sessions, including expired ones.
     opened: u64,
-    /// A session is shared with the snapshot that is being written, until the session changes.
+    /// The sessions by id. A snapshot that is being written shares each session, until a change copies it.
     open: BTreeMap<u64, Arc<Session>>,
-    /// Invariant: the size of all stored replies. It exceeds [`TOTAL_REPLY_BYTES_MAX`] by at most one reply.
+    /// The size of the stored replies of all sessions. Invariant: it exceeds [`TOTAL_REPLY_BYTES_MAX`] by at most one
+    /// reply.
     reply_bytes: usize,
 }
 
@@ -120,31 +127,34 @@ impl Session {
         self.client
     }
 
-    /// The client needs no reply up to this number.
+    /// Returns the highest acknowledged number. The client needs no reply up to it.
     #[must_use]
     pub fn acknowledged(&self) -> u64 {
         self.acknowledged
     }
 
-    /// The numbers of the unacknowledged writes, each with its encoded [`SessionReply`]; `None` if the reply
+    /// Returns the numbers of the unacknowledged writes, each with its encoded [`SessionReply`]; `None` if the reply
     /// was discarded.
     pub fn replies(&self) -> impl Iterator<Item = (u64, Option<&[u8]>)> {
         self.replies.iter().map(|(number, reply)| (*number, reply.as_deref()))
     }
 
-    /// The stored form of this session in a snapshot. [`SessionTable::decode`] reads it.
+    /// Encodes this session for a snapshot or a metadata row. [`SessionTable::decode`] reads it.
     pub(crate) fn encode(&self, id: u64) -> Vec<u8> {
         codec::encode(&StoredSession::of(id, self))
     }
 
+    /// Returns a value that differs after each change of this session.
     pub(crate) fn last_change(&self) -> SessionChange {
         (self.last_used, self.reply_bytes)
     }
 
+    /// Stores the reply to write `number`. `index` is its place in `replies` that keeps the numbers in order.
     #[inline]
     fn store_reply(&mut self, number: u64, index: usize, reply: &Bytes) {
         self.reply_bytes = self.reply_bytes.saturating_add(reply.len());
         let stored = (number, Some(StoredReply::from(reply)));
+        // Writes usually arrive in the order of their numbers.
         if index == self.replies.len() {
             self.replies.push_back(stored);
         } else {
@@ -169,10 +179,11 @@ impl Session {
         before.saturating_sub(self.reply_bytes)
     }
 
-    /// Also discards the acknowledged replies.
+    /// Records a use of the session, and discards the replies up to `acknowledged`.
     #[inline]
     fn touch(&mut self, at: CommandPosition, acknowledged: u64) {
         self.last_used = at;
+        // A delayed copy of an old write carries an old acknowledgement, which must not undo a newer one.
         self.acknowledged = self.acknowledged.max(acknowledged);
         while let Some((_, reply)) = self.replies.pop_front_if(|(number, _)| *number <= self.acknowledged) {
             self.reply_bytes = self.reply_bytes.saturating_sub(reply.map_or(0, |reply| reply.len()));
@@ -181,8 +192,11 @@ impl Session {
 }
 
 impl SessionTable {
-    /// The needs of [`open`](Self::open), which may search all sessions for the oldest one. Their memory has its own limits, and a
-    /// client needs a session to delete data. So opening one does not count as growth.
+    /// The needs of [`open`](Self::open). Its work is the search for the least recently used session: 64 KiB are 16
+    /// bytes for each of the 4096 sessions of the default limit.
+    ///
+    /// Opening a session does not count as growth. Sessions have their own memory limits, and a client needs one to
+    /// delete data when the state is at its quota.
     const OPEN_NEEDS: CommandNeeds = CommandNeeds { work: 64 << 10, may_grow: false, ..CommandNeeds::of_version(1) };
 
     /// Creates a table without sessions.
@@ -190,22 +204,25 @@ impl SessionTable {
         Self { limits, opened: 0, open: BTreeMap::new(), reply_bytes: 0 }
     }
 
-    /// Only a full table is searched, and then a session expires.
+    /// Returns the work that all calls of [`open`](Self::open) have caused, as a wrapping counter.
     fn work_done(&self) -> u64 {
-        self.opened.saturating_sub(self.open.len() as u64).wrapping_mul(Self::OPEN_NEEDS.work as u64)
+        // Only a full table is searched, and each search expires one session.
+        let expired = self.opened.saturating_sub(self.open.len() as u64);
+        expired.wrapping_mul(Self::OPEN_NEEDS.work as u64)
     }
 
     /// Opens a session and returns the encoded [`SessionReply`]. The least recently used session may expire.
     pub(crate) fn open(&mut self, at: &Position, client: u64, nonce: u64) -> Bytes {
         while self.open.len() >= sessions_max(self.limits) {
-            let Some(oldest) = self.open.iter().min_by_key(|(_, session)| session.last_used).map(|(id, _)| *id) else {
-                break;
-            };
+            let least_recently_used = self.open.iter().min_by_key(|(_, session)| session.last_used);
+            let Some((&oldest, _)) = least_recently_used else { break };
             mark!(SessionEvicted);
             self.remove(oldest);
         }
+
         self.opened = self.opened.saturating_add(1);
         let session = session_id(self.opened, nonce);
+        // Two hashes have collided. Replacing the existing session would discard its replies.
         if self.open.contains_key(&session) {
             return malformed("the id of the session is in use: draw another nonce");
         }
@@ -213,7 +230,8 @@ impl SessionTable {
         encoded(&SessionReply::SessionOpened { session })
     }
 
-    /// Applies a write unless it is a copy, and returns the encoded [`SessionReply`]. `apply` returns `None` if the write is skipped.
+    /// Applies a write unless it is a copy, and returns the encoded [`SessionReply`]. `apply` returns the reply of the
+    /// state machine, or `None` if an operator has skipped the write.
     pub(crate) fn apply_once(
         &mut self,
         at: &Position,
@@ -224,28 +242,39 @@ impl SessionTable {
         // These checks depend only on the command, so all its copies get the same reply.
         match request.number.checked_sub(acknowledged) {
             None | Some(0) => return malformed("the number of the write is 0 or already acknowledged"),
+            // The session remembers each unacknowledged number, so their count needs a limit.
             Some(ahead) if ahead > OUTSTANDING_MAX => {
                 return malformed("too many outstanding writes: acknowledge earlier replies");
             }
             Some(_) => {}
         }
+
+        // The reply to the previous write may have exceeded the limit of all sessions.
         if self.reply_bytes > TOTAL_REPLY_BYTES_MAX {
-            self.limit_replies();
+            self.limit_total_replies();
         }
+
+        // The session of another client counts as missing, so that nobody can read its replies or use up its numbers.
         let session = self.open.get_mut(&request.session).filter(|session| session.client == request.client);
         let Some(session) = session else {
             mark!(SessionExpired);
             return encoded(&SessionReply::SessionExpired);
         };
+
+        // This copies the session if a snapshot still shares it.
         let session = Arc::make_mut(session);
         let before = session.reply_bytes;
         session.touch(command_position(at), acknowledged);
         self.reply_bytes = self.reply_bytes.saturating_sub(before.saturating_sub(session.reply_bytes));
+
+        // This is a delayed copy, which a later write has acknowledged. The session no longer shows whether it was
+        // applied.
         if request.number <= session.acknowledged {
             return stale();
         }
         let reply_index = match session.replies.binary_search_by_key(&request.number, |(number, _)| *number) {
             Err(reply_index) => reply_index,
+            // An earlier copy was applied. Repeat its reply, unless a memory limit has discarded that.
             Ok(index) => {
                 let Some((_, Some(reply))) = session.replies.get(index) else { return stale() };
                 mark!(DuplicateAnswered);
@@ -253,6 +282,7 @@ impl SessionTable {
             }
         };
 
+        // This is the first copy. The outcome is already encoded, so it follows the head of the reply as raw bytes.
         let done = SessionReply::Done { height: at.index.0, hash: at.digest, outcome: () };
         let reply = match apply() {
             Some(outcome) => Bytes::from(codec::encode_with_tail(&done, &outcome)),
@@ -260,6 +290,8 @@ impl SessionTable {
         };
         session.store_reply(request.number, reply_index, &reply);
         self.reply_bytes = self.reply_bytes.saturating_add(reply.len());
+
+        // The new reply stays even if it alone exceeds the limit, because the client has not received it yet.
         let bytes_max = reply_bytes_max(self.limits);
         if session.reply_bytes > bytes_max {
             let freed = session.limit_replies(bytes_max, Some(request.number));
@@ -268,7 +300,7 @@ impl SessionTable {
         reply
     }
 
-    /// The limits, which a snapshot replaces.
+    /// Returns the limits. Restoring a snapshot replaces them by those in the snapshot.
     pub(crate) fn limits(&self) -> SessionLimits {
         self.limits
     }
@@ -283,7 +315,8 @@ impl SessionTable {
         self.open.iter().map(|(id, session)| (*id, &**session))
     }
 
-    /// Covers the number of stored replies, but not their bytes, which may differ between versions of the program.
+    /// Returns the hash by which the sessions are compared. It covers the number of stored replies, but not their
+    /// bytes, which may differ between releases.
     fn hash(&self) -> u128 {
         let mut bytes = codec::encode(&(self.limits, self.opened));
         for (id, Session { client, last_used, acknowledged, replies, .. }) in self.iter() {
@@ -303,11 +336,13 @@ impl SessionTable {
         let mut sessions = Self { opened, ..Self::new(limits) };
         for _ in 0..count {
             let stored: StoredSession = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
+            // Sessions are written in the order of their ids. This check also rules out duplicates.
             if sessions.open.last_key_value().is_some_and(|(previous, _)| stored.id <= *previous) {
                 return Err(failed(format!("session {} is not in order", stored.id)));
             }
             sessions.insert(stored.id, Session::from_stored(limits, stored).map_err(failed)?);
         }
+
         if sessions.open.len() > sessions_max(limits) || count > opened {
             return Err(failed("more sessions than were opened, or than its limit allows".into()));
         }
@@ -329,8 +364,11 @@ impl SessionTable {
         }
     }
 
-    fn limit_replies(&mut self) {
-        // One search for all: a large reply may displace those of thousands of sessions (fault P6).
+    /// Discards all replies of the least recently used sessions, until the rest fits into [`TOTAL_REPLY_BYTES_MAX`].
+    /// The sessions stay open.
+    fn limit_total_replies(&mut self) {
+        // One large reply may displace those of thousands of sessions. A heap avoids a search of the whole table for
+        // each of them (fault P6).
         let with_replies = self.open.iter().filter(|(_, session)| session.reply_bytes > 0);
         let mut by_age: BinaryHeap<_> = with_replies.map(|(id, session)| Reverse((session.last_used, *id))).collect();
         while self.reply_bytes > TOTAL_REPLY_BYTES_MAX
@@ -343,14 +381,15 @@ impl SessionTable {
     }
 }
 
-/// Limits the memory of all sessions together. Usually far less is stored, because clients acknowledge replies with
-/// their next write.
+/// The limit on the replies of all sessions together. With the default limits alone, they could take 4 GiB. Usually far
+/// less is stored, because clients acknowledge replies with their next write.
 const TOTAL_REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// Keeps the stored form of a session in a snapshot well below the limit of the codec.
+/// The highest effective [`SessionLimits::reply_bytes_max`]. A snapshot stores each session as one value, which must
+/// stay well below the codec's limit of 64 MiB.
 const REPLY_BYTES_LIMIT_MAX: u32 = 16 << 20;
 
-/// The id of a new session. `opened` counts the sessions, from 1.
+/// Returns the id of a new session. `opened` counts the sessions, from 1. `nonce` is the client's random number.
 #[must_use]
 pub fn session_id(opened: u64, nonce: u64) -> u64 {
     let hash = Sha256::new().chain_update(opened.to_le_bytes()).chain_update(nonce.to_le_bytes()).finalize();
@@ -361,7 +400,7 @@ fn malformed(what: &'static str) -> Bytes {
     encoded(&SessionReply::Malformed { what: what.into() })
 }
 
-/// The write is acknowledged, or its reply was discarded.
+/// Returns the reply to a write that is already acknowledged, or whose reply was discarded.
 fn stale() -> Bytes {
     mark!(StaleWrite);
     encoded(&SessionReply::Stale)
@@ -371,10 +410,12 @@ fn encoded(reply: &SessionReply<()>) -> Bytes {
     codec::encode(reply).into()
 }
 
+/// Returns the effective limit on the number of sessions, which is at least 1.
 fn sessions_max(limits: SessionLimits) -> usize {
     usize::try_from(limits.sessions_max.max(1)).unwrap_or(usize::MAX)
 }
 
+/// Returns the effective limit on the replies of one session.
 fn reply_bytes_max(limits: SessionLimits) -> usize {
     usize::try_from(limits.reply_bytes_max.min(REPLY_BYTES_LIMIT_MAX)).unwrap_or(usize::MAX)
 }

@@ -1,11 +1,17 @@
 //! The encoding of an application's state, in a snapshot and as the initial state in the log.
 //!
-//! Both record the newest version of the release that wrote them. An older release skips the fields that it does not have,
-//! because they are unused until their version is active. This allows a rollback after the new release has taken a snapshot.
+//! A state may be large, so `Typed` writes and reads it as a stream of chunks:
 //!
 //! ```text
-//!   format (4 bytes) | version (u32) | chunks, each after its length (u64) | hash of the value (u64) | hash of its types (u64)
+//!   format (4 bytes) | version (u32) | chunks, each after its length (u64) | state hash (u64) | types hash (u64)
 //! ```
+//!
+//! The version is the newest one that the writing release supports. An older release skips the fields that it does not
+//! have, because they are unused until their version is active. This allows a rollback after the new release has taken
+//! a snapshot.
+//!
+//! The two hashes describe the original state. A snapshot replaces the log, so [`check_copy`] first decodes it, and
+//! compares the result with them (fault S11).
 
 use std::io::{Read, Write};
 
@@ -23,11 +29,12 @@ use crate::value::{Result, ValueError, send};
 #[cfg(test)]
 mod tests;
 
-/// The hash by which a state is compared: between servers (fault A2), and with the copy in its snapshot (fault S11).
+/// Returns the hash by which a state is compared: between servers, and with the copy in its snapshot.
 pub(super) fn state_hash<A: Application>(state: &A) -> u64 {
     hash_pair(value_hash(state), state.checksum())
 }
 
+/// Returns a snapshot that another thread encodes from `state`, and then verifies with [`check_copy`].
 pub(super) fn freeze<A: Application>(state: A) -> FrozenState {
     FrozenState::verified_stream(
         move |out| write(&state, out).map_err(|error| SnapshotError::Failed { what: error.to_string() }),
@@ -35,7 +42,7 @@ pub(super) fn freeze<A: Application>(state: A) -> FrozenState {
     )
 }
 
-/// Puts a short header before a state.
+/// Puts a short header before the snapshot `state`. The verification of the snapshot then covers the header too.
 pub(super) fn with_header(state: FrozenState, header: &impl Serialize) -> FrozenState {
     let header = crate::codec::encode(header);
     state.with_prefix([header.clone()], move |stored| {
@@ -44,8 +51,11 @@ pub(super) fn with_header(state: FrozenState, header: &impl Serialize) -> Frozen
     })
 }
 
+/// Writes `state` in the format above.
 pub(super) fn write<A: Application>(state: &A, mut out: impl Write) -> Result {
     out.write_all([FORMAT, A::VERSION.to_le_bytes()].as_flattened())?;
+
+    // Some types only read `Some(None)` in the form that JSON gives it. See `flatten_options`.
     let is_flat = send::needs_flat_options(state)?;
     let types = encoder::stream(state, &mut |chunk| {
         let flat = if is_flat { flatten_options(chunk) } else { None };
@@ -53,57 +63,78 @@ pub(super) fn write<A: Application>(state: &A, mut out: impl Write) -> Result {
         out.write_all(&(chunk.len() as u64).to_le_bytes())?;
         Ok(out.write_all(chunk)?)
     })?;
+
     Ok(out.write_all([state_hash(state).to_le_bytes(), types.to_le_bytes()].as_flattened())?)
 }
 
+/// Decodes a state. Fails if that would lose fields, unless a newer release has written them.
 pub(super) fn read<A: Application>(encoded: &mut dyn Read) -> Result<A> {
     let stored = StoredState::<A>::read(encoded)?;
-    if stored.skipped > 0 && stored.written_by <= A::VERSION && stored.skipped > skipped_in_own_encoding(&stored.state)?
-    {
+
+    // This is a rollback. The fields that only the newer release has are still unused.
+    let is_from_newer_release = stored.written_by > A::VERSION;
+    if is_from_newer_release {
+        return Ok(stored.state);
+    }
+
+    // Some types write fields that they never read, such as the `tag` of a struct. Only further skipped values are lost
+    // data.
+    if stored.skipped > 0 && stored.skipped > skipped_in_own_encoding(&stored.state)? {
         return Err(ValueError::Ignored);
     }
     Ok(stored.state)
 }
 
-/// Checks that `encoded` decodes to a state with the hashes of the original (fault S11).
+/// Checks that `encoded` decodes to a state with the hashes of the original.
 pub(super) fn check_copy<A: Application>(encoded: &mut dyn Read) -> Result<(), String> {
     let copy =
         StoredState::<A>::read(encoded).map_err(|error| format!("the state cannot be decoded again: {error}"))?;
-    if encoder::stream(&copy.state, &mut |_| Ok(())).is_ok_and(|types| (state_hash(&copy.state), types) == copy.hashes)
-    {
+
+    // Only the hash of the types is needed, so the chunks are discarded.
+    let types = encoder::stream(&copy.state, &mut |_| Ok(()));
+    let equals_original = types.is_ok_and(|types| (state_hash(&copy.state), types) == copy.hashes);
+    if equals_original {
         return Ok(());
     }
     Err("the state is decoded to another state: check the serde attributes of its types, and its `checksum`".into())
 }
 
+/// A decoded state, with the data that was stored around it.
 struct StoredState<A> {
     state: A,
+    /// The [`Application::VERSION`] of the release that wrote the state.
     written_by: u32,
     /// The number of values that the type has skipped.
     skipped: u64,
+    /// The [`state_hash`] of the original state, and the hash of its types.
     hashes: (u64, Types),
 }
 
 impl<A: Application> StoredState<A> {
+    /// Decodes all of `encoded`, without comparing the hashes.
     fn read(encoded: &mut dyn Read) -> Result<Self> {
         if read_array(encoded)? != FORMAT {
             return Err(ValueError::Other("the state has another format: start the release that wrote it".into()));
         }
         let written_by = u32::from_le_bytes(read_array(encoded)?);
+
         let mut source = |chunk: &mut Vec<u8>| read_chunk(encoded, chunk);
         let mut decoder = Decoder::of_chunks(&mut source);
+        // After a rollback, even a struct with `deny_unknown_fields` must accept the fields of the newer release.
         decoder.hides_unknown_fields = written_by > A::VERSION;
         let state = decoder.decode()?;
         let skipped = decoder.skipped;
+
         let hashes = (u64::from_le_bytes(read_array(encoded)?), u64::from_le_bytes(read_array(encoded)?));
-        if encoded.read(&mut [0])? > 0 {
+        let has_trailing_bytes = encoded.read(&mut [0])? > 0;
+        if has_trailing_bytes {
             return Err(ValueError::Malformed);
         }
         Ok(Self { state, written_by, skipped, hashes })
     }
 }
 
-/// Some types write fields that they never read, such as the `tag` of a struct.
+/// Returns the number of values that `A` skips when it decodes its own encoding of `state`.
 fn skipped_in_own_encoding<A: Application>(state: &A) -> Result<u64> {
     let mut encoded = Vec::new();
     send::append(state, &mut encoded)?;
@@ -111,10 +142,13 @@ fn skipped_in_own_encoding<A: Application>(state: &A) -> Result<u64> {
     decoder.decode::<A>().map(|_| decoder.skipped)
 }
 
+/// Replaces the content of `chunk` by the next chunk of `encoded`.
 fn read_chunk(encoded: &mut dyn Read, chunk: &mut Vec<u8>) -> Result {
     let length = u64::from_le_bytes(read_array(encoded)?);
     chunk.clear();
-    if encoded.take(length).read_to_end(chunk)? as u64 == length { Ok(()) } else { Err(ValueError::Malformed) }
+    // The buffer grows only with the bytes that exist, so a wrong length cannot cause a huge allocation.
+    let bytes_read = encoded.take(length).read_to_end(chunk)?;
+    if bytes_read as u64 == length { Ok(()) } else { Err(ValueError::Malformed) }
 }
 
 fn read_array<const N: usize>(encoded: &mut dyn Read) -> Result<[u8; N]> {
@@ -123,6 +157,6 @@ fn read_array<const N: usize>(encoded: &mut dyn Read) -> Result<[u8; N]> {
     Ok(bytes)
 }
 
-/// Changes with the encoding, and with [`state_hash`]. Each log begins with a state, so a server refuses the files before it
-/// compares a digest in them.
+/// The first bytes of a state: "app" and the number of the format. Raise it if the encoding or [`state_hash`] changes.
+/// Each log begins with a state, so a server then refuses older files before it compares a digest in them.
 const FORMAT: [u8; 4] = *b"app\x02";

@@ -1,13 +1,18 @@
-//! The encoding of an application's values: commands, replies, queries and states (faults A3, A4).
+//! The encoding of an application's values: commands, replies, queries and states.
 //!
-//! A type sees what JSON would show it: names of fields and variants, and the human-readable form of an address or a date. Serde
-//! requires that form in the types whose content it buffers, those with `tag`, `untagged` or `flatten`. Unlike JSON, MessagePack
-//! and CBOR, this format also distinguishes `Some(None)` from `None`.
+//! The application chooses its own serde types, and changes them between releases. The encoding must therefore return
+//! each value unchanged (fault A4), and let one release read the values of another (fault A3). The format of `codec.rs`
+//! has no names of fields, so it cannot do that.
 //!
-//! * `token`: the bytes.
-//! * `encoder` and `decoder`: the connection to serde.
-//! * `hash`: compares values, regardless of the order of a `HashMap`.
-//! * `send` and `receive`: check that a command arrives unchanged, also at another release.
+//! A type sees what JSON would show it: names of fields and variants, and the human-readable form of an address or a
+//! date. Serde requires that form in *buffered* types, those with `tag`, `untagged` or `flatten`, whose content it
+//! reads into a generic tree first. Unlike JSON, MessagePack and CBOR, this format also distinguishes `Some(None)` from
+//! `None`.
+//!
+//! * `token` defines the bytes.
+//! * `encoder` and `decoder` connect them to serde.
+//! * `hash` compares values, regardless of the order of a `HashMap`.
+//! * `send` and `receive` check that a command arrives unchanged, also at another release.
 
 use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -64,10 +69,12 @@ impl From<ValueError> for raft_core::error::DecodeError {
     }
 }
 
-/// The bytes come from clients, so a type that panics on them must not stop the server.
+/// Runs `decode`, and turns a panic into an error. The bytes come from clients, so a type that panics on them must not
+/// stop the server.
 fn catch_panic<T>(decode: impl FnOnce() -> Result<T>) -> Result<T> {
     catch_unwind(AssertUnwindSafe(decode)).unwrap_or(Err(ValueError::Panicked))
 }
 
-/// A recursive type must not overflow the stack of 2 MiB that a thread has.
+/// The deepest nesting that is decoded. Decoding is recursive, so without a limit a client could overflow the stack of
+/// 2 MiB that a thread has. This leaves 8 KiB per level.
 const DEPTH_MAX: u8 = u8::MAX;

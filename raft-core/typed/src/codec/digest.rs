@@ -1,5 +1,5 @@
-//! Encodes an optional [`Digest`] as two `u128`, for `#[serde(with = "...")]`. The output is identical to that of derived code,
-//! which is slower because it encodes each of the 32 bytes separately.
+//! Encodes an optional [`Digest`] as two `u128`, for `#[serde(with = "...")]`. The output is identical to that of
+//! derived code, which is slower because it encodes each of the 32 bytes separately.
 
 use raft_core::Digest;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -14,11 +14,13 @@ pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<
     Ok(Option::deserialize(deserializer)?.map(from_halves))
 }
 
+/// Splits a digest into two little-endian integers. The codec writes them as the same 32 bytes.
 fn to_halves(Digest(bytes): Digest) -> [u128; 2] {
     let (halves, _) = bytes.as_chunks();
     [0, 1].map(|half| halves.get(half).map_or(0, |half| u128::from_le_bytes(*half)))
 }
 
+/// Reverses [`to_halves`].
 fn from_halves(halves: [u128; 2]) -> Digest {
     let mut bytes = [0; 32];
     for (bytes, half) in bytes.as_chunks_mut().0.iter_mut().zip(halves) {

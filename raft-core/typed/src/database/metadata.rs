@@ -1,8 +1,13 @@
 //! The library's metadata rows in a [`Database`](super::Database).
 //!
-//! Row 0 is the [`Head`], which each commit replaces. Each further row is a *slot* with one session, or empty. A commit
-//! writes only the slots that have changed. Slots are reused, so no row is ever deleted. The head has their number: later
-//! rows may be left from before a restore, and are ignored.
+//! After a restart, `OnDisk` needs its position in the log, its command digest and the sessions of remote clients,
+//! exactly as of the last transaction. It therefore stores them as rows in the user's database.
+//!
+//! Row 0 is the [`Head`], which each commit replaces. Each further row is a *slot*, which has one session or is empty.
+//! There may be thousands of sessions, so a commit writes only the slots that have changed.
+//!
+//! Slots are reused, so no row is ever deleted. The head has the number of slots. Later rows may be left from before a
+//! restore, and are ignored.
 
 use std::collections::BTreeMap;
 
@@ -14,26 +19,33 @@ use super::MetadataRow;
 use crate::codec;
 use crate::session::{SessionChange, SessionLimits, SessionTable};
 
+/// Row 0: all metadata except the sessions themselves.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Head {
     format: u32,
+    /// Names the last applied entry. Only `raft-core` interprets these bytes.
     pub(super) position: Bytes,
     pub(super) command_digest: u128,
     limits: SessionLimits,
+    /// The number of opened sessions, including expired ones.
     opened: u64,
+    /// The number of slots. They are the rows from 1 to `slots`.
     slots: u32,
 }
 
-/// The sessions as the database has them.
+/// Tracks which slot has which session, and in which state.
 #[derive(Debug, Default)]
 pub(super) struct SessionSlots {
-    /// By the id of the session: its slot, and its last stored change.
+    /// For each session id: the slot of the session, and the last change that this slot contains.
     stored: BTreeMap<u64, (u32, SessionChange)>,
+    /// The empty slots.
     free: Vec<u32>,
+    /// The number of slots, including the empty ones.
     slots: u32,
 }
 
 impl Head {
+    /// Encodes row 0. Call it after [`SessionSlots::changes`], which may add slots.
     pub(super) fn to_row(
         position: &[u8],
         command_digest: u128,
@@ -48,58 +60,77 @@ impl Head {
 }
 
 impl SessionSlots {
-    /// Returns the slots that must be written, and assumes that they will be.
+    /// Returns the slots that differ from `sessions`, with their new content. They count as written from now on.
     pub(super) fn changes(&mut self, sessions: &SessionTable) -> Vec<MetadataRow> {
         let mut changed = BTreeMap::new();
+
+        // Empty the slots of expired sessions first, so that new sessions can reuse them in the same commit.
         for (_, (slot, _)) in self.stored.extract_if(.., |id, _| !sessions.contains(*id)) {
             self.free.push(slot);
             changed.insert(slot, Vec::new());
         }
+
         for (id, session) in sessions.iter() {
             let slot = match self.stored.get(&id) {
                 Some((_, stored)) if *stored == session.last_change() => continue,
                 Some((slot, _)) => *slot,
-                None => self.free.pop().unwrap_or_else(|| {
-                    self.slots = self.slots.saturating_add(1);
-                    self.slots
-                }),
+                None => self.allocate_slot(),
             };
             self.stored.insert(id, (slot, session.last_change()));
             changed.insert(slot, session.encode(id));
         }
         changed.into_iter().collect()
     }
+
+    /// Returns a slot for a new session: an empty one if possible, and otherwise a new row.
+    fn allocate_slot(&mut self) -> u32 {
+        if let Some(slot) = self.free.pop() {
+            return slot;
+        }
+        self.slots = self.slots.saturating_add(1);
+        self.slots
+    }
 }
 
-/// The head is `None` in a new database.
+/// Decodes all metadata rows into the head, the sessions, and the slots of these sessions. A new database has no rows,
+/// and its head is `None`.
 pub(super) fn decode(metadata_rows: Vec<MetadataRow>) -> Result<(Option<Head>, SessionTable, SessionSlots), String> {
     let mut metadata_rows = BTreeMap::from_iter(metadata_rows);
     if metadata_rows.is_empty() {
         return Ok((None, SessionTable::new(SessionLimits::default()), SessionSlots::default()));
     }
+
     let mut take =
         |key| metadata_rows.remove(&key).ok_or_else(|| format!("the library's metadata row {key} is missing"));
     let head = codec::decode::<Head>(&take(0)?).ok().filter(|head| head.format == FORMAT);
     let head = head.ok_or("the library's metadata rows have another format: start the release that wrote them")?;
+
     let mut by_id = BTreeMap::new();
     let mut free = Vec::new();
     for slot in 1..=head.slots {
         let row = take(slot)?;
+        // An encoded session begins with its id. An empty slot has no bytes.
         match row.first_chunk() {
             Some(id) => drop(by_id.insert(u64::from_le_bytes(*id), (slot, row))),
             None => free.push(slot),
         }
     }
+
+    // In the order of their ids, the rows have the same bytes as the sessions in a snapshot. So the same code decodes
+    // and checks them.
     let mut encoded = by_id.values().map(|(_, row)| Bytes::copy_from_slice(row));
     let mut reader = SnapshotReader::new(|| Ok(encoded.next().unwrap_or_default()));
     let sessions = SessionTable::decode(head.limits, head.opened, by_id.len() as u64, &mut reader);
     let sessions = sessions.map_err(|error| format!("a metadata row of the library is damaged: {}", error.what))?;
-    let slots = sessions.iter().zip(by_id.values());
-    let stored = slots.map(|((id, session), (slot, _))| (id, (*slot, session.last_change()))).collect();
+
+    // Both are sorted by id, so each session is paired with its own row.
+    let with_rows = sessions.iter().zip(by_id.values());
+    let stored = with_rows.map(|((id, session), (slot, _))| (id, (*slot, session.last_change()))).collect();
     let slots = head.slots;
     Ok((Some(head), sessions, SessionSlots { stored, free, slots }))
 }
 
+/// The version of the rows' encoding. A release refuses a database with another one.
 const FORMAT: u32 = 3;
 
 #[cfg(test)]

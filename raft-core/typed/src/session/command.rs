@@ -1,4 +1,10 @@
 //! Commands of a state machine with sessions, and the replies to them.
+//!
+//! A session lets a client retry a write without the risk that it is applied twice (`session.rs`). The client wraps
+//! each *operation*, a command of the application, in a [`SessionCommand`], which names the session and the number of
+//! the write. The server wraps the *outcome*, the application's reply, in a [`SessionReply`].
+//!
+//! These types are encoded in the log and on the network, so the order of their variants and fields must not change.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -12,8 +18,8 @@ use crate::codec::{self, CodecError};
 
 /// A command in the log of a state machine with sessions. `O` is the type of its operations.
 ///
-/// The operation is the end of the encoding, and the state machine receives these bytes as its command. For a state machine with
-/// another codec, encode a `SessionCommand<()>`, and append the operation.
+/// The operation is the end of the encoding, and the state machine receives these bytes as its command. For a state
+/// machine with another codec, encode a `SessionCommand<()>`, and append the operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionCommand<O> {
     /// Opens a session: [`SessionReply::SessionOpened`].
@@ -35,8 +41,8 @@ pub enum SessionCommand<O> {
         /// The change.
         operation: O,
     },
-    /// Changes the state without a session: each copy is applied, and no reply is stored. A server uses it for callers in
-    /// its own process, whose writes it submits exactly once.
+    /// Changes the state without a session: each copy is applied, and no reply is stored. A server uses it for callers
+    /// in its own process, whose writes it submits exactly once.
     ///
     /// Its encoding is [`DIRECT_PREFIX`], followed by a command of the state machine.
     /// [`Sessions`](super::Sessions) returns the reply of its state machine unchanged.
@@ -86,39 +92,47 @@ pub enum SessionReply<R> {
         /// The reason.
         what: Cow<'static, str>,
     },
-    /// The write has panicked, and an operator has skipped it (fault A5). No copy will be applied.
+    /// The write has panicked, and an operator has skipped it. No copy will be applied.
     Skipped,
 }
 
-/// The maximum number of unacknowledged writes in a session.
+/// The maximum number of unacknowledged writes in a session. A higher limit would let a client pipeline more writes,
+/// but the servers remember each of them.
 pub const OUTSTANDING_MAX: u64 = 256;
 
 /// The first bytes of a [`SessionCommand::Direct`]: the number of the variant.
 pub const DIRECT_PREFIX: &[u8] = &[2, 0, 0, 0];
 
-/// Binds an encoded [`SessionCommand`] to the certificate of its sender. Returns `false` unless it is a command of `client`.
+/// Binds an encoded [`SessionCommand`] to the certificate of its sender. Returns `false` unless it is a command of
+/// `client`. A server calls this before the command enters the log.
 ///
-/// The `fingerprint` of the certificate replaces the upper half of the command's client. A session accepts only the client that has opened
-/// it, so another certificate with the same id cannot use up its numbers (fault C6).
+/// The `fingerprint` of the certificate replaces the upper 32 bits of the command's client. A session accepts only the
+/// client that has opened it, so another certificate with the same id cannot use up its numbers (fault C6).
 #[must_use]
 pub fn claim_session(command: &mut [u8], client: u64, fingerprint: u32) -> bool {
     let named = match codec::decode_next::<SessionCommand<()>>(&mut &*command) {
         Ok(SessionCommand::OpenSession { client, .. }) => client,
         Ok(SessionCommand::Write { request, .. }) => request.client,
+        // A direct command names no client. It is meant for callers in the server's process.
         Ok(SessionCommand::Direct { .. }) | Err(_) => return false,
     };
-    let Some(upper_half) = command.get_mut(FINGERPRINT_BYTES).filter(|_| named == client) else { return false };
+    if named != client {
+        return false;
+    }
+
+    let Some(upper_half) = command.get_mut(FINGERPRINT_BYTES) else { return false };
     upper_half.copy_from_slice(&fingerprint.to_le_bytes());
     true
 }
 
-/// The client of a command in the log, without the [fingerprint](claim_session) of its certificate.
+/// Returns the client of a command in the log, without the [fingerprint](claim_session) of its certificate.
 #[must_use]
 pub const fn client_id(client: u64) -> u64 {
     client & 0xffff_ffff
 }
 
-/// In both variants, the client follows the number of the variant.
+/// The upper half of the client in an encoded command. `OpenSession` and `Write` both begin with the number of the
+/// variant (4 bytes), followed by the client (8 bytes, little-endian).
 const FINGERPRINT_BYTES: Range<usize> = 8..12;
 
 impl<O: Serialize + DeserializeOwned> SessionCommand<O> {

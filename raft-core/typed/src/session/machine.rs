@@ -1,4 +1,11 @@
-//! Client sessions for any state machine.
+//! Adds client sessions to any state machine, so that a retried write is applied only once.
+//!
+//! [`Sessions`] wraps the state machine. It decodes the [`SessionCommand`] around each operation, and passes the
+//! operation on unless the session shows that it is a copy. The sessions are replicated state, so it also adds them to
+//! the snapshot and to the digest. All other calls are forwarded.
+//!
+//! The second half of this file has the methods of [`SessionTable`] for encoded commands and snapshots, which `OnDisk`
+//! uses too. `session.rs` has the rules of a session.
 
 use std::iter;
 use std::time::Duration;
@@ -14,10 +21,11 @@ use crate::codec;
 
 /// Applies each command of a state machine exactly once.
 ///
-/// Its commands are [`SessionCommand`]s, whose operations are the commands of `M`. Queries are those of `M`. The replies of
-/// `M` should not be larger than 2 MiB, because they are stored until the client acknowledges them.
+/// Its commands are [`SessionCommand`]s, whose operations are the commands of `M`. Queries are those of `M`. The
+/// replies of `M` should not be larger than 2 MiB, because they are stored until the client acknowledges them.
 ///
-/// The sessions are in memory, so `M` must be in memory too. [`OnDisk`](crate::OnDisk) stores its sessions in its database.
+/// The sessions are in memory, so `M` must be in memory too. [`OnDisk`](crate::OnDisk) stores its sessions in its
+/// database.
 #[derive(Clone, Debug)]
 pub struct Sessions<M> {
     sessions: SessionTable,
@@ -31,6 +39,7 @@ struct Header {
     limits: SessionLimits,
     /// The number of opened sessions, including expired ones.
     opened: u64,
+    /// The number of sessions that follow.
     sessions: u64,
 }
 
@@ -75,17 +84,21 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
+        // A failed restore must change nothing, so the sessions are replaced last.
         let sessions = SessionTable::read(snapshot)?;
         self.machine.restore(snapshot)?;
         self.sessions = sessions;
         Ok(())
     }
 
-    /// Does not cover the bytes of stored replies: their encoding may differ between versions of the program.
+    /// Adds the sessions to the digest of `M`. It does not cover the bytes of stored replies, because their encoding
+    /// may differ between releases.
     fn digest(&self) -> Digest {
         let Digest(mut digest) = self.machine.digest();
         // The sessions belong to the first half, which all releases compute alike.
-        digest.iter_mut().zip(self.sessions.hash().to_le_bytes()).for_each(|(byte, sessions)| *byte ^= sessions);
+        for (byte, sessions_byte) in digest.iter_mut().zip(self.sessions.hash().to_le_bytes()) {
+            *byte ^= sessions_byte;
+        }
         Digest(digest)
     }
 
@@ -93,7 +106,8 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         SessionTable::check_command(command, M::check_command)
     }
 
-    /// Does not count the sessions, which have limits of their own, and which a client cannot delete.
+    /// Adds the work of opening sessions to the usage of `M`. The size does not include the sessions, because they have
+    /// limits of their own, and a client cannot delete them.
     fn usage(&self) -> MachineUsage {
         let usage = self.machine.usage();
         MachineUsage { work_done: usage.work_done.wrapping_add(self.sessions.work_done()), ..usage }
@@ -121,7 +135,8 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
 }
 
 impl SessionTable {
-    /// Applies a [`SessionCommand`]. `apply` receives its operation, unless it is a copy.
+    /// Applies an encoded [`SessionCommand`], and returns the encoded reply. `apply` receives its operation, unless the
+    /// session refuses the write or has already applied it.
     #[inline]
     pub(crate) fn apply(&mut self, at: &Position, command: &[u8], apply: impl FnOnce(&[u8]) -> Bytes) -> Bytes {
         match decode_command(command) {
@@ -130,12 +145,15 @@ impl SessionTable {
                 self.apply_once(at, &request, acknowledged, || Some(apply(operation)))
             }
             Ok(SessionCommand::Direct { operation }) => apply(operation),
-            // The decoder's message may differ between versions of this program.
+            // All servers must give the same reply, and the decoder's message may differ between releases.
             Err(_) => malformed("not a command"),
         }
     }
 
-    /// Stores [`SessionReply::Skipped`](super::SessionReply::Skipped) for the copies of a write. `skip` receives its operation.
+    /// Handles a command that has panicked, and that an operator has skipped. `skip` receives its operation.
+    ///
+    /// The session stores [`SessionReply::Skipped`](super::SessionReply::Skipped) as the reply, so that a retry of the
+    /// write does not panic again.
     pub(crate) fn skip(&mut self, at: &Position, command: &[u8], skip: impl FnOnce(&[u8])) {
         match decode_command(command) {
             Ok(SessionCommand::Write { request, acknowledged, operation }) => {
@@ -147,7 +165,7 @@ impl SessionTable {
         }
     }
 
-    /// Returns the needs of a [`SessionCommand`].
+    /// Checks an encoded [`SessionCommand`], and returns its needs. Those of a write come from `check_operation`.
     pub(crate) fn check_command(
         command: &[u8],
         check_operation: impl FnOnce(&[u8]) -> Result<CommandNeeds, DecodeError>,
@@ -160,12 +178,16 @@ impl SessionTable {
         }
     }
 
-    /// Puts the sessions before `state`. The snapshot shares the sessions, and encodes one at a time (fault S13).
+    /// Returns a snapshot that has the sessions before `state`.
     pub(crate) fn prepend_to(&self, state: FrozenState) -> FrozenState {
+        // This clones only pointers. The thread that writes the snapshot encodes one session at a time, so the stored
+        // replies are never copied as a whole.
         let shared = self.open.clone();
         let sessions = u64::try_from(shared.len()).unwrap_or(u64::MAX);
         let header = Header { format: FORMAT, limits: self.limits, opened: self.opened, sessions };
         let stored_sessions = shared.into_iter().map(|(id, session)| session.encode(id));
+
+        // The snapshot replaces the log only if it is read back to the same sessions.
         let hash = self.hash();
         state.with_prefix(iter::once(codec::encode(&header)).chain(stored_sessions), move |stored| {
             let what = "it is restored to other sessions";
@@ -184,9 +206,11 @@ impl SessionTable {
     }
 }
 
+/// Decodes the head of a command. The remaining bytes are its operation, which only the state machine can decode.
 #[inline]
 fn decode_command(mut rest: &[u8]) -> Result<SessionCommand<&[u8]>, codec::CodecError> {
     match codec::decode_next::<SessionCommand<()>>(&mut rest)? {
+        // This command has no operation, so further bytes would be silently ignored.
         SessionCommand::OpenSession { .. } if !rest.is_empty() => {
             Err(codec::CodecError::Trailing { bytes: rest.len() })
         }
@@ -198,7 +222,7 @@ fn decode_command(mut rest: &[u8]) -> Result<SessionCommand<&[u8]>, codec::Codec
     }
 }
 
-/// "session" and, in the highest byte, the version of the format.
+/// The first bytes of a snapshot: "session" and, in the highest byte, the version of the format.
 const FORMAT: u64 = u64::from_le_bytes(*b"session\x04");
 
 #[cfg(test)]

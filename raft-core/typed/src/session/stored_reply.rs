@@ -1,10 +1,14 @@
 //! The compact form in which a session stores a reply.
+//!
+//! A session keeps the reply to each write until the client acknowledges it, so that it can answer a retry. Most
+//! replies are short, and are never needed again. They are therefore copied into the session's list, and keep no
+//! allocation alive. A long reply shares its buffer with the one that is sent to the client.
 
 use std::ops::Deref;
 
 use bytes::Bytes;
 
-/// An encoded [`SessionReply`](super::SessionReply). Most replies are short and stored inline, without an allocation.
+/// An encoded [`SessionReply`](super::SessionReply).
 ///
 /// Invariant: `Long` has more than [`SHORT_BYTES_MAX`]. In `Short`, the bytes after the first `len` are zero. So equal
 /// replies have equal representations.
@@ -14,10 +18,12 @@ pub(super) enum StoredReply {
     Long(Bytes),
 }
 
-/// Enough for an outcome of 17 bytes, with the hash of its block.
+/// The longest reply that is stored inline. With `len` and the tag of the enum, it takes 64 bytes. The head of a reply
+/// has 45 bytes with the hash of its block, which leaves 17 for the outcome.
 const SHORT_BYTES_MAX: usize = 62;
 
 impl StoredReply {
+    /// Returns the reply. A short one is copied, and a long one is shared.
     pub(super) fn to_bytes(&self) -> Bytes {
         match self {
             Self::Short { .. } => Bytes::copy_from_slice(self),
@@ -29,6 +35,7 @@ impl StoredReply {
 impl From<&Bytes> for StoredReply {
     fn from(reply: &Bytes) -> Self {
         let mut bytes = [0; SHORT_BYTES_MAX];
+        // `get_mut` fails if the reply does not fit inline.
         match (u8::try_from(reply.len()), bytes.get_mut(..reply.len())) {
             (Ok(len), Some(short)) => {
                 short.copy_from_slice(reply);

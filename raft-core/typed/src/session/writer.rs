@@ -1,8 +1,10 @@
-//! Encodes writes so that a state machine with sessions applies each of them once (dissertation §6.3, fault C1).
+//! The client's side of a session: encodes writes so that the servers apply each of them once (dissertation §6.3).
 //!
-//! Each write carries the id of a session and a new number. If a response is lost, the client sends the same bytes
-//! again, and gets the stored reply. Each write also acknowledges all earlier numbers, whose replies the machine then
-//! discards.
+//! A client that loses a response must retry, although its write may have been applied. So each write carries the id of
+//! a session and a new number. The client sends the same bytes again, and gets the reply that the session has stored.
+//! Each write also acknowledges all earlier numbers, whose replies the servers then discard.
+//!
+//! This file does no I/O. A client, such as that of `raft-net-tcp`, sends the commands and passes the replies back.
 
 use bytes::{Buf as _, Bytes};
 use raft_core::Digest;
@@ -17,7 +19,9 @@ use crate::codec;
 #[derive(Debug)]
 pub struct SessionWriter {
     client: u64,
+    /// The random number for the id of the session. It is increased for each new session.
     nonce: u64,
+    /// `None` before the first session is open, and after a session has expired.
     session: Option<OpenSession>,
 }
 
@@ -32,7 +36,7 @@ pub struct AppliedWrite {
     pub hash: Option<Digest>,
 }
 
-/// A write without a result.
+/// The reason why a write has no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SessionError {
     /// The session has expired, or has discarded the reply.
@@ -55,11 +59,13 @@ pub enum SessionError {
 #[derive(Clone, Copy, Debug)]
 struct OpenSession {
     id: u64,
+    /// The number of the latest write; 0 before the first.
     last_number: u64,
 }
 
 impl SessionWriter {
-    /// `nonce` must be a new random number for each writer (fault C6).
+    /// Creates a writer without a session. `nonce` must be a new random number for each writer. Otherwise two sessions
+    /// could get the same id after a restore, and a new write would be taken for a retry (fault C6).
     #[must_use]
     pub const fn new(client: u64, nonce: u64) -> Self {
         Self { client, nonce, session: None }
@@ -71,7 +77,8 @@ impl SessionWriter {
         self.session.is_none()
     }
 
-    /// Encodes a new command. To retry it, send the same bytes again.
+    /// Encodes a new command: a request for a session if none is open, and otherwise the write of `operation`. To retry
+    /// it, send the same bytes again. Another call would give the write another number.
     pub fn next_command(&mut self, operation: &[u8]) -> Vec<u8> {
         let client = self.client;
         match &mut self.session {
@@ -80,6 +87,8 @@ impl SessionWriter {
                 SessionCommand::<()>::OpenSession { client, nonce: self.nonce }.encode()
             }
             Some(session) => {
+                // Only one write is outstanding, so the caller has received all earlier replies, or has given up on
+                // them.
                 let acknowledged = session.last_number;
                 session.last_number = acknowledged.saturating_add(1);
                 let request = OperationId { client, session: session.id, number: session.last_number };
@@ -88,11 +97,16 @@ impl SessionWriter {
         }
     }
 
-    /// Returns `None` if another command must follow. `repeated` tells whether an earlier copy may have been applied.
+    /// Handles the reply to the last command, and returns the result of the write. Returns `None` if the write still
+    /// has to be sent, with another call of [`next_command`](Self::next_command).
+    ///
+    /// `repeated` tells whether an earlier copy of the command may have been applied.
     pub fn on_reply(&mut self, mut reply: Bytes, repeated: bool) -> Result<Option<AppliedWrite>, SessionError> {
+        // Decode the head, and leave only the outcome in `reply`. This avoids a copy of the outcome.
         let mut outcome = &reply[..];
         let head = codec::decode_next(&mut outcome).map_err(|_| SessionError::UnexpectedReply)?;
         reply.advance(reply.len().saturating_sub(outcome.len()));
+
         match (head, self.session) {
             (SessionReply::SessionOpened { session }, None) => {
                 self.session = Some(OpenSession { id: session, last_number: 0 });
@@ -109,6 +123,7 @@ impl SessionWriter {
             (SessionReply::Stale, Some(_)) => Err(SessionError::UnknownOutcome),
             (SessionReply::Skipped, Some(_)) => Err(SessionError::Skipped),
             (SessionReply::Malformed { what }, _) => Err(SessionError::Malformed { what: what.into_owned() }),
+            // The reply does not fit the command, such as `Done` for a request to open a session.
             _ => Err(SessionError::UnexpectedReply),
         }
     }

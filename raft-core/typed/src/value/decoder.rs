@@ -1,4 +1,12 @@
-//! Converts tokens to a value.
+//! Converts bytes to an application's value: a serde `Deserializer` that reads the tokens of `token.rs`.
+//!
+//! The input is one buffer for a command, a query or a reply. A state arrives as a stream of chunks.
+//!
+//! Another release may have written the value, with fields or variants that this one does not have. The decoder skips
+//! unknown fields that are `None`, even for a type that would refuse them. It also notes whether the type may have
+//! ignored anything. `receive.rs` and `state.rs` then decide whether data was lost.
+//!
+//! The bytes may come from a client, so the decoder limits the nesting, and catches the panics of the type.
 
 use std::borrow::Cow;
 
@@ -11,10 +19,13 @@ use serde::de::{
 use super::token::{END, MAP, NULL, SEQUENCE, SOME, Token, read_bytes, read_short_text};
 use super::{DEPTH_MAX, Result, ValueError, catch_panic};
 
+/// The deserializer for one value.
 pub(crate) struct Decoder<'de> {
     /// All of the input, or the current chunk of `source`.
     chunk: Cow<'de, [u8]>,
+    /// The offset of the next token in `chunk`.
     position: usize,
+    /// Supplies the further chunks of a stream.
     source: Option<Source<'de>>,
     /// The number of levels that may still be nested.
     levels: u8,
@@ -22,19 +33,22 @@ pub(crate) struct Decoder<'de> {
     pub(crate) hides_unknown_fields: bool,
     /// The number of values that were skipped.
     pub(crate) skipped: u64,
-    /// Whether the type could have ignored something: it has skipped or buffered a value, or received an unknown variant.
+    /// Whether the type could have ignored something: it has skipped or buffered a value, or received an unknown
+    /// variant.
     pub(super) may_have_ignored: bool,
 }
 
 /// Replaces a chunk of whole tokens by the next one.
 type Source<'a> = &'a mut dyn FnMut(&mut Vec<u8>) -> Result;
 
+/// The names of the fields of a struct, or of the variants of an enum.
 type Names = &'static [&'static str];
 
-/// The entries of a map. For a struct, it also has the names of the fields.
+/// Gives serde the entries of a map or struct. The names are those of the struct's fields, and empty for a map.
 struct Entries<'d, 'de>(&'d mut Decoder<'de>, Names);
 
 impl<'de> Decoder<'de> {
+    /// Creates a decoder for a value that is in one buffer.
     #[inline]
     pub(crate) const fn new(bytes: &'de [u8]) -> Self {
         let chunk = Cow::Borrowed(bytes);
@@ -49,11 +63,12 @@ impl<'de> Decoder<'de> {
         }
     }
 
+    /// Creates a decoder that takes its input from `source`, chunk by chunk.
     pub(crate) fn of_chunks(source: Source<'de>) -> Self {
         Self { source: Some(source), ..Self::new(&[]) }
     }
 
-    /// Decodes all of the input.
+    /// Decodes a value. Fails if bytes follow it in the input, or in the last chunk.
     #[inline]
     pub(crate) fn decode<T: DeserializeOwned>(&mut self) -> Result<T> {
         let mut result = catch_panic(|| T::deserialize(&mut *self));
@@ -63,7 +78,8 @@ impl<'de> Decoder<'de> {
         result
     }
 
-    /// Advances to the next token, and returns its first byte.
+    /// Returns the first byte of the next token, without consuming it. Reads the next chunk if this one is used up, so
+    /// that `chunk` then contains the token.
     #[inline]
     fn peek_tag(&mut self) -> Result<u8> {
         loop {
@@ -74,38 +90,48 @@ impl<'de> Decoder<'de> {
         }
     }
 
+    /// Replaces the chunk by the next one. Without a source, the input has ended within the value.
     #[cold]
     fn read_chunk(&mut self) -> Result {
-        self.source.as_mut().ok_or(ValueError::Malformed)?(self.chunk.to_mut())?;
+        let Some(source) = self.source.as_mut() else { return Err(ValueError::Malformed) };
+        source(self.chunk.to_mut())?;
         self.position = 0;
         Ok(())
     }
 
-    /// Consumes the next token if it consists of this tag.
+    /// Consumes the next token if it consists of this tag, and returns whether it did.
     #[inline]
     fn take(&mut self, tag: u8) -> Result<bool> {
         let is_next = self.peek_tag()? == tag;
-        self.position += usize::from(is_next);
+        if is_next {
+            self.position += 1;
+        }
         Ok(is_next)
     }
 
-    /// Whether the next token is a text, but none of these.
+    /// Whether the next token is a text, but none of these `names`. It does not consume the token.
     #[inline]
     fn is_unknown_name(&mut self, names: Names) -> Result<bool> {
         self.peek_tag()?;
-        let token = match read_short_text(&self.chunk, &mut { self.position }) {
+        let mut lookahead = self.position;
+        let token = match read_short_text(&self.chunk, &mut lookahead) {
             Some(text) => Token::Text(text),
-            None => Token::read(&self.chunk, &mut { self.position })?,
+            None => Token::read(&self.chunk, &mut lookahead)?,
         };
         Ok(matches!(token, Token::Text(text) if names.iter().all(|name| name.as_bytes() != text)))
     }
 
-    /// Whether a field follows that a struct with these `names` must not see, because it could refuse it.
+    /// Whether the next field must be hidden from a struct with these `names`, because `deny_unknown_fields` would
+    /// refuse it. That applies to an unknown field that is `None`, and with `hides_unknown_fields` to any unknown
+    /// field.
     #[inline]
     fn is_hidden_field(&mut self, names: Names) -> Result<bool> {
         self.peek_tag()?;
+
+        // Look past the name. The encoder never ends a chunk between a name and its value.
         let mut value_start = self.position;
-        if read_short_text(&self.chunk, &mut value_start).is_none() {
+        let short_name = read_short_text(&self.chunk, &mut value_start);
+        if short_name.is_none() {
             Token::read(&self.chunk, &mut value_start)?;
         }
         let is_none = self.chunk.get(value_start) == Some(&NULL);
@@ -122,6 +148,7 @@ impl<'de> Decoder<'de> {
         result
     }
 
+    /// Runs `decode` one level deeper. Fails beyond [`DEPTH_MAX`] levels, before the stack overflows.
     #[inline]
     fn nested<T>(&mut self, decode: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         let Some(levels) = self.levels.checked_sub(1) else { return Err(ValueError::TooDeep) };
@@ -131,9 +158,10 @@ impl<'de> Decoder<'de> {
         value
     }
 
+    /// Runs `decode` on the content of a sequence or map, and then consumes its `End`.
     #[inline]
     fn container<T>(&mut self, decode: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
-        // Unpacking the result would copy the value twice.
+        // The result stays packed, because `?` and `Ok` would copy the value twice.
         let mut result = self.nested(decode);
         if result.is_ok() && !self.take(END)? {
             result = Err(ValueError::custom("it has more elements than its type"));
@@ -141,10 +169,12 @@ impl<'de> Decoder<'de> {
         result
     }
 
-    /// Unless the type `wants_bytes`, a byte string is a sequence: serde cannot read a `Vec<u8>` from a buffered byte string.
+    /// Reads the next value, and calls the method of `visitor` for its token. The visitor refuses a token that does not
+    /// fit its type. `wants_bytes` tells whether the type has asked for a byte string.
     #[inline(never)]
     fn visit<V: Visitor<'de>>(&mut self, visitor: V, wants_bytes: bool) -> Result<V::Value> {
         self.peek_tag()?;
+        // The visitor may borrow from an input that is one buffer, but not from a chunk, which the next one overwrites.
         let token = match &self.chunk {
             &Cow::Borrowed(input) => match Token::read(input, &mut self.position)? {
                 Token::Text(text) => return visitor.visit_borrowed_str(utf8(text)?),
@@ -153,9 +183,11 @@ impl<'de> Decoder<'de> {
             },
             Cow::Owned(chunk) => Token::read(chunk, &mut self.position)?,
         };
+
         match token {
             Token::Null => visitor.visit_unit(),
             Token::Bool(value) => visitor.visit_bool(value),
+            // Most visitors refuse 128-bit integers, so those methods get only the values that need them.
             Token::Unsigned(value) if value <= u64::MAX.into() => visitor.visit_u64(value as u64),
             Token::Unsigned(value) => visitor.visit_u128(value),
             Token::Negative(value) if value >= i64::MIN.into() => visitor.visit_i64(value as i64),
@@ -164,6 +196,8 @@ impl<'de> Decoder<'de> {
             Token::F64(value) => visitor.visit_f64(value),
             Token::Text(text) => visitor.visit_str(utf8(text)?),
             Token::Bytes(bytes) if wants_bytes => visitor.visit_bytes(bytes),
+            // The encoder writes a `Vec<u8>` as a byte string, but serde reads it only from a sequence. That also holds
+            // after serde has buffered the value, as it does for `tag`, `untagged` and `flatten`.
             Token::Bytes(bytes) => SeqDeserializer::new(bytes.iter().copied()).deserialize_any(visitor),
             Token::Some => self.nested(|decoder| visitor.visit_some(decoder)),
             Token::Sequence => self.container(|decoder| visitor.visit_seq(decoder)),
@@ -173,6 +207,7 @@ impl<'de> Decoder<'de> {
     }
 }
 
+/// Defines the methods that need no knowledge of the requested type, and only call [`Decoder::visit`].
 macro_rules! visit {
     ($($method:ident($($kind:ty),*))*) => {$(
         fn $method<V: Visitor<'de>>(self, $(_: $kind,)* visitor: V) -> Result<V::Value> {
@@ -243,6 +278,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        // Serde buffers a value through this method. The decoder cannot see which parts of it the type then uses.
         self.may_have_ignored = true;
         self.visit(visitor, false)
     }
@@ -256,6 +292,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         if self.take(NULL)? {
             return visitor.visit_none();
         }
+        // This token is optional: it is only written before `Null` or another `Some`.
         self.take(SOME)?;
         self.nested(|decoder| visitor.visit_some(decoder))
     }
@@ -276,7 +313,9 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_enum<V: Visitor<'de>>(self, _: &str, variants: Names, visitor: V) -> Result<V::Value> {
+        // A unit variant is its name. Any other one is a map from its name to its content.
         let has_content = self.take(MAP)?;
+        // An enum with `#[serde(other)]` accepts an unknown variant without an error.
         self.may_have_ignored |= self.is_unknown_name(variants)?;
         if has_content {
             return self.container(|decoder| visitor.visit_enum(decoder));
@@ -302,6 +341,7 @@ impl<'de> MapAccess<'de> for Entries<'_, 'de> {
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {
         let Self(decoder, names) = self;
+        // A map has no names, and receives all its entries.
         while !names.is_empty() && decoder.is_hidden_field(names)? {
             let _key = decoder.next_element::<IgnoredAny>()?;
             let _value = decoder.next_element::<IgnoredAny>()?;

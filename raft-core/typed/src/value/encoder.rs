@@ -1,4 +1,13 @@
-//! Converts a value to tokens.
+//! Converts an application's value to bytes: a serde `Serializer` that writes the tokens of `token.rs`.
+//!
+//! There are three entry points:
+//!
+//! * [`append`] encodes a command, a query or a reply into one buffer.
+//! * [`stream`] encodes a state in chunks, so that a snapshot need not be in memory as a whole.
+//! * [`stream_normalized`] writes the *normal form* of a state, which the servers hash to compare their states.
+//!
+//! The first two also return a hash of the names of the value's types. It helps to check that a decoded copy equals the
+//! original.
 
 use std::any::type_name;
 use std::mem;
@@ -8,29 +17,35 @@ use serde::ser::{self, Serialize, Serializer};
 use super::token::{self, Token};
 use super::{Result, ValueError};
 
+/// The serializer for one value.
 pub(crate) struct Encoder<'a> {
     out: &'a mut Vec<u8>,
-    /// Takes the content of `out` whenever that is long enough.
+    /// Takes the content of `out` whenever that reaches [`CHUNK_BYTES`]. Without a sink, `out` gets the whole value.
     sink: Option<Sink<'a>>,
     /// The number of chunks that `sink` has taken.
     chunks: u64,
-    /// See [`stream_normalized`].
+    /// Whether to write the normal form. See [`stream_normalized`].
     normalizes: bool,
+    /// The hash of the types so far.
     types: Types,
-    /// The number of `Some`s around the next token.
+    /// The number of `Some`s around the next token. That token decides whether they are written.
     options: usize,
-    /// Receives a `u8` in place of `out`.
+    /// If this is `Some`, it receives a `u8` in place of `out`. Only [`to_byte`] uses that.
     byte: Option<u8>,
 }
 
-/// A hash of the names of all types in a value. They are not encoded, but often distinguish the variants of an untagged enum.
+/// A hash of the names of all types in a value. They are not encoded, but often distinguish the variants of an untagged
+/// enum.
 pub(crate) type Types = u64;
 
+/// Receives the chunks of an encoding.
 type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result;
 
 /// An unfinished sequence or map.
 pub(crate) struct Container<'e, 'a> {
     encoder: &'e mut Encoder<'a>,
+    /// Whether this is the content of a variant. The map from the variant's name to this content must then be closed
+    /// too.
     is_variant: bool,
     /// Whether this map could be a struct with `flatten`, which serde writes as a map of unknown length.
     may_have_fields: bool,
@@ -38,12 +53,12 @@ pub(crate) struct Container<'e, 'a> {
     unnamed_fields: u64,
 }
 
-/// Appends the encoding of `value` to `out`.
+/// Appends the encoding of `value` to `out`, and returns the hash of its types.
 pub(crate) fn append<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) -> Result<Types> {
     Encoder::new(out).run(value)
 }
 
-/// Passes the encoding of `value` to `sink`, in chunks of whole tokens.
+/// Passes the encoding of `value` to `sink`, in chunks of whole tokens. Returns the hash of its types.
 pub(crate) fn stream(value: &impl Serialize, sink: Sink<'_>) -> Result<Types> {
     let mut chunk = Vec::new();
     let types = Encoder { sink: Some(&mut *sink), ..Encoder::new(&mut chunk) }.run(value)?;
@@ -72,9 +87,11 @@ impl<'a> Encoder<'a> {
         value.serialize(&mut self).map(|()| self.types)
     }
 
+    /// Writes a token, after those of its `Some`s that are needed.
     #[inline(always)]
     fn write(&mut self, token: Token<'_>) {
         let options = mem::take(&mut self.options);
+        // Any value but `Null` already shows that its option is `Some`.
         if matches!(token, Token::Null) || self.normalizes {
             (0..options).for_each(|_| Token::Some.write(self.out));
         }
@@ -96,6 +113,8 @@ impl<'a> Encoder<'a> {
         name.serialize(&mut *self)?;
         let value_start = self.out.len();
         value.serialize(&mut *self)?;
+
+        // If a chunk has ended within the value, the offsets are no longer valid. Such a value is not empty.
         let is_in_one_chunk = self.chunks == chunks_before;
         if self.normalizes && is_in_one_chunk && self.out.get(value_start..).is_some_and(token::is_empty) {
             self.out.truncate(name_start);
@@ -104,12 +123,14 @@ impl<'a> Encoder<'a> {
         self.flush_if_full()
     }
 
-    /// Ends a chunk that is long enough. It is only called after a part that stays, so no chunk ends within an empty field.
+    /// Ends the chunk if it is long enough. This is only called after a part that stays, so no chunk ends within an
+    /// empty field, which the normal form must still remove.
     #[inline]
     fn flush_if_full(&mut self) -> Result {
         if self.out.len() >= CHUNK_BYTES { self.flush() } else { Ok(()) }
     }
 
+    /// Passes the chunk to the sink, if there is one.
     #[cold]
     fn flush(&mut self) -> Result {
         if let Some(sink) = &mut self.sink {
@@ -120,21 +141,23 @@ impl<'a> Encoder<'a> {
         Ok(())
     }
 
-    /// The token that begins a tuple.
+    /// Returns the token that begins a tuple. The hash of a sequence ignores the order, so the normal form uses a map.
     #[inline]
     const fn tuple_token(&self) -> Token<'static> {
         if self.normalizes { Token::Map } else { Token::Sequence }
     }
 
-    /// The compiler can compute this hash, which is FNV-1a.
+    /// Adds the name of a type to [`Types`]. The hashes are summed, so that the order of a `HashMap` does not matter.
     #[inline]
     fn note_type(&mut self, name: &str) {
+        // This is FNV-1a, which the compiler can compute for a constant name.
         let hash = name
             .bytes()
             .fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
         self.types = self.types.wrapping_add(hash);
     }
 
+    /// Begins a sequence or a map, for the type `name`.
     #[inline(always)]
     fn open(&mut self, token: Token<'_>, name: &str) -> Result<Container<'_, 'a>> {
         self.note_type(name);
@@ -142,6 +165,8 @@ impl<'a> Encoder<'a> {
         Ok(Container { encoder: self, is_variant: false, may_have_fields: false, unnamed_fields: 0 })
     }
 
+    /// Begins a variant of the enum `name`: a map with one entry, from `variant` to a container that begins with
+    /// `token`.
     #[inline(always)]
     fn open_variant(&mut self, token: Token<'_>, name: &str, variant: &str) -> Result<Container<'_, 'a>> {
         self.note_type(name);
@@ -151,6 +176,7 @@ impl<'a> Encoder<'a> {
     }
 }
 
+/// Defines the methods that write one token for a primitive type.
 macro_rules! scalars {
     ($($method:ident($kind:ty) => $token:expr;)*) => {$(
         #[inline]
@@ -248,15 +274,18 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
         map.close()
     }
 
-    /// Writes a `Vec<u8>` as a byte string. A set or heap of `u8` has another iterator. It must stay a sequence, whose hash
-    /// ignores the order.
+    /// Writes a sequence. A `Vec<u8>` or a slice of bytes becomes a byte string, which is shorter and keeps its order
+    /// in the hash.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result {
         let mut elements = elements.into_iter();
+        // Serde passes a `Vec<u8>` like any other collection, so only the type of the iterator identifies it. A set or
+        // heap of `u8` has another iterator. It must stay a sequence, whose hash ignores the order.
         let is_byte_slice = type_name::<I::IntoIter>() == type_name::<std::slice::Iter<'_, u8>>();
         if is_byte_slice && elements.size_hint().0 > 0 {
             self.write(Token::Bytes(&Vec::from_iter(elements.map(to_byte))));
             return Ok(());
         }
+
         self.write(Token::Sequence);
         elements.try_for_each(|element| self.element(&element))?;
         self.write(Token::End);
@@ -300,6 +329,7 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
 }
 
 impl Container<'_, '_> {
+    /// Writes a field of a tuple. In the normal form, its name is its number.
     #[inline]
     fn unnamed_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
         self.unnamed_fields += 1;
@@ -329,13 +359,16 @@ impl ser::SerializeMap for Container<'_, '_> {
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
-        self.encoder.options = usize::from(self.encoder.normalizes);
+        // The hash omits an entry whose value is `None`. The normal form adds a `Some`, so that the key still counts.
+        self.encoder.options = if self.encoder.normalizes { 1 } else { 0 };
         self.encoder.element(value)
     }
 
     fn serialize_entry<K: Serialize + ?Sized, T: Serialize + ?Sized>(&mut self, key: &K, value: &T) -> Result {
-        // Serde passes the name of a field as a `str`. The keys of a map have a size.
-        if self.may_have_fields && size_of::<&K>() == size_of::<&str>() {
+        // The fields of a struct with `flatten` arrive here, and the normal form must omit the empty ones. Serde passes
+        // the name of a field as a `str`, whose reference is twice as wide as that of a map's key, such as a `String`.
+        let is_field_name = size_of::<&K>() == size_of::<&str>();
+        if self.may_have_fields && is_field_name {
             return self.encoder.field(key, value);
         }
         self.serialize_key(key)?;
@@ -347,6 +380,7 @@ impl ser::SerializeMap for Container<'_, '_> {
     }
 }
 
+/// Implements serde's traits for containers, which differ only in how they write one element.
 macro_rules! containers {
     ($($kind:ident::$method:ident($this:ident, $value:ident $(, $name:ident)?) => $body:expr;)*) => {$(
         impl ser::$kind for Container<'_, '_> {
@@ -374,7 +408,8 @@ containers! {
     SerializeStructVariant::serialize_field(self, value, name) => self.encoder.field(name, value);
 }
 
-/// `element` is a `u8`. The compiler reduces this to a copy.
+/// Returns the value of `element`, which is a `u8`. Generic code can only get that value by serializing it. The
+/// compiler reduces this to a copy.
 #[inline]
 fn to_byte(element: impl Serialize) -> u8 {
     let mut unused = Vec::new();
@@ -382,9 +417,12 @@ fn to_byte(element: impl Serialize) -> u8 {
     element.serialize(&mut encoder).ok().and(encoder.byte).unwrap_or(0)
 }
 
+/// Returns the token for a signed integer. One that is not negative has the same token as an unsigned one.
 #[inline]
 fn signed(value: i128) -> Token<'static> {
     u128::try_from(value).map_or(Token::Negative(value), Token::Unsigned)
 }
 
+/// The size at which a chunk ends. Larger chunks need more memory, and smaller ones more calls of the sink. A token is
+/// never split, so a chunk can be longer.
 const CHUNK_BYTES: usize = 64 << 10;

@@ -1,8 +1,16 @@
-//! Decodes a command, query or reply, which another release may have encoded (faults A3, V1).
+//! Decodes a command, query or reply, which another release may have encoded.
 //!
-//! A release may ignore an unknown field of a command or query only while that is `None`.
+//! Serde silently drops the fields that a type does not have. If an old server did that to a new command, it would
+//! apply something else than the upgraded servers (fault A3). So a release may ignore an unknown field of a command or
+//! query only while that is `None`. Replies change no state, so a client may ignore any field of them.
 //!
-//! The attributes of a type are not visible. So this module encodes the decoded value again, to see which parts the type has.
+//! The decoder cannot see what a type drops, for example after serde has buffered it for `flatten`. So if something may
+//! have been dropped, this module tests the type:
+//!
+//! 1. It encodes the decoded value again.
+//! 2. It looks for *leaves*, scalars and empty containers, that the input has and the new encoding lacks.
+//! 3. Such a leaf may only have a new name or form, as with `#[serde(alias)]`. So it replaces the leaf by nonsense, and
+//!    decodes the input again. If the result is the same, the type has ignored the leaf.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,7 +35,10 @@ pub(crate) fn decode_checked<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> R
     Ok(value)
 }
 
-/// Checks a command. A panic in the application's functions refuses it, because its client would try every server (fault A5).
+/// Checks a command with [`decode_checked`], and returns its needs according to the application's two functions.
+///
+/// A panic in these functions only refuses the command. If it stopped the server, the client would retry on the next
+/// one, and stop them all (fault A5).
 pub(crate) fn needs_of<C: Serialize + DeserializeOwned>(
     bytes: &[u8],
     version_of: impl FnOnce(&C) -> u32,
@@ -49,29 +60,41 @@ pub(crate) fn decode_known_fields<T: DeserializeOwned>(bytes: &[u8]) -> Result<T
         decoder.hides_unknown_fields = true;
         decoder.decode()
     };
-    decode(bytes).or_else(|error| decode(&flatten_options(bytes).ok_or(error)?))
+    // The server does not test which form of `Some(None)` the type of a reply reads, so try the flat one too.
+    decode(bytes).or_else(|error| match flatten_options(bytes) {
+        Some(flat) => decode(&flat),
+        None => Err(error),
+    })
 }
 
-/// A leaf that the new encoding lacks may only have a new name or form. It is ignored if nonsense in its place changes nothing.
+/// Fails if the type has ignored a leaf of `bytes` while it decoded them to `value`. The module comment describes the
+/// steps. The number of attempts is limited, and a leaf that is not tested passes.
 fn check_nothing_is_ignored<T: Serialize + DeserializeOwned>(value: &T, bytes: &[u8]) -> Result {
     let mut encoded = Vec::with_capacity(bytes.len() + 32);
     let types = encoder::append(value, &mut encoded)?;
     if encoded == bytes {
         return Ok(());
     }
+
     let original = Original { value, encoded: &encoded, types };
-    let kept = Outline::of(&encoded)?.leaves;
-    let mut attempts = (TRIED_BYTES_MAX / bytes.len()).max(1);
+    let kept_by_path = Outline::of(&encoded)?.leaves;
+    let mut attempts_left = (TRIED_BYTES_MAX / bytes.len()).max(1);
     for (path, leaves) in Outline::of(bytes)?.leaves {
-        let kept = kept.get(&path);
+        // A leaf is lost if the input has it more often at this path than the new encoding. Any of its occurrences
+        // may be the lost one.
+        let kept = kept_by_path.get(&path);
         let count_kept = |leaf| kept.and_then(|kept| kept.get(leaf)).map_or(0, Vec::len);
         let lost = leaves.iter().filter(|(leaf, ranges)| ranges.len() > count_kept(*leaf));
         let lost = lost.flat_map(|(leaf, ranges)| ranges.iter().map(move |range| (*leaf, range)));
-        for (leaf, range) in lost.take(attempts.min(ATTEMPTS_PER_PATH)) {
-            // A struct with `flatten` accepts any map, so another map is no nonsense in its place.
+
+        for (leaf, range) in lost.take(attempts_left.min(ATTEMPTS_PER_PATH)) {
+            // If the type has this path, the leaf may be an unknown variant that `#[serde(other)]` has accepted. Only
+            // another unknown variant then gives the same value. An empty map is replaced by a text too, because a
+            // struct with `flatten` accepts any map.
             let nonsense = if kept.is_some() || leaf == EMPTY_MAP { UNKNOWN_VARIANT } else { UNKNOWN_TYPE };
-            attempts -= 1;
-            if original.check_copy(&replace(bytes, [range.clone()], nonsense)).is_ok() {
+            attempts_left -= 1;
+            let is_ignored = original.check_copy(&replace(bytes, [range.clone()], nonsense)).is_ok();
+            if is_ignored {
                 return Err(ValueError::Ignored);
             }
         }
@@ -79,20 +102,24 @@ fn check_nothing_is_ignored<T: Serialize + DeserializeOwned>(value: &T, bytes: &
     Ok(())
 }
 
-/// The parts of an encoded value.
+/// Collects the leaves of an encoded value.
 #[derive(Default)]
 struct Outline<'a> {
     bytes: &'a [u8],
+    /// The offset of the next token in `bytes`.
     position: usize,
-    /// The scalars and empty containers, by their path and their bytes. A field that is `None` counts as absent.
+    /// The leaves, by their [path](Location::path). A field that is `None` counts as absent.
     leaves: BTreeMap<u64, Leaves<'a>>,
 }
 
+/// The leaves at one path: for the bytes of each, the ranges at which it occurs in the value.
 type Leaves<'a> = BTreeMap<&'a [u8], Vec<Range<usize>>>;
 
+/// The place of a value within the outermost one.
 #[derive(Clone, Copy)]
 struct Location {
-    /// A hash of the keys that lead to a value.
+    /// A hash of the keys that lead to the value. All elements of a sequence have the same path, because the order of a
+    /// set may differ in the new encoding.
     path: u64,
     /// Whether the value is the name of a field, or a similar key. It is then no leaf.
     is_name: bool,
@@ -107,29 +134,21 @@ impl<'a> Outline<'a> {
         Ok(outline)
     }
 
-    /// Returns the bytes of the value.
+    /// Reads the next value, records its leaves, and returns its bytes.
     fn read_value(&mut self, at: Location) -> Result<&'a [u8]> {
         let start = self.position;
         let inner = Location { levels: at.levels.checked_sub(1).ok_or(ValueError::TooDeep)?, ..at };
         let token = Token::read(self.bytes, &mut self.position)?;
-        if token == Token::Some {
-            self.read_value(inner)?;
-        }
-        let mut is_leaf = true;
-        while token == Token::Sequence && !self.take(END) {
-            self.read_value(Location { path: hash_pair(at.path, 0), ..inner })?;
-            is_leaf = false;
-        }
-        while token == Token::Map && !self.take(END) {
-            // A struct as a key has leaves of its own.
-            let is_struct = self.bytes.get(self.position) == Some(&MAP);
-            let key = self.read_value(Location { is_name: at.is_name || !is_struct, ..inner })?;
-            let is_none = self.take(NULL);
-            if !is_none {
-                self.read_value(Location { path: hash_pair(at.path, reply_hash(key)), ..inner })?;
-                is_leaf = false;
+        let is_leaf = match token {
+            // `Some` only occurs around `None`, so the whole is still a scalar.
+            Token::Some => {
+                self.read_value(inner)?;
+                true
             }
-        }
+            Token::Sequence => self.read_elements(inner)? == 0,
+            Token::Map => self.read_entries(inner)? == 0,
+            _ => true,
+        };
         let bytes = self.bytes.get(start..self.position).unwrap_or_default();
         if is_leaf && !at.is_name {
             let leaf = if token == Token::Map { EMPTY_MAP } else { bytes };
@@ -138,24 +157,55 @@ impl<'a> Outline<'a> {
         Ok(bytes)
     }
 
+    /// Reads the rest of a sequence, and returns the number of its elements.
+    fn read_elements(&mut self, at: Location) -> Result<usize> {
+        let mut elements = 0;
+        while !self.take(END) {
+            self.read_value(Location { path: hash_pair(at.path, 0), ..at })?;
+            elements += 1;
+        }
+        Ok(elements)
+    }
+
+    /// Reads the rest of a map, and returns the number of its entries whose value is not `None`.
+    fn read_entries(&mut self, at: Location) -> Result<usize> {
+        let mut entries = 0;
+        while !self.take(END) {
+            // A struct as a key has leaves of its own. Any other key is only a part of the path.
+            let is_struct = self.bytes.get(self.position) == Some(&MAP);
+            let key = self.read_value(Location { is_name: at.is_name || !is_struct, ..at })?;
+            let is_none = self.take(NULL);
+            if !is_none {
+                self.read_value(Location { path: hash_pair(at.path, reply_hash(key)), ..at })?;
+                entries += 1;
+            }
+        }
+        Ok(entries)
+    }
+
+    /// Consumes the next token if it consists of this tag, and returns whether it did.
     fn take(&mut self, tag: u8) -> bool {
         let is_next = self.bytes.get(self.position) == Some(&tag);
-        self.position += usize::from(is_next);
+        if is_next {
+            self.position += 1;
+        }
         is_next
     }
 }
 
-/// Also stands for a struct whose fields are all `None`.
+/// The leaf for an empty map, and for a struct whose fields are all `None`.
 const EMPTY_MAP: &[u8] = &[MAP, END];
 
 /// A text that only `#[serde(other)]` accepts as a variant.
 const UNKNOWN_VARIANT: &[u8] = b"\x83\0?\0";
 
-/// A value that no usual type accepts.
+/// A map from `None` to `None`, which no usual type accepts.
 const UNKNOWN_TYPE: &[u8] = &[MAP, NULL, NULL, END];
 
-/// A renamed field is lost in each element of a collection.
+/// The most leaves that are tested at one path. A renamed field is lost in each element of a collection, and would
+/// otherwise use up the attempts of the other paths.
 const ATTEMPTS_PER_PATH: usize = 16;
 
-/// Limits the work that one command can cause.
+/// The most bytes that the attempts for one value decode together. Each attempt decodes the whole value, so without a
+/// limit the work would be quadratic. A command of 2 MiB gets four attempts.
 const TRIED_BYTES_MAX: usize = 8 << 20;
