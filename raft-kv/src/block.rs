@@ -1,13 +1,17 @@
-//! Blocks: log entries that form a hash chain.
+//! Blocks: log entries that form a hash chain. The block log stores each entry as a block, and its *height* is the
+//! index of the entry.
+//!
+//! The hash of a block covers the hash of the block before it. Two logs with the same hash at one height are therefore
+//! equal up to there, and a repair can verify the blocks that it fetches from other servers.
 //!
 //! `hash = SHA-256(prev_hash || height || term || kind || payload)`
 //!
 //! `height` and `term` have 8 bytes each, `kind` has 1. Numbers are little-endian. All fields before the payload have a
 //! fixed width, so two different blocks never hash the same bytes.
 //!
-//! The payload of block 0, the genesis, is the cluster's id and the group. Every later hash depends on it, so the chains of two
-//! clusters or groups have no block in common (fault N3). It does not name the initial members, so a server can join without
-//! knowing them.
+//! The payload of block 0, the genesis, is the cluster's id and the group. Every later hash depends on it, so the
+//! chains of two clusters or groups have no block in common (fault N3). It does not name the initial members, so a
+//! server can join without knowing them.
 
 use core::fmt;
 
@@ -24,7 +28,8 @@ pub const GENESIS_KIND: u8 = 255;
 #[serde(transparent)]
 pub struct ClusterId(pub [u8; 16]);
 
-/// How a log begins. Block 0 covers the cluster and the group.
+/// The identity and the initial members of a log. The hash of block 0 covers the cluster and the group, but not the
+/// members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Genesis {
     /// The cluster.
@@ -35,7 +40,7 @@ pub struct Genesis {
     pub configuration: Configuration,
 }
 
-/// One block with both hashes.
+/// A log entry with its hash, and the hash of the block before it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
     /// Index of the log entry; 0 for the genesis.
@@ -53,6 +58,7 @@ pub struct Block {
 }
 
 impl Block {
+    /// Builds the block of an entry whose hashes are known. Copies the payload.
     pub(crate) fn of(entry: &Entry, prev_hash: Digest, hash: Digest) -> Self {
         let kind = entry.payload.kind();
         let payload = Bytes::copy_from_slice(entry.payload.bytes());
@@ -67,7 +73,7 @@ impl Block {
 }
 
 impl ClusterId {
-    /// The first 16 bytes of a SHA-256 hash of the name.
+    /// Derives the id from a cluster's name: the first 16 bytes of a SHA-256 hash of it.
     #[must_use]
     pub fn from_name(name: &str) -> Self {
         let digest: [u8; 32] = Sha256::new().chain_update("raft-kv cluster: ").chain_update(name).finalize().into();
@@ -82,7 +88,7 @@ impl Genesis {
         Self { cluster, group: GroupId(0), configuration }
     }
 
-    /// Block 0.
+    /// Builds block 0.
     #[must_use]
     pub fn block(&self) -> Block {
         let payload = Bytes::from(self.chain_id());
@@ -93,7 +99,8 @@ impl Genesis {
         Block { height, term, kind, prev_hash, hash: prev_hash.link(height, term, kind, &payload), payload }
     }
 
-    /// The cluster id (16 bytes), the group (8), and the configuration's [`to_bytes`](Configuration::to_bytes) if it has members.
+    /// Encodes the cluster id (16 bytes), the group (8), and the configuration's [`to_bytes`](Configuration::to_bytes)
+    /// if it has members.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let members = if self.configuration.voters().is_empty() { Vec::new() } else { self.configuration.to_bytes() };
@@ -115,6 +122,7 @@ impl Genesis {
         self.cluster == other.cluster && self.group == other.group
     }
 
+    /// The payload of block 0: the cluster id and the group.
     fn chain_id(&self) -> Vec<u8> {
         [&self.cluster.0[..], &self.group.0.to_le_bytes()].concat()
     }
@@ -126,6 +134,7 @@ pub fn link(prev: &Digest, entry: &Entry) -> Digest {
     prev.link(entry.index, entry.term, entry.payload.kind(), entry.payload.bytes())
 }
 
+/// Decodes the payload of a block. Returns `None` for an unknown kind, for the genesis, and for a no-op with bytes.
 pub(crate) fn payload(kind: u8, bytes: Bytes) -> Option<Payload> {
     match kind {
         0 if bytes.is_empty() => Some(Payload::Noop),

@@ -1,7 +1,8 @@
 //! The block log: a [`Storage`] that keeps entries, term, vote and snapshots in the files of one directory.
 //!
 //! It is a write-ahead log. Each [`Write`] (a new term or vote, an append, a truncation, an installed snapshot) becomes
-//! one *frame*: a header with checksums, followed by the data. Frames are appended to *segments*, files of up to 64 MiB:
+//! one *frame*: a header with checksums, followed by the data. Frames are appended to *segments*, files of up to 64
+//! MiB:
 //!
 //! ```text
 //! segment-0000000000000007     header | checkpoint | frame | frame | frame
@@ -23,8 +24,8 @@
 //! # Recovery
 //!
 //! Opening a log verifies all frames, up to the first position without a valid one. To find out why there is none,
-//! recovery uses two records of how much of the log was durable: a field in every frame header, and the *seal*. The seal
-//! is a separate file, because a bad sector or page can destroy several frames with their headers (fault D15).
+//! recovery uses two records of how much of the log was durable: a field in every frame header, and the *seal*. The
+//! seal is a separate file, because a bad sector or page can destroy several frames with their headers (fault D15).
 //!
 //! * **End of the log, or a torn write**: the position is in the last segment, and neither the seal nor a later frame
 //!   header records that the log was durable beyond it. Recovery overwrites the rest with zeros (fault D1).
@@ -97,9 +98,9 @@ use write::PendingWrite;
 /// Options of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogOptions {
-    /// Full length of a segment in bytes; 64 MiB by default. The first segment has at most 64 KiB, and each further one twice
-    /// as much. A longer write gets a longer segment. On a small device, a segment has at most a sixteenth of its capacity.
-    /// The groups of a host share this length, unless their logs are longer than their shares.
+    /// Full length of a segment in bytes; 64 MiB by default. The first segment has at most 64 KiB, and each further one
+    /// twice as much. A longer write gets a longer segment. On a small device, a segment has at most a sixteenth of its
+    /// capacity. The groups of a host share this length, unless their logs are longer than their shares.
     pub segment_bytes: u64,
     /// Whether segments that a snapshot covers move to the directory `archive` instead of being deleted.
     pub archive: bool,
@@ -117,33 +118,46 @@ impl Default for LogOptions {
 #[derive(Debug)]
 pub struct BlockLog<D> {
     disk: D,
+    /// The caller's options, with shorter segments on a small device.
     options: LogOptions,
     genesis: Genesis,
     incarnation: Incarnation,
+    /// The state after all submitted writes, durable or not.
     contents: Contents,
     segments: Segments,
-    /// The blocks that were not durable at the last [`refresh`](Self::refresh).
+    /// The blocks that were not durable at the last [`refresh`](Self::refresh). They are the end of the log, without
+    /// gaps.
     unsynced: VecDeque<Unsynced>,
+    /// The writes after `persisted`, in order.
     pending_writes: VecDeque<PendingWrite>,
+    /// Files that installed snapshots have made obsolete, and that are still to be deleted.
     pending_reclaims: VecDeque<PendingReclaim>,
+    /// The last write that was submitted.
     last_write: WriteId,
+    /// All writes up to this one are durable.
     persisted: WriteId,
     /// The end of the last durable frame. It never points inside a frame: a frame that is durable only in part may be
     /// torn, and must not be taken for damage.
     durable: LogEnd,
+    /// The newest seal that was submitted.
     sealed: StoredSeal,
     address_book: Bytes,
     removed_tail_bytes: u64,
+    /// The number of snapshots begun since the log was opened. It makes the names of their files unique.
     received_snapshots: u64,
     free_space: FreeSpace,
+    /// The first failure of the disk. All later writes return it.
     poisoned: Option<StorageError>,
+    /// Reused to encode each write.
     buffer: Vec<u8>,
 }
 
+/// A copy of a block that is not durable yet, and that the disk may therefore be unable to read.
 #[derive(Debug)]
 struct Unsynced {
     entry: Entry,
     hash: Digest,
+    /// The disk operation that writes the block.
     ticket: u64,
 }
 
@@ -161,7 +175,9 @@ impl<D: Disk> BlockLog<D> {
         Self::write_first_segment(disk, genesis, incarnation, options)
     }
 
-    /// The segment gets its name when it is complete, so a crash leaves a whole log or none (fault D1).
+    /// Writes an empty log as segment 1, and replaces an existing segment 1.
+    ///
+    /// The segment gets its name when it is complete, so a crash leaves a whole log or none.
     fn write_first_segment(
         mut disk: D,
         genesis: Genesis,
@@ -170,13 +186,16 @@ impl<D: Disk> BlockLog<D> {
     ) -> Result<Self, OpenError> {
         let bytes = recovery::first_segment_bytes(&genesis, incarnation).ok_or_else(|| write::too_long(&disk))?;
         let file = &format!("{PARTIAL}first-segment");
+
+        // A crash has interrupted an earlier attempt.
         if disk.holds(file) {
             disk.settle(&[FileOperation::Remove { file }])?;
         }
         disk.settle(&[FileOperation::Create { file }, FileOperation::Write { file, offset: 0, bytes: &bytes }])?;
         disk.settle(&[FileOperation::Rename { from: file, to: &segment_name(1) }])?;
-        let first = (bytes.len().saturating_sub(SEGMENT_HEADER_LEN)) as u64;
-        let segments = Segments::new(Segment { number: 1, start: 0, checkpoint_end: first });
+
+        let checkpoint_end = (bytes.len().saturating_sub(SEGMENT_HEADER_LEN)) as u64;
+        let segments = Segments::new(Segment { number: 1, start: 0, checkpoint_end });
         let contents = Contents::from_checkpoint(&contents::initial_checkpoint(&genesis, incarnation));
         Self::with_parts(disk, options, (genesis, incarnation), contents, segments)
     }
@@ -194,6 +213,8 @@ impl<D: Disk> BlockLog<D> {
         let mut log =
             Self::with_parts(disk, options, (found.genesis, found.incarnation), found.contents, found.segments)?;
         log.removed_tail_bytes = found.removed_tail_bytes;
+
+        // The last run may have stopped between installing a snapshot and deleting the old segments.
         log.prune(log.first_needed(log.segments.end()))?;
         Ok(log)
     }
@@ -221,7 +242,7 @@ impl<D: Disk> BlockLog<D> {
         if holds_log(&disk) { Self::open(disk, genesis, options) } else { Self::create(disk, genesis, new, options) }
     }
 
-    /// Seals the log, all of which must be durable.
+    /// Assembles a log whose frames are all durable, seals it, and preallocates its last segment.
     fn with_parts(
         mut disk: D,
         options: LogOptions,
@@ -230,9 +251,12 @@ impl<D: Disk> BlockLog<D> {
         segments: Segments,
     ) -> Result<Self, OpenError> {
         let durable = LogEnd::of(&segments, &contents);
+
+        // The new seal keeps the commit index of the previous run, as far as the log has those blocks.
         let commit_index = Seal::read(&disk)?.map_or(LogIndex(0), |seal| seal.commit_index.min(durable.last.height));
         let seal = Seal { end: durable, commit_index, incarnation, genesis_hash: genesis.block().hash };
         let sealed = seal.settle(&mut disk)?;
+
         let mut log = Self {
             options: options.fitted_to(&disk),
             address_book: read_address_book(&disk)?,
@@ -258,7 +282,7 @@ impl<D: Disk> BlockLog<D> {
         Ok(log)
     }
 
-    /// How this log began.
+    /// The cluster, the group and the initial members with which this log was created.
     #[must_use]
     pub const fn genesis(&self) -> &Genesis {
         &self.genesis
@@ -315,6 +339,7 @@ impl<D: Disk> BlockLog<D> {
         self.disk
     }
 
+    /// Returns the hash of the block at this height, which may also be the block just before the first one.
     fn hash_at(&self, height: LogIndex) -> Result<Digest, StorageError> {
         if height == self.contents.index.before().0 {
             return Ok(self.contents.before_hash);
@@ -325,6 +350,8 @@ impl<D: Disk> BlockLog<D> {
         }
     }
 
+    /// Returns the entry at this height with the hash of its block: from memory if it is not durable yet, otherwise
+    /// from the disk.
     fn entry(&self, height: LogIndex) -> Result<(Entry, Digest), StorageError> {
         if let Some(block) = self.unsynced(height) {
             return Ok((block.entry.clone(), block.hash));
@@ -333,13 +360,17 @@ impl<D: Disk> BlockLog<D> {
         Ok((reader.entry(&header)?, header.hash))
     }
 
+    /// Reads and verifies the header of a durable block. The returned reader can then read the payload.
     fn read_header(&self, height: LogIndex) -> Result<(BlockReader<'_, D>, BlockHeader), StorageError> {
         let (position, term) = self.locate(height)?;
         let reader = BlockReader::new(&self.disk, self.segments.segment_at(position), position, height);
         let header = reader.header()?;
+
+        // An intact header with another term than the one in memory belongs to another block.
         if header.term == term { Ok((reader, header)) } else { Err(reader.damaged()) }
     }
 
+    /// Returns the position and the term of a block, or the reason why the log does not have it.
     fn locate(&self, height: LogIndex) -> Result<(u64, Term), StorageError> {
         let (first, last) = (self.first_index(), self.last_index());
         if height < first {
@@ -348,19 +379,22 @@ impl<D: Disk> BlockLog<D> {
         self.contents.index.locate(height).ok_or(StorageError::OutOfRange { index: height, last })
     }
 
+    /// Returns the copy of this block if it is not durable yet.
     fn unsynced(&self, height: LogIndex) -> Option<&Unsynced> {
         let first = self.unsynced.front()?.entry.index;
-        self.unsynced.get(usize::try_from(height.0.checked_sub(first.0)?).ok()?)
+        let distance = height.0.checked_sub(first.0)?;
+        self.unsynced.get(usize::try_from(distance).ok()?)
     }
 }
 
 impl BlockLog<FileDisk> {
-    /// Checks that nobody has deleted, replaced or truncated the log's files (fault D12). Reading an open file would not
-    /// show it.
+    /// Checks that nobody has deleted, replaced or truncated the log's files (fault D12). Reading an open file would
+    /// not show it.
     ///
     /// # Errors
     /// [`DiskError::NoFile`] or [`DiskError::PastEnd`] for such a file. Any other error says nothing about it.
     pub fn check_files(&self) -> Result<(), DiskError> {
+        // Each file comes with its minimum length. The snapshot and the seal only have to exist.
         let snapshot = self.contents.snapshots.file().map(|file| (String::from(file), 0));
         let mut files =
             self.segments.durable_lengths(self.durable.position).chain(snapshot).chain([(String::from(SEAL), 0)]);
@@ -377,6 +411,8 @@ impl BlockLog<FileDisk> {
     }
 }
 
+/// Whether the directory has any file of a log. A snapshot or a seal without segments is a damaged log, which a new one
+/// must not replace.
 fn holds_log(disk: &impl Disk) -> bool {
     disk.files().iter().any(|name| segment_number(name).is_some() || is_snapshot(name) || name == SEAL)
 }
@@ -408,6 +444,8 @@ impl<D: Disk> Storage for BlockLog<D> {
 
     fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
         let (before, before_term) = self.contents.index.before();
+
+        // The block before the first one is gone, but the consistency check of an append still needs its term.
         if index == before {
             return Ok(before_term);
         }
@@ -422,14 +460,19 @@ impl<D: Disk> Storage for BlockLog<D> {
         if first > last {
             return Ok(Vec::new());
         }
+
+        // A range outside the log is an error, even if `max_bytes` would end the reading earlier.
         self.locate(first)?;
         self.locate(last)?;
+
         let mut bytes = 0_usize;
         let mut entries = Vec::new();
         for height in first.0..=last.0 {
             let (entry, _) = self.entry(LogIndex(height))?;
             bytes = bytes.saturating_add(entry.counted_bytes());
             entries.push(entry);
+
+            // The limit is checked last, so that even an entry above it is returned.
             if bytes >= max_bytes {
                 break;
             }
@@ -461,6 +504,8 @@ impl<D: Disk> Storage for BlockLog<D> {
 
     fn persisted(&mut self) -> Result<WriteId, StorageError> {
         self.refresh()?;
+
+        // This seal had to wait for the write of the previous one, which may be durable now.
         if let Some(commit_index) = self.sealed.deferred {
             self.seal(commit_index);
         }

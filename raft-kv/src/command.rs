@@ -1,4 +1,12 @@
-//! Commands and queries of the key-value machine, and the replies to them.
+//! Commands and queries of the key-value machine, and the replies to them. Clients create these types, and `machine.rs`
+//! executes them.
+//!
+//! A command is a list of operations (`operation.rs`), which enters the log and is applied atomically. A query
+//! (`query.rs`) only reads. `limits.rs` limits the size of a command. `work.rs` and `growth.rs` estimate its cost
+//! before it enters the log.
+//!
+//! This file has the keys and the values. Both are usually Python *literals*, such as `'a'` or `(1, 2)`. The store
+//! compares only bytes, so a key has *canonical* bytes, which are the same for all equal literals.
 //!
 //! The type parameter `B` is the type of keys and values: [`Bytes`], or `&[u8]` when the machine reads a command from
 //! the log without copying it.
@@ -75,7 +83,8 @@ pub struct Pair {
 /// A command of the key-value machine with [`Sessions`](raft_typed::session::Sessions).
 pub type KvCommand = SessionCommand<Operations>;
 
-/// The reply to a [`KvCommand`]. That to a [direct](SessionCommand::Direct) one consists only of its [`Outcomes`].
+/// The reply to a [`KvCommand`]. The reply to a [direct](SessionCommand::Direct) command consists only of its
+/// [`Outcomes`].
 pub type KvReply = SessionReply<Outcomes>;
 
 impl Key {
@@ -97,7 +106,7 @@ impl Key {
 impl From<&Literal> for Key {
     fn from(literal: &Literal) -> Self {
         let is_text = matches!(literal, Literal::Str(_) | Literal::Bytes(_));
-        Self { canonical: literal.key().into(), literal: (!is_text).then(|| literal.encode().into()) }
+        Self { canonical: literal.key().into(), literal: if is_text { None } else { Some(literal.encode().into()) } }
     }
 }
 
@@ -108,15 +117,18 @@ impl Value {
         Self(Literal::encode_bytes(bytes).into())
     }
 
-    /// The bytes that the Redis and etcd ports show for an encoded value: those of a bytes literal or a str, or the digits of an
-    /// int with
-    /// up to 148 of them. Converting larger literals would take too long (fault P6).
+    /// Returns the *text* of an encoded value, which the Redis and etcd ports show: the bytes of a bytes literal or a
+    /// str, or the digits of an int with up to 148 of them. Other values have none, because converting larger literals
+    /// would take too long (fault P6).
     #[must_use]
     pub fn text(encoded: &[u8]) -> Option<Cow<'_, [u8]>> {
         if let Some(bytes) = Literal::decode_text(encoded) {
             return Some(bytes.into());
         }
-        match (encoded.len() <= number::NUMBER_BYTES_MAX).then(|| Literal::decode(encoded))? {
+        if encoded.len() > number::NUMBER_BYTES_MAX {
+            return None;
+        }
+        match Literal::decode(encoded) {
             Ok(Literal::Int(number)) => Some(number.to_string().into_bytes().into()),
             _ => None,
         }
@@ -124,7 +136,7 @@ impl Value {
 
     /// Whether two encoded literals are equal in Python. Other values are equal if their bytes are.
     ///
-    /// This is for clients. The store compares only bytes, because decoding can take long (fault P6).
+    /// This is for clients. The store compares only bytes, because decoding can take long.
     #[must_use]
     pub fn same_literal(one: &[u8], other: &[u8]) -> bool {
         let key = |encoded| Literal::decode(encoded).map(|literal| literal.key());

@@ -1,4 +1,5 @@
-//! CRC-32C, the checksum of all files. Only the body of a frame has another one.
+//! CRC-32C (also known as the iSCSI CRC), the checksum that detects damage in the files of a log. Only the body of a
+//! frame has another one, XXH3: see `docs/FORMAT.md`.
 
 use crc_fast::{CrcAlgorithm, Digest};
 
@@ -6,10 +7,12 @@ pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
 }
 
+/// Returns the checksum of `first` followed by `second`, without copying them into one buffer.
 pub(crate) fn crc32c_of_both(first: &[u8], second: &[u8]) -> u32 {
     let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
     digest.update(first);
     digest.update(second);
+    // The digest returns a `u64` for all algorithms. That of a 32-bit CRC always fits.
     u32::try_from(digest.finalize()).unwrap_or_default()
 }
 

@@ -1,5 +1,12 @@
 //! The disk abstraction of the [`BlockLog`](crate::BlockLog): a directory of files whose changes become durable in
-//! order. [`FileDisk`] is a real directory, and [`MemDisk`] simulates crashes for tests.
+//! order.
+//!
+//! The event loop sends the heartbeats, so it must not wait for a write. The block log therefore *submits* a
+//! [`FileOperation`], and gets a *ticket*: the number of that operation. Later it asks which ticket is durable. The
+//! contract of [`Disk`] states what a crash may do to the other operations, and recovery relies on nothing else.
+//!
+//! There are three implementations: [`FileDisk`] is a real directory, [`MemDisk`] simulates crashes for tests, and
+//! `ReadOnlyDisk` lets tools and the scrub read a directory.
 
 use std::io;
 use std::path::Path;
@@ -70,16 +77,16 @@ pub enum FileOperation<'a> {
 ///    which is called only before the first `submit`. Writing inside the existing length of a file needs no more space
 ///    on the device (fault D6).
 pub trait Disk {
-    /// Path for error messages.
+    /// Returns the path of the directory, for error messages.
     fn place(&self) -> String;
 
-    /// File names, in ascending order.
+    /// Returns the names of the files, in ascending order.
     fn files(&self) -> Vec<String>;
 
     /// Whether this file exists.
     fn holds(&self, file: &str) -> bool;
 
-    /// Length in bytes.
+    /// Returns the length of a file in bytes.
     ///
     /// # Errors
     /// The length cannot be read.
@@ -88,22 +95,23 @@ pub trait Disk {
     /// Fills `buffer` from `offset` on.
     ///
     /// # Errors
-    /// Contract 4.
+    /// The file does not exist, is too short, or cannot be read (contract 4).
     fn read_at(&self, file: &str, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError>;
 
     /// Begins an operation and returns its *ticket*: a number that increases with each operation.
     ///
     /// # Errors
-    /// Contract 5.
+    /// The disk has failed, now or earlier (contract 5), or the file does not exist.
     fn submit(&mut self, change: FileOperation<'_>) -> Result<u64, DiskError>;
 
     /// The last ticket that is durable together with everything before it; 0 before the first.
     ///
     /// # Errors
-    /// Contract 5.
+    /// The disk has failed (contract 5).
     fn durable(&mut self) -> Result<u64, DiskError>;
 
-    /// Begins to create a file of `len` zeros in the background, unless there was no space a moment ago.
+    /// Begins to create a file of `len` zeros in the background, unless there was no space a moment ago. The block log
+    /// allocates its next segment in this way, so that appends do not run out of space.
     fn prepare(&mut self, file: &str, len: u64);
 
     /// Extends a file to `len` bytes with zeros, if there is space.
@@ -111,7 +119,7 @@ pub trait Disk {
         let _ = (file, len);
     }
 
-    /// Whether the last `prepare` or `reserve` failed for lack of space (fault D6).
+    /// Whether the last `prepare` or `reserve` failed for lack of space.
     fn lacks_space(&self) -> bool {
         false
     }
@@ -122,7 +130,8 @@ pub trait Disk {
         true
     }
 
-    /// The free bytes at the last [`has_space_for`](Self::has_space_for), less the later writes of all groups. Needs no system call.
+    /// The free bytes at the last [`has_space_for`](Self::has_space_for), less the later writes of all groups. Needs no
+    /// system call.
     fn unclaimed_bytes(&self) -> u64 {
         u64::MAX
     }
@@ -132,7 +141,8 @@ pub trait Disk {
         1
     }
 
-    /// See [`Storage::queue_position`](raft_core::Storage::queue_position).
+    /// The number of groups that wait for a writer thread before this one, or `None` if this one does not wait. See
+    /// [`Storage::queue_position`](raft_core::Storage::queue_position).
     fn queue_position(&self) -> Option<u64> {
         None
     }
@@ -148,10 +158,10 @@ pub trait Disk {
     /// reached the device, and treat them as clean (fault D3).
     ///
     /// # Errors
-    /// Contract 5 applies.
+    /// An operation has failed. As with `submit`, a failure of the device is final (contract 5).
     fn settle(&mut self, changes: &[FileOperation<'_>]) -> Result<(), DiskError>;
 
-    /// Path of a file for error messages.
+    /// Returns the path of a file, for error messages.
     fn place_of(&self, file: &str) -> String {
         format!("{}/{file}", self.place())
     }
@@ -161,13 +171,13 @@ pub trait Disk {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DiskError {
-    /// Another process uses the directory (fault D7).
+    /// Another process uses the directory, or this process has already opened it.
     #[error("{dir} is in use by another process: stop it, or use another directory for this server")]
     InUse {
         /// The directory.
         dir: String,
     },
-    /// The device is full (fault D6).
+    /// The device is full, or the quota of the user is exceeded.
     #[error("{what}: no space left on the device: free some space")]
     Full {
         /// Operation and file.
@@ -203,6 +213,7 @@ pub enum DiskError {
 }
 
 impl DiskError {
+    /// Classifies the error of a system call. `operation` is the verb of the message, such as "open".
     pub(crate) fn io(operation: &str, path: impl AsRef<Path>, error: &io::Error) -> Self {
         let what = format!("{operation} {}", path.as_ref().display());
         if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
@@ -210,11 +221,13 @@ impl DiskError {
         }
         let what = format!("{what}: {error}");
         match Errno::from_io_error(error) {
+            // The system lacks file descriptors or memory, or the call was interrupted. A later attempt may succeed.
             Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::AGAIN | Errno::INTR) => Self::Exhausted { what },
             _ => Self::Io { what },
         }
     }
 
+    /// Classifies the error of reading `len` bytes at `offset` of a file.
     fn reading(place: String, offset: u64, len: usize, error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::UnexpectedEof => Self::PastEnd { place, end: offset.saturating_add(len as u64) },
@@ -223,7 +236,7 @@ impl DiskError {
     }
 }
 
-/// Missing bytes are damage.
+/// A missing or short file becomes damage, because the block log reads only bytes that it has written.
 impl From<DiskError> for StorageError {
     fn from(error: DiskError) -> Self {
         match error {
@@ -237,7 +250,10 @@ impl From<DiskError> for StorageError {
     }
 }
 
-/// Empties the buffer of a write. The groups of a host share the capacity that is kept for later writes.
+/// Empties the buffer of a write, and limits the capacity that it keeps for later writes.
+///
+/// Reusing a buffer saves an allocation per write, but one large write must not occupy its memory for ever. The
+/// `groups` of a host share the limit, so the total does not grow with their number.
 pub(crate) fn clear_buffer(buffer: &mut Vec<u8>, groups: u64) {
     const BYTES_KEPT: u64 = 4 << 20;
     buffer.clear();

@@ -2,8 +2,8 @@
 //! each client's write exactly once.
 //!
 //! * [`BlockLog`] is the log on disk, a [`Storage`](raft_core::Storage).
-//! * [`KvMachine`] is the key-value store, a [`StateMachine`](raft_core::StateMachine). It applies [`KvCommand`](store::KvCommand)s and
-//!   answers [`KvQuery`](store::KvQuery)s.
+//! * [`KvMachine`] is the key-value store, a [`StateMachine`](raft_core::StateMachine). It applies
+//!   [`KvCommand`](store::KvCommand)s and answers [`KvQuery`](store::KvQuery)s.
 //! * [`users`] has the users of the store, and their permissions.
 //! * [`watch`] finds the watches that a change of the store concerns.
 //! * [`literal`] implements Python literals, the usual form of keys and values.

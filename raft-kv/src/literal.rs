@@ -1,6 +1,13 @@
 //! Python literals: the values that `ast.literal_eval` accepts, printed as `repr` prints them. The reference is CPython
 //! 3.11.
 //!
+//! Literals are the usual keys and values of the store. A [`Literal`] has three external forms:
+//!
+//! * Text, for people: [`Literal::parse`] reads it, and `Display` prints it.
+//! * An exact encoding, for storing it: [`Literal::encode`] and [`Literal::decode`].
+//! * Canonical bytes, for comparing it: [`Literal::key`]. They are the same for values that are equal in Python, so the
+//!   store can find and sort keys by their bytes alone.
+//!
 //! # Differences from CPython 3.11
 //!
 //! Python accepts these, but this module refuses them:
@@ -37,7 +44,8 @@ pub use codec::LiteralDecodeError;
 pub use error::{LiteralError, LiteralErrorKind, Unhashable};
 
 /// The maximum number of nested brackets in a literal: `[[1]]` has two levels. It limits the depth of recursion, so
-/// literals that are created without parsing must respect it too.
+/// that the deepest literal needs less than half of a thread's default stack. Literals that are created without parsing
+/// must respect it too.
 pub const MAX_NESTING: usize = 100;
 
 /// A Python value that can be written as a literal.
@@ -118,9 +126,11 @@ impl Literal {
     /// Creates a dict. Of several keys that are equal in Python, it contains the first one with the last value.
     pub fn dict(pairs: Vec<(Literal, Literal)>) -> Result<Literal, Unhashable> {
         let mut entries: Vec<(Literal, Literal)> = Vec::new();
+        // The index in `entries` for the canonical bytes of each key.
         let mut positions = BTreeMap::new();
         for (key, value) in pairs {
             key.check_hashable()?;
+            // A new key gets the index after the last entry, so `get_mut` finds only repeated keys.
             let position = *positions.entry(key.key()).or_insert(entries.len());
             match entries.get_mut(position) {
                 Some((_, earlier)) => *earlier = value,
@@ -130,6 +140,7 @@ impl Literal {
         Ok(Literal::Dict(entries))
     }
 
+    /// Checks that Python allows this value as the key of a dict or the element of a set: it contains nothing mutable.
     fn check_hashable(&self) -> Result<(), Unhashable> {
         match self {
             Literal::List(_) => Err(Unhashable { type_name: "list" }),

@@ -1,4 +1,13 @@
-//! The replicated state machine: a key-value store (`store.rs`).
+//! The replicated state machine: an ordered key-value store with transactions, a history and leases.
+//!
+//! Raft passes each committed command to `apply`, in the same order on every server. All of this code is therefore
+//! deterministic: it takes even the time from the log. `docs/STORE.md` describes the behaviour that clients see.
+//!
+//! A put arrives in `apply`, which decodes it and checks its size and its permissions. `operations.rs` executes it, and
+//! `Store::put` updates the *pairs* (the current keys and values) and appends the change to the *history* (the list of
+//! recent changes). Each command that changes keys gets the next *revision*.
+//!
+//! A get does not enter the log. It arrives in `query` or `read`, and `queries.rs` looks its key up in the pairs.
 //!
 //! | file | contents |
 //! |---|---|
@@ -8,6 +17,7 @@
 //! | `queries.rs`, `ranges.rs` | reads, also of earlier revisions and of events |
 //! | `pair_map.rs`, `stored.rs`, `history.rs`, `timers.rs` | the data structures |
 //! | `retention.rs` | the age and the size of the history |
+//! | `budget.rs` | the limit on the work of one request |
 //! | `snapshot.rs` | the format of snapshots |
 //! | `import.rs` | the state in a snapshot of etcd |
 
@@ -90,7 +100,7 @@ use stored::StoredValue;
 #[derive(Clone, Debug, Default)]
 pub struct KvMachine {
     store: Store,
-    /// Not a part of the replicated state.
+    /// A wrapping counter of the work that commands have caused. Not a part of the replicated state.
     work_done: u64,
 }
 
@@ -149,8 +159,10 @@ impl KvMachine {
 
 impl StateMachine for KvMachine {
     fn apply(&mut self, at: &Position, mut command: &[u8]) -> Bytes {
+        // The port that has accepted the command puts the identity of its client before it.
         let caller = Caller::take_prefix(&mut command);
-        // The decoder's message may differ between versions of this program.
+        // The reply must be the same on every server. So it omits the decoder's message, which may differ between
+        // versions of this program.
         let Ok(operations) = codec::decode::<Operations<&[u8]>>(command) else { return malformed("not a command") };
         if let Some(what) = operations.size_error() {
             return malformed(what);
@@ -158,10 +170,13 @@ impl StateMachine for KvMachine {
         if let Err(denial) = self.check_operations(&caller, &operations) {
             return codec::encode(&Outcomes::from(OperationOutcome::Failed(denial.into()))).into();
         }
+
         let mut execution = Execution { store: &mut self.store, at, budget: Budget::of_command() };
         let outcomes = execution.run(&operations);
         self.work_done = self.work_done.wrapping_add(count(execution.budget.spent()));
-        // Only here is each change seen, whichever port it came from, and even if its client has left. It is never in a transaction.
+
+        // Changes of users are logged here, because each one passes this point, whichever port it came from, and even
+        // if its client has left. Such a change is always the only operation of its command.
         if let [Operation::ChangeUsers(change)] = &operations[..]
             && outcomes.error().is_none()
         {
@@ -184,6 +199,7 @@ impl StateMachine for KvMachine {
         }
     }
 
+    /// The budget ends each query after about a millisecond.
     fn has_fast_queries(&self) -> bool {
         true
     }
@@ -204,7 +220,7 @@ impl StateMachine for KvMachine {
         self.answer_encoded(query).into()
     }
 
-    /// Equal states have equal snapshots.
+    /// Freezes the state, so that another thread can write it. Equal states have equal snapshots.
     fn snapshot(&self) -> FrozenState {
         snapshot::freeze(self)
     }
@@ -216,20 +232,23 @@ impl StateMachine for KvMachine {
         Ok(())
     }
 
-    /// The sums are maintained incrementally, so the cost does not depend on the number of keys.
+    /// Hashes the state, for the comparison between servers. The pairs, the leases and the history each maintain a sum
+    /// of hashes, so the cost does not depend on the number of keys.
     fn digest(&self) -> Digest {
         let store = &self.store;
         StateHeader::of(store).digest([store.sum.to_bytes(), store.timers.sum(), store.history.sum()])
     }
 }
 
-/// A restart applies the blocks after the snapshot again, so the line has the date of the change.
+/// Logs who has changed users or roles. A restart applies the blocks after the snapshot again and repeats their lines,
+/// so each line has the original date of its change.
 #[cold]
 fn log_user_change(change: &UserChange, caller: &Caller<'_>, block: LogIndex, unix: Duration) {
     let date = humantime::format_rfc3339_seconds(UNIX_EPOCH + unix);
     info!("users: {change}, sent by {caller}, in block {block} of {date}");
 }
 
+/// Encodes the reply to a command that is invalid or too large.
 fn malformed(what: &'static str) -> Bytes {
     codec::encode(&Outcomes::from(OperationOutcome::Malformed { what: what.into() })).into()
 }

@@ -1,7 +1,11 @@
-//! The watches of one server. A [`Dispatcher`] does no I/O, so the servers and the simulator run the same one.
+//! The watches of one server. A *watch* delivers each change of a range of keys to a client, as an *event*. A
+//! [`Dispatcher`] does no I/O, so the servers and the simulator run the same one.
 //!
-//! A watch is only a position in the history of the store, which is the same on every server. So it has no gaps and no repeats, also
-//! after a snapshot, and a slow one needs no queue. It fails once the history no longer has its position.
+//! A watch is only a position in the history of the store (its list of recent changes), which is the same on every
+//! server. So it has no gaps and no repeats, also after a snapshot, and a slow one needs no queue. It fails once the
+//! history no longer has its position.
+//!
+//! An *active* watch may have events to read. An *idle* one has read them all:
 //!
 //! ```text
 //!              `read` reaches the end of the history
@@ -10,9 +14,9 @@
 //!              `dispatch` finds a change that concerns it
 //! ```
 //!
-//! The dispatcher reads the key of each change once, and looks it up in an index of the idle watches. So a write costs nothing for the
-//! watches that it does not concern, and a burst wakes each watch once (fault P9). An idle watch moves with the dispatcher, so a watch of
-//! quiet keys never falls behind.
+//! The dispatcher reads the key of each change once, and looks it up in an index of the idle watches. So a write costs
+//! nothing for the watches that it does not concern, and a burst wakes each watch once (fault P9). An idle watch moves
+//! with the dispatcher, so a watch of quiet keys never falls behind.
 
 use std::collections::BTreeMap;
 
@@ -22,16 +26,18 @@ mod range_index;
 
 use range_index::RangeIndex;
 
-/// The watches of one server. Call [`dispatch`](Self::dispatch) when the store has changed, and [`read`](Self::read) each watch until it
-/// [is idle](Self::is_idle).
+/// The watches of one server. Call [`dispatch`](Self::dispatch) when the store has changed, and [`read`](Self::read)
+/// each watch until it [is idle](Self::is_idle).
 #[derive(Debug, Default)]
 pub struct Dispatcher {
     watches: BTreeMap<WatchId, Watch>,
-    /// Invariant: contains exactly the idle watches.
+    /// The ranges of the idle watches, with one index per filter, so that an omitted event wakes no watch. Invariant:
+    /// contains exactly the idle watches.
     idle: BTreeMap<EventFilter, RangeIndex<WatchId>>,
     /// The next change to dispatch. Invariant: no idle watch has an unread event before it.
     position: EventPosition,
-    /// The watches of the same keys usually read the same page, one after the other.
+    /// A cache of the page that was read last. The watches of the same keys usually read the same page, one after the
+    /// other.
     last_page: Option<(EventQuery, EventPage)>,
     last_id: u64,
 }
@@ -81,8 +87,10 @@ pub struct EventFilter {
     pub omits_deletes: bool,
 }
 
+/// The state of one watch.
 #[derive(Debug)]
 struct Watch {
+    /// The query for its next page. The position of an idle watch is only updated when it becomes active.
     unread: EventQuery,
     filter: EventFilter,
     is_idle: bool,
@@ -99,6 +107,7 @@ impl Dispatcher {
 
     /// Removes a watch.
     pub fn remove(&mut self, id: WatchId) {
+        // This takes an idle watch out of the index.
         self.activate(id, self.position.revision);
         self.watches.remove(&id);
     }
@@ -109,17 +118,22 @@ impl Dispatcher {
         self.watches.get(&id).is_some_and(|watch| watch.is_idle)
     }
 
-    /// Reads the next page of changes, and calls `wake` for each watch that becomes active. Returns whether to call it again.
+    /// Reads the next page of changes, and calls `wake` for each watch that becomes active. Returns whether to call it
+    /// again.
     pub fn dispatch(&mut self, source: &impl EventSource, mut wake: impl FnMut(WatchId)) -> bool {
+        // Active watches read the history themselves. Without idle ones, `position` may fall behind: `make_idle` sets
+        // it again.
         if !self.has_idle_watches() || self.position.revision > source.revision() {
             return false;
         }
+
         let changes = EventQuery { keys: KeyRange::ALL, from: self.position, detail: EventDetail::Keys };
         let Ok(page) = source.events(&changes) else {
             // The changes are lost. Each watch that needs them gets the error from its own read.
             self.wake_all(wake);
             return false;
         };
+
         for event in &page.events {
             for id in self.idle_watches_of(event) {
                 self.activate(id, event.revision);
@@ -139,43 +153,58 @@ impl Dispatcher {
         }
     }
 
-    /// Returns the next page of a watch, which may be empty, and has no event after the revision `last`. All events before
-    /// [`EventPage::next`] have then been returned. Returns `None` if there is no such watch.
+    /// Returns the next page of a watch, which may be empty, and has no event after the revision `last`. All events
+    /// before [`EventPage::next`] have then been returned. Returns `None` if there is no such watch.
     ///
     /// # Errors
     /// The history no longer has the position of the watch.
     pub fn read(&mut self, id: WatchId, source: &impl EventSource, last: u64) -> Result<Option<EventPage>, StoreError> {
         self.activate(id, self.position.revision);
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(None) };
+
+        // The cached page is valid only for the same query at the same revision of the store.
         let mut page = match &self.last_page {
             Some((query, page)) if *query == watch.unread && page.revision == source.revision() => page.clone(),
-            _ => self.last_page.insert((watch.unread.clone(), source.events(&watch.unread)?)).1.clone(),
+            _ => {
+                let page = source.events(&watch.unread)?;
+                let (_, cached) = self.last_page.insert((watch.unread.clone(), page));
+                cached.clone()
+            }
         };
+
+        // The events after `last` are left for the next read. The position must not move backwards, which it would if
+        // the watch is in the middle of that revision.
         if let Some(later) = page.events.iter().find(|event| event.revision > last) {
             let next = watch.unread.from.max(later.revision.into());
             page.next = next.revision;
             page.skip = next.skip;
         }
         page.events.retain(|event| event.revision <= last && watch.filter.admits(event));
+
         watch.unread.from = EventPosition::after(&page);
-        if page.next > page.revision {
+        let is_up_to_date = page.next > page.revision;
+        if is_up_to_date {
             self.make_idle(id, page.revision);
         }
         Ok(Some(page))
     }
 
-    /// An idle watch continues at `revision`, before which it has no unread event.
+    /// Makes a watch active, if it is idle. It continues at `revision`, before which it must have no unread event.
     fn activate(&mut self, id: WatchId, revision: u64) {
         let Some(watch) = self.watches.get_mut(&id).filter(|watch| watch.is_idle) else { return };
         watch.is_idle = false;
+
+        // The watch may be further ahead, for example if it begins at a future revision.
         watch.unread.from = watch.unread.from.max(revision.into());
         self.idle.entry(watch.filter).or_default().remove(&watch.unread.keys, id);
     }
 
-    /// The watch has read all events up to `revision`.
+    /// Makes a watch idle that has read all events up to `revision`.
     fn make_idle(&mut self, id: WatchId, revision: u64) {
+        // The dispatcher must continue early enough for both this watch and the other idle ones.
         let next = revision.saturating_add(1).into();
         self.position = if self.has_idle_watches() { self.position.min(next) } else { next };
+
         let Some(watch) = self.watches.get_mut(&id) else { return };
         watch.is_idle = true;
         self.idle.entry(watch.filter).or_default().insert(&watch.unread.keys, id);
@@ -185,6 +214,7 @@ impl Dispatcher {
         !self.idle.values().all(RangeIndex::is_empty)
     }
 
+    /// Returns the idle watches whose range and filter include this event.
     fn idle_watches_of(&self, event: &KeyEvent) -> Vec<WatchId> {
         let mut found = Vec::new();
         for (_, index) in self.idle.iter().filter(|(filter, _)| filter.admits(event)) {

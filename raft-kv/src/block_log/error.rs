@@ -1,4 +1,5 @@
-//! Errors of opening a log.
+//! The errors of creating, opening, inspecting, repairing and restoring a log. A log that is open reports a
+//! `StorageError` instead.
 
 use raft_core::GroupId;
 use raft_core::error::StorageError;
@@ -81,6 +82,7 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    /// The error for a log with another block 0. It names the group if that differs, and otherwise the cluster.
     pub(super) fn other_genesis(place: String, found: &Genesis, expected: &Genesis) -> Self {
         if found.group != expected.group {
             return Self::OtherGroup { place, found: found.group, expected: expected.group };
@@ -92,6 +94,7 @@ impl OpenError {
 impl From<DiskError> for OpenError {
     fn from(error: DiskError) -> Self {
         match error {
+            // A missing file or missing bytes are damage, which the caller may repair.
             DiskError::PastEnd { .. } | DiskError::NoFile { .. } => Self::Storage(error.into()),
             other => Self::Disk(other),
         }

@@ -1,14 +1,18 @@
-//! Encoding of a segment file: a header of 32 bytes followed by frames. Numbers are little-endian.
+//! Encodes and decodes the bytes of a *segment*, one file of the block log. This module does no I/O.
+//!
+//! A segment is a header of 32 bytes followed by *frames*. Each frame is one write to the log, and has checksums, so
+//! that recovery can tell where the valid data ends. A *block* is a log entry with its hash. Numbers are little-endian,
+//! and the number after a field is its length in bytes.
 //!
 //! ```text
 //! segment header  magic 8 | version 4 | number 8 | start 8 | crc32c 4 (of the 28 bytes before)
-//! frame header    magic 4 | body length 4 | synced 8 | body xxh3 4 | header crc32c 4 (of the frame's position, 8 bytes,
-//!                 and the 20 bytes before)
-//! frame body      0 checkpoint  incarnation 8 | hard state 13 | last block: height 8 | term 8 | hash 32 |
-//!                               genesis length 4 | genesis: the payload of block 0, then the initial members if there are any |
+//! frame header    magic 4 | body length 4 | synced 8 | body xxh3 4 | header crc32c 4 (of the frame's position,
+//!                 8 bytes, and the 20 bytes before)
+//! frame body      0 checkpoint  incarnation 8 | hard state 21 | last block: height 8 | term 8 | hash 32 |
+//!                               genesis length 4 | genesis: the payload of block 0, then any initial members |
 //!                               has a snapshot 1 | its description | membership blocks 4 |
 //!                               for each: height 8 | length 4 | configuration
-//!                 1 hard state  term 8 | flags 1 (1: has voted, 2: has joined) | vote 4
+//!                 1 hard state  term 8 | flags 1 (1: has voted, 2: has joined) | vote 4 | lineage 8
 //!                 2 truncate    first height removed 8 | the block before it: term 8 | hash 32
 //!                 3 append      blocks, to the end of the body
 //!                 4 install     keeps blocks 1 | the first of them 8 | description of the snapshot
@@ -39,19 +43,26 @@ pub(super) const SEGMENT_HEADER_LEN: usize = 32;
 pub(super) const FRAME_HEADER_LEN: usize = 24;
 pub(super) const BLOCK_HEADER_LEN: usize = 61;
 
+/// The format version of segments and snapshot files. A log of another version is refused.
 pub(super) const VERSION: u32 = 14;
 
-/// Longer writes are refused.
+/// The longest body of a frame. Longer writes are refused. The limit also bounds the memory that a length in a header
+/// can make a reader allocate.
 pub(super) const MAX_BODY_LEN: usize = 1 << 30;
 
+/// Begins each frame. A search for frames computes a checksum only where it finds these bytes.
 const FRAME_MAGIC: [u8; 4] = [0xb1, 0x0c, 0xf7, 0x3d];
 
 const SEGMENT_MAGIC: [u8; 8] = *b"raftseg\n";
 
+/// The result of reading the first bytes of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SegmentHeader {
+    /// An intact header of this format version. `start` is the position of the segment's first frame.
     Known { number: u64, start: u64 },
+    /// An intact header of this other format version.
     OtherVersion(u32),
+    /// The header is incomplete or damaged.
     Invalid,
 }
 
@@ -66,6 +77,7 @@ impl SegmentHeader {
         out.extend(crc.to_le_bytes());
     }
 
+    /// Decodes a header. Returns `None` if it is incomplete or damaged.
     pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
         let mut fields = FieldReader(bytes);
         let magic = fields.array()?;
@@ -73,23 +85,25 @@ impl SegmentHeader {
         let number = fields.u64()?;
         let start = fields.u64()?;
         let is_intact = magic == SEGMENT_MAGIC && fields.u32()? == crc32c(bytes.get(..28)?);
-        is_intact.then_some(if version == VERSION {
-            Self::Known { number, start }
-        } else {
-            Self::OtherVersion(version)
-        })
+        if !is_intact {
+            return None;
+        }
+        Some(if version == VERSION { Self::Known { number, start } } else { Self::OtherVersion(version) })
     }
 }
 
+/// The verified header of a frame. The body may still be torn or damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FrameHeader {
+    /// Length of the body in bytes.
     pub len: usize,
+    /// The log was durable up to this position when the frame was written.
     pub synced: u64,
     body_checksum: u32,
 }
 
 impl FrameHeader {
-    /// Returns `None` unless these bytes were written for position `at`.
+    /// Decodes a header. Returns `None` unless these bytes were written for position `at`.
     pub(super) fn parse(at: u64, bytes: &[u8; FRAME_HEADER_LEN]) -> Option<Self> {
         let mut fields = FieldReader(bytes);
         let magic = fields.array()?;
@@ -98,43 +112,60 @@ impl FrameHeader {
         let body_checksum = fields.u32()?;
         let crc = fields.u32()?;
         let len = usize::try_from(len).ok()?;
-        let written = magic == FRAME_MAGIC && crc == crc32c_of_both(&at.to_le_bytes(), bytes.get(..20)?);
-        (written && synced <= at && len <= MAX_BODY_LEN).then_some(Self { len, synced, body_checksum })
+
+        let is_intact = magic == FRAME_MAGIC && crc == crc32c_of_both(&at.to_le_bytes(), bytes.get(..20)?);
+        // The log never writes other values, so they reveal bytes whose checksum matches by chance.
+        let is_plausible = synced <= at && len <= MAX_BODY_LEN;
+        if is_intact && is_plausible { Some(Self { len, synced, body_checksum }) } else { None }
     }
 
+    /// Tries each offset of `bytes`, which begin at `position`, and returns all valid headers with their positions.
     pub(super) fn find_all(position: u64, bytes: &[u8]) -> impl Iterator<Item = (u64, Self)> + '_ {
         bytes.windows(FRAME_HEADER_LEN).zip(position..).filter_map(|(candidate, at)| {
-            let header = candidate.first_chunk().filter(|_| candidate.starts_with(&FRAME_MAGIC))?;
-            Some((at, Self::parse(at, header)?))
+            if !candidate.starts_with(&FRAME_MAGIC) {
+                return None;
+            }
+            Some((at, Self::parse(at, candidate.first_chunk()?)?))
         })
     }
 
+    /// Whether `body` has the length and the checksum that this header records.
     pub(super) fn matches(&self, body: &[u8]) -> bool {
         body.len() == self.len && checksum_of_body(body) == self.body_checksum
     }
 }
 
-/// Not a CRC: bytes that end with their own CRC, such as the header of a block, cancel out of a CRC around them. After a
-/// torn write to a reused file, an old block could pass for the new one (fault D1).
+/// Returns the lowest 32 bits of the body's XXH3-128 hash.
+///
+/// A CRC would not do: bytes that end with their own CRC, such as the header of a block, cancel out of a CRC around
+/// them. After a torn write to a reused file, an old block could pass for the new one (fault D1).
 fn checksum_of_body(body: &[u8]) -> u32 {
     let [a, b, c, d, ..] = XxHash3_128::oneshot(body).to_le_bytes();
     u32::from_le_bytes([a, b, c, d])
 }
 
-/// Returns `None` if the body is too long.
+/// Appends a frame for position `at` to `out`. `body` appends its body. Returns `None` if the body is too long.
 pub(super) fn encode_frame(at: u64, synced: u64, out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) -> Option<()> {
+    // The header depends on the body, so zeros hold its place until the body is encoded.
     let start = out.len();
     out.extend([0; FRAME_HEADER_LEN]);
     body(out);
     let (header, body) = out.get_mut(start..)?.split_first_chunk_mut::<FRAME_HEADER_LEN>()?;
-    let len = u32::try_from(body.len()).ok().filter(|_| body.len() <= MAX_BODY_LEN)?;
+    if body.len() > MAX_BODY_LEN {
+        return None;
+    }
+
+    let len = u32::try_from(body.len()).ok()?;
     let fields = FRAME_MAGIC.into_iter().chain(len.to_le_bytes()).chain(synced.to_le_bytes());
     header.iter_mut().zip(fields.chain(checksum_of_body(body).to_le_bytes())).for_each(|(to, from)| *to = from);
+
+    // The last 4 bytes are the checksum of the position and of the 20 bytes before them.
     let crc = crc32c_of_both(&at.to_le_bytes(), header.get(..20)?);
     header.iter_mut().skip(20).zip(crc.to_le_bytes()).for_each(|(to, from)| *to = from);
     Some(())
 }
 
+/// Identifies a block, without its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BlockRef {
     pub height: LogIndex,
@@ -143,25 +174,31 @@ pub(super) struct BlockRef {
 }
 
 impl BlockRef {
-    /// The snapshot must have a hash: `BlockLog` refuses other snapshots.
+    /// Returns the last block that a snapshot covers. The snapshot must have a hash: `BlockLog` refuses other
+    /// snapshots.
     pub(super) fn last_in(snapshot: &SnapshotMeta) -> Self {
         let hash = snapshot.digest.unwrap_or(Digest([0; 32]));
         Self { height: snapshot.last_included_index, term: snapshot.last_included_term, hash }
     }
 }
 
-/// The first frame of each segment: the result of all earlier segments, except for their blocks.
+/// The first frame of each segment: the result of all earlier segments, except for their blocks. Recovery can therefore
+/// begin with any segment, and older ones can be deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Checkpoint {
     pub incarnation: Incarnation,
     pub genesis: Genesis,
     pub hard_state: HardState,
+    /// The last block before this segment.
     pub last: BlockRef,
+    /// The installed snapshot.
     pub snapshot: Option<SnapshotMeta>,
+    /// The height and the payload of each membership block after the snapshot.
     pub configurations: Vec<(LogIndex, Bytes)>,
 }
 
-/// No other body is as short as that of a hard state.
+/// The length of a hard state's body: the kind and 21 bytes. No other body is as short, so the length alone shows
+/// whether a damaged frame may have contained a vote.
 pub(super) const HARD_STATE_LEN: usize = 22;
 
 pub(super) fn encode_checkpoint(checkpoint: &Checkpoint, out: &mut Vec<u8>) {
@@ -172,7 +209,9 @@ pub(super) fn encode_checkpoint(checkpoint: &Checkpoint, out: &mut Vec<u8>) {
     put_block_ref(last, out);
     put_sized(&genesis.to_bytes(), out);
     out.push(u8::from(snapshot.is_some()));
-    snapshot.iter().for_each(|meta| encode_snapshot_meta(meta, out));
+    if let Some(meta) = snapshot {
+        encode_snapshot_meta(meta, out);
+    }
     out.extend(len_field(configurations.len()).to_le_bytes());
     for (height, bytes) in configurations {
         out.extend(height.0.to_le_bytes());
@@ -185,15 +224,18 @@ pub(super) fn encode_hard_state(hard_state: HardState, out: &mut Vec<u8>) {
     put_hard_state(hard_state, out);
 }
 
+/// Encodes the removal of all blocks after `before`. The stored height is that of the first removed block.
 pub(super) fn encode_truncate(before: &BlockRef, out: &mut Vec<u8>) {
     out.push(2);
     put_block_ref(&BlockRef { height: before.height.next(), ..*before }, out);
 }
 
+/// Begins the body of an append. The caller adds the blocks with `encode_block`.
 pub(super) fn encode_append(out: &mut Vec<u8>) {
     out.push(3);
 }
 
+/// Encodes an entry as a block. It has its own checksums, so it can be read without the rest of its frame.
 pub(super) fn encode_block(entry: &Entry, hash: &Digest, out: &mut Vec<u8>) {
     let start = out.len();
     let payload = entry.payload.bytes();
@@ -208,6 +250,7 @@ pub(super) fn encode_block(entry: &Entry, hash: &Digest, out: &mut Vec<u8>) {
     out.extend_from_slice(payload);
 }
 
+/// Encodes the installation of a snapshot. The log keeps its blocks from `keep_from` on, or none.
 pub(super) fn encode_install(meta: &SnapshotMeta, keep_from: Option<LogIndex>, out: &mut Vec<u8>) {
     out.push(4);
     out.push(u8::from(keep_from.is_some()));
@@ -215,6 +258,7 @@ pub(super) fn encode_install(meta: &SnapshotMeta, keep_from: Option<LogIndex>, o
     encode_snapshot_meta(meta, out);
 }
 
+/// Encodes the description of a snapshot, for a frame or for the header of the snapshot's file.
 pub(super) fn encode_snapshot_meta(meta: &SnapshotMeta, out: &mut Vec<u8>) {
     put_block_ref(&BlockRef::last_in(meta), out);
     out.push(u8::from(meta.state.is_some()));
@@ -223,9 +267,11 @@ pub(super) fn encode_snapshot_meta(meta: &SnapshotMeta, out: &mut Vec<u8>) {
     put_sized(&meta.apply_state.to_bytes(), out);
 }
 
+/// Decodes the description of a snapshot, which must fill all of `bytes`.
 pub(super) fn parse_snapshot_meta(bytes: &[u8]) -> Option<SnapshotMeta> {
     let mut fields = FieldReader(bytes);
-    fields.snapshot_meta().filter(|_| fields.0.is_empty())
+    let meta = fields.snapshot_meta()?;
+    if fields.0.is_empty() { Some(meta) } else { None }
 }
 
 pub(super) fn put_hard_state(hard_state: HardState, out: &mut Vec<u8>) {
@@ -241,26 +287,34 @@ pub(super) fn put_block_ref(block: &BlockRef, out: &mut Vec<u8>) {
     out.extend(block.hash.0);
 }
 
+/// Appends a length of 4 bytes, and then the bytes.
 fn put_sized(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend(len_field(bytes.len()).to_le_bytes());
     out.extend_from_slice(bytes);
 }
 
-/// A length that does not fit makes the frame too long, and the write is refused.
+/// Converts a length for a field of 4 bytes. One that does not fit makes the frame too long, and the write is refused.
 fn len_field(len: usize) -> u32 {
     u32::try_from(len).unwrap_or(u32::MAX)
 }
 
+/// The decoded body of a frame.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum FrameBody<'a> {
     Checkpoint(Box<Checkpoint>),
     HardState(HardState),
+    /// Removes all blocks after this one.
     Truncate(BlockRef),
     Append(FrameBlocks<'a>),
-    Install { meta: Box<SnapshotMeta>, keep_from: Option<LogIndex> },
+    /// Installs a snapshot, and keeps the blocks from `keep_from` on, or none.
+    Install {
+        meta: Box<SnapshotMeta>,
+        keep_from: Option<LogIndex>,
+    },
 }
 
 impl<'a> FrameBody<'a> {
+    /// Decodes a body. Returns `None` if its kind is unknown, or if bytes are missing or left over.
     pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (tag, rest) = bytes.split_first()?;
         let mut fields = FieldReader(rest);
@@ -268,35 +322,42 @@ impl<'a> FrameBody<'a> {
             0 => Self::Checkpoint(Box::new(fields.checkpoint()?)),
             1 => Self::HardState(fields.hard_state()?),
             2 => {
+                // The frame has the height of the first removed block, but the term and the hash of the one before it.
                 let stored = fields.block_ref()?;
                 Self::Truncate(BlockRef { height: LogIndex(stored.height.0.checked_sub(1)?), ..stored })
             }
+            // The blocks fill the rest of the body. They are decoded and verified one by one, by the iterator.
             3 => return Some(Self::Append(FrameBlocks { rest, at: 1 })),
             4 => {
                 let keeps = fields.u8()?;
                 let first = LogIndex(fields.u64()?);
-                Self::Install { meta: Box::new(fields.snapshot_meta()?), keep_from: (keeps != 0).then_some(first) }
+                let keep_from = if keeps != 0 { Some(first) } else { None };
+                Self::Install { meta: Box::new(fields.snapshot_meta()?), keep_from }
             }
             _ => return None,
         };
-        fields.0.is_empty().then_some(body)
+        if fields.0.is_empty() { Some(body) } else { None }
     }
 }
 
+/// Iterates over the blocks of an append frame.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct FrameBlocks<'a> {
     rest: &'a [u8],
+    /// Offset of `rest` in the frame's body.
     at: usize,
 }
 
 impl Iterator for FrameBlocks<'_> {
-    /// The inner `None` stands for an invalid block.
+    /// The offset of a block in the frame's body, its entry and its hash. The inner `None` stands for an invalid block.
     type Item = Option<(usize, Entry, Digest)>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
             return None;
         }
+
+        // Only a valid block sets `rest` again, so the iteration ends after an invalid one.
         let bytes = std::mem::take(&mut self.rest);
         let block = bytes.split_first_chunk().and_then(|(header, after)| {
             let header = BlockHeader::parse(header)?;
@@ -311,17 +372,20 @@ impl Iterator for FrameBlocks<'_> {
     }
 }
 
+/// The verified header of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BlockHeader {
     pub height: LogIndex,
     pub term: Term,
     pub kind: u8,
+    /// Length of the payload in bytes.
     pub len: usize,
     pub hash: Digest,
     payload_crc: u32,
 }
 
 impl BlockHeader {
+    /// Decodes a header. Returns `None` if it is damaged.
     pub(super) fn parse(bytes: &[u8; BLOCK_HEADER_LEN]) -> Option<Self> {
         let mut fields = FieldReader(bytes);
         let height = LogIndex(fields.u64()?);
@@ -332,17 +396,23 @@ impl BlockHeader {
         let payload_crc = fields.u32()?;
         let len = usize::try_from(len).ok()?;
         let intact = fields.u32()? == crc32c(bytes.get(..57)?) && len <= MAX_BODY_LEN;
-        intact.then_some(Self { height, term, kind, len, hash, payload_crc })
+        if intact { Some(Self { height, term, kind, len, hash, payload_crc }) } else { None }
     }
 
-    /// Returns `None` if the payload is damaged or the kind is unknown.
+    /// Combines this header and its payload into an entry. Returns `None` if the payload is damaged or the kind is
+    /// unknown.
     pub(super) fn entry(&self, bytes: Bytes) -> Option<Entry> {
         let intact = bytes.len() == self.len && crc32c(&bytes) == self.payload_crc;
-        let payload = payload(self.kind, bytes).filter(|_| intact)?;
+        if !intact {
+            return None;
+        }
+        let payload = payload(self.kind, bytes)?;
         Some(Entry { index: self.height, term: self.term, payload })
     }
 }
 
+/// Reads fields from the front of a slice, and holds the unread rest. Each method returns `None` if too few bytes
+/// remain, or if they are invalid.
 pub(super) struct FieldReader<'a>(pub &'a [u8]);
 
 impl<'a> FieldReader<'a> {
@@ -364,6 +434,7 @@ impl<'a> FieldReader<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
+    /// Reads a length of 4 bytes, and then that many bytes.
     fn sized(&mut self) -> Option<&'a [u8]> {
         let len = usize::try_from(self.u32()?).ok()?;
         let (field, rest) = self.0.split_at_checked(len)?;
@@ -375,7 +446,7 @@ impl<'a> FieldReader<'a> {
         let current_term = Term(self.u64()?);
         let flags = self.u8()?;
         let id = NodeId(self.u32()?);
-        let voted_for = (flags & 1 != 0).then_some(id);
+        let voted_for = if flags & 1 != 0 { Some(id) } else { None };
         let has_joined = flags & 2 != 0;
         Some(HardState { current_term, voted_for, lineage: LineageId(self.u64()?), has_joined })
     }
@@ -388,7 +459,7 @@ impl<'a> FieldReader<'a> {
         let BlockRef { height: last_included_index, term: last_included_term, hash } = self.block_ref()?;
         let has_state = self.u8()?;
         let state = Digest(self.array()?);
-        let state = (has_state != 0).then_some(state);
+        let state = if has_state != 0 { Some(state) } else { None };
         let configuration = Configuration::from_bytes(self.sized()?)?;
         let digest = Some(hash);
         let apply_state = ApplyState::from_bytes(self.sized()?)?;

@@ -1,19 +1,28 @@
-//! The position of each block: 8 bytes per block and 16 per change of term.
+//! Maps the height of each block (its index in the Raft log) to its position in the stream of frames, and to its term.
+//!
+//! The index of the whole log is in memory, so it is compact: 8 bytes per block for the position. Terms rarely change,
+//! so they are stored per *run* of blocks with the same term, in 16 bytes.
 
 use raft_core::{LogIndex, Term};
 
-/// Invariant: `offsets` and `terms` are ascending, and the first item of `terms` is for the first block.
+/// The positions and terms of consecutive blocks.
+///
+/// Invariant: `positions` and `terms` are ascending, and the first item of `terms` is for the first block.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct BlockIndex {
+    /// Height of the block before the first one.
     before: LogIndex,
     before_term: Term,
-    offsets: Vec<u64>,
+    /// One position per block, beginning with the first block.
+    positions: Vec<u64>,
+    /// The first height and the term of each run. Empty if there are no blocks.
     terms: Vec<(LogIndex, Term)>,
 }
 
 impl BlockIndex {
+    /// An empty index that continues after this block.
     pub(super) const fn after(before: LogIndex, before_term: Term) -> Self {
-        Self { before, before_term, offsets: Vec::new(), terms: Vec::new() }
+        Self { before, before_term, positions: Vec::new(), terms: Vec::new() }
     }
 
     pub(super) const fn before(&self) -> (LogIndex, Term) {
@@ -25,43 +34,57 @@ impl BlockIndex {
     }
 
     pub(super) const fn last(&self) -> LogIndex {
-        LogIndex(self.before.0.saturating_add(self.offsets.len() as u64))
+        LogIndex(self.before.0.saturating_add(self.positions.len() as u64))
     }
 
     pub(super) fn last_term(&self) -> Term {
         self.terms.last().map_or(self.before_term, |(_, term)| *term)
     }
 
+    /// Returns the position and the term of a block, or `None` if it is not in the index.
     pub(super) fn locate(&self, height: LogIndex) -> Option<(u64, Term)> {
-        let offset = *self.offsets.get(usize::try_from(height.0.checked_sub(self.first().0)?).ok()?)?;
+        let distance = height.0.checked_sub(self.first().0)?;
+        let position = *self.positions.get(usize::try_from(distance).ok()?)?;
+        // The block belongs to the last run that begins at or before it.
         let run = self.terms.partition_point(|(first, _)| *first <= height).checked_sub(1)?;
-        Some((offset, self.terms.get(run)?.1))
+        Some((position, self.terms.get(run)?.1))
     }
 
-    pub(super) fn push(&mut self, offset: u64, term: Term) {
-        self.offsets.push(offset);
+    /// Adds a block at the end.
+    pub(super) fn push(&mut self, position: u64, term: Term) {
+        self.positions.push(position);
+
+        // The first block always begins a run, even if it has the term of the block before it.
         if self.last_term() != term || self.terms.is_empty() {
             self.terms.push((self.last(), term));
         }
     }
 
+    /// Removes the blocks from height `from` on.
     pub(super) fn truncate(&mut self, from: LogIndex) {
-        self.offsets.truncate(self.count_before(from));
+        self.positions.truncate(self.count_before(from));
         while self.terms.pop_if(|(first, _)| *first >= from).is_some() {}
     }
 
-    /// `first` is at most the height after the last block.
+    /// Removes the blocks before `first`, which is at most the height after the last block.
     pub(super) fn keep_from(&mut self, first: LogIndex) {
         let before_term = self.locate(first.prev()).map_or(self.before_term, |(_, term)| term);
-        self.offsets.drain(..self.count_before(first).min(self.offsets.len()));
+        self.positions.drain(..self.count_before(first).min(self.positions.len()));
         self.before = first.prev();
         self.before_term = before_term;
+
+        // The run that contains `first` becomes the first run, and now begins there.
         let run = self.terms.partition_point(|(from, _)| *from <= first).saturating_sub(1);
         self.terms.drain(..run);
-        self.terms.first_mut().into_iter().for_each(|(from, _)| *from = (*from).max(first));
-        self.terms.retain(|_| !self.offsets.is_empty());
+        if let Some((from, _)) = self.terms.first_mut() {
+            *from = (*from).max(first);
+        }
+        if self.positions.is_empty() {
+            self.terms.clear();
+        }
     }
 
+    /// The distance from the first block to `height`, which may exceed the number of blocks.
     fn count_before(&self, height: LogIndex) -> usize {
         usize::try_from(height.0.saturating_sub(self.first().0)).unwrap_or(usize::MAX)
     }

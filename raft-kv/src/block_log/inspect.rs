@@ -1,6 +1,11 @@
-//! Inspection: reads a server's directory without changing it, and lists everything that is wrong.
+//! Inspection: reads a server's directory without changing it, and lists everything that is wrong. The tools for
+//! operators use it, and a repair begins with it.
 //!
-//! Opening a log stops at the first damage. An [`Inspection`] continues behind it, and also reads the archive.
+//! Opening a log stops at the first damage. An [`Inspection`] continues behind it, and also reads the *archive*, the
+//! directory with old segments of the log. Its result is a list of findings, and a map of all blocks (log entries) that
+//! can still be read. That map may have gaps.
+//!
+//! This file has the result and its queries. `inspect/walk.rs` reads the files.
 
 use std::fmt;
 use std::path::Path;
@@ -31,6 +36,7 @@ use walk::SegmentWalk;
 #[derive(Debug)]
 pub struct Inspection {
     pub(super) disk: ReadOnlyDisk,
+    /// The segments whose start is known, in ascending order.
     segments: Vec<Segment>,
     map: BlockMap,
     genesis: Option<Genesis>,
@@ -40,15 +46,16 @@ pub struct Inspection {
     pub(super) salvage: Salvage,
 }
 
-/// The server's promises, as far as the end of a damaged log still proves them.
+/// The server's promises (its term, its vote and its last block), as far as the end of a damaged log still proves them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Salvage {
     pub incarnation: Option<Incarnation>,
-    /// `None` if damage may hide later ones.
+    /// The last term and vote; `None` if damage may hide later ones.
     pub hard_state: Option<HardState>,
-    /// `None` if damage may hide a later one.
+    /// The last block; `None` if damage may hide a later one.
     pub last: Option<BlockRef>,
     pub seal: Option<Seal>,
+    /// The highest number of a segment.
     pub number: u64,
     /// A position after the end of the stream.
     pub beyond: u64,
@@ -119,6 +126,8 @@ impl Inspection {
     pub fn of(dir: impl AsRef<Path>, progress: impl FnMut(u64, u64)) -> Result<Self, OpenError> {
         let disk = ReadOnlyDisk::open(dir.as_ref(), Some(ARCHIVE)).map_err(OpenError::Disk)?;
         let found = Self::read_all(disk, progress)?;
+
+        // A directory without a lock file could not be locked, so a server may have started meanwhile.
         found.disk.recheck().map_err(OpenError::Disk)?;
         Ok(found)
     }
@@ -134,10 +143,12 @@ impl Inspection {
         })
     }
 
+    /// Reads a directory whose lock the caller already holds, without its archive.
     pub(super) fn locked(dir: &Path) -> Result<Self, OpenError> {
         Self::read_all(ReadOnlyDisk::unlocked(dir).map_err(OpenError::Disk)?, |_, _| ())
     }
 
+    /// Reads and verifies all segments, and then all snapshots.
     fn read_all(disk: ReadOnlyDisk, progress: impl FnMut(u64, u64)) -> Result<Self, OpenError> {
         super::restore::check_not_restoring(&disk)?;
         let mut walk = SegmentWalk::new(&disk, progress);
@@ -187,13 +198,13 @@ impl Inspection {
         self.counts
     }
 
-    /// The heights of all blocks found, as ranges.
+    /// Returns the first and the last height of each run of blocks that was found, without block 0.
     pub fn ranges(&self) -> impl Iterator<Item = (LogIndex, LogIndex)> + '_ {
         self.map.ranges()
     }
 
-    /// Whether the files prove that the block at this height is committed: with the seal, a snapshot or a state digest. The cluster may
-    /// have committed any other block too, or may have replaced it (fault C9).
+    /// Whether the files prove that the block at this height is committed: with the seal, a snapshot or a state digest.
+    /// The cluster may have committed any other block too, or may have replaced it (fault C9).
     #[must_use]
     pub fn is_committed(&self, height: LogIndex) -> bool {
         height == LogIndex(0) || self.map.committed().any(|heights| heights.contains(&height))
@@ -204,14 +215,18 @@ impl Inspection {
     /// # Errors
     /// The block cannot be read.
     pub fn block(&self, height: LogIndex) -> Result<Option<FoundBlock>, StorageError> {
+        // Block 0 is stored only in checkpoints, and is rebuilt from them.
         if height == LogIndex(0) {
             return Ok(self.genesis.as_ref().map(|genesis| genesis.block().into()));
         }
         let Some((position, before)) = self.map.locate(height) else { return Ok(None) };
+
+        // A block does not store the previous hash. That comes from the block before it, unless this one begins a run.
         let prev_hash = match before {
             map::PrevBlock::Known(hash) => hash,
             map::PrevBlock::At(position) => Some(self.reader(height.prev(), position)?.header()?.hash),
         };
+
         let reader = self.reader(height, position)?;
         let header = reader.header()?;
         let payload = Bytes::copy_from_slice(reader.entry(&header)?.payload.bytes());
@@ -228,6 +243,7 @@ impl Inspection {
         heights.filter_map(|height| self.block(LogIndex(height)).transpose())
     }
 
+    /// Returns a reader for a block that was intact during the inspection.
     fn reader(&self, height: LogIndex, position: u64) -> Result<BlockReader<'_, ReadOnlyDisk>, StorageError> {
         let damage = "has changed since it was checked";
         let lost = || StorageError::Damaged { place: String::new(), what: format!("block {height} {damage}") };

@@ -1,16 +1,20 @@
-//! Repair of a damaged log, and reset as the last resort (faults D2, D8).
+//! Repair of a damaged log, and reset as the last resort.
+//!
+//! A server whose log cannot be opened must not simply drop the damaged part (fault D2). It has made *promises* that
+//! other servers rely on: its term and vote, and the blocks (log entries) that it has acknowledged. [`Diagnosis::of`]
+//! decides whether the files still show these promises.
 //!
 //! **Repair** keeps the newest valid snapshot and the intact blocks after it. Its owner fetches the
 //! [missing](Repair::missing) blocks from other servers. They must link to the intact blocks on both sides of the gap.
 //! The result is a new log in one segment; the old files move to the directory `damaged`.
 //!
 //! ```text
-//!   before   segment-7 (damaged)  segment-8                   after   segment-9    damaged/segment-7  damaged/segment-8
+//!   before   segment-7 (damaged)  segment-8                   after   segment-9   damaged/segment-7  damaged/segment-8
 //!            snapshot ├──────?????────────────┤ last block            ├───────────────────────────┤
 //! ```
 //!
-//! Repair is possible only if the seal, a frame or a checkpoint after the last damage shows the server's last term and vote,
-//! and the last block that it acknowledged.
+//! Repair is possible only if the seal, a frame or a checkpoint after the last damage shows the server's last term and
+//! vote, and the last block that it acknowledged.
 //!
 //! **Reset** ([`reset()`]) is for all other cases, and for blocks that no server has. It creates an empty log with a
 //! new incarnation. The server then neither votes nor acknowledges entries until an operator has removed it from the
@@ -65,13 +69,16 @@ pub enum Diagnosis {
 pub struct Repair {
     disk: FileDisk,
     plan: RepairPlan,
+    /// The findings that are damage, for the operator.
     damage: Vec<Finding>,
 }
 
+/// How a repair gets an intact log.
 #[derive(Debug)]
 enum RepairPlan {
     /// The segments from this number on are a complete log without the earlier ones.
     KeepFrom(u64),
+    /// A new segment is written, from the intact blocks and from fetched ones.
     Rewrite(Box<LogRewrite>),
 }
 
@@ -109,6 +116,7 @@ impl Diagnosis {
             }
             Err(error) => return Err(error),
         };
+
         if let Some(other) = found.genesis().filter(|genesis| !genesis.has_same_chain(expected)) {
             return Err(OpenError::other_genesis(disk.place(), other, expected));
         }
@@ -116,8 +124,12 @@ impl Diagnosis {
         if let Some(error @ DiskError::Exhausted { .. }) = found.disk.refused() {
             return Err(OpenError::Disk(error));
         }
+
         let is_damage = |finding: &&Finding| finding.severity == FindingSeverity::Damage;
         let damage = found.findings().iter().filter(is_damage).cloned().collect();
+
+        // If the damage is only in segments that the snapshot has made obsolete, the later ones are a complete log.
+        // Recovery does not read the state in the snapshot, so that is verified here.
         let has_snapshot = |recovered: &RecoveredLog| {
             let file = recovered.contents.snapshots.file();
             file.is_none_or(|file| snapshots::intact(&found.disk, file).is_some())
@@ -127,6 +139,8 @@ impl Diagnosis {
         if let Some(number) = segment_numbers(&found.disk.files()).into_iter().find(is_whole) {
             return Ok(Self::Repairable(Box::new(Repair { disk, plan: RepairPlan::KeepFrom(number), damage })));
         }
+
+        // Otherwise the log must be rewritten, and the new one must keep all promises of the old one.
         let salvage = found.salvage;
         // Without a checkpoint, only the seal shows that these are the files of the expected cluster.
         let seal = salvage.seal.filter(|seal| seal.genesis_hash == expected.block().hash);
@@ -139,14 +153,21 @@ impl Diagnosis {
             };
             return Ok(Self::Unrepairable { what: format!("damage may hide {what}"), disk });
         };
+
+        // The new log begins after the newest intact snapshot, or else after block 0.
         let new = initial_checkpoint(found.genesis().unwrap_or(expected), incarnation);
         let snapshot = newest_snapshot(&found, last.height);
         let before = snapshot.as_ref().map_or(new.last, BlockRef::last_in);
         let checkpoint = Checkpoint { hard_state, last: before, snapshot, ..new };
-        if hard_state.current_term < last.term || (before.height == last.height && before != last) {
+        // A server stores a term before any block of that term, and one height has only one block.
+        let is_term_behind = hard_state.current_term < last.term;
+        let contradicts_snapshot = before.height == last.height && before != last;
+        if is_term_behind || contradicts_snapshot {
             let what = String::from("its blocks contradict each other: damage hides the last ones");
             return Ok(Self::Unrepairable { what, disk });
         }
+
+        // The new segment follows all old ones, in its number and in its positions, so that its seal is the newest.
         let place = (salvage.number.saturating_add(1), salvage.beyond);
         let plan = RepairPlan::Rewrite(LogRewrite::begin(&mut disk, found, place, &checkpoint, last)?.into());
         Ok(Self::Repairable(Box::new(Repair { disk, plan, damage })))
@@ -182,7 +203,7 @@ impl Repair {
         &self.damage
     }
 
-    /// The first and the last height of the first gap.
+    /// Returns the first and the last height of the next gap to fetch, or `None` if no block is missing.
     #[must_use]
     pub fn missing(&self) -> Option<(LogIndex, LogIndex)> {
         match &self.plan {
@@ -229,8 +250,11 @@ impl Repair {
     pub fn finish(&mut self) -> Result<(), OpenError> {
         let disk = &mut self.disk;
         let files = disk.files();
+
+        // The number of the repaired log's first segment.
         let number = match &self.plan {
             RepairPlan::KeepFrom(number) => {
+                // An earlier, interrupted repair may have left its file.
                 rewrite::remove_unfinished(disk)?;
                 *number
             }
@@ -244,6 +268,8 @@ impl Repair {
                 return Err(OpenError::Disk(DiskError::Io { what }));
             }
         };
+
+        // The segments move in ascending order, so the directory stays damaged until the repair has taken effect.
         let is_older = |name: &&String| segment_number(name).is_some_and(|older| older < number);
         let is_bad = |name: &&String| is_snapshot(name) && snapshots::intact(&*disk, name).is_none();
         let moved = files.iter().filter(is_older).chain(files.iter().filter(is_bad));
@@ -259,13 +285,14 @@ impl Repair {
     }
 }
 
-/// Numbers are added to keep earlier files of the same name.
+/// Returns a free name for `file` in the directory `damaged`. A number is added to keep earlier files of the same name.
 fn damaged_path(disk: &FileDisk, file: &str) -> String {
     let first = format!("{DAMAGED}/{file}");
     let later = (2_u64..).map(|number| format!("{DAMAGED}/{file}-{number}"));
     std::iter::once(first).chain(later).find(|name| !disk.holds(name)).unwrap_or_default()
 }
 
+/// Returns the newest intact snapshot that does not reach beyond block `last`.
 fn newest_snapshot(found: &Inspection, last: LogIndex) -> Option<SnapshotMeta> {
     let files = found.disk.files();
     let intact = files.iter().filter(|name| is_snapshot(name)).filter_map(|name| snapshots::intact(&found.disk, name));

@@ -1,7 +1,7 @@
 //! Creates a log from a backup, so that an incomplete copy is never used (fault D16).
 //!
-//! The directory may be a mount point, so the log cannot be written elsewhere and renamed. Instead, a marker file is created
-//! first and deleted last. While it exists, the log cannot be opened, and only another restore replaces it.
+//! The directory may be a mount point, so the log cannot be written elsewhere and renamed. Instead, a marker file is
+//! created first and deleted last. While it exists, the log cannot be opened, and only another restore replaces it.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -17,12 +17,13 @@ use super::{BlockLog, LogOptions, OpenError};
 use crate::block::Genesis;
 use crate::disk::{DELETED, Disk, DiskError, FileDisk, FileOperation, GROUPS, HostDirectory, LOCK_NAME};
 
+/// The marker file of an incomplete restore.
 pub(super) const RESTORING: &str = "restoring";
 
 impl BlockLog<FileDisk> {
-    /// Creates a log that cannot be opened again before [`finish_restore`](Self::finish_restore). `root` is the directory of
-    /// the host, and `running` is `Some` if this process has it open. The directory of the group must be missing or empty, or contain an
-    /// interrupted restore.
+    /// Creates a log that cannot be opened again before [`finish_restore`](Self::finish_restore). `root` is the
+    /// directory of the host, and `running` is `Some` if this process has it open. The directory of the group must be
+    /// missing or empty, or contain an interrupted restore.
     ///
     /// # Errors
     /// The directory has other files, or cannot be written.
@@ -34,20 +35,26 @@ impl BlockLog<FileDisk> {
         options: LogOptions,
     ) -> Result<Self, OpenError> {
         let dir = &HostDirectory::group_dir(root, genesis.group);
-        // Opening the disk already changes the directory, and a server may use it until the lock is taken.
+
+        // The directory is checked twice: first because opening the disk already changes it, and again under the lock,
+        // because a server may have used it until then.
         check_empty(dir)?;
         let mut disk = running.map_or_else(|| HostDirectory::open(root), Ok)?.disk(genesis.group, || ())?;
         check_empty(dir)?;
+
         if !disk.holds(RESTORING) {
             disk.settle(&[FileOperation::Create { file: RESTORING }])?;
         }
+
+        // These files can only be the remains of an interrupted restore.
         for file in disk.files().iter().filter(|file| is_part_of_log(file)) {
             disk.settle(&[FileOperation::Remove { file }])?;
         }
         Self::create(disk, genesis, incarnation, LogOptions { archive: false, ..options })
     }
 
-    /// Checks the directory as [`begin_restore`](Self::begin_restore) does, and that it can be written. Changes nothing.
+    /// Checks the directory as [`begin_restore`](Self::begin_restore) does, and that it can be written. Changes
+    /// nothing.
     ///
     /// # Errors
     /// A restore would fail for this reason.
@@ -71,19 +78,24 @@ impl BlockLog<FileDisk> {
     }
 }
 
+/// Fails if the directory contains an incomplete restore.
 pub(super) fn check_not_restoring(disk: &impl Disk) -> Result<(), OpenError> {
     if disk.holds(RESTORING) { Err(OpenError::RestoreInterrupted { place: disk.place() }) } else { Ok(()) }
 }
 
+/// Checks that a restore would overwrite nothing in `dir`, except for the files of an interrupted restore.
 fn check_empty(dir: &Path) -> Result<(), OpenError> {
     let entries = match std::fs::read_dir(dir).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         entries => entries.map_err(|error| DiskError::io("list", dir, &error))?,
     };
     let names: Vec<String> = entries.iter().map(|entry| entry.file_name().to_string_lossy().into()).collect();
+
     let was_interrupted = names.iter().any(|name| name == RESTORING);
     let is_allowed = |name: &str| {
-        [LOCK_NAME, GROUPS, DELETED, "lost+found", RESTORING].contains(&name) || was_interrupted && is_part_of_log(name)
+        // Group 0 shares its directory with the files of the host, and a mount point has `lost+found`.
+        let is_harmless = [LOCK_NAME, GROUPS, DELETED, "lost+found", RESTORING].contains(&name);
+        is_harmless || (was_interrupted && is_part_of_log(name))
     };
     match names.into_iter().filter(|name| !is_allowed(name)).min() {
         Some(file) => Err(OpenError::NotEmpty { place: dir.display().to_string(), file }),
@@ -91,6 +103,7 @@ fn check_empty(dir: &Path) -> Result<(), OpenError> {
     }
 }
 
+/// Whether this is the name of a segment, a snapshot, the seal, or one of their temporary files.
 pub(super) fn is_part_of_log(name: &str) -> bool {
     let is_temporary = [PARTIAL, RECEIVING, SPARE].iter().any(|prefix| name.starts_with(prefix));
     segment_number(name).is_some() || is_snapshot(name) || name == SEAL || is_temporary

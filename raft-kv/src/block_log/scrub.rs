@@ -1,8 +1,12 @@
 //! Scrubbing: verifies a log's durable data while the server is running, so that damage is found while other servers
 //! still have the blocks to repair it (fault D2).
 //!
-//! The page cache may have a good copy of a damaged file, so that copy is dropped first. Reading past the cache would not do, because
-//! the repair must see the damage too.
+//! The scrub reads the snapshots and the *segments* (the files of the log) without a lock, and verifies all checksums
+//! and the hash of each block. The server keeps writing meanwhile. An invalid *frame* (one write) in the last segment
+//! is therefore damage only if a later frame or the *seal*, a separate file, records that it was durable.
+//!
+//! The page cache may have a good copy of a damaged file, so that copy is dropped first. Reading past the cache would
+//! not do, because the repair must see the damage too.
 //!
 //! A file that looks damaged is checked a second time, because the server may have changed it meanwhile.
 
@@ -21,7 +25,7 @@ use crate::block_log::segments::reader::SegmentReader;
 use crate::disk::{Disk, DiskError, ReadOnlyDisk};
 use crate::system::drop_cached_pages;
 
-/// A short file costs the device about as much as one of this length.
+/// A file counts as at least this long for the rate limit, because a short file costs the device about as much.
 const FILE_BYTES_MIN: u64 = 256 << 10;
 
 /// Result of scrubbing a directory.
@@ -64,6 +68,7 @@ pub fn scrub(dir: &Path, mut may_go_on: impl FnMut(u64) -> bool) -> Result<Scrub
             read = read.saturating_add(bytes);
             may_go_on(bytes)
         };
+
         let mut check = check_file(dir, file, &mut report_progress);
         if let FileCheck::Damaged(_) = check {
             // The file may have been replaced while it was read.
@@ -75,8 +80,11 @@ pub fn scrub(dir: &Path, mut may_go_on: impl FnMut(u64) -> bool) -> Result<Scrub
             }
             FileCheck::Unread(error) => return Ok(ScrubOutcome::Unread { file: disk.place_of(file), error }),
             FileCheck::Stopped => return Ok(ScrubOutcome::Stopped),
+            // A file that looked damaged but is gone was deleted or reused by compaction.
             FileCheck::Intact | FileCheck::Damaged(_) => {}
         }
+
+        // Reports the difference between a short file and the minimum length.
         if !may_go_on(counted_end.saturating_sub(read)) {
             return Ok(ScrubOutcome::Stopped);
         }
@@ -84,6 +92,7 @@ pub fn scrub(dir: &Path, mut may_go_on: impl FnMut(u64) -> bool) -> Result<Scrub
     Ok(ScrubOutcome::Intact(read))
 }
 
+/// The result for one file. The variants mean the same as those of `ScrubOutcome`.
 enum FileCheck {
     Intact,
     Damaged(String),
@@ -91,6 +100,8 @@ enum FileCheck {
     Stopped,
 }
 
+/// Verifies one segment or snapshot as it is on the device. Lists the directory anew, to see the server's latest
+/// changes.
 fn check_file(dir: &Path, file: &str, report_progress: &mut impl FnMut(u64) -> bool) -> FileCheck {
     let disk = match ReadOnlyDisk::unlocked(dir) {
         Ok(disk) => disk,
@@ -100,18 +111,22 @@ fn check_file(dir: &Path, file: &str, report_progress: &mut impl FnMut(u64) -> b
         // If the file cannot be opened, the check reports that.
         drop(File::open(dir.join(file)).and_then(|open| drop_cached_pages(&open)));
     }
-    // A read error is not damage. A file that no longer exists is no longer needed.
+
+    // If the system refused a read, the file may be intact. If the file no longer exists, `scrub` ignores the damage.
     match check_contents(&disk, file, report_progress) {
-        FileCheck::Damaged(what) => {
-            disk.refused().filter(|_| dir.join(file).exists()).map_or(FileCheck::Damaged(what), FileCheck::Unread)
-        }
+        FileCheck::Damaged(what) => match disk.refused() {
+            Some(error) if dir.join(file).exists() => FileCheck::Unread(error),
+            _ => FileCheck::Damaged(what),
+        },
         check => check,
     }
 }
 
+/// Verifies a segment or a snapshot. Reports read errors as damage; `check_file` tells the two apart.
 fn check_contents(disk: &ReadOnlyDisk, file: &str, report_progress: &mut impl FnMut(u64) -> bool) -> FileCheck {
     match disk.len(file) {
         Ok(_) => {}
+        // Compaction has removed the file since the scrub began.
         Err(DiskError::NoFile { .. }) => return FileCheck::Intact,
         Err(error) => return FileCheck::Damaged(error.to_string()),
     }
@@ -132,6 +147,7 @@ fn check_snapshot(disk: &ReadOnlyDisk, file: &str, report_progress: &mut impl Fn
     }
 }
 
+/// Verifies the durable frames of a segment, and the links between their blocks.
 fn check_segment(
     disk: &ReadOnlyDisk,
     number: u64,
@@ -141,7 +157,9 @@ fn check_segment(
     let seal = Seal::read(disk)?.filter(|seal| seal.end.segment == number);
     let mut reader = SegmentReader::open(disk, number)?;
     let next = next_start(disk, number)?;
-    // An invalid beginning is normal in the last segment, which may be in creation.
+
+    // An invalid beginning is normal in a segment that is being created. It is damage if a later segment or the seal
+    // shows that this one was durable.
     let damaged_unless_new = |what: &str| {
         if next.is_some() || seal.is_some() { FileCheck::Damaged(what.into()) } else { FileCheck::Intact }
     };
@@ -151,23 +169,27 @@ fn check_segment(
     let Some((checkpoint, first)) = reader.checkpoint(start)?.filter(|_| found == number) else {
         return Ok(damaged_unless_new("invalid checkpoint"));
     };
+
     let mut at = first;
     let mut last = checkpoint.last.hash;
+    // A complete segment ends where the next one starts. The last segment ends at its first invalid frame.
     while next != Some(at) {
         let Some((header, body)) = reader.frame(start, at)? else {
-            let proof = match next {
-                Some(_) => Some(format!("invalid frame at byte {at} of the log")),
-                None => match reader.scan_tail(start, at)?.damage {
-                    // The frame was written after the first attempt to read it.
-                    Some(_) if SegmentReader::open(disk, number)?.frame(start, at)?.is_some() => {
-                        reader = SegmentReader::open(disk, number)?;
-                        continue;
-                    }
-                    proof => proof.or_else(|| seal?.contradicts_end(number, at)),
-                },
-            };
+            if next.is_some() {
+                return Ok(FileCheck::Damaged(format!("invalid frame at byte {at} of the log")));
+            }
+            let later_frame_proof = reader.scan_tail(start, at)?.damage;
+            // The server may have written both frames after the first attempt to read this one. Only a new reader
+            // shows that, because the old one has the earlier length and may have buffered the earlier bytes.
+            if later_frame_proof.is_some() && SegmentReader::open(disk, number)?.frame(start, at)?.is_some() {
+                reader = SegmentReader::open(disk, number)?;
+                continue;
+            }
+            // Without proof that the frame was durable, this is simply the end of the log.
+            let proof = later_frame_proof.or_else(|| seal?.contradicts_end(number, at));
             return Ok(proof.map_or(FileCheck::Intact, FileCheck::Damaged));
         };
+
         let len = (FRAME_HEADER_LEN as u64).saturating_add(header.len as u64);
         let Some(hash) = check_links(last, body) else {
             return Ok(FileCheck::Damaged(format!(
@@ -183,19 +205,22 @@ fn check_segment(
     Ok(FileCheck::Intact)
 }
 
-/// Returns the hash of the last block after the frame, or `None` if a block does not link.
+/// Follows the hash chain through one frame, starting at the hash `last`. Returns the hash of the last block after the
+/// frame, or `None` if the frame is invalid or a block does not link.
 fn check_links(last: Digest, body: &[u8]) -> Option<Digest> {
     match FrameBody::parse(body)? {
         FrameBody::Append(mut blocks) => blocks.try_fold(last, |prev, block| {
             let (_, entry, hash) = block?;
-            (link(&prev, &entry) == hash).then_some(hash)
+            if link(&prev, &entry) == hash { Some(hash) } else { None }
         }),
         FrameBody::Truncate(before) => Some(before.hash),
+        // The snapshot replaces all blocks, so the chain continues from its hash.
         FrameBody::Install { meta, keep_from: None } => meta.digest,
         FrameBody::Install { .. } | FrameBody::HardState(_) | FrameBody::Checkpoint(_) => Some(last),
     }
 }
 
+/// Returns the position at which the segment after `number` starts, if it exists and has a valid header.
 fn next_start(disk: &ReadOnlyDisk, number: u64) -> Result<Option<u64>, StorageError> {
     let next = number.saturating_add(1);
     if !disk.holds(&segment_name(next)) {

@@ -1,4 +1,7 @@
-//! The conditions of [`Operation::If`](super::Operation::If).
+//! The conditions of [`Operation::If`](super::Operation::If), by which a transaction selects one of two branches.
+//!
+//! A condition such as "the version of key `a` is greater than 3" has three parts: the keys, a [`Comparison`], and a
+//! [`Field`] with its constant. `machine/operations.rs` evaluates it.
 
 use std::cmp::Ordering;
 
@@ -9,12 +12,13 @@ use super::{Expiry, KeyRange, LeaseId, Operation, Value};
 
 /// Compares a field of some keys with a constant. It holds if the comparison is true for all keys in the range.
 ///
-/// A range without keys counts as one missing key, whose numbers are 0. Each comparison of its value or expiry is false.
+/// A range without keys counts as one missing key, whose numbers are 0. Each comparison of its value or expiry is
+/// false.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Condition {
     /// The keys.
     pub keys: KeyRange,
-    /// The field is on its left side, and the constant on the right.
+    /// The operator. The field is on its left side, and the constant on the right.
     pub comparison: Comparison,
     /// The field, with the constant.
     pub field: Field,
@@ -44,8 +48,8 @@ pub enum Field {
     CreateRevision(u64),
     /// [`RecordMeta::mod_revision`](super::RecordMeta::mod_revision).
     ModRevision(u64),
-    /// Like `ModRevision`, but the deletion of a single missing key counts too. If the history has no deletion, this is the newest
-    /// revision that the history has lost.
+    /// Like `ModRevision`, but the deletion of a single missing key counts too. If the history has no deletion, this is
+    /// the newest revision that the history has lost.
     LastChange(u64),
     /// The id of the lease, or 0.
     Lease(LeaseId),
@@ -70,6 +74,7 @@ impl Condition {
         Self::new(canonical, if exists { Comparison::NotEqual } else { Comparison::Equal }, Field::Version(0))
     }
 
+    /// Returns the size of the keys and the constant, for the limit on the size of a transaction.
     pub(super) fn bytes(&self) -> usize {
         let constant = if let Field::Value(Value(bytes)) | Field::Text(bytes) = &self.field { bytes.len() } else { 0 };
         self.keys.bytes().saturating_add(constant)
@@ -77,7 +82,8 @@ impl Condition {
 }
 
 impl Comparison {
-    /// `None` stands for values that differ, but have no order.
+    /// Returns whether this operator accepts the order of a field and its constant. `None` stands for values that
+    /// differ, but have no order.
     pub(crate) fn holds(self, order: Option<Ordering>) -> bool {
         match self {
             Self::Equal => order == Some(Ordering::Equal),
@@ -89,8 +95,8 @@ impl Comparison {
 }
 
 impl Operation {
-    /// The operations of a transaction that applies `then` if all conditions hold, and else `otherwise`. Both may contain further
-    /// branches.
+    /// The operations of a transaction that applies `then` if all conditions hold, and else `otherwise`. Both may
+    /// contain further branches.
     #[must_use]
     pub fn branch(conditions: Vec<Condition>, then: Vec<Self>, otherwise: Vec<Self>) -> Vec<Self> {
         let count = |operations: &[Self]| u32::try_from(operations.len()).unwrap_or(u32::MAX);

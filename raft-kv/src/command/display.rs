@@ -1,4 +1,4 @@
-//! Keys and outcomes as text for people.
+//! Formats keys, ranges and the outcomes of commands as text for people.
 
 use std::fmt;
 
@@ -22,6 +22,7 @@ impl fmt::Display for KeyRange {
         let key = |canonical: &Bytes| Key { canonical: canonical.clone(), literal: None };
         let start = key(&self.start);
         match &self.end {
+            // The special forms come first, because the general ones below would match them too.
             _ if *self == Self::ALL => f.write_str("all keys"),
             _ if self.single().is_some() => start.fmt(f),
             _ if *self == Self::prefix(&self.start) => write!(f, "{start} --prefix"),
@@ -31,8 +32,10 @@ impl fmt::Display for KeyRange {
     }
 }
 
+/// The outcome of a single operation, or a summary of a transaction.
 impl fmt::Display for Outcomes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The outcomes end with the operation that has aborted the command, so this is also its number.
         let count = self.len();
         match &self[..] {
             [single] => single.fmt(f),
@@ -43,7 +46,7 @@ impl fmt::Display for Outcomes {
     }
 }
 
-/// Without values: only the caller knows how to display them.
+/// A short description. It omits values, because only the caller can choose how to display them.
 impl fmt::Display for OperationOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = match self {

@@ -1,4 +1,7 @@
 //! Changes of a part of a value, for [`Operation::Edit`](super::Operation::Edit).
+//!
+//! The Redis port needs them for `APPEND`, `SETRANGE` and `INCRBYFLOAT`. The state machine computes the new value, so
+//! an edit is atomic without a read and a retry.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -17,8 +20,8 @@ pub enum Edit {
         /// The new bytes.
         bytes: Bytes,
     },
-    /// Adds this decimal number to the one in the text, or to 0, with 64 significant bits. Both have at most 400 bytes, and an exponent
-    /// of at most 400.
+    /// Adds this decimal number to the one in the text, or to 0, with 64 significant bits. Both have at most 400 bytes,
+    /// and an exponent of at most 400.
     AddFloat(Bytes),
 }
 
@@ -43,7 +46,7 @@ pub enum EditError {
 }
 
 impl Edit {
-    /// `text` is `None` for a missing key.
+    /// Returns the edited text. `text` is the old one, or `None` for a missing key.
     pub(crate) fn apply(&self, text: Option<&[u8]>) -> Result<Vec<u8>, EditError> {
         let old = text.unwrap_or_default();
         match self {
@@ -58,12 +61,14 @@ impl Edit {
         if matches!(self, Self::AddFloat(_)) { float::WORK } else { 0 }
     }
 
+    /// Returns the argument, for the limits on sizes.
     pub(super) fn bytes(&self) -> &Bytes {
         let (Self::Append(bytes) | Self::Overwrite { bytes, .. } | Self::AddFloat(bytes)) = self;
         bytes
     }
 }
 
+/// Returns a copy of `text` that has `bytes` at `offset`. A gap before them is filled with zeros.
 fn overwrite(text: &[u8], offset: usize, bytes: &[u8]) -> Result<Vec<u8>, EditError> {
     let end = offset.checked_add(bytes.len()).filter(|end| *end <= TEXT_BYTES_MAX).ok_or(EditError::TooLarge)?;
     let mut edited = text.to_vec();

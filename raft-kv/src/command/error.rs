@@ -29,7 +29,8 @@ pub enum StoreError {
     /// Another lease has the requested id.
     #[error("lease {0} exists already: choose another id")]
     LeaseExists(LeaseId),
-    /// The command has scanned or copied too much, or has deleted too much before an operation that may fail (fault P6).
+    /// The command has scanned or copied too much, or has deleted too much before an operation that may fail. Every
+    /// server applies each command, so its work is limited (fault P6).
     #[error(
         "the command touches too much data: the limit is about 25,000 keys, or 2.5 MiB of results; split it; a delete at its end has no limit"
     )]

@@ -1,7 +1,10 @@
 //! Adds decimal numbers for [`Edit::AddFloat`](super::Edit::AddFloat).
 //!
-//! Redis uses the `long double` of the processor. This file computes that of x86-64, which has 64 significant bits, with integers. So
-//! every server gets the same result. A number is represented by its product with 2^[`FRACTION_BITS`].
+//! Redis uses the `long double` of the processor, which differs between platforms. But every server must get the same
+//! result. So this file emulates that of x86-64, which has 64 significant bits, with big integers.
+//!
+//! The numbers are in fixed point: each is represented by its product with 2^[`FRACTION_BITS`]. Both operands and their
+//! sum are rounded to 64 significant bits, as the processor would do.
 
 use num_bigint::{BigInt, BigUint, Sign};
 
@@ -11,11 +14,16 @@ use super::EditError;
 pub(super) fn add(one: &[u8], other: &[u8]) -> Result<Vec<u8>, EditError> {
     let sum = match (parse(one), parse(other)) {
         (Ok(one), Ok(other)) => one + other,
+        // An invalid operand is reported before an infinite one.
         (Err(EditError::NotFloat), _) | (_, Err(EditError::NotFloat)) => return Err(EditError::NotFloat),
         (Err(error), _) | (_, Err(error)) => return Err(error),
     };
+
+    // Convert the sum to a whole number of 10^-17. If that is 0, it gets no minus sign.
     let scaled = shift_rounding(&(round(sum.magnitude()) * 10_u64.pow(17)), FRACTION_BITS);
     let sign = if sum.sign() == Sign::Minus && scaled.bits() > 0 { "-" } else { "" };
+
+    // The padding leaves at least one digit before the point.
     let digits = format!("{:0>18}", scaled.to_string());
     let (whole, fraction) = digits.split_at(digits.len().saturating_sub(17));
     let text = format!("{sign}{whole}.{fraction}");
@@ -23,9 +31,12 @@ pub(super) fn add(one: &[u8], other: &[u8]) -> Result<Vec<u8>, EditError> {
     if text.len() > TEXT_BYTES_MAX { Err(EditError::NotFinite) } else { Ok(text.into()) }
 }
 
+/// Converts a decimal number with an optional sign to fixed point.
 fn parse(text: &[u8]) -> Result<BigInt, EditError> {
-    let text = Some(text).filter(|text| text.len() <= TEXT_BYTES_MAX).and_then(|text| str::from_utf8(text).ok());
-    let text = text.ok_or(EditError::NotFloat)?.to_ascii_lowercase();
+    if text.len() > TEXT_BYTES_MAX {
+        return Err(EditError::NotFloat);
+    }
+    let text = str::from_utf8(text).map_err(|_| EditError::NotFloat)?.to_ascii_lowercase();
     let sign = if text.starts_with('-') { Sign::Minus } else { Sign::Plus };
     match text.strip_prefix(['+', '-']).unwrap_or(&text) {
         "inf" | "infinity" => Err(EditError::NotFinite),
@@ -33,46 +44,59 @@ fn parse(text: &[u8]) -> Result<BigInt, EditError> {
     }
 }
 
+/// Converts a number such as `12.5e-3` to fixed point, with 64 significant bits.
 fn parse_unsigned(text: &str) -> Option<BigUint> {
     let (digits, exponent) = text.split_once('e').unwrap_or((text, "0"));
     let exponent = exponent.parse().ok().filter(|exponent| (-EXPONENT_MAX..=EXPONENT_MAX).contains(exponent))?;
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-    let digits = Some([whole, fraction].concat()).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()))?;
+    let digits = [whole, fraction].concat();
+    // `parse_bytes` would also accept a sign and underscores.
+    if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+
+    // Read the digits as an integer, and move the decimal point into the exponent.
     let number = BigUint::parse_bytes(digits.as_bytes(), 10)? << FRACTION_BITS;
     let exponent = i32::checked_sub(exponent, i32::try_from(fraction.len()).ok()?)?;
     let power = BigUint::from(10_u8).pow(exponent.unsigned_abs());
     if exponent >= 0 {
         return Some(round(&(number * power)));
     }
+
     let mut quotient = &number / &power;
-    // A remainder must not be rounded like an exact half.
+    // If the division has dropped a remainder, the true value is slightly higher. The lowest bit records that, so that
+    // `round` does not take it for an exact half.
     if &quotient * power != number {
         quotient.set_bit(0, true);
     }
     Some(round(&quotient))
 }
 
-/// Keeps 64 significant bits.
+/// Rounds to 64 significant bits.
 fn round(number: &BigUint) -> BigUint {
     let dropped = number.bits().saturating_sub(64);
     shift_rounding(number, dropped) << dropped
 }
 
-/// Rounds to the nearest number, and a half to the even one.
+/// Divides by 2^`bits`. It rounds to the nearest number, and an exact half to the even one.
 fn shift_rounding(number: &BigUint, bits: u64) -> BigUint {
     let Some(half) = bits.checked_sub(1) else { return number.clone() };
-    let rounds_up = number.bit(half) && (number.bit(bits) || number.trailing_zeros() < Some(half));
+    let is_at_least_half = number.bit(half);
+    let is_odd = number.bit(bits);
+    let has_lower_bits = number.trailing_zeros() < Some(half);
+    let rounds_up = is_at_least_half && (is_odd || has_lower_bits);
     (number >> bits) + u8::from(rounds_up)
 }
 
-/// These two limits bound the work (fault P6).
+/// This limit and the next one bound the size of the big integers, and thus the work of an addition (fault P6).
 const TEXT_BYTES_MAX: usize = 400;
 const EXPONENT_MAX: i32 = 400;
 
-/// The smallest number is above 10^-800, and so keeps more than 64 bits.
+/// The bits after the binary point. The smallest number is above 10^-800, or about 2^-2658, and so keeps more than 64
+/// bits.
 const FRACTION_BITS: u64 = 2800;
 
-/// The work of one addition.
+/// The work of one addition, in the unit of `CommandNeeds::work`: as much as copying 16 KiB.
 pub(super) const WORK: usize = 16 << 10;
 
 #[cfg(test)]

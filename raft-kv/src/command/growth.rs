@@ -1,19 +1,28 @@
-//! The most that an operation can add to the size of the store, in any state (fault P8).
+//! The most that an operation can add to the size of the store, in any state.
+//!
+//! The quota only sees writes that are applied, so those in flight can exceed it. To bound that, a server adds up the
+//! growth of its unapplied writes (fault P8). The size of a command is not enough for that: a short `Copy` can create a
+//! large value.
 //!
 //! The history does not count, because it has a limit of its own.
 
 use super::{Edit, Operation, VALUE_BYTES_MAX};
 
 impl Operation<&[u8]> {
-    /// See [`CommandNeeds::growth`](raft_core::machine::CommandNeeds::growth).
+    /// Returns the most bytes that this operation adds, besides those that it contains. See
+    /// [`CommandNeeds::growth`](raft_core::machine::CommandNeeds::growth).
     pub(super) fn growth(&self) -> usize {
+        // The bytes of the new value that are not in the command.
         let created = match self {
+            // The source may have any size.
             Self::Copy { .. } => VALUE_BYTES_MAX,
+            // The gap before the offset is filled with zeros.
             Self::Edit { edit: Edit::Overwrite { offset, .. }, .. } => {
                 usize::try_from(*offset).unwrap_or(usize::MAX).min(VALUE_BYTES_MAX)
             }
-            // The digits of a number.
+            // The sum of an `AddFloat` can have more digits than its argument.
             Self::Edit { .. } => ITEM_BYTES,
+            // Other writes contain their data, and add only the overhead below.
             _ if self.may_grow() => 0,
             _ => return 0,
         };
@@ -22,7 +31,7 @@ impl Operation<&[u8]> {
     }
 }
 
-/// More than a lease needs, or a key with its timer besides their bytes.
+/// An upper bound for the fixed overhead of a lease, or of a key with its timer.
 const ITEM_BYTES: usize = 400;
 
 #[cfg(test)]

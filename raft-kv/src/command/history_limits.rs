@@ -1,4 +1,7 @@
-//! The bounds of the history (fault K1).
+//! The limits of the *history*: the recent changes that the store keeps for watches and for reads of earlier revisions.
+//!
+//! Each server has its own options, but the history is replicated state. So each server writes its limits to the log
+//! (`Operation::LimitHistory`), and `machine/retention.rs` applies their combination.
 
 use std::time::Duration;
 
@@ -11,12 +14,13 @@ use serde::{Deserialize, Serialize};
 pub struct HistoryLimits {
     /// The requested size.
     pub bytes: u64,
-    /// The requested time. The history keeps older changes only while it is below its default size. With `None`, only sizes count.
+    /// The requested time. The history keeps older changes only while it is below its default size. With `None`, only
+    /// sizes count.
     pub age: Option<Duration>,
     /// The space: the history has at most this size, whatever another server requests.
     pub bytes_max: u64,
-    /// The history shrinks as the keys and values grow, so that both together stay within this size. It keeps a sixteenth of it
-    /// in any case.
+    /// The history shrinks as the keys and values grow, so that both together stay within this size. It keeps a
+    /// sixteenth of it in any case.
     pub quota: u64,
 }
 
@@ -40,9 +44,11 @@ impl HistoryLimits {
         }
     }
 
-    /// The size of a full history beside keys and values of this size. The sixteenth lets watches continue in a full store.
+    /// Returns the size of a full history beside keys and values of this size.
     pub(crate) fn bytes_beside(&self, data_bytes: u64) -> u64 {
-        self.quota.saturating_sub(data_bytes).max(self.quota / 16).min(self.bytes).min(self.bytes_max)
+        // The sixteenth lets watches continue in a full store.
+        let room = self.quota.saturating_sub(data_bytes).max(self.quota / 16);
+        room.min(self.bytes).min(self.bytes_max)
     }
 }
 

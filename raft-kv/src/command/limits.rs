@@ -1,4 +1,7 @@
-//! Limits on the size of operations.
+//! Limits on the size of commands and queries.
+//!
+//! The state machine checks each command with `size_error` before it applies it. The check needs no state, so a client
+//! can make it before it sends the command. `work.rs` has the limit on the work of a command.
 
 use bytes::Bytes;
 
@@ -32,6 +35,7 @@ impl<B: AsRef<[u8]>> Operations<B> {
     /// Returns an error message if the command is too large.
     #[must_use]
     pub fn size_error(&self) -> Option<&'static str> {
+        // A single operation is not a transaction, so only the limits of its key and values apply.
         if let [single] = &self[..] {
             return single.size_error();
         }
@@ -41,6 +45,8 @@ impl<B: AsRef<[u8]>> Operations<B> {
         if self.iter().map(Operation::bytes).fold(0, usize::saturating_add) > TRANSACTION_BYTES_MAX {
             return Some("the transaction is too large: the limit is 2 MiB");
         }
+
+        // A later operation may abort the transaction.
         if !self.iter().all(Operation::can_be_undone) {
             return Some("a transaction cannot change leases, users or the history");
         }
@@ -63,10 +69,10 @@ impl<B: AsRef<[u8]>> Operation<B> {
         if key.canonical.as_ref().len().max(literal_len(key)) > KEY_BYTES_MAX {
             return Some("the key is too large: the limit is 64 KiB");
         }
-        values
-            .into_iter()
-            .any(|value| value.len() > VALUE_BYTES_MAX)
-            .then_some("the value is too large: the limit is 1.5 MiB")
+        if values.into_iter().any(|value| value.len() > VALUE_BYTES_MAX) {
+            return Some("the value is too large: the limit is 1.5 MiB");
+        }
+        None
     }
 
     /// The key that is written; `None` unless the operation has exactly one.
@@ -92,6 +98,7 @@ impl<B: AsRef<[u8]>> Operation<B> {
         values.fold(key.canonical.as_ref().len().saturating_add(literal_len(key)), usize::saturating_add)
     }
 
+    /// Returns whether a rollback can undo this operation. It uses the history, which has only the changes of keys.
     const fn can_be_undone(&self) -> bool {
         use Operation::{ChangeUsers, Compact, GrantLease, LimitHistory, RenewLease, RevokeLease};
         !matches!(
@@ -105,7 +112,8 @@ impl<B: AsRef<[u8]>> Operation<B> {
         )
     }
 
-    /// The key that is written, and the other byte strings.
+    /// Returns the key that is written, and the other byte strings, of which unused ones are empty. Returns `None`
+    /// unless the operation writes exactly one key.
     fn parts(&self) -> Option<(&Key<B>, [&[u8]; 2])> {
         match self {
             Self::Write { key, value: Some(value), .. } => Some((key, [value.as_ref(), &[]])),
@@ -125,6 +133,7 @@ fn literal_len<B: AsRef<[u8]>>(key: &Key<B>) -> usize {
 }
 
 impl KvQuery {
+    /// Returns the size of the keys in this query.
     fn bytes(&self) -> usize {
         match self {
             Self::Get { key } | Self::Written { key } => key.len(),
@@ -137,7 +146,8 @@ impl KvQuery {
 }
 
 impl QueryReply {
-    /// The size of a value. The other replies count as work instead.
+    /// Returns the size of the value in the reply to a get. Other replies have 0, because the store charges them to its
+    /// budget while it creates them.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Value { value } => value.as_ref().map_or(0, |value| value.0.len()),

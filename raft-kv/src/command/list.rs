@@ -1,4 +1,7 @@
 //! The list of operations in a command, of reads in a query, and of their results.
+//!
+//! Most requests are a single put or get. With a `Vec`, each of them and each reply would need an allocation, so this
+//! list holds a single item inline.
 
 use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
@@ -14,6 +17,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[derive(Clone, Debug)]
 pub struct InlineList<T>(Items<T>);
 
+/// The storage of a list. `Any` may have a single item too, so lists are compared as slices.
+///
 /// A `SmallVec` needs more instructions per put, because it moves the item more often.
 #[derive(Clone, Debug)]
 enum Items<T> {
@@ -104,8 +109,12 @@ impl<T: Serialize> Serialize for InlineList<T> {
         if let Items::One(item) = &self.0 {
             return (1_u16, item).serialize(serializer);
         }
-        // The greatest length would begin the prefix of a `Caller`.
+
+        // A request may begin with the prefix of a `Caller`, whose first bytes are those of the greatest length. So no
+        // list has that length.
         let len = u16::try_from(self.len()).unwrap_or(u16::MAX).min(u16::MAX - 1);
+
+        // A tuple has no length of its own in the encoding, so the `u16` takes that place.
         let mut tuple = serializer.serialize_tuple(usize::from(len) + 1)?;
         tuple.serialize_element(&len)?;
         self.iter().take(len.into()).try_for_each(|item| tuple.serialize_element(item))?;
@@ -115,6 +124,7 @@ impl<T: Serialize> Serialize for InlineList<T> {
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for InlineList<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        // The length is the first element, so it is not known yet. The visitor stops after the last item.
         deserializer.deserialize_tuple(usize::MAX, ListVisitor(PhantomData))
     }
 }
@@ -142,7 +152,8 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ListVisitor<T> {
     }
 }
 
-/// The claimed length may be wrong (fault N1).
+/// The most items for which the decoder reserves memory in advance. The claimed length may be wrong, and a short
+/// message must not cause a large allocation (fault N1).
 const RESERVED_MAX: u16 = 1024;
 
 #[cfg(test)]

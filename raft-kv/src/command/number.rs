@@ -1,10 +1,14 @@
-//! Numeric values, for [`Operation::Add`](super::Operation::Add).
+//! Integer arithmetic on values, for [`Operation::Add`](super::Operation::Add).
+//!
+//! Our client stores a counter as a Python int, and a Redis client as decimal digits. So a number can be an int, a str
+//! or bytes, and keeps that type.
 
 use super::Value;
 use crate::literal::Literal;
 
 impl Value {
-    /// Adds to the number in `value`, or to `b'0'`. Returns the sum, and the new value with the type of the old one.
+    /// Adds to the number in `value`, or to `b'0'` for a missing key. Returns the sum, and the new value with the type
+    /// of the old one. Returns `None` if the value or the sum is not a 64-bit integer.
     pub(crate) fn plus(value: Option<&[u8]>, amount: i64) -> Option<(i64, Self)> {
         let literal = match value {
             // Decoding a large literal would take long.
@@ -31,10 +35,10 @@ impl Value {
     }
 }
 
-/// More than the encoded length of every number.
+/// The longest encoded value that is decoded as a number. Every 64-bit integer is shorter, also as text.
 pub(super) const NUMBER_BYTES_MAX: usize = 64;
 
-/// Refuses other forms of a number, such as `+1` and `01`.
+/// Parses an integer in its shortest decimal form. Like Redis, it refuses other forms, such as `+1` and `01`.
 fn parse_exact(text: &str) -> Option<i64> {
     text.parse().ok().filter(|number: &i64| number.to_string() == text)
 }

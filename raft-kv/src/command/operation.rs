@@ -1,4 +1,7 @@
-//! The changes of the store, and their results.
+//! The operations that a command can contain, and their outcomes. `machine/operations.rs` applies them.
+//!
+//! Commands are stored in the log, and the encoding identifies a variant by its position. So the order of the variants
+//! is a part of the format.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -17,8 +20,8 @@ use raft_typed::codec::ByteField;
 /// The operations of one command. They are a transaction: all their changes have one revision, and if one of them
 /// [aborts](OperationOutcome::aborts), none is applied.
 ///
-/// A command has at most [`TRANSACTION_OPERATIONS_MAX`](super::TRANSACTION_OPERATIONS_MAX) of them. Several operations have at most
-/// [`TRANSACTION_BYTES_MAX`](super::TRANSACTION_BYTES_MAX) together.
+/// A command has at most [`TRANSACTION_OPERATIONS_MAX`](super::TRANSACTION_OPERATIONS_MAX) of them. Several operations
+/// have at most [`TRANSACTION_BYTES_MAX`](super::TRANSACTION_BYTES_MAX) together.
 pub type Operations<B = Bytes> = InlineList<Operation<B>>;
 
 /// One outcome per operation of a command, up to the one that aborts it, if any.
@@ -28,7 +31,8 @@ pub type Outcomes = InlineList<OperationOutcome>;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(deserialize = "B: ByteField<'de>"))]
 pub enum Operation<B = Bytes> {
-    /// Stores a value with a lifetime: [`OperationOutcome::Applied`]. An existing key keeps its literal, as in a Python dict.
+    /// Stores a value with a lifetime: [`OperationOutcome::Applied`]. An existing key keeps its literal, as in a Python
+    /// dict.
     Write {
         /// The key.
         key: Key<B>,
@@ -42,7 +46,8 @@ pub enum Operation<B = Bytes> {
         /// The key.
         key: Key<B>,
     },
-    /// Stores `new` if the value has the bytes of `expected`: [`OperationOutcome::Swapped`] or [`OperationOutcome::NotSwapped`].
+    /// Stores `new` if the value has the bytes of `expected`: [`OperationOutcome::Swapped`] or
+    /// [`OperationOutcome::NotSwapped`].
     CompareAndSwap {
         /// The key.
         key: Key<B>,
@@ -54,7 +59,8 @@ pub enum Operation<B = Bytes> {
     /// Adds to a number, or to 0 if the key does not exist: [`OperationOutcome::Added`],
     /// [`OperationOutcome::NotAdded`] or [`EditError::Overflow`].
     ///
-    /// The value is a Python int, or a str or bytes that contain one. It keeps its type and its expiry. A new value is of type bytes.
+    /// The value is a Python int, or a str or bytes that contain one. It keeps its type and its expiry. A new value is
+    /// of type bytes.
     Add {
         /// The key.
         key: Key<B>,
@@ -78,7 +84,8 @@ pub enum Operation<B = Bytes> {
         /// The number of operations in the second branch.
         otherwise: u32,
     },
-    /// Changes a part of a value, and keeps its expiry: [`OperationOutcome::Edited`] or [`OperationOutcome::NotEdited`].
+    /// Changes a part of a value, and keeps its expiry: [`OperationOutcome::Edited`] or
+    /// [`OperationOutcome::NotEdited`].
     Edit {
         /// The key, which is created if it does not exist.
         key: Key<B>,
@@ -92,8 +99,8 @@ pub enum Operation<B = Bytes> {
         /// The canonical key that is read.
         source: Bytes,
     },
-    /// Removes the keys in a range: [`OperationOutcome::DeletedRange`]. Their number is [limited](StoreError::TooMuchWork) only if a later
-    /// operation of the transaction may abort it.
+    /// Removes the keys in a range: [`OperationOutcome::DeletedRange`]. Their number is
+    /// [limited](StoreError::TooMuchWork) only if a later operation of the transaction may abort it.
     DeleteRange {
         /// The keys.
         keys: KeyRange,
@@ -120,7 +127,8 @@ pub enum Operation<B = Bytes> {
         /// This revision can still be read, and its events remain.
         revision: u64,
     },
-    /// Records the options of a server for the history: [`OperationOutcome::Applied`]. The servers send this themselves.
+    /// Records the options of a server for the history: [`OperationOutcome::Applied`]. The servers send this
+    /// themselves.
     LimitHistory {
         /// The server.
         server: NodeId,

@@ -1,4 +1,7 @@
-//! The queries of the store, and their replies.
+//! The queries of the store, and their replies. `machine/queries.rs` answers them.
+//!
+//! A query changes nothing, so it does not enter the log, unless it is a part of a transaction (`Operation::Read`). It
+//! names keys by their *canonical* bytes, by which the store compares and orders them.
 
 use std::borrow::Cow;
 
@@ -29,7 +32,8 @@ pub enum KvQuery {
     },
     /// Returns records, or the first [slice](RangePage) of them.
     Range(Box<RangeQuery>),
-    /// Returns changes from the history. It scans a limited number of them, so the page may be empty although more follow.
+    /// Returns changes from the history. It scans a limited number of them, so the page may be empty although more
+    /// follow.
     Events {
         /// The keys whose changes are returned.
         keys: KeyRange,
@@ -68,10 +72,10 @@ pub enum QueryReply {
     },
     /// The reply to [`KvQuery::Written`].
     Written {
-        /// `None` if the key does not exist.
+        /// The log index of that block; `None` if the key does not exist.
         height: Option<u64>,
-        /// A checksum of the pair, or 0. After a forced recovery or a restore, another block may have the same height. A
-        /// transaction that expects this reply then still fails if the value differs (fault C6).
+        /// A checksum of the pair, or 0. After a forced recovery or a restore, another block may have the same height.
+        /// A transaction that expects this reply then still fails if the value differs (fault C6).
         checksum: u64,
     },
     /// The query is invalid.

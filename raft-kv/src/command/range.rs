@@ -1,6 +1,7 @@
 //! Reads of a range of keys, at the current or at an earlier revision.
 //!
-//! One query does about a millisecond of work (fault P6). A larger range is read in *slices*, all from the same revision:
+//! One query does about a millisecond of work, so that it does not delay other requests (fault P6). A larger range is
+//! read in *slices*, all from the same revision:
 //!
 //! ```
 //! # use raft_kv::store::{KeyRange, KvQuery, QueryReply, RangePage, RangeQuery};
@@ -94,6 +95,7 @@ impl KeyRange {
     /// One key.
     #[must_use]
     pub fn key(canonical: &[u8]) -> Self {
+        // The next greater key is this one with a zero byte appended. Both bounds share its allocation.
         let end = Bytes::from([canonical, &[0]].concat());
         Self { start: end.slice(..canonical.len()), end: Some(end) }
     }
@@ -101,6 +103,8 @@ impl KeyRange {
     /// The keys that begin with these bytes.
     #[must_use]
     pub fn prefix(prefix: &[u8]) -> Self {
+        // The end is the prefix with its last byte increased. Bytes of 0xff cannot be increased, and are dropped first.
+        // If no byte remains, the range has no end.
         let mut end = prefix.to_vec();
         let last = std::iter::from_fn(|| end.pop()).find_map(|byte| byte.checked_add(1));
         end.extend(last);
@@ -113,12 +117,14 @@ impl KeyRange {
         let start = Literal::key_of_bytes(key);
         match range_end {
             [] => Self::key(&start),
+            // The range still ends with the keys of type bytes, because etcd's clients see no others.
             [0] => Self { start: start.into(), ..Self::prefix(&Literal::key_of_bytes(b"")) },
             end => Self { start: start.into(), end: Some(Literal::key_of_bytes(end).into()) },
         }
     }
 
-    /// The same for a permission. etcd has no empty key, but its range of all keys must include it, or Redis clients could not scan.
+    /// Like [`of_etcd`](Self::of_etcd), for the range of a permission. etcd has no empty key, but its range of all keys
+    /// must include it, or Redis clients could not scan.
     #[must_use]
     pub fn of_etcd_permission(key: &[u8], range_end: &[u8]) -> Self {
         Self::of_etcd(if key == [0] && range_end == [0] { &[] } else { key }, range_end)
@@ -142,6 +148,7 @@ impl KeyRange {
         self.end.as_ref()?.strip_suffix(&[0]).filter(|key| *key == self.start)
     }
 
+    /// Returns whether the key is below the end of this range. It does not check the start.
     pub(crate) fn ends_after(&self, canonical: &[u8]) -> bool {
         self.end.as_ref().is_none_or(|end| *canonical < **end)
     }
@@ -168,9 +175,12 @@ impl RangeQuery {
         }
     }
 
-    /// Adds the reply to this query to `all`. Returns whether `all` is complete. Otherwise this query now reads the next slice.
+    /// Adds the reply to this query to `all`. Returns whether `all` is complete. Otherwise this query now reads the
+    /// next slice.
     pub fn add_slice(&mut self, slice: RangePage, all: &mut RangePage) -> bool {
         let RangePage { mut records, count, more, revision, next_slice } = slice;
+
+        // Revisions begin at 1, so this is the first slice. The result has its revision.
         if all.revision == 0 {
             all.revision = revision;
         }
@@ -182,17 +192,24 @@ impl RangeQuery {
         } else {
             all.records.append(&mut records);
         }
+
         if self.is_in_key_order() {
+            // The slices arrive in the order of the result, so the next ones only fill the rest of the limit.
             self.limit = self.limit.saturating_sub(added);
         } else if next_slice.is_none() || all.records.len() / 2 > self.records_max() {
+            // Any slice may have the first records, so they are sorted at the end. Sorting also at twice the limit
+            // bounds the memory, without a sort per slice.
             all.more |= self.sort_and_limit(&mut all.records, |it| (&it.key.canonical, &it.meta, &it.value.0));
         }
+
+        // The next slice reads the same revision as the first one, even if the store changes meanwhile.
         let Some(start) = next_slice else { return true };
         self.keys.start = start;
         self.revision = self.revision.or(Some(revision));
         false
     }
 
+    /// Returns whether the result has the order in which the store scans its keys, so that it needs no sorting.
     pub(crate) fn is_in_key_order(&self) -> bool {
         self.sort_by == SortBy::Key && !self.is_descending
     }
@@ -201,23 +218,26 @@ impl RangeQuery {
         usize::try_from(self.limit).unwrap_or(usize::MAX)
     }
 
+    /// Returns whether the records have their values. A sort by value needs them to merge the slices.
     pub(crate) fn returns_values(&self) -> bool {
         !self.keys_only || self.sort_by == SortBy::Value
     }
 
+    /// Returns whether a record passes the filters on its revisions.
     pub(crate) fn selects(&self, meta: &RecordMeta) -> bool {
         self.create_revisions.contains(&meta.create_revision) && self.mod_revisions.contains(&meta.mod_revision)
     }
 
-    /// `fields` returns the canonical key, the revisions and the value. Returns whether the limit has excluded records.
+    /// Sorts the records, and drops those beyond the limit. Returns whether it has dropped any. `fields` returns the
+    /// canonical key, the revisions and the value of a record.
     pub(crate) fn sort_and_limit<R>(
         &self,
         records: &mut Vec<R>,
         fields: impl Fn(&R) -> (&[u8], &RecordMeta, &[u8]),
     ) -> bool {
-        // Converting a number to text for each comparison would take too long (fault P6).
+        // The text of each value is computed once. Converting a number for each comparison would take too long.
         let is_by_value = self.sort_by == SortBy::Value;
-        let text = |record: &R| is_by_value.then(|| Value::text(fields(record).2)).flatten().map(Cow::into_owned);
+        let text = |record: &R| if is_by_value { Value::text(fields(record).2).map(Cow::into_owned) } else { None };
         let mut sorted: Vec<_> = records.drain(..).map(|record| (text(&record), record)).collect();
         sorted.sort_by(|(text, one), (other_text, other)| {
             let (key, meta, _) = fields(one);
@@ -229,8 +249,11 @@ impl RangeQuery {
                 SortBy::ModRevision => meta.mod_revision.cmp(&other_meta.mod_revision),
                 SortBy::Value => text.cmp(other_text),
             };
-            if self.is_descending { order.reverse() } else { order }.then_with(|| key.cmp(other_key))
+            let order = if self.is_descending { order.reverse() } else { order };
+            // Ties are in ascending order of the keys, also in a descending sort.
+            order.then_with(|| key.cmp(other_key))
         });
+
         let has_more = sorted.len() > self.records_max();
         records.extend(sorted.into_iter().take(self.records_max()).map(|(_, record)| record));
         has_more

@@ -1,7 +1,8 @@
-//! The state of a key, and its changes.
+//! The types that describe the state of a key (its *record*), its lifetime, and its changes (*events*), as clients see
+//! them.
 //!
-//! The store has a *revision*, which begins at 1. Each command that changes keys increases it by one, and so does each expiry.
-//! After a restore or a forced recovery, it jumps above all revisions of the old cluster.
+//! The store has a *revision*, which begins at 1. Each command that changes keys increases it by one, and so does each
+//! expiry. After a restore or a forced recovery, it jumps above all revisions of the old cluster.
 
 use std::fmt;
 use std::time::Duration;
@@ -110,8 +111,8 @@ pub struct EventPage {
     pub events: Vec<KeyEvent>,
     /// The revision at which the next query continues. The page is the last one so far if this is above `revision`.
     pub next: u64,
-    /// 0 if the page ends with a whole revision. Otherwise the revision `next` is too large for one page, and this is the number of
-    /// its changes so far, of any key. The pages of such a revision contain no other.
+    /// 0 if the page ends with a whole revision. Otherwise the revision `next` is too large for one page, and this is
+    /// the number of its changes so far, of any key. The pages of such a revision contain no other.
     pub skip: u32,
     /// The revision of the store.
     pub revision: u64,
@@ -139,11 +140,11 @@ pub struct StoreStatus {
     pub compact_revision: u64,
     /// The size of the history: its events with their previous records.
     pub history_bytes: u64,
-    /// The current limit of `history_bytes`. So that watchers can read a burst of changes, it is exceeded for a moment: by up to three
-    /// times this size, or by the size of one revision.
+    /// The current limit of `history_bytes`. So that watchers can read a burst of changes, it is exceeded for a moment:
+    /// by up to three times this size, or by the size of one revision.
     pub history_bytes_max: u64,
-    /// The number of revisions that the history has lost for lack of space: before their [age](super::HistoryLimits::age), or to make
-    /// room for keys and values.
+    /// The number of revisions that the history has lost for lack of space: before their
+    /// [age](super::HistoryLimits::age), or to make room for keys and values.
     pub revisions_lost_early: u64,
     /// The [log time](LogTime::now) of the last entry.
     pub now: Duration,
@@ -162,6 +163,7 @@ impl Lifetime {
 }
 
 impl Expiry {
+    /// Returns the lifetime of a key that is written at `time`. `before` is its lifetime so far.
     pub(crate) fn resolve(self, before: Lifetime, time: LogTime) -> Lifetime {
         match self {
             Self::Never => Lifetime::Permanent,
@@ -174,8 +176,8 @@ impl Expiry {
 }
 
 impl StoreStatus {
-    /// Estimates the time until the deadline of a lease. Log time advances only with entries, so this also needs the caller's wall clock, since
-    /// 1970. Use the result only for display.
+    /// Estimates the time until the deadline of a lease. Log time advances only with entries, so this also needs the
+    /// caller's wall clock, since 1970. Use the result only for display.
     #[must_use]
     pub const fn remaining(&self, deadline: Duration, wall_clock: Duration) -> Duration {
         deadline.saturating_sub(self.now).saturating_sub(wall_clock.saturating_sub(self.unix))

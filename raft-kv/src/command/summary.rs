@@ -15,8 +15,8 @@ pub struct DataSummary {
     pub revision: u64,
     /// The number of keys.
     pub keys: u64,
-    /// Covers the keys with their values, revisions, versions and lifetimes, but not the history or the users. It detects accidents,
-    /// not attacks.
+    /// Covers the keys with their values, revisions, versions and lifetimes, but not the history or the users. It
+    /// detects accidents, not attacks.
     pub hash: u32,
 }
 
@@ -30,6 +30,8 @@ impl DataSummary {
     /// Adds the next record, in the order of the keys.
     pub fn add(&mut self, record: &KeyRecord) {
         self.keys = self.keys.saturating_add(1);
+
+        // Each hash covers the previous one, so the result depends on all records and on their order.
         self.hash = crc32c_of_both(&self.hash.to_le_bytes(), &codec::encode(record));
     }
 }

@@ -1,15 +1,19 @@
-//! The most work that an operation can cause, in any state of the store (fault P6).
+//! Estimates the most work that a command can cause, in any state of the store.
 //!
-//! A server refuses an operation above [`CommandNeeds::WORK_MAX`] before it enters the log. The bound needs no state, so
-//! it also holds when the entry is applied later, and at each replay. The store keeps its side of it:
+//! Every server applies each command, and again at each replay of the log. So a small command that is costly to apply
+//! could stall the whole cluster (fault P6). The unit of work is the copying of one byte.
+//!
+//! A server refuses an operation above [`CommandNeeds::WORK_MAX`] before it enters the log. The bound needs no state,
+//! so it also holds when the entry is applied later, and at each replay. It relies on two properties of the store:
 //!
 //! * A put, a delete and an undo never copy or hash an old value.
 //! * A comparison reads at most as many bytes as the expected value has.
 //!
-//! The worst case of most operations is far above their usual work. So the store counts their work while it applies them
-//! (`machine/budget.rs`), and undoes a command that exceeds the limit.
+//! The worst case of most operations is far above their usual work. So the store counts their work while it applies
+//! them (`machine/budget.rs`), and undoes a command that exceeds the limit.
 //!
-//! Only the removal of keys and of their history can exceed the bound. It happens once per write, and costs about as much.
+//! Only the removal of keys and of their history can exceed the bound. It happens once per write, and costs about as
+//! much.
 
 use raft_core::machine::CommandNeeds;
 
@@ -17,33 +21,46 @@ use super::{
     Condition, Key, KvQuery, Operation, Operations, READ_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
 };
 
+/// The needs of the operations of a command, summed up.
 #[derive(Default)]
 struct Estimate {
+    /// The work that follows from the command alone. If it exceeds the limit, the command is refused.
     work: usize,
-    /// The worst case of the work that the store counts.
+    /// The worst case of the work that the store counts while it applies the command. It never causes a refusal.
     counted_work: usize,
+    /// Whether the command has a get.
     returns_values: bool,
+    /// Whether it has a compare-and-swap, which returns the actual value if it fails. That ends the command, so it
+    /// happens at most once.
     may_return_actual: bool,
     may_grow: bool,
 }
 
 impl Operations<&[u8]> {
+    /// Returns the bounds by which a server decides whether, and when, this command enters the log.
     pub(crate) fn needs(&self) -> CommandNeeds {
         let mut estimate = Estimate::default();
         self.iter().for_each(|operation| estimate.add(operation));
         let Estimate { work, counted_work, returns_values, may_return_actual, may_grow } = estimate;
-        let replies = usize::from(returns_values) * READ_BYTES_MAX + usize::from(may_return_actual) * VALUE_BYTES_MAX;
-        let work = work.saturating_add(replies);
-        let work = work.max(work.saturating_add(counted_work).min(CommandNeeds::WORK_MAX));
+
+        let values = if returns_values { READ_BYTES_MAX } else { 0 };
+        let actual = if may_return_actual { VALUE_BYTES_MAX } else { 0 };
+        let fixed_work = work.saturating_add(values + actual);
+        // The store stops the counted work at the limit, so that work can raise the estimate only up to there. Fixed
+        // work above the limit remains, so that the command is refused.
+        let capped_work = fixed_work.saturating_add(counted_work).min(CommandNeeds::WORK_MAX);
+        let work = fixed_work.max(capped_work);
+
         let growth = self.iter().map(Operation::growth).fold(0, usize::saturating_add);
+        // A renewal overtakes waiting writes, so that overload does not make leases expire.
         let is_urgent = matches!(self[..], [Operation::RenewLease { .. }]);
         CommandNeeds { version: 1, work, may_grow, growth, is_urgent }
     }
 }
 
 impl<B> Operation<B> {
-    /// Whether the operation can add data. A server that is short of space refuses it. The history does not count, because it has a
-    /// limit of its own.
+    /// Whether the operation can add data. A server that is short of space refuses it. The history does not count,
+    /// because it has a limit of its own.
     #[must_use]
     pub fn may_grow(&self) -> bool {
         use Operation::{Add, CompareAndSwap, Copy, Edit, GrantLease, Write};
@@ -62,6 +79,9 @@ impl<B> Operation<B> {
 impl Estimate {
     fn add(&mut self, operation: &Operation<&[u8]>) {
         use Operation as Op;
+
+        // The bytes of the command itself are not included. `usize::MAX` stands for work that depends on the size of
+        // the store.
         let (work, counted) = match operation {
             Op::Write { key, value: Some(_), .. } | Op::Add { key, .. } => (key_work(key), 0),
             Op::Delete { .. } | Op::GrantLease { .. } | Op::RenewLease { .. } => (0, 0),
@@ -74,6 +94,7 @@ impl Estimate {
                 (requested_items(query).saturating_mul(ITEM_WORK), counted_work_of(query))
             }
             Op::If { conditions, .. } => (0, conditions.iter().map(condition_work).fold(0, usize::saturating_add)),
+            // These copy a stored value, which may have any size.
             Op::Write { key, value: None, .. } | Op::Edit { key, .. } | Op::Copy { key, .. } => {
                 (key_work(key), VALUE_BYTES_MAX)
             }
@@ -88,7 +109,10 @@ impl Estimate {
     }
 }
 
-/// A page of a scan counts in full, so that a command with too many pages does not enter the log.
+/// Returns the number of items for which a query is charged in advance.
+///
+/// A page of a scan counts in full, so that a command with too many pages does not enter the log. A scan without such a
+/// limit counts as one item: it may find few keys, and the store counts its real work.
 fn requested_items(query: &KvQuery) -> usize {
     match query {
         KvQuery::Range(range) if range.keys.single().is_some() => 1,
@@ -99,9 +123,11 @@ fn requested_items(query: &KvQuery) -> usize {
     }
 }
 
+/// Returns the worst case of the work that the store counts for a query.
 fn counted_work_of(query: &KvQuery) -> usize {
     match query {
         KvQuery::Get { .. } | KvQuery::Status | KvQuery::Written { .. } | KvQuery::Lease { keys_from: None, .. } => 0,
+        // The current record of one key needs neither a scan nor the history.
         KvQuery::Range(range) if range.keys.single().is_some() && range.revision.is_none() => {
             if range.returns_values() { VALUE_BYTES_MAX } else { 0 }
         }
@@ -117,15 +143,17 @@ fn condition_work(condition: &Condition) -> usize {
     if condition.keys.single().is_some() { ITEM_WORK } else { usize::MAX }
 }
 
-/// Each later write of a key hashes its stored literal again, but need not contain it. So a literal that is far longer than the
-/// canonical bytes counts for a whole transaction of such writes.
+/// Returns the work that a key causes for later writes, which is 0 for an ordinary key.
+///
+/// Each later write of a key hashes its stored literal again, but need not contain it. So a literal that is far longer
+/// than the canonical bytes counts for a whole transaction of such writes.
 fn key_work(key: &Key<&[u8]>) -> usize {
-    let excess =
-        key.literal.map_or(0, <[u8]>::len).saturating_sub(key.canonical.len().saturating_mul(LENGTH_RATIO_MAX));
+    let literal_len = key.literal.map_or(0, <[u8]>::len);
+    let excess = literal_len.saturating_sub(key.canonical.len().saturating_mul(LENGTH_RATIO_MAX));
     excess.saturating_mul(TRANSACTION_OPERATIONS_MAX)
 }
 
-/// The work for a record of a range: a few allocations.
+/// The fixed work for one item, such as a record of a range: a few allocations.
 pub(crate) const ITEM_WORK: usize = 256;
 
 /// The encodings of equal literals differ at most by this factor: `True` has 1 byte, and `1+0j` has 17.

@@ -1,4 +1,15 @@
-//! A real directory. The writer threads of its host write and sync, so that the event loop never waits for the device.
+//! [`FileDisk`]: the [`Disk`] of one group in a real directory.
+//!
+//! The event loop must not wait for the device, so this file only keeps the names of the files, and puts each change
+//! into a queue. The writer threads of the host, which all groups share, perform and sync the changes. Reads happen on
+//! the caller's thread.
+//!
+//! Because of that delay, a name may already belong to another file here while the directory still has the old one. So
+//! each file has a number, which stays the same when it is renamed, and reads and writes find a file by its number.
+//!
+//! * `queue.rs` has the waiting operations, and the jobs that perform them.
+//! * `directory.rs` makes the system calls, and `open_files.rs` caches the file descriptors.
+//! * `host.rs` has the lock and the threads that the groups share, and `device.rs` accounts for the free space.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,8 +37,11 @@ pub(crate) use host::{DELETED, GROUPS, TYPE};
 use open_files::Inode;
 use queue::{Notify, PreparedFile, QueuedOperation, WriteQueue};
 
+/// Ends the temporary name of a file that is being prepared, so that the next start can delete an unfinished one.
 const PREPARING_SUFFIX: &str = ".new";
 
+/// The time after a lack of space in which `prepare` does nothing. A shorter one would repeat a futile allocation more
+/// often, and a longer one would refuse writes for longer after space was freed.
 const FULL_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The directory of one group, locked while this value exists.
@@ -39,15 +53,19 @@ pub struct FileDisk {
     dir: PathBuf,
     directory: Arc<Directory>,
     queue: Arc<WriteQueue>,
+    /// The files by their names, as if all submitted operations were complete.
     names: BTreeMap<String, FileEntry>,
+    /// No file has a higher number than this.
     next_file: u64,
     group: GroupLock,
 }
 
-/// The file's number does not change when the file is renamed.
+/// The file to which a name refers.
 #[derive(Clone, Copy, Debug)]
 struct FileEntry {
+    /// The number of the file, which does not change when the file is renamed.
     file: u64,
+    /// The directory has the file under this name once this ticket is durable; 0 if it needs none.
     ticket: u64,
 }
 
@@ -60,11 +78,16 @@ impl FileDisk {
         HostDirectory::open(dir)?.disk(GroupId(0), notify)
     }
 
+    /// Opens an existing directory. A writer thread calls `notify` after each batch.
     fn new(dir: PathBuf, group: GroupLock, notify: Notify) -> Result<Self, DiskError> {
         let names = list(&dir)?;
+        // An earlier process may have crashed between a change of the names and its sync. Recovery relies on these
+        // names, so they must be durable.
         sync_dir(&dir)?;
         let directory = Arc::new(Directory::new(&dir, Arc::clone(&group.host.device)));
-        names.iter().for_each(|(name, entry)| directory.add(entry.file, name));
+        for (name, entry) in &names {
+            directory.add(entry.file, name);
+        }
         let queue = WriteQueue::new(directory.clone(), &group, notify);
         Ok(Self { dir, directory, queue, next_file: names.len() as u64, names, group })
     }
@@ -75,16 +98,20 @@ impl FileDisk {
         &self.dir
     }
 
-    /// Checks that the directory still has this file, and not another one or a shorter one under its name (fault D12).
+    /// Checks that the directory still has this file, and not another one or one of less than `len` bytes under its
+    /// name. Writes to an open file succeed even after somebody has deleted it, so they would not reveal that (fault
+    /// D12).
     ///
     /// # Errors
     /// [`DiskError::NoFile`] or [`DiskError::PastEnd`] if it does not. Any other error says nothing about the file.
     pub(crate) fn check_file(&self, file: &str, len: u64) -> Result<(), DiskError> {
         let entry = self.entry(file)?;
         let place = self.place_of(file);
+        // The file has not been created or renamed yet, so its absence is no damage.
         if entry.ticket > self.queue.durable()? {
             return Ok(());
         }
+
         let failed = |error| self.directory.failed("check", file, &error);
         let open = self.directory.open(entry.file).and_then(|open| open.metadata()).map_err(failed)?;
         let named = std::fs::metadata(self.dir.join(file)).map_err(failed)?;
@@ -113,6 +140,7 @@ impl FileDisk {
         self.next_file
     }
 
+    /// Applies an operation to `names`, and returns it in the form of the queue. `ticket` is the one that it will get.
     fn queue_entry(&mut self, operation: FileOperation<'_>, ticket: u64) -> Result<QueuedOperation, DiskError> {
         Ok(match operation {
             FileOperation::Create { file } => {
@@ -140,17 +168,24 @@ impl FileDisk {
         })
     }
 
-    /// Deletes the prepared file if another file has its name, or gets that name with `operation`.
+    /// Gives a prepared file its final name, if one is ready. This is queued before `operation`, which may use the
+    /// file.
     fn adopt_prepared(&mut self, operation: FileOperation<'_>) {
-        let Some(PreparedFile { file, temporary_name: made, name, .. }) = self.queue.take_prepared() else { return };
-        let is_given = matches!(operation, FileOperation::Create { file } | FileOperation::Rename { to: file, .. } if file == name);
-        self.queue.submit_without_ticket(if is_given || self.names.contains_key(&name) {
-            QueuedOperation::Remove { file, name: made }
+        let Some(PreparedFile { file, temporary_name, name, .. }) = self.queue.take_prepared() else { return };
+        let operation_takes_name = match operation {
+            FileOperation::Create { file: target } | FileOperation::Rename { to: target, .. } => target == name,
+            FileOperation::Write { .. } | FileOperation::Remove { .. } => false,
+        };
+
+        if operation_takes_name || self.names.contains_key(&name) {
+            // The caller has found another file for this name, such as an old segment that it reuses.
+            self.queue.submit_without_ticket(QueuedOperation::Remove { file, name: temporary_name });
         } else {
+            // The rename is durable no later than `operation`, which gets the next ticket.
             let ticket = self.queue.submitted().saturating_add(1);
             self.names.insert(name.clone(), FileEntry { file, ticket });
-            QueuedOperation::Rename { from: made, to: name }
-        });
+            self.queue.submit_without_ticket(QueuedOperation::Rename { from: temporary_name, to: name });
+        }
     }
 }
 
@@ -167,6 +202,7 @@ impl Disk for FileDisk {
 
     fn files(&self) -> Vec<String> {
         let listed = self.names.keys().filter(|name| !name.contains('/')).cloned();
+        // A prepared file counts as soon as it is ready, although only the next `submit` gives it its name.
         let files: BTreeSet<String> = listed.chain(self.queue.prepared()).collect();
         files.into_iter().collect()
     }
@@ -183,18 +219,23 @@ impl Disk for FileDisk {
 
     fn read_at(&self, file: &str, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
         let opened = self.directory.open(self.entry(file)?.file);
-        let read = opened.map_err(|error| self.directory.failed("open", file, &error))?.read_exact_at(buffer, offset);
+        let opened = opened.map_err(|error| self.directory.failed("open", file, &error))?;
+        let read = opened.read_exact_at(buffer, offset);
         read.map_err(|error| DiskError::reading(self.place_of(file), offset, buffer.len(), &error))
     }
 
     fn submit(&mut self, operation: FileOperation<'_>) -> Result<u64, DiskError> {
+        // A disk that has failed returns its error before any name changes.
         self.queue.durable()?;
         self.adopt_prepared(operation);
+
+        // A write has its own path, which joins it to the previous one or reuses a buffer.
         if let FileOperation::Write { file, offset, bytes } = operation {
             return self.queue.submit_write(self.entry(file)?.file, file, offset, bytes);
         }
-        let step = self.queue_entry(operation, self.queue.submitted().saturating_add(1))?;
-        self.queue.submit(step)
+        let ticket = self.queue.submitted().saturating_add(1);
+        let queued = self.queue_entry(operation, ticket)?;
+        self.queue.submit(queued)
     }
 
     fn durable(&mut self) -> Result<u64, DiskError> {
@@ -206,9 +247,12 @@ impl Disk for FileDisk {
         if was_full || self.names.contains_key(file) || !self.queue.can_prepare() {
             return;
         }
-        // The file must not take the last free bytes, even for a moment: a snapshot may be using them.
+
+        // The file must not take the last free bytes, even for a moment: a snapshot may be using them. So a quarter of
+        // its length must remain free.
         if !self.has_space_for(len.saturating_add(len / 4)) {
-            return self.queue.set_full_since(Some(Instant::now()));
+            self.queue.set_full_since(Some(Instant::now()));
+            return;
         }
         let number = self.new_file_number();
         let temporary_name = format!("{file}-{number}{PREPARING_SUFFIX}");
@@ -217,11 +261,16 @@ impl Disk for FileDisk {
 
     fn reserve(&mut self, file: &str, len: u64) {
         let Ok(FileEntry { file: number, .. }) = self.entry(file) else { return };
-        // Other groups may have claimed the last free bytes.
         let missing = len.saturating_sub(self.len(file).unwrap_or(0));
-        if !self.has_space_for(missing)
-            || matches!(self.directory.reserve(number, file, len), Err(DiskError::Full { .. }))
-        {
+        // Other groups may have claimed the last free bytes. The file system would still grant them.
+        if !self.has_space_for(missing) {
+            self.queue.set_full_since(Some(Instant::now()));
+            return;
+        }
+
+        // A reservation is optional (contract 7), so other errors are ignored.
+        let reserved = self.directory.reserve(number, file, len);
+        if matches!(reserved, Err(DiskError::Full { .. })) {
             self.queue.set_full_since(Some(Instant::now()));
         }
     }
@@ -251,13 +300,16 @@ impl Disk for FileDisk {
     }
 
     fn settle(&mut self, operations: &[FileOperation<'_>]) -> Result<(), DiskError> {
+        // Nothing has been submitted yet (contract 6), so this thread can perform the operations without overtaking
+        // any. They need no tickets, and are not retried.
         let steps =
             operations.iter().map(|operation| self.queue_entry(*operation, 0)).collect::<Result<Vec<_>, _>>()?;
         queue::perform(&*self.directory, &steps, || false).map_err(|error| self.queue.fail(error))
     }
 }
 
-/// Also deletes unfinished prepared files. Subdirectories without read permission are not ours.
+/// Lists and numbers the files of a directory, and those of its direct subdirectories as `subdirectory/file`. Deletes
+/// prepared files that an earlier process has left under their temporary names.
 fn list(dir: &Path) -> Result<BTreeMap<String, FileEntry>, DiskError> {
     let failed = |dir: &Path, error: &io::Error| DiskError::io("list", dir, error);
     let mut names = BTreeSet::new();
@@ -265,10 +317,13 @@ fn list(dir: &Path) -> Result<BTreeMap<String, FileEntry>, DiskError> {
         if is_dir {
             let path = dir.join(&name);
             let below = match entries(&path) {
+                Ok(below) => below,
+                // A subdirectory without read permission, such as `lost+found`, is not ours.
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => continue,
-                below => below.map_err(|error| failed(&path, &error))?.into_iter().filter(|(_, is_dir)| !is_dir),
+                Err(error) => return Err(failed(&path, &error)),
             };
-            names.extend(below.map(|(file, _)| format!("{name}/{file}")));
+            let files = below.into_iter().filter(|(_, is_dir)| !is_dir);
+            names.extend(files.map(|(file, _)| format!("{name}/{file}")));
         } else if name.ends_with(PREPARING_SUFFIX) {
             let path = dir.join(&name);
             std::fs::remove_file(&path).map_err(|error| DiskError::io("remove", &path, &error))?;
@@ -279,7 +334,8 @@ fn list(dir: &Path) -> Result<BTreeMap<String, FileEntry>, DiskError> {
     Ok(names.into_iter().zip(0..).map(|(name, file)| (name, FileEntry { file, ticket: 0 })).collect())
 }
 
-/// Returns the names in a directory, and for each whether it is a subdirectory.
+/// Returns the names in a directory, and for each whether it is a subdirectory. Skips entries that the log never
+/// creates: symbolic links, special files, and names that are not UTF-8.
 pub(super) fn entries(dir: &Path) -> io::Result<Vec<(String, bool)>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir)? {
@@ -294,7 +350,7 @@ pub(super) fn entries(dir: &Path) -> io::Result<Vec<(String, bool)>> {
     Ok(found)
 }
 
-/// No code panics while it holds one of these locks.
+/// Locks a mutex, and ignores poisoning: no code panics while it holds one of these locks.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

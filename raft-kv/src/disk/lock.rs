@@ -1,4 +1,7 @@
 //! The lock of a directory. Without it, two processes would overwrite each other's files (fault D7).
+//!
+//! It is an advisory lock of the operating system on the empty file `LOCK`, so it ends with its process, even after a
+//! crash. A server takes it exclusively, and tools that only read share it. Nobody waits for it.
 
 use std::fs::{File, TryLockError};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -8,18 +11,20 @@ use super::{DiskError, GROUPS};
 
 pub(crate) const LOCK_NAME: &str = "LOCK";
 
+/// The open lock file. The directory is locked until this value is dropped.
 #[derive(Debug)]
 pub(super) struct DirectoryLock(pub(super) File);
 
 impl DirectoryLock {
-    /// The lock of a server.
+    /// Locks a directory for a server, and creates the lock file if necessary.
     pub(super) fn exclusive(dir: &Path) -> Result<Self, DiskError> {
         let path = lock_path(dir);
         let opened = File::options().write(true).create(true).truncate(false).mode(0o600).open(&path);
-        Self::take(dir, opened.map_err(|error| DiskError::io("open", path, &error))?, File::try_lock)
+        let file = opened.map_err(|error| DiskError::io("open", path, &error))?;
+        Self::take(dir, file, File::try_lock)
     }
 
-    /// The lock of a reader. Returns `None` if there is no lock file.
+    /// Locks a directory for a reader. Returns `None` if there is no lock file, because a reader creates no files.
     pub(super) fn shared(dir: &Path) -> Result<Option<Self>, DiskError> {
         match File::open(lock_path(dir)) {
             Ok(file) => Self::take(dir, file, File::try_lock_shared).map(Some),
@@ -37,17 +42,26 @@ impl DirectoryLock {
     }
 }
 
-/// Closing the file is not enough: a child process that is being started holds a copy of it, and thus the lock.
+/// Unlocks the file. Closing it is not enough: a child process that is being started holds a copy of it, and thus the
+/// lock.
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
         let _ = self.0.unlock();
     }
 }
 
-/// The directory `groups/ID` has the lock of its host, unless it is a copy without one.
+/// Returns the path of the lock file that protects a directory.
 pub(super) fn lock_path(dir: &Path) -> PathBuf {
-    let real = dir.canonicalize().unwrap_or_default();
-    let of_host =
-        real.parent().filter(|parent| parent.ends_with(GROUPS)).map(|groups| groups.with_file_name(LOCK_NAME));
-    of_host.filter(|path| path.exists()).unwrap_or_else(|| dir.join(LOCK_NAME))
+    // One lock covers all groups of a host, so `HOST/groups/ID` uses `HOST/LOCK`.
+    let canonical = dir.canonicalize().unwrap_or_default();
+    if let Some(parent) = canonical.parent()
+        && parent.ends_with(GROUPS)
+    {
+        let host_lock = parent.with_file_name(LOCK_NAME);
+        // A copy of a group's directory may have no host around it.
+        if host_lock.exists() {
+            return host_lock;
+        }
+    }
+    dir.join(LOCK_NAME)
 }

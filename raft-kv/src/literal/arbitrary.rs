@@ -1,10 +1,11 @@
-//! Random literals for unit tests.
+//! Generators of random literals, for the property tests of the parser, the encoding and the canonical bytes.
 
 use num_bigint::BigInt;
 use proptest::prelude::*;
 
 use super::Literal;
 
+/// Any literals, including NaNs and infinities.
 pub(super) fn literals() -> impl Strategy<Value = Literal> {
     nested(scalars())
 }
@@ -22,6 +23,7 @@ pub(super) fn printable_literals() -> impl Strategy<Value = Literal> {
 /// Few different numbers in many types, so that two literals are often equal in Python.
 pub(super) fn close_literals() -> impl Strategy<Value = Literal> {
     let number = prop_oneof![
+        // The length of an integer changes at 256, and from 2^53 on not every integer is a float.
         prop::sample::select(vec![0_i64, 1, -1, 255, 256, 1 << 53, (1 << 53) + 1, -(1 << 53)]),
         -2_i64..=2,
     ];
@@ -43,6 +45,7 @@ pub(super) fn close_literals() -> impl Strategy<Value = Literal> {
     nested(scalar)
 }
 
+/// Literals that are not containers.
 fn scalars() -> impl Strategy<Value = Literal> {
     let float = prop_oneof![any::<f64>(), any::<u64>().prop_map(f64::from_bits), prop::num::f64::ANY];
     prop_oneof![
@@ -58,6 +61,7 @@ fn scalars() -> impl Strategy<Value = Literal> {
     ]
 }
 
+/// The given scalars, and containers of them up to four levels deep.
 fn nested(scalars: impl Strategy<Value = Literal> + 'static) -> impl Strategy<Value = Literal> {
     let scalars = scalars.boxed();
     // Hashable: scalars, and tuples of them.

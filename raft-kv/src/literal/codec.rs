@@ -1,4 +1,6 @@
-//! A compact, exact encoding of literals.
+//! A compact, exact encoding of literals, in which the store keeps and sends them.
+//!
+//! A literal begins with a *tag*: one byte for its type, shown here in hexadecimal.
 //!
 //! ```text
 //! None 00   Ellipsis 01   False 02   True 03
@@ -14,7 +16,8 @@
 //! length, count: 7 bits per byte, lowest first; the high bit is set in all bytes but the last
 //! ```
 //!
-//! Each literal has exactly one encoding, and no other bytes can be decoded.
+//! Each literal has exactly one encoding, and no other bytes can be decoded. The bytes may come from any client, so the
+//! decoder also checks the invariants of [`Literal`], and the limits of the parser.
 
 use std::collections::BTreeSet;
 
@@ -27,6 +30,7 @@ impl Literal {
     /// Encodes this literal exactly. Unlike [`key`](Literal::key), the encoding distinguishes `True` from `1`, and
     /// preserves the order of a dict.
     pub fn encode(&self) -> Vec<u8> {
+        // The size of a string is known in advance, so it needs exactly one allocation.
         let mut bytes = match self {
             Literal::Str(text) => Vec::with_capacity(delimited(text.len())),
             Literal::Bytes(bytes) => return Self::encode_bytes(bytes),
@@ -36,7 +40,7 @@ impl Literal {
         bytes
     }
 
-    /// The encoding of the literal `b'...'` that has these bytes.
+    /// Returns the encoding of the literal `b'...'` that has these bytes.
     #[must_use]
     pub(crate) fn encode_bytes(value: &[u8]) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(delimited(value.len()));
@@ -44,11 +48,13 @@ impl Literal {
         bytes
     }
 
-    /// The content of an encoded str or bytes literal. It does not validate UTF-8, so it takes constant time.
+    /// Returns the content of an encoded str or bytes literal, or `None` for any other bytes. It does not validate
+    /// UTF-8, so it takes constant time.
     pub(crate) fn decode_text(encoded: &[u8]) -> Option<&[u8]> {
         let [STR | BYTES, rest @ ..] = encoded else { return None };
         let mut decoder = Decoder { rest, length: encoded.len() };
-        decoder.bytes().ok().filter(|_| decoder.rest.is_empty())
+        let content = decoder.bytes().ok()?;
+        if decoder.rest.is_empty() { Some(content) } else { None }
     }
 
     /// Decodes the result of [`encode`](Literal::encode).
@@ -128,6 +134,7 @@ pub enum LiteralDecodeError {
     },
 }
 
+/// Appends the encoding of a literal.
 fn append(literal: &Literal, bytes: &mut Vec<u8>) {
     match literal {
         Literal::None => bytes.push(NONE),
@@ -160,6 +167,7 @@ fn append(literal: &Literal, bytes: &mut Vec<u8>) {
     }
 }
 
+/// Appends a tag, the length of `value`, and `value`.
 fn append_bytes(tag: u8, value: &[u8], bytes: &mut Vec<u8>) {
     bytes.push(tag);
     append_length(value.len(), bytes);
@@ -168,10 +176,13 @@ fn append_bytes(tag: u8, value: &[u8], bytes: &mut Vec<u8>) {
 
 /// The number of bytes that [`append_bytes`] appends for a value of this length.
 const fn delimited(length: usize) -> usize {
-    let bits = usize::BITS - (length | 1).leading_zeros();
-    length.saturating_add(1 + bits.div_ceil(7) as usize)
+    // `| 1`, because a length of zero also takes one byte.
+    let length_bits = usize::BITS - (length | 1).leading_zeros();
+    let tag_and_length = 1 + length_bits.div_ceil(7) as usize;
+    length.saturating_add(tag_and_length)
 }
 
+/// Appends a tag, the number of items, and their encodings.
 fn append_items(tag: u8, items: &[Literal], bytes: &mut Vec<u8>) {
     bytes.push(tag);
     append_length(items.len(), bytes);
@@ -186,21 +197,28 @@ fn append_length(length: usize, bytes: &mut Vec<u8>) {
 
 type Result<T, E = LiteralDecodeError> = std::result::Result<T, E>;
 
+/// Reads literals from the front of untrusted bytes. In its methods, `depth` is the number of containers around the
+/// literal that is being read.
 struct Decoder<'a> {
+    /// The bytes that have not been read yet.
     rest: &'a [u8],
     /// The length of the whole input.
     length: usize,
 }
 
 impl<'a> Decoder<'a> {
+    /// The offset of the next byte in the whole input.
     fn at(&self) -> usize {
         self.length - self.rest.len()
     }
 
+    /// Reads one literal with everything that it contains.
     fn literal(&mut self, depth: usize) -> Result<Literal> {
         let at = self.at();
         let [tag] = self.array()?;
-        if (TUPLE..=DICT).contains(&tag) && depth >= MAX_NESTING {
+        // Containers are decoded recursively. Without a limit, a short input could overflow the stack.
+        let is_container = (TUPLE..=DICT).contains(&tag);
+        if is_container && depth >= MAX_NESTING {
             return Err(LiteralDecodeError::TooDeep { at });
         }
         Ok(match tag {
@@ -221,49 +239,59 @@ impl<'a> Decoder<'a> {
         })
     }
 
+    /// Reads the next `N` bytes.
     fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
         let (array, rest) = self.rest.split_first_chunk().ok_or(LiteralDecodeError::Truncated { at: self.length })?;
         self.rest = rest;
         Ok(*array)
     }
 
-    /// A length or count cannot exceed the number of remaining bytes, because each element has at least one.
+    /// Reads a length or a count, and checks that it is in its shortest form.
     fn length(&mut self) -> Result<usize> {
         let mut length = 0_usize;
         for shift in (0..usize::BITS).step_by(7) {
             let [byte] = self.array()?;
             let bits = usize::from(byte & 0x7f);
             let shifted = bits << shift;
-            if shifted >> shift != bits || (byte == 0 && shift > 0) {
+            let overflows = shifted >> shift != bits;
+            // A last byte of zero adds nothing, and would give the number a second encoding.
+            let is_padding = byte == 0 && shift > 0;
+            if overflows || is_padding {
                 return Err(LiteralDecodeError::Overlong { at: self.at() });
             }
             length |= shifted;
-            if byte & 0x80 == 0 {
-                return match length <= self.rest.len() {
-                    true => Ok(length),
-                    false => Err(LiteralDecodeError::Truncated { at: self.length }),
-                };
+
+            let is_last = byte & 0x80 == 0;
+            if is_last {
+                // Each element has at least one byte, so not even a count can exceed the number of remaining bytes.
+                if length > self.rest.len() {
+                    return Err(LiteralDecodeError::Truncated { at: self.length });
+                }
+                return Ok(length);
             }
         }
         Err(LiteralDecodeError::Overlong { at: self.at() })
     }
 
+    /// Reads a length, and that number of bytes.
     fn bytes(&mut self) -> Result<&'a [u8]> {
         let length = self.length()?;
         self.rest.split_off(..length).ok_or(LiteralDecodeError::Truncated { at: self.length })
     }
 
     fn integer(&mut self) -> Result<BigInt> {
-        // The first byte is redundant if it only repeats the sign bit of the second.
-        match self.bytes()? {
-            [] | [0x00, 0x00..=0x7f, ..] | [0xff, 0x80..=0xff, ..] => {
-                Err(LiteralDecodeError::Overlong { at: self.at() })
-            }
-            bytes => match BigInt::from_signed_bytes_be(bytes) {
-                value if is_too_long(&value) => Err(LiteralDecodeError::IntTooLong { at: self.at() }),
-                value => Ok(value),
-            },
+        let bytes = self.bytes()?;
+        // Each integer has one encoding: zero has one byte, and the first byte is redundant if it only repeats the sign
+        // bit of the second.
+        if matches!(bytes, [] | [0x00, 0x00..=0x7f, ..] | [0xff, 0x80..=0xff, ..]) {
+            return Err(LiteralDecodeError::Overlong { at: self.at() });
         }
+        let value = BigInt::from_signed_bytes_be(bytes);
+        // Printing takes quadratic time, and the parser would refuse the text.
+        if is_too_long(&value) {
+            return Err(LiteralDecodeError::IntTooLong { at: self.at() });
+        }
+        Ok(value)
     }
 
     fn float(&mut self) -> Result<f64> {
@@ -275,6 +303,7 @@ impl<'a> Decoder<'a> {
         text.map(str::to_owned).map_err(|_| LiteralDecodeError::Utf8 { at: self.at() })
     }
 
+    /// Reads the count and the items of a tuple or a list.
     fn items(&mut self, depth: usize) -> Result<Vec<Literal>> {
         // Not `with_capacity`: memory for the claimed number of literals could be many times the length of the input.
         let mut items = Vec::new();
@@ -284,6 +313,8 @@ impl<'a> Decoder<'a> {
         Ok(items)
     }
 
+    /// Reads the count and the elements of a set. Their canonical bytes must strictly ascend, which also rules out
+    /// equal elements.
     fn set(&mut self, depth: usize) -> Result<Vec<Literal>> {
         let mut items = Vec::new();
         let mut last: Option<Vec<u8>> = None;
@@ -298,12 +329,14 @@ impl<'a> Decoder<'a> {
         Ok(items)
     }
 
+    /// Reads the count and the entries of a dict. The keys may have any order, but no two may be equal in Python.
     fn dict(&mut self, depth: usize) -> Result<Vec<(Literal, Literal)>> {
         let mut entries = Vec::new();
         let mut seen = BTreeSet::new();
         for _ in 0..self.length()? {
             let (key, key_bytes) = self.hashable(depth)?;
-            if !seen.insert(key_bytes) {
+            let is_new = seen.insert(key_bytes);
+            if !is_new {
                 return Err(LiteralDecodeError::Order { at: self.at() });
             }
             entries.push((key, self.literal(depth + 1)?));
@@ -311,6 +344,8 @@ impl<'a> Decoder<'a> {
         Ok(entries)
     }
 
+    /// Reads an element of a set or a key of a dict, and returns it with its canonical bytes. `depth` is that of the
+    /// container.
     fn hashable(&mut self, depth: usize) -> Result<(Literal, Vec<u8>)> {
         let item = self.literal(depth + 1)?;
         item.check_hashable().map_err(|source| LiteralDecodeError::Unhashable { at: self.at(), source })?;

@@ -1,11 +1,15 @@
 //! A position in the text of a Python literal, and the steps by which the parser reads it.
+//!
+//! The parser has no separate tokenizer: `parse.rs`, `number.rs` and `string.rs` read characters from a [`Cursor`]. To
+//! look ahead, they copy it.
 
 use super::error::{LiteralError, LiteralErrorKind};
 
-/// Invariant: `at`, a number of bytes, is a character boundary of `text`.
+/// A text, and the position of its next unread character.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cursor<'a> {
     text: &'a str,
+    /// The position in bytes. Invariant: it is a character boundary of `text`.
     at: usize,
 }
 
@@ -18,20 +22,24 @@ impl<'a> Cursor<'a> {
         self.at
     }
 
+    /// Returns the unread text.
     pub(super) fn rest(&self) -> &'a str {
         self.text.get(self.at..).unwrap_or_default()
     }
 
+    /// Returns the next character without consuming it.
     pub(super) fn peek(&self) -> Option<char> {
         self.rest().chars().next()
     }
 
+    /// Consumes and returns the next character.
     pub(super) fn bump(&mut self) -> Option<char> {
         let next = self.peek()?;
         self.at += next.len_utf8();
         Some(next)
     }
 
+    /// Consumes `expected` if it comes next, and returns whether it did.
     pub(super) fn eat(&mut self, expected: &str) -> bool {
         let found = self.rest().starts_with(expected);
         if found {
@@ -40,6 +48,16 @@ impl<'a> Cursor<'a> {
         found
     }
 
+    /// Consumes the first of these alternatives that comes next, and returns it. An alternative must therefore precede
+    /// its own prefixes.
+    pub(super) fn eat_one_of(&mut self, alternatives: &[&'static str]) -> Option<&'static str> {
+        let rest = self.rest();
+        let found = alternatives.iter().copied().find(|alternative| rest.starts_with(*alternative))?;
+        self.at += found.len();
+        Some(found)
+    }
+
+    /// Consumes and returns the characters before the first one that is not `wanted`.
     pub(super) fn take_while(&mut self, wanted: impl Fn(char) -> bool) -> &'a str {
         let rest = self.rest();
         let length = rest.find(|c| !wanted(c)).unwrap_or(rest.len());
@@ -47,12 +65,13 @@ impl<'a> Cursor<'a> {
         rest.get(..length).unwrap_or_default()
     }
 
-    /// Python treats `\n`, `\r\n` and `\r` alike. `\r\n` is one line end.
+    /// Consumes one line end, and returns whether there was one. Python treats `\n`, `\r\n` and `\r` alike.
     pub(super) fn eat_line_end(&mut self) -> bool {
         self.eat("\r\n") || self.eat("\n") || self.eat("\r")
     }
 
-    /// Skips what may stand between two tokens of a line. After a backslash, the line continues on the next one.
+    /// Skips what may stand between two tokens of a line: spaces, tabs, form feeds, and a backslash that continues the
+    /// line on the next one.
     pub(super) fn skip_blanks(&mut self) -> Result<(), LiteralError> {
         loop {
             self.take_while(|c| matches!(c, ' ' | '\t' | '\x0c'));
@@ -60,13 +79,15 @@ impl<'a> Cursor<'a> {
             if !self.eat("\\") {
                 return Ok(());
             }
+            // As in Python, the backslash must end its line, and more text must follow.
             if !self.eat_line_end() || self.rest().is_empty() {
                 return Err(LiteralErrorKind::Found { found: '\\', wanted: "a literal or nothing" }.at(backslash));
             }
         }
     }
 
-    /// Skips what may stand between two tokens in brackets, where lines have no meaning.
+    /// Skips blanks, comments and line ends. These may stand between two tokens in brackets, where lines have no
+    /// meaning.
     pub(super) fn skip_lines(&mut self) -> Result<(), LiteralError> {
         loop {
             self.skip_blanks()?;
@@ -79,10 +100,12 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    /// Returns an error at the current position.
     pub(super) fn error(&self, kind: LiteralErrorKind) -> LiteralError {
         kind.at(self.at)
     }
 
+    /// Returns the error for a next character, or an end of the text, in the place of `wanted`.
     pub(super) fn unexpected(&self, wanted: &'static str) -> LiteralError {
         self.error(match self.peek() {
             None => LiteralErrorKind::Ended { wanted },
@@ -91,7 +114,8 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// Approximately the characters of Python's names. A difference only affects error messages.
+/// Whether a character can be part of a name. This only approximates Python's rule, but a difference affects only error
+/// messages.
 pub(super) fn is_word(c: char) -> bool {
     c == '_' || c.is_alphanumeric()
 }

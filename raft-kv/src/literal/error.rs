@@ -1,4 +1,5 @@
-//! Parse errors with their positions.
+//! The errors of parsing a literal. People type literals at a prompt, so each error has a position, and most messages
+//! say what to write instead.
 
 use super::MAX_NESTING;
 use super::number::MAX_DIGITS;
@@ -105,6 +106,7 @@ pub enum LiteralErrorKind {
 }
 
 impl LiteralErrorKind {
+    /// Returns this error with a position: a byte offset in the text.
     pub(super) fn at(self, at: usize) -> LiteralError {
         LiteralError { at, kind: self }
     }
@@ -118,7 +120,7 @@ pub struct Unhashable {
     pub type_name: &'static str,
 }
 
-/// The literal that the user probably meant.
+/// Returns the literal that the user probably meant by a bare word: a constant of another language, or a string.
 fn literal_for(name: &str) -> String {
     match name.to_ascii_lowercase().as_str() {
         "true" => String::from("True"),
@@ -128,6 +130,7 @@ fn literal_for(name: &str) -> String {
     }
 }
 
+/// Shortens a word for an error message, so that a long input does not cause a long message.
 pub(super) fn excerpt(word: &str) -> String {
     const SHOWN: usize = 40;
     match word.char_indices().nth(SHOWN) {

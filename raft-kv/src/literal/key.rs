@@ -1,5 +1,12 @@
 //! The canonical bytes of a literal ([`Literal::key`]).
 //!
+//! The store compares keys only as bytes, but `1`, `1.0` and `True` must be the same key, as in a Python dict, and a
+//! range of keys must follow the order of their values. So these bytes drop everything that Python's `==` ignores, and
+//! sort like the values. Unlike the encoding in `codec.rs`, they cannot be decoded in general.
+//!
+//! Integers and floats share one exact form, `real`: a sign, a binary exponent, and the significant bits. Bytes in
+//! the grammar are hexadecimal.
+//!
 //! ```text
 //! None        01
 //! Ellipsis    02
@@ -32,14 +39,15 @@ use num_bigint::{BigInt, Sign};
 use super::Literal;
 
 impl Literal {
-    /// The canonical bytes of this literal. Values that are equal in Python, such as `1`, `1.0` and `True`, have the
-    /// same canonical bytes, and all others have different ones.
+    /// Returns the canonical bytes of this literal. Values that are equal in Python, such as `1`, `1.0` and `True`,
+    /// have the same canonical bytes, and all others have different ones.
     ///
     /// * All NaNs are equal.
     /// * The bytes sort by type, numbers by value, strings by code point, and lists and tuples element by element.
     /// * If a string is a prefix of another, so are its canonical bytes. So a scan by prefix reads a range of keys.
     pub fn key(&self) -> Vec<u8> {
         match self {
+            // Nothing follows a string that is the whole literal, so it needs no end mark. That preserves its prefixes.
             Literal::Str(text) => [&[STR], text.as_bytes()].concat(),
             Literal::Bytes(bytes) => Self::key_of_bytes(bytes),
             _ => element_key(self),
@@ -68,11 +76,13 @@ fn element(literal: &Literal, key: &mut Vec<u8>) {
     match literal {
         Literal::None => key.push(NONE),
         Literal::Ellipsis => key.push(ELLIPSIS),
+        // In Python, `True == 1` and `False == 0`.
         Literal::Bool(value) => element(&Literal::Int(BigInt::from(*value)), key),
         Literal::Int(value) => {
             key.push(NUMBER);
             integer(value, key);
         }
+        // A complex number without an imaginary part equals its real part. The pattern also matches -0.0.
         Literal::Float(re) | Literal::Complex { re, im: 0.0 } => {
             key.push(NUMBER);
             float(*re, key);
@@ -97,6 +107,7 @@ fn element(literal: &Literal, key: &mut Vec<u8>) {
     }
 }
 
+/// Appends a tuple or a list.
 fn elements(tag: u8, items: &[Literal], key: &mut Vec<u8>) {
     key.push(tag);
     for item in items {
@@ -105,6 +116,7 @@ fn elements(tag: u8, items: &[Literal], key: &mut Vec<u8>) {
     key.push(END);
 }
 
+/// Appends a set. Its elements are sorted by their bytes in a container, so equal sets have the same bytes.
 fn set(items: &[Literal], key: &mut Vec<u8>) {
     let mut elements: Vec<Vec<u8>> = items.iter().map(element_key).collect();
     elements.sort_unstable();
@@ -114,6 +126,7 @@ fn set(items: &[Literal], key: &mut Vec<u8>) {
     key.push(END);
 }
 
+/// Appends a dict. Its entries are sorted by key, because the order of insertion does not matter for `==`.
 fn dict(entries: &[(Literal, Literal)], key: &mut Vec<u8>) {
     let mut pairs: Vec<_> = entries.iter().map(|(key, value)| (element_key(key), value)).collect();
     pairs.sort_by(|(left, _), (right, _)| left.cmp(right));
@@ -125,25 +138,31 @@ fn dict(entries: &[(Literal, Literal)], key: &mut Vec<u8>) {
     key.push(END);
 }
 
+/// Returns the canonical bytes that a literal has inside a container.
 fn element_key(literal: &Literal) -> Vec<u8> {
     let mut key = Vec::new();
     element(literal, &mut key);
     key
 }
 
+/// Appends an integer as a `real`.
 fn integer(value: &BigInt, key: &mut Vec<u8>) {
     let bits = value.bits();
     let Some(highest) = bits.checked_sub(1) else {
-        return key.push(ZERO);
+        key.push(ZERO);
+        return;
     };
     // Shifted so that the highest set bit is the first bit of the first byte.
     let aligned = value.magnitude() << ((8 - bits % 8) % 8);
     finite(value.sign() == Sign::Minus, highest as i64, &aligned.to_bytes_be(), key);
 }
 
+/// Appends a float as a `real`. A whole number gets the same bytes as the equal integer.
 fn float(value: f64, key: &mut Vec<u8>) {
     const FRACTION_BITS: u32 = f64::MANTISSA_DIGITS - 1;
     const BIAS: i64 = f64::MAX_EXP as i64 - 1;
+
+    // These values have no highest set bit, so each has a byte of its own.
     if value.is_nan() {
         return key.push(NAN);
     }
@@ -153,6 +172,8 @@ fn float(value: f64, key: &mut Vec<u8>) {
     if value == 0.0 {
         return key.push(ZERO);
     }
+
+    // An IEEE 754 double has a sign bit, an exponent to which `BIAS` is added, and the fraction.
     let exponent_field = (value.abs().to_bits() >> FRACTION_BITS) as i64;
     let fraction = value.to_bits() & ((1 << FRACTION_BITS) - 1);
     // The value is `mantissa * 2^lowest`; a subnormal number has no implied leading bit.
@@ -160,6 +181,8 @@ fn float(value: f64, key: &mut Vec<u8>) {
         0 => (fraction, 1 - BIAS - i64::from(FRACTION_BITS)),
         _ => (fraction | 1 << FRACTION_BITS, exponent_field - BIAS - i64::from(FRACTION_BITS)),
     };
+
+    // As for an integer, the highest set bit becomes the first bit of the first byte.
     let unused = mantissa.leading_zeros();
     let highest = lowest + 63 - i64::from(unused);
     finite(value < 0.0, highest, &(mantissa << unused).to_be_bytes(), key);
@@ -169,15 +192,21 @@ fn float(value: f64, key: &mut Vec<u8>) {
 fn finite(is_negative: bool, highest: i64, bits: &[u8], key: &mut Vec<u8>) {
     key.push(if is_negative { NEGATIVE } else { POSITIVE });
     let start = key.len();
+    // With the sign bit flipped, negative exponents sort before positive ones as unsigned bytes.
     key.extend((highest as u64 ^ 1 << 63).to_be_bytes());
+
+    // An integer and the equal float differ in the number of trailing zero bytes, so these are dropped.
     let length = bits.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
     terminated(bits.get(..length).unwrap_or_default(), key);
+
+    // Among negative numbers, the greater magnitude comes first. The complement reverses the sort order.
     if is_negative {
         key.iter_mut().skip(start).for_each(|byte| *byte = !*byte);
     }
 }
 
-/// Appends `bytes` with an end mark, so that the order is preserved.
+/// Appends `bytes` with the end mark 00 00. A zero byte becomes 00 FF, so the mark sorts before every continuation, and
+/// the order is preserved.
 fn terminated(bytes: &[u8], key: &mut Vec<u8>) {
     for &byte in bytes {
         key.push(byte);
@@ -188,6 +217,7 @@ fn terminated(bytes: &[u8], key: &mut Vec<u8>) {
     key.extend([0, 0]);
 }
 
+// The tags of the types. Their order is the order of keys of different types.
 const END: u8 = 0x00;
 const NONE: u8 = 0x01;
 const ELLIPSIS: u8 = 0x02;
@@ -200,6 +230,7 @@ const LIST: u8 = 0x31;
 const SET: u8 = 0x32;
 const DICT: u8 = 0x33;
 
+// The first byte of a `real`, in the order of the values.
 const NEGATIVE_INFINITE: u8 = 0;
 const NEGATIVE: u8 = 1;
 const ZERO: u8 = 2;

@@ -1,4 +1,7 @@
-//! Parses an unsigned number.
+//! Parses an unsigned Python number: an integer in one of four bases, a float, or an imaginary number such as `2j`.
+//!
+//! Signs and sums such as `-1+2j` are expressions in Python, so `parse.rs` handles them. The functions here check
+//! Python's rules and remove the underscores; the standard library and `num_bigint` then convert the digits.
 
 use std::sync::LazyLock;
 
@@ -8,10 +11,11 @@ use super::Literal;
 use super::cursor::{Cursor, is_word};
 use super::error::{LiteralError, LiteralErrorKind, Result};
 
-/// CPython's `sys.int_info.default_max_str_digits`. It limits the quadratic cost of parsing and printing.
+/// The most decimal digits of an integer, as in CPython's `sys.int_info.default_max_str_digits`. It limits the
+/// quadratic cost of parsing and printing.
 pub(super) const MAX_DIGITS: u32 = 4300;
 
-/// The next character must be a digit or a point.
+/// Reads a number. The next character must be a digit or a point.
 pub(super) fn unsigned(cursor: &mut Cursor<'_>) -> Result<Literal> {
     let start = cursor.at();
     let number = match radix(cursor) {
@@ -25,24 +29,33 @@ pub(super) fn unsigned(cursor: &mut Cursor<'_>) -> Result<Literal> {
     Ok(number)
 }
 
-/// Returns `None` where Python raises an `OverflowError`.
+/// Converts an integer to the nearest float. Returns `None` if it is too large, where Python raises an `OverflowError`.
 pub(super) fn to_float(value: &BigInt) -> Option<f64> {
     value.to_string().parse::<f64>().ok().filter(|float| float.is_finite())
 }
 
+/// Whether an integer has more than [`MAX_DIGITS`] decimal digits.
 pub(super) fn is_too_long(value: &BigInt) -> bool {
     static LIMIT: LazyLock<BigUint> = LazyLock::new(|| BigUint::from(10_u32).pow(MAX_DIGITS));
     // 10^4300 has 14285 bits. Shorter integers need no exact comparison.
     value.bits() >= 14_285 && *value.magnitude() >= *LIMIT
 }
 
+/// Consumes a prefix such as `0x`, if one comes next, and returns its base.
 fn radix(cursor: &mut Cursor<'_>) -> Option<u32> {
     const PREFIXES: [(&str, u32); 6] = [("0x", 16), ("0X", 16), ("0o", 8), ("0O", 8), ("0b", 2), ("0B", 2)];
-    PREFIXES.iter().find(|(prefix, _)| cursor.eat(prefix)).map(|(_, radix)| *radix)
+    for (prefix, radix) in PREFIXES {
+        if cursor.eat(prefix) {
+            return Some(radix);
+        }
+    }
+    None
 }
 
+/// Reads the digits after `0x`, `0o` or `0b`.
 fn radix_integer(cursor: &mut Cursor<'_>, radix: u32) -> Result<Literal> {
     let start = cursor.at();
+    // Python allows one underscore between the prefix and the first digit: `0x_ff`.
     cursor.eat("_");
     let digits = digits(cursor, radix)?;
     let value =
@@ -53,23 +66,29 @@ fn radix_integer(cursor: &mut Cursor<'_>, radix: u32) -> Result<Literal> {
     Ok(Literal::Int(value))
 }
 
+/// Reads a decimal integer, a float or an imaginary number: `digits ['.' digits] [exponent] ['j']`.
 fn decimal(cursor: &mut Cursor<'_>) -> Result<Literal> {
     let start = cursor.at();
     let mut text = digits(cursor, 10)?;
     if cursor.eat(".") {
         text.push('.');
         text.push_str(&digits(cursor, 10)?);
+        // Either side of the point may be empty (`1.` and `.5`), but not both.
         if text == "." {
             return Err(malformed(start, "a point needs a digit beside it"));
         }
     }
-    if let Some(marker) = ["e-", "E-", "e+", "E+", "e", "E"].into_iter().find(|marker| cursor.eat(marker)) {
+
+    let exponent_marker = cursor.eat_one_of(&["e-", "E-", "e+", "E+", "e", "E"]);
+    if let Some(marker) = exponent_marker {
         let exponent = digits(cursor, 10)?;
         if exponent.is_empty() {
             return Err(malformed(start, "digits follow an exponent's e"));
         }
         text.extend([marker, &exponent]);
     }
+
+    // An imaginary number is a float even without a point or an exponent, so `09j` may have a leading zero.
     let is_imaginary = cursor.eat("j") || cursor.eat("J");
     if !is_imaginary && !text.contains(['.', 'e', 'E']) {
         return decimal_integer(start, &text);
@@ -78,11 +97,14 @@ fn decimal(cursor: &mut Cursor<'_>) -> Result<Literal> {
     Ok(if is_imaginary { Literal::Complex { re: 0.0, im: value } } else { Literal::Float(value) })
 }
 
+/// Converts the digits of a decimal integer. `start` is their position, for errors.
 fn decimal_integer(start: usize, digits: &str) -> Result<Literal> {
     let significant = digits.trim_start_matches('0');
+    // Python refuses `017`, which is octal in C, but accepts `000`.
     if significant.len() < digits.len() && !significant.is_empty() {
         return Err(malformed(start, "an integer has no leading zeros: write 0o17 for an octal one"));
     }
+    // This comes before the conversion, whose time is quadratic.
     if significant.len() > MAX_DIGITS as usize {
         return Err(LiteralErrorKind::IntTooLong.at(start));
     }
@@ -90,6 +112,7 @@ fn decimal_integer(start: usize, digits: &str) -> Result<Literal> {
     value.map(Literal::Int).ok_or_else(|| malformed(start, "an integer is digits"))
 }
 
+/// Reads digits of this base, and returns them without underscores. The result may be empty.
 fn digits(cursor: &mut Cursor<'_>, radix: u32) -> Result<String> {
     let start = cursor.at();
     let run = cursor.take_while(|c| c == '_' || c.is_digit(radix));

@@ -1,5 +1,9 @@
 //! A recursive-descent parser for the expressions that `ast.literal_eval` accepts.
 //!
+//! Each rule below is a method of `LiteralParser`; `number.rs` and `string.rs` read the tokens. In Python, `-1` and
+//! `1+2j` are not tokens but expressions. They are the only arithmetic that is allowed, so the parser tracks how each
+//! value was written (`Notation`), and refuses `--1` or `1+2`.
+//!
 //! ```text
 //! sum      := signed [('+' | '-') atom]        in a sum, signed is an int or a float, and atom is imaginary
 //! signed   := ['+' | '-'] atom                 after a sign, atom is a number
@@ -13,9 +17,11 @@ use super::cursor::{Cursor, is_word};
 use super::error::{LiteralErrorKind, Result, excerpt};
 use super::{Literal, MAX_NESTING, number, string};
 
+/// Parses all of `text` as one literal.
 pub(super) fn whole(text: &str) -> Result<Literal> {
     let mut parser = LiteralParser::new(text, Scope::Whole)?;
     let first = parser.sum()?.value;
+    // At the top level, a tuple needs no brackets: `1, 2`.
     let value = if parser.cursor.peek() == Some(',') { parser.bare_tuple(first)? } else { first };
     parser.cursor.skip_lines()?;
     match parser.cursor.peek() {
@@ -24,6 +30,7 @@ pub(super) fn whole(text: &str) -> Result<Literal> {
     }
 }
 
+/// Parses one literal at the front of `text`, and returns it with the text after it.
 pub(super) fn prefix(text: &str) -> Result<(Literal, &str)> {
     let mut parser = LiteralParser::new(text, Scope::Prefix)?;
     let first = parser.sum()?.value;
@@ -46,9 +53,11 @@ enum Notation {
     Number,
     /// A number with a sign.
     Signed,
+    /// Anything else, including `True` and a complete sum.
     Other,
 }
 
+/// A value, and how it was written.
 struct ParsedValue {
     value: Literal,
     notation: Notation,
@@ -66,12 +75,15 @@ struct LiteralParser<'a> {
     /// The number of open brackets. Invariant: at most `MAX_NESTING + 1`. The additional level may only group a value,
     /// because `repr` puts brackets around complex numbers, and its output must parse.
     depth: usize,
-    /// The highest number of nested tuples, lists, sets and dicts so far.
+    /// The highest number of nested tuples, lists, sets and dicts so far. A tuple without brackets adds a level around
+    /// them all.
     deepest: usize,
 }
 
 impl<'a> LiteralParser<'a> {
+    /// Returns a parser at the first token. Fails if there is none.
     fn new(text: &'a str, scope: Scope) -> Result<Self> {
+        // Python refuses a NUL character anywhere in its source, even in a string or a comment.
         if let Some(at) = text.find('\0') {
             return Err(LiteralErrorKind::Nul.at(at));
         }
@@ -83,13 +95,17 @@ impl<'a> LiteralParser<'a> {
         Ok(LiteralParser { cursor, scope, depth: 0, deepest: 0 })
     }
 
-    /// Also skips the blanks after the value, unless the literal ends there.
+    /// Parses any value: one with an optional sign, or a complex number such as `1+2j`. Also skips the blanks after the
+    /// value, unless the literal ends there.
     fn sum(&mut self) -> Result<ParsedValue> {
         let left = self.signed()?;
         self.skip_after_value()?;
         let Some(operator @ ('+' | '-')) = self.cursor.peek() else {
             return Ok(left);
         };
+
+        // An operator follows, so the left side must be a real number. `Other` covers values such as `True` and
+        // `(1+2j)`.
         let not_complex = self.cursor.error(LiteralErrorKind::Sum);
         let re = match &left.value {
             _ if left.notation == Notation::Other => return Err(not_complex),
@@ -99,15 +115,19 @@ impl<'a> LiteralParser<'a> {
             Literal::Float(real) => *real,
             _ => return Err(not_complex),
         };
+
+        // The right side must be an imaginary number without a sign of its own.
         self.cursor.bump();
         self.skip()?;
         let ParsedValue { value: Literal::Complex { im, .. }, notation: Notation::Number } = self.atom()? else {
             return Err(not_complex);
         };
         self.skip_after_value()?;
+        // A sum has only two terms. Without this check, a prefix would end in the middle of `1+2j+3j`.
         if let Some('+' | '-') = self.cursor.peek() {
             return Err(self.cursor.error(LiteralErrorKind::Sum));
         }
+
         // Python adds the missing parts as zeros, which changes the real part of -0.0+1j to 0.0.
         Ok(ParsedValue::other(match operator {
             '+' => Literal::Complex { re: re + 0.0, im: 0.0 + im },
@@ -115,6 +135,7 @@ impl<'a> LiteralParser<'a> {
         }))
     }
 
+    /// Parses an atom, or a sign and an unsigned number.
     fn signed(&mut self) -> Result<ParsedValue> {
         let misplaced = self.cursor.error(LiteralErrorKind::Sign);
         let Some(sign @ ('+' | '-')) = self.cursor.peek() else {
@@ -122,12 +143,16 @@ impl<'a> LiteralParser<'a> {
         };
         self.cursor.bump();
         self.skip()?;
+
+        // Only one sign is allowed, and only before a number. The first check refuses `--1`, and the second one `-(-1)`
+        // and `-True`.
         if let Some('+' | '-') = self.cursor.peek() {
             return Err(misplaced);
         }
         let ParsedValue { value, notation: Notation::Number } = self.atom()? else {
             return Err(misplaced);
         };
+
         let value = match value {
             Literal::Int(value) if sign == '-' => Literal::Int(-value),
             Literal::Float(value) if sign == '-' => Literal::Float(-value),
@@ -137,11 +162,13 @@ impl<'a> LiteralParser<'a> {
         Ok(ParsedValue { value, notation: Notation::Signed })
     }
 
+    /// Parses a value without a sign or an operator outside brackets. The first character decides its type.
     fn atom(&mut self) -> Result<ParsedValue> {
         match self.cursor.peek() {
             Some('(') => self.parenthesis(),
             Some('[') => self.list().map(ParsedValue::other),
             Some('{') => self.braces().map(ParsedValue::other),
+            // A point begins either `...` or a number such as `.5`.
             Some('.') if self.cursor.eat("...") => Ok(ParsedValue::other(Literal::Ellipsis)),
             Some('.' | '0'..='9') => {
                 Ok(ParsedValue { value: number::unsigned(&mut self.cursor)?, notation: Notation::Number })
@@ -152,11 +179,13 @@ impl<'a> LiteralParser<'a> {
         }
     }
 
+    /// Parses a tuple, or a value in grouping brackets.
     fn parenthesis(&mut self) -> Result<ParsedValue> {
         let at = self.open()?;
         let mut items = Vec::new();
         if self.cursor.peek() != Some(')') {
             let first = self.sum()?;
+            // Without a comma, the brackets only group: `(1)` is the number 1, and keeps its notation.
             if self.close(")") {
                 return Ok(first);
             }
@@ -173,12 +202,16 @@ impl<'a> LiteralParser<'a> {
         Ok(Literal::List(self.items(items, "]", "a comma or ]")?))
     }
 
+    /// Parses a dict or a set.
     fn braces(&mut self) -> Result<Literal> {
         let at = self.open()?;
         self.check_depth(at)?;
+        // `{}` is a dict. The empty set is written `set()`.
         if self.close("}") {
             return Ok(Literal::Dict(Vec::new()));
         }
+
+        // A colon after the first value distinguishes a dict from a set.
         let first = self.sum()?.value;
         let built = if self.cursor.peek() == Some(':') {
             Literal::dict(self.entries(first)?)
@@ -188,7 +221,8 @@ impl<'a> LiteralParser<'a> {
         built.map_err(|unhashable| LiteralErrorKind::Unhashable(unhashable).at(at))
     }
 
-    /// Parses from the end of the first item, if any, to the closing bracket.
+    /// Parses from the end of the first item, if any, to the bracket `close`, and returns all items. `wanted` describes
+    /// a separator for the error message.
     fn items(&mut self, mut items: Vec<Literal>, close: &str, wanted: &'static str) -> Result<Vec<Literal>> {
         while !self.ends(close, wanted)? {
             items.push(self.sum()?.value);
@@ -196,7 +230,7 @@ impl<'a> LiteralParser<'a> {
         Ok(items)
     }
 
-    /// Parses from the first colon to the closing bracket.
+    /// Parses the entries of a dict, from the colon after the first `key` to the closing bracket.
     fn entries(&mut self, mut key: Literal) -> Result<Vec<(Literal, Literal)>> {
         let mut entries = Vec::new();
         while self.cursor.eat(":") {
@@ -215,22 +249,25 @@ impl<'a> LiteralParser<'a> {
         let mut items = vec![first];
         while self.cursor.eat(",") {
             self.cursor.skip_blanks()?;
+            // The comma was a trailing one: outside brackets, the tuple ends with its line.
             if matches!(self.cursor.peek(), None | Some('\r' | '\n' | '#')) {
                 break;
             }
             items.push(self.sum()?.value);
         }
+        // The tuple is one more level around its items, although no bracket has counted it.
         if self.deepest >= MAX_NESTING {
             return Err(self.cursor.error(LiteralErrorKind::TooDeep));
         }
         Ok(Literal::Tuple(items))
     }
 
+    /// Parses adjacent strings, and joins them as Python does: `'a' 'b'` is `'ab'`.
     fn strings(&mut self) -> Result<Literal> {
         let mut joined = string::quoted(&mut self.cursor)?;
         loop {
             self.skip_after_value()?;
-            if (self.scope == Scope::Prefix && self.depth == 0) || !string::starts(self.cursor) {
+            if self.ends_at_blank() || !string::starts(self.cursor) {
                 return Ok(joined);
             }
             let at = self.cursor.at();
@@ -242,6 +279,8 @@ impl<'a> LiteralParser<'a> {
         }
     }
 
+    /// Parses a value that begins with a letter: a string with a prefix, a constant, or `set()`. Any other word is an
+    /// error.
     fn word(&mut self) -> Result<Literal> {
         if string::starts(self.cursor) {
             return self.strings();
@@ -249,6 +288,7 @@ impl<'a> LiteralParser<'a> {
         let at = self.cursor.at();
         let word = self.cursor.take_while(is_word);
         let kind = match (word, self.cursor.peek()) {
+            // Valid prefixes were handled above, so a word directly before a quote is an f-string or an unknown prefix.
             ("f" | "F" | "fr" | "fR" | "Fr" | "FR" | "rf" | "rF" | "Rf" | "RF", Some('\'' | '"')) => {
                 LiteralErrorKind::FString
             }
@@ -262,6 +302,7 @@ impl<'a> LiteralParser<'a> {
         Err(kind.at(at))
     }
 
+    /// Parses the `()` after the word `set`, which is at position `at`.
     fn empty_set(&mut self, at: usize) -> Result<Literal> {
         self.skip()?;
         if self.cursor.peek() != Some('(') {
@@ -275,8 +316,10 @@ impl<'a> LiteralParser<'a> {
         Ok(Literal::Set(Vec::new()))
     }
 
+    /// Consumes an opening bracket and the blanks after it, and returns the position of the bracket.
     fn open(&mut self) -> Result<usize> {
         let at = self.cursor.at();
+        // This limits the recursion. It allows one additional level, which `check_depth` refuses for containers.
         if self.depth > MAX_NESTING {
             return Err(self.cursor.error(LiteralErrorKind::TooDeep));
         }
@@ -286,13 +329,16 @@ impl<'a> LiteralParser<'a> {
         Ok(at)
     }
 
+    /// Consumes this closing bracket if it comes next, and returns whether it did.
     fn close(&mut self, bracket: &str) -> bool {
         let found = self.cursor.eat(bracket);
-        self.depth -= usize::from(found);
+        if found {
+            self.depth -= 1;
+        }
         found
     }
 
-    /// Counts the bracket at position `at` as a container, not just as grouping.
+    /// Counts the bracket at position `at` as a container, not just as grouping. Fails if it is nested too deeply.
     fn check_depth(&mut self, at: usize) -> Result<()> {
         if self.depth > MAX_NESTING {
             return Err(LiteralErrorKind::TooDeep.at(at));
@@ -301,7 +347,7 @@ impl<'a> LiteralParser<'a> {
         Ok(())
     }
 
-    /// Returns whether the container ends.
+    /// Consumes what follows an item: a comma, the closing bracket, or both. Returns whether the container has ended.
     fn ends(&mut self, close: &str, wanted: &'static str) -> Result<bool> {
         if self.close(close) {
             return Ok(true);
@@ -313,14 +359,19 @@ impl<'a> LiteralParser<'a> {
         Ok(self.close(close))
     }
 
-    /// Inside brackets, also skips line ends and comments.
+    /// Skips blanks. Inside brackets, also skips line ends and comments.
     fn skip(&mut self) -> Result<()> {
         if self.depth > 0 { self.cursor.skip_lines() } else { self.cursor.skip_blanks() }
     }
 
     /// Skips blanks after a value that may continue, unless the scope ends the literal here.
     fn skip_after_value(&mut self) -> Result<()> {
-        if self.scope == Scope::Prefix && self.depth == 0 { Ok(()) } else { self.skip() }
+        if self.ends_at_blank() { Ok(()) } else { self.skip() }
+    }
+
+    /// Whether a blank ends the literal here, as it does outside brackets in a command line: `1 -2j` are two values.
+    fn ends_at_blank(&self) -> bool {
+        self.scope == Scope::Prefix && self.depth == 0
     }
 }
 

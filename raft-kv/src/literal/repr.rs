@@ -1,4 +1,7 @@
 //! Prints a literal exactly like Python's `repr`.
+//!
+//! Containers are simple. Most of this file covers the two places where Rust's formatting differs from Python's: the
+//! digits and the notation of floats, and the quotes and escapes of strings.
 
 use std::fmt::{self, Display, Formatter, Write};
 
@@ -18,8 +21,10 @@ impl Display for Literal {
             Literal::Complex { re, im } => complex(f, *re, *im),
             Literal::Str(text) => quoted(f, "", text.chars(), is_printable),
             Literal::Bytes(value) => quoted(f, "b", value.iter().copied().map(char::from), |_| false),
+            // Without its comma, `(1,)` would be a number in brackets.
             Literal::Tuple(items) => sequence(f, "(", items, if items.len() == 1 { ",)" } else { ")" }),
             Literal::List(items) => sequence(f, "[", items, "]"),
+            // `{}` would be a dict.
             Literal::Set(items) if items.is_empty() => f.write_str("set()"),
             Literal::Set(items) => sequence(f, "{", items, "}"),
             Literal::Dict(entries) => {
@@ -30,6 +35,7 @@ impl Display for Literal {
     }
 }
 
+/// Writes items between two brackets, separated by commas.
 fn sequence(f: &mut Formatter<'_>, open: &str, items: impl IntoIterator<Item: Display>, close: &str) -> fmt::Result {
     f.write_str(open)?;
     for (index, item) in items.into_iter().enumerate() {
@@ -41,8 +47,10 @@ fn sequence(f: &mut Formatter<'_>, open: &str, items: impl IntoIterator<Item: Di
     f.write_str(close)
 }
 
+/// Writes a complex number: `2j`, or `(1+2j)`. Unlike floats, its parts have no `.0`.
 fn complex(f: &mut Formatter<'_>, re: f64, im: f64) -> fmt::Result {
     let imaginary = float(im, "");
+    // Python omits a real part of 0.0, but prints one of -0.0.
     if re == 0.0 && re.is_sign_positive() {
         return write!(f, "{imaginary}j");
     }
@@ -50,7 +58,7 @@ fn complex(f: &mut Formatter<'_>, re: f64, im: f64) -> fmt::Result {
     write!(f, "({}{sign}{imaginary}j)", float(re, ""))
 }
 
-/// `whole_suffix` is appended to a number without fraction and exponent.
+/// Returns the text of a float. `whole_suffix` is appended to a number without fraction and exponent.
 fn float(value: f64, whole_suffix: &str) -> String {
     if value.is_nan() {
         return "nan".to_owned();
@@ -60,17 +68,23 @@ fn float(value: f64, whole_suffix: &str) -> String {
     let Some((mantissa, exponent)) = scientific.split_once('e') else {
         return scientific;
     };
+
+    // Python writes no exponent from 0.0001 up to, but not including, 1e16.
     match exponent.parse::<isize>() {
         Ok(-4..16) if value.fract() == 0.0 => format!("{value}{whole_suffix}"),
         Ok(exponent @ -4..16) => {
+            // The same digits as in `scientific`: moving the point by `exponent` places changes the number of decimals.
             let decimals = mantissa.split_once('.').map_or(0, |(_, fraction)| fraction.len());
             format!("{value:.*}", decimals.saturating_sub_signed(exponent))
         }
+        // Python's exponent has a sign and at least two digits: `1e-05`.
         Ok(exponent) => format!("{mantissa}e{exponent:+03}"),
         Err(_) => scientific,
     }
 }
 
+/// Returns the shortest scientific notation that parses as `value`, with the digits that Python chooses.
+///
 /// Of two equally near candidates, Rust returns the greater one and Python the even one. Rounding to the same number of
 /// digits gives the even one, but may miss `value` next to a power of two. There is no tie in that case.
 fn shortest(value: f64) -> String {
@@ -80,7 +94,8 @@ fn shortest(value: f64) -> String {
     if rounded.parse() == Ok(value) { rounded } else { shortest }
 }
 
-/// `is_shown` selects the non-ASCII characters that need no escape.
+/// Writes a str or bytes with its prefix, quotes and escapes. `is_shown` selects the non-ASCII characters that need no
+/// escape.
 fn quoted(
     f: &mut Formatter<'_>,
     prefix: &str,
@@ -97,6 +112,7 @@ fn quoted(
             _ if c == quote => write!(f, "\\{c}")?,
             ' '..='~' => f.write_char(c)?,
             '\u{80}'.. if is_shown(c) => f.write_char(c)?,
+            // All other characters get the shortest escape that has room for their code.
             '\0'..='\u{ff}' => write!(f, "\\x{:02x}", u32::from(c))?,
             '\u{100}'..='\u{ffff}' => write!(f, "\\u{:04x}", u32::from(c))?,
             _ => write!(f, "\\U{:08x}", u32::from(c))?,
@@ -105,7 +121,7 @@ fn quoted(
     f.write_char(quote)
 }
 
-/// Python's `str.isprintable` for a non-ASCII character.
+/// Whether Python prints this non-ASCII character without an escape (`str.isprintable`).
 fn is_printable(c: char) -> bool {
     !matches!(c.general_category_group(), GeneralCategoryGroup::Other | GeneralCategoryGroup::Separator)
 }

@@ -1,41 +1,54 @@
-//! Parses a quoted string with its escapes.
+//! Parses one quoted Python string with its prefix and escapes. `parse.rs` joins adjacent strings.
+//!
+//! The prefix `b` makes it bytes, `r` makes it *raw* (a backslash begins no escape), and `u` has no effect. Strings and
+//! bytes share the code: the content is collected as characters, which become bytes at the end.
 
 use super::Literal;
 use super::cursor::Cursor;
 use super::error::{LiteralError, LiteralErrorKind, Result};
 
+/// Whether a string comes next: a valid prefix, or none, and a quote. It reads a copy of the cursor, and so consumes
+/// nothing.
 pub(super) fn starts(mut cursor: Cursor<'_>) -> bool {
     matches!(prefix(&mut cursor).as_str(), "" | "u" | "r" | "b" | "br" | "rb") && cursor.rest().starts_with(['\'', '"'])
 }
 
-/// A string must come next: see [`starts`].
+/// Reads a str or bytes literal. A string must come next: see [`starts`].
 pub(super) fn quoted(cursor: &mut Cursor<'_>) -> Result<Literal> {
     let start = cursor.at();
     let prefix = prefix(cursor);
     let is_bytes = prefix.contains('b');
     let is_raw = prefix.contains('r');
-    let quote = ["'''", "\"\"\"", "'", "\""].into_iter().find(|quote| cursor.eat(quote)).unwrap_or("'");
+    let quote = cursor.eat_one_of(&["'''", "\"\"\"", "'", "\""]).unwrap_or("'");
     let unclosed = || LiteralErrorKind::Unclosed { quote }.at(start);
+
     let mut text = String::new();
     while !cursor.eat(quote) {
         let at = cursor.at();
         match character(cursor, is_bytes, at)?.ok_or_else(unclosed)? {
+            // Only a string in triple quotes may contain a line end.
             '\n' if quote.len() == 1 => return Err(unclosed()),
             // In a raw string, a quote after a backslash does not close the string, and both are part of it.
-            '\\' if is_raw => text.extend(['\\', character(cursor, is_bytes, at + 1)?.ok_or_else(unclosed)?]),
+            '\\' if is_raw => {
+                let next = character(cursor, is_bytes, at + 1)?.ok_or_else(unclosed)?;
+                text.extend(['\\', next]);
+            }
             '\\' => escape(cursor, is_bytes, at, &mut text)?,
             c => text.push(c),
         }
     }
+
     // As in CPython, only the low eight bits of a byte count: b'\777' is b'\xff'.
     Ok(if is_bytes { Literal::Bytes(text.chars().map(|c| c as u8).collect()) } else { Literal::Str(text) })
 }
 
+/// Reads the letters before a quote, and returns them in lower case.
 fn prefix(cursor: &mut Cursor<'_>) -> String {
     cursor.take_while(|c| c.is_ascii_alphabetic()).to_ascii_lowercase()
 }
 
-/// Reads a character, and any line end as `\n`. An error has the position `at`.
+/// Reads a character, and any line end as `\n`. Returns `None` at the end of the text. In bytes, a non-ASCII character
+/// is an error, with the position `at`.
 fn character(cursor: &mut Cursor<'_>, is_bytes: bool, at: usize) -> Result<Option<char>> {
     if cursor.eat_line_end() {
         return Ok(Some('\n'));
@@ -46,9 +59,10 @@ fn character(cursor: &mut Cursor<'_>, is_bytes: bool, at: usize) -> Result<Optio
     }
 }
 
-/// Reads the rest of the escape that starts at `at`. At the end of the text, the caller returns the error.
+/// Reads the rest of the escape whose backslash is at `at`, and appends its value to `text`.
 fn escape(cursor: &mut Cursor<'_>, is_bytes: bool, at: usize, text: &mut String) -> Result<()> {
     let escaped = match character(cursor, is_bytes, at)? {
+        // At the end of the text, the caller reports the missing quote. A backslash before a line end joins the lines.
         None | Some('\n') => return Ok(()),
         Some(c @ ('\\' | '\'' | '"')) => c,
         Some('a') => '\x07',
@@ -60,6 +74,7 @@ fn escape(cursor: &mut Cursor<'_>, is_bytes: bool, at: usize, text: &mut String)
         Some('v') => '\x0b',
         Some(first @ '0'..='7') => octal(cursor, at, first)?,
         Some('x') => hexadecimal(cursor, at, 2, "two hexadecimal digits follow \\x")?,
+        // Bytes have no Unicode escapes, so these three count as unknown escapes there.
         Some('u') if !is_bytes => hexadecimal(cursor, at, 4, "four hexadecimal digits follow \\u")?,
         Some('U') if !is_bytes => hexadecimal(cursor, at, 8, "eight hexadecimal digits follow \\U")?,
         Some('N') if !is_bytes => return Err(LiteralErrorKind::NamedEscape.at(at)),
@@ -73,6 +88,7 @@ fn escape(cursor: &mut Cursor<'_>, is_bytes: bool, at: usize, text: &mut String)
     Ok(())
 }
 
+/// Reads up to two more octal digits after `first`, and returns the character with that code.
 fn octal(cursor: &mut Cursor<'_>, at: usize, first: char) -> Result<char> {
     let mut code = u32::from(first) - u32::from('0');
     for _ in 0..2 {
@@ -83,16 +99,21 @@ fn octal(cursor: &mut Cursor<'_>, at: usize, first: char) -> Result<char> {
     from_code(code, at)
 }
 
+/// Reads exactly `count` hexadecimal digits, and returns the character with that code. `rule` is the error message if
+/// there are fewer.
 fn hexadecimal(cursor: &mut Cursor<'_>, at: usize, count: usize, rule: &'static str) -> Result<char> {
     let mut code = 0;
     for _ in 0..count {
-        code = code << 4 | cursor.bump().and_then(|c| c.to_digit(16)).ok_or_else(|| malformed(at, rule))?;
+        let digit = cursor.bump().and_then(|c| c.to_digit(16)).ok_or_else(|| malformed(at, rule))?;
+        code = code << 4 | digit;
     }
     from_code(code, at)
 }
 
+/// Returns the character with the code of the escape at `at`.
 fn from_code(code: u32, at: usize) -> Result<char> {
     char::from_u32(code).ok_or_else(|| match code {
+        // In this range, only the surrogates are not characters.
         ..=0xffff => LiteralErrorKind::Surrogate.at(at),
         _ => malformed(at, "the last character is \\U0010ffff"),
     })

@@ -1,6 +1,10 @@
-//! The permissions that each operation and each query needs. This is the check for all ports.
+//! The permissions that each operation and each query needs.
 //!
-//! A request is checked as a whole before it begins, with both branches of its conditions. So a denial reveals no value.
+//! A user has *rights*: ranges of keys that it may read or write (`users.rs`). The state machine checks them in the
+//! state that executes the request, so this one check serves all ports.
+//!
+//! A request is checked as a whole before it begins, with both branches of its conditions. So a denial reveals no
+//! value.
 
 #![deny(clippy::wildcard_enum_match_arm, reason = "each new operation and query must be classified")]
 
@@ -20,13 +24,15 @@ impl KvMachine {
     pub fn check_queries(&self, caller: &Caller<'_>, queries: &[impl Borrow<KvQuery>]) -> Result<(), UserError> {
         let store = &self.store;
         let queries = || queries.iter().map(Borrow::borrow);
-        match store.users.check(caller, |rights| queries().all(|query| store.permits_query(rights, query))) {
-            // A client asks this to learn whether it must log in.
+        let result = store.users.check(caller, |rights| queries().all(|query| store.permits_query(rights, query)));
+        match result {
+            // Anyone may ask for only the status of the users: a client learns from it whether it must log in.
             Err(_) if queries().eq([&KvQuery::from(UserQuery::Status)]) => Ok(()),
             result => result,
         }
     }
 
+    /// Checks that the caller may send all of these operations.
     #[inline]
     pub(super) fn check_operations(
         &self,
@@ -41,16 +47,18 @@ impl KvMachine {
 impl Store {
     fn permits(&self, rights: &Rights<'_>, operation: &Operation<&[u8]>) -> bool {
         match operation {
-            // A foreign key on a lease would keep its holder from renewing it.
+            // Renewing a lease needs the permission for all its keys. So a user who could attach a key to the lease of
+            // another user would keep that user from renewing it.
             Operation::Write { key, expiry: Expiry::Lease(id), .. } => {
                 rights.cover_key(key.canonical, Write) && self.permits_lease(rights, *id, Write)
             }
             Operation::Write { key, .. } | Operation::Delete { key } => rights.cover_key(key.canonical, Write),
-            // Their outcomes reveal the value.
+            // Their outcomes reveal the value, so they count as reads too.
             Operation::CompareAndSwap { key, .. } | Operation::Add { key, .. } | Operation::Edit { key, .. } => {
                 rights.cover_key(key.canonical, ReadWrite)
             }
             Operation::Copy { key, source } => {
+                // The copy gets the lifetime of its source, so it may attach a key to a lease.
                 let lease = self.get(source).and_then(|stored| stored.lifetime().lease());
                 rights.cover_key(key.canonical, Write)
                     && rights.cover_key(source, Read)
@@ -62,8 +70,11 @@ impl Store {
                 conditions.iter().all(|condition| rights.cover_range(&condition.keys, Read))
             }
             Operation::GrantLease { .. } => true,
+            // These decide when the keys of the lease are deleted.
             Operation::RenewLease { id } | Operation::RevokeLease { id } => self.permits_lease(rights, *id, Write),
             Operation::Compact { .. } => rights.cover_key(&Literal::key_of_bytes(COMPACTION_KEY), Write),
+            // Only operators and users with the role root may send these. `Users::check` accepts them without this
+            // check.
             Operation::LimitHistory { .. } | Operation::ChangeUsers(_) => false,
         }
     }
@@ -79,8 +90,10 @@ impl Store {
         }
     }
 
-    /// Whether all keys of a lease are permitted.
+    /// Returns whether the rights cover all keys of a lease. A lease without keys is open to every user.
     fn permits_lease(&self, rights: &Rights<'_>, id: LeaseId, access: Access) -> bool {
+        // Returns the first key of the lease at or after `start`. With it, `cover` skips all keys within one
+        // permission.
         let next = |start: &[u8]| {
             let mut later = self.timers.keys_of(id)?.range::<[u8], _>((Bound::Included(start), Bound::Unbounded));
             later.next().map(|key| &**key)
@@ -89,8 +102,8 @@ impl Store {
     }
 }
 
-/// A compaction erases the history of all users, so it needs a permission. Kubernetes writes this key before each one, so its user
-/// already has this permission.
+/// A user may compact if it may write this key. A compaction erases the history of all users, so it needs some
+/// permission. Kubernetes writes this key before each one, so its user already has this permission.
 const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 
 #[cfg(test)]

@@ -1,6 +1,11 @@
-//! Counts the work of a command or a query, in the units of [`CommandNeeds::work`] (fault P6).
+//! Counts and limits the work of one command or query.
 //!
-//! The count depends only on the replicated state, so every server stops a command at the same point.
+//! A small request can be costly, for example a scan of all keys, and other requests wait meanwhile (fault P6). So the
+//! code that executes a request charges each step to a `Budget`, and stops once that is exceeded. The unit is that of
+//! [`CommandNeeds::work`]: the work of copying one byte.
+//!
+//! The count depends only on the replicated state, and not on a clock, so every server stops a command at the same
+//! point.
 
 use std::time::Duration;
 
@@ -8,22 +13,25 @@ use raft_core::machine::CommandNeeds;
 
 use crate::command::{ITEM_WORK, StoreError};
 
+/// The work that a request has done, and the most that it may do.
 pub(super) struct Budget {
     spent: usize,
     limit: usize,
 }
 
 impl Budget {
+    /// The budget of a command: about 10 ms.
     pub(super) const fn of_command() -> Self {
         Self { spent: 0, limit: CommandNeeds::WORK_MAX }
     }
 
-    /// About a millisecond.
+    /// The budget of a request with queries: about a millisecond.
     pub(super) const fn of_query() -> Self {
         Self { spent: 0, limit: CommandNeeds::WORK_MAX / 8 }
     }
 
-    /// For the attempt to avoid this number of scanned keys. If it fails, it has added little to the cost of a page.
+    /// The budget of an attempt to avoid a scan of this many keys. It is an eighth of that scan, or of a query, so an
+    /// attempt that fails has added little to the cost of a page.
     pub(super) fn of_shortcut(scanned_keys: u64) -> Self {
         let avoided = usize::try_from(scanned_keys).unwrap_or(usize::MAX).saturating_mul(SCAN_WORK);
         Self { spent: 0, limit: avoided.min(Self::of_query().limit) / 8 }
@@ -37,22 +45,26 @@ impl Budget {
         self.spent
     }
 
+    /// Allows more work. Only the delete of a range does this (`operations.rs`).
     pub(super) const fn raise_limit(&mut self, work: usize) {
         self.limit = self.limit.saturating_add(work);
     }
 
-    /// One second for each whole budget by which the limit of a command was raised. That is far longer than this work takes.
+    /// Returns for how long large deletes are limited if this command is rolled back: one second for each whole budget
+    /// by which its limit was raised. That is far longer than this work takes.
     pub(super) fn backoff(&self) -> Duration {
+        // The limit may have been lifted entirely, so no more than the real work counts.
         let raised = self.limit.saturating_sub(CommandNeeds::WORK_MAX).min(self.spent);
         Duration::from_secs(super::count(raised / CommandNeeds::WORK_MAX))
     }
 
-    /// A key or a change is looked at. Its key is compared with a few others, which is faster than copying it.
+    /// Charges for looking at a key or a change. The key is compared with a few others, which is faster than copying
+    /// it.
     pub(super) const fn scan(&mut self, compared: &[u8]) {
         self.spend(SCAN_WORK + compared.len() / 2);
     }
 
-    /// An item of this size becomes part of a reply. It is copied, encoded and sent.
+    /// Charges for an item of this size in a reply. Each byte counts three times: it is copied, encoded and sent.
     pub(super) const fn reply_with(&mut self, bytes: usize) {
         self.spend(bytes.saturating_mul(3).saturating_add(ITEM_WORK));
     }
@@ -66,4 +78,5 @@ impl Budget {
     }
 }
 
+/// The work of stepping to the next key or change. A query thus scans up to about 20,000 short keys.
 const SCAN_WORK: usize = 48;

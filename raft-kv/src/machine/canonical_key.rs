@@ -1,10 +1,15 @@
-//! The form in which the store holds canonical keys.
+//! The form in which the store holds *canonical keys*: the bytes by which it compares and orders keys.
+//!
+//! A lookup compares its key with many others. Most keys are short, so they are stored inline and compared as numbers,
+//! which avoids a cache miss per comparison.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::ops::Deref;
 use std::sync::Arc;
 
+/// A canonical key, which is cheap to clone and is ordered like its bytes.
+///
 /// Keys of up to [`SHORT_BYTES_MAX`] are stored inline, in the leaves of the store's map, so that a lookup follows no
 /// pointer. The pairs, the history and the timers share the bytes of a longer key.
 ///
@@ -15,7 +20,8 @@ pub(super) enum CanonicalKey {
     Long(Arc<[u8]>),
 }
 
-/// Two numbers that have the same order as the bytes. They overlap.
+/// Returns the first 16 and the last 8 bytes as numbers, which have the same order as the bytes. Two bytes are in both.
+/// That is harmless: the second number only matters if the first ones are equal.
 fn words(bytes: &[u8; SHORT_BYTES_MAX]) -> (u128, u64) {
     let first = bytes.first_chunk().copied().map_or(0, u128::from_be_bytes);
     let last = bytes.last_chunk().copied().map_or(0, u64::from_be_bytes);
@@ -26,6 +32,7 @@ fn words(bytes: &[u8; SHORT_BYTES_MAX]) -> (u128, u64) {
 const SHORT_BYTES_MAX: usize = 22;
 
 impl CanonicalKey {
+    /// Returns the inline form, or `None` if the key is too long for it. It never allocates.
     pub(super) fn short(canonical: &[u8]) -> Option<Self> {
         let mut bytes = [0; SHORT_BYTES_MAX];
         bytes.get_mut(..canonical.len())?.copy_from_slice(canonical);

@@ -5,7 +5,8 @@
 
 use twox_hash::XxHash3_128;
 
-/// An incremental hash of a set: the sum of the hashes of its elements. It detects accidents, but not attackers.
+/// The sum of the hashes of a set. It does not depend on the order of the changes. It detects accidents, but not
+/// attackers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct HashSum {
     total: u128,

@@ -1,6 +1,10 @@
-//! The recent changes of the store, in order. They are its events, its earlier revisions, and the undo log of a transaction.
+//! The *history*: the recent changes of the store, in order.
 //!
-//! Changes are numbered from 1. Each change links to the previous one of its key:
+//! This one list has three uses. Watches read it as their events, a read of an earlier revision finds the old records
+//! in it, and a failed transaction is undone from its end. `store.rs` appends the changes, and removes the oldest ones.
+//!
+//! Each change has a *number*, counted from 1. That is not its revision, which all changes of one command share. Each
+//! change links to the previous one of its key:
 //!
 //! ```text
 //!   number      7          8          9          10            pairs    a -> 10
@@ -9,8 +13,8 @@
 //!               └────────────────────────────────┘
 //! ```
 //!
-//! So a write only appends, and a read of an earlier revision follows the links of its keys. A change shares its records with the pairs and
-//! with other changes, so each value is in memory once.
+//! So a write only appends, and a read of an earlier revision follows the links of its keys. A change shares its
+//! records with the pairs and with other changes, so each value is in memory once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::iter;
@@ -23,10 +27,11 @@ use super::count;
 use super::hash_sum::HashSum;
 use super::stored::{STORED_OVERHEAD_BYTES, Slot, StoredValue};
 
+/// The changes with the numbers `first..end`.
 #[derive(Clone, Debug)]
 pub(super) struct History {
-    /// A snapshot shares the chunks. Invariant: none is empty, and the change with number N is in chunk `N / CHUNK_LEN`, counted from
-    /// that of `first`.
+    /// The changes, in chunks that a snapshot can share. Invariant: none is empty, and the change with number N is in
+    /// chunk `N / CHUNK_LEN`, counted from that of `first`.
     chunks: VecDeque<Arc<Chunk>>,
     /// The number of the oldest change.
     first: u64,
@@ -40,9 +45,10 @@ pub(super) struct History {
     sum: HashSum,
 }
 
+/// Up to [`CHUNK_LEN`] consecutive changes.
 pub(super) type Chunk = VecDeque<Change>;
 
-/// Invariant: `before` or `after` exists.
+/// A write or a deletion of one key, with its old and its new record. Invariant: `before` or `after` exists.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
     pub(super) canonical: CanonicalKey,
@@ -51,7 +57,8 @@ pub(super) struct Change {
     pub(super) after: Option<StoredValue>,
     /// The number of the previous change of this key, or 0.
     previous: u64,
-    /// The same for its last change in an earlier [span](SPAN_LEN). A read skips most changes of a busy key this way.
+    /// The number of this key's last change in an earlier [span](SPAN_LEN). A read skips most changes of a busy key
+    /// this way.
     shortcut: u64,
 }
 
@@ -62,6 +69,7 @@ impl Default for History {
 }
 
 impl History {
+    /// Creates an empty history whose next change gets the number `first`.
     pub(super) fn starting_at(first: u64) -> Self {
         Self { chunks: VecDeque::new(), first, end: first, deleted: BTreeMap::new(), bytes: 0, sum: HashSum::default() }
     }
@@ -87,6 +95,7 @@ impl History {
         self.sum.to_bytes()
     }
 
+    /// Appends a change. `before` is `None` if it creates the key, and `after` is `None` if it deletes the key.
     pub(super) fn push(
         &mut self,
         canonical: CanonicalKey,
@@ -94,17 +103,24 @@ impl History {
         before: Option<Slot>,
         after: Option<StoredValue>,
     ) {
-        let (before, previous) = before.map(|slot| (slot.stored, slot.last_change)).unzip();
-        let previous = previous.or_else(|| self.deleted.remove(&canonical)).unwrap_or(0);
-        let in_same_span = (previous / SPAN_LEN == self.end / SPAN_LEN).then(|| self.get(previous)).flatten();
-        let shortcut = in_same_span.map_or(previous, |change| change.shortcut);
+        let (before, previous) = match before {
+            Some(slot) => (Some(slot.stored), slot.last_change),
+            // The key was missing. If the history has its deletion, that is its previous change.
+            None => (None, self.deleted.remove(&canonical).unwrap_or(0)),
+        };
+        // All changes of a key within one span have the same shortcut.
+        let is_in_same_span = previous / SPAN_LEN == self.end / SPAN_LEN;
+        let shortcut =
+            if is_in_same_span { self.get(previous).map_or(previous, |change| change.shortcut) } else { previous };
         if after.is_none() {
             self.deleted.insert(canonical.clone(), self.end);
         }
+
         let change = Change { canonical, revision, before, after, previous, shortcut };
         let hash = change.hash(&mut self.sum, StoredValue::hash);
         self.sum.add(hash);
         self.bytes = self.bytes.saturating_add(change.size());
+
         if self.chunks.len() <= self.chunk_position(self.end) {
             self.chunks.push_back(Chunk::with_capacity(position(CHUNK_LEN)).into());
         }
@@ -121,6 +137,9 @@ impl History {
         self.end = self.end.saturating_sub(1);
         self.forget(&change, self.end);
         let Change { canonical, before, previous, .. } = change;
+
+        // The change had created the key again after a deletion that is still in the history. That deletion is now the
+        // last change of the key again.
         if before.is_none() && previous >= self.first {
             self.deleted.insert(canonical.clone(), previous);
         }
@@ -142,20 +161,26 @@ impl History {
         }
     }
 
+    /// Updates the sum, the size and `deleted` for a change that has left the history.
     fn forget(&mut self, change: &Change, number: u64) {
         let hash = change.hash(&mut self.sum, StoredValue::hash);
         self.sum.remove(hash);
         self.bytes = self.bytes.saturating_sub(change.size());
+
+        // If the key was deleted again later, the entry belongs to that later deletion, and stays.
         if change.after.is_none() && self.deleted.get(&change.canonical) == Some(&number) {
             self.deleted.remove(&change.canonical);
         }
     }
 
+    /// Returns the index in `chunks` for the change with this number, which must not be below `first`.
     fn chunk_position(&self, number: u64) -> usize {
         position(number / CHUNK_LEN - self.first / CHUNK_LEN)
     }
 
+    /// Returns the change with this number, if the history has it.
     fn get(&self, number: u64) -> Option<&Change> {
+        // The oldest chunk begins at `first`, and all others at a multiple of `CHUNK_LEN`. The nearer start applies.
         let offset = number.checked_sub(self.first)?.min(number % CHUNK_LEN);
         self.chunks.get(self.chunk_position(number))?.get(position(offset))
     }
@@ -164,7 +189,9 @@ impl History {
     pub(super) fn since(&self, revision: u64, skip: u32) -> impl Iterator<Item = &Change> {
         let mut start = self.first_since(revision);
         if skip > 0 {
-            start = start.saturating_add(skip.into()).min(self.first_since(revision.saturating_add(1)));
+            // `skip` may come from a client. However large it is, it must not skip changes of later revisions.
+            let next_revision_start = self.first_since(revision.saturating_add(1));
+            start = start.saturating_add(skip.into()).min(next_revision_start);
         }
         (start..self.end).map_while(|number| self.get(number))
     }
@@ -175,8 +202,9 @@ impl History {
         iter::successors(numbered(last_change), move |(_, change)| numbered(change.previous))
     }
 
-    /// The number of the first change with this revision or a later one.
+    /// Returns the number of the first change with this revision or a later one, or `end` if there is none.
     pub(super) fn first_since(&self, revision: u64) -> u64 {
+        // Two binary searches: for the chunk, and then within it.
         let is_older = |change: &Change| change.revision < revision;
         let older = self.chunks.partition_point(|chunk| chunk.back().is_some_and(is_older));
         let Some(chunk) = self.chunks.get(older) else { return self.end };
@@ -184,7 +212,8 @@ impl History {
         chunk_start + count(chunk.partition_point(is_older))
     }
 
-    /// The record of a key at an earlier revision. `current` and `last_change` are its state now.
+    /// Returns the record that a key had at an earlier revision, or `None` if it was missing. `current` and
+    /// `last_change` are its state now.
     pub(super) fn record_at<'a>(
         &'a self,
         revision: u64,
@@ -192,8 +221,11 @@ impl History {
         last_change: u64,
         budget: &mut Budget,
     ) -> Option<&'a StoredValue> {
+        // Walks back through the changes after `revision`. The oldest of them has replaced the wanted record. A
+        // shortcut is taken unless it leads too far back.
         let later = |number| self.get(number).filter(|change| change.revision > revision);
-        for change in iter::successors(later(last_change), |it| later(it.shortcut).or_else(|| later(it.previous))) {
+        let changes = iter::successors(later(last_change), |it| later(it.shortcut).or_else(|| later(it.previous)));
+        for change in changes {
             current = change.before.as_ref();
             raft_core::mark!(EarlierRecordRead);
             budget.scan(&[]);
@@ -201,13 +233,15 @@ impl History {
         current
     }
 
-    /// The missing keys that an earlier revision may have, each with the number of its deletion.
+    /// Returns the missing keys from `start` on that an earlier revision may have, each with the number of its
+    /// deletion.
     pub(super) fn deleted_from(&self, start: &[u8]) -> impl Iterator<Item = (&CanonicalKey, u64)> + use<'_> {
         self.deleted
             .range::<[u8], _>((Bound::Included(start), Bound::Unbounded))
             .map(|(canonical, number)| (canonical, *number))
     }
 
+    /// Returns the revision that has deleted a missing key, if the history still has it.
     pub(super) fn deletion_revision(&self, canonical: &[u8]) -> Option<u64> {
         Some(self.get(*self.deleted.get(canonical)?)?.revision)
     }
@@ -219,14 +253,16 @@ impl History {
 }
 
 impl Change {
-    /// Omits the new record: it is a current pair, or the old record of a later change.
+    /// Estimates the memory of this change. It omits the new record, which counts elsewhere: as a current pair, or as
+    /// the old record of a later change.
     fn size(&self) -> usize {
         let before = self.before.as_ref().map_or(0, |stored| stored.pair_bytes(&[]) + STORED_OVERHEAD_BYTES);
         let deletion = if self.after.is_none() { DELETION_BYTES } else { 0 };
         CHANGE_BYTES + self.canonical.len() + before + deletion
     }
 
-    /// Omits the new record too.
+    /// Hashes this change for the state digest, without adding it to `sum`. Like the size, it omits the new record.
+    /// `hash_record` returns the hash of the old one.
     pub(super) fn hash(&self, sum: &mut HashSum, hash_record: impl FnOnce(&StoredValue) -> u128) -> u128 {
         sum.hash(|out| {
             out.extend_from_slice(&self.revision.to_le_bytes());
@@ -240,10 +276,12 @@ fn position(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// A write copies at most two chunks that a snapshot shares.
+/// The changes per chunk. Longer chunks are faster to freeze for a snapshot, but a write may then have to copy the
+/// oldest and the newest one.
 const CHUNK_LEN: u64 = 256;
 
-/// The change with number N is in span `N / SPAN_LEN`. A read scans one change per span, and all changes of its key in one span.
+/// A *span* is a run of this many changes: that with number N is in span `N / SPAN_LEN`. A read of an earlier revision
+/// scans one change per span, and all changes of its key in one span. The length balances these two costs.
 const SPAN_LEN: u64 = 16 * CHUNK_LEN;
 
 /// The memory of a change. It decides what the history keeps, so it must not depend on the platform.

@@ -1,4 +1,7 @@
-//! Reads a file of `etcdctl snapshot save`. `bolt.rs` and `protobuf.rs` have its encodings, and `users.rs` its users.
+//! Builds a store from a file of `etcdctl snapshot save`, for a migration from etcd.
+//!
+//! The file is a bbolt database (`bolt.rs`): a set of named, ordered maps, called *buckets*. Most values are protobuf
+//! messages (`protobuf.rs`); the table has the numbers of their fields. `users.rs` reads the users and roles.
 //!
 //! | bucket | key | value |
 //! |---|---|---|
@@ -8,8 +11,9 @@
 //!
 //! A revision has 17 bytes: its number, `_`, and the position of the change within it. Both numbers are big-endian.
 //!
-//! The history is not imported, because each restore compacts it (fault K2). The changes are read from the newest to the oldest, so
-//! replaced values neither need memory nor count for a limit.
+//! The bucket `key` has one item per change, in the order of the revisions. Only the newest change of each key is
+//! imported, because a restore compacts the history anyway (fault K2). The changes are read from the newest to the
+//! oldest, so replaced values neither need memory nor count for a limit.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Seek};
@@ -77,6 +81,7 @@ pub enum ImportError {
     },
 }
 
+/// The state of an import in progress.
 struct Importer {
     store: Store,
     quota: u64,
@@ -87,11 +92,12 @@ struct Importer {
 }
 
 impl KvMachine {
-    /// Reads the newest revision in a file of `etcdctl snapshot save`. Keys and values become bytes literals, and keep their
-    /// revisions, versions and leases. Each lease starts again with its whole TTL. Users keep their passwords and roles.
-    /// `nonce` must be random, so that the file gives no [token](crate::users::PasswordHash::from_bcrypt).
+    /// Reads the newest revision in a file of `etcdctl snapshot save`. Keys and values become bytes literals, and keep
+    /// their revisions, versions and leases. Each lease starts again with its whole TTL. Users keep their passwords and
+    /// roles. `nonce` must be random, so that the file gives no [token](crate::users::PasswordHash::from_bcrypt).
     ///
-    /// The file is read twice, first for its checksum, and is never in memory as a whole. `progress` receives rising percentages.
+    /// The file is read twice, first for its checksum, and is never in memory as a whole. `progress` receives rising
+    /// percentages.
     ///
     /// # Errors
     /// The file is no complete snapshot, a pair or user exceeds a limit, or the state needs more than `quota` bytes.
@@ -105,11 +111,16 @@ impl KvMachine {
         if !file.has_bucket("key") {
             return Err(ImportError::Damaged("it has no bucket of keys"));
         }
+
         let mut importer = Importer::new(quota);
         importer.store.users = users::read(&mut file, nonce)?.into();
+
+        // The leases come first, because each key looks up its lease.
         file.visit_backwards("lease", |_, lease| importer.add_lease(lease))?;
         file.visit_backwards("key", |revision, pair| importer.add_change(revision, pair))?;
-        // A compaction may have removed the newest change, if that was a deletion.
+
+        // A compaction may have removed the newest change, if that was a deletion. The revision of the store must not
+        // fall below it.
         file.visit_backwards("meta", |name, value| match name {
             b"finishedCompactRev" | b"scheduledCompactRev" => importer.add_revision(value).map(drop),
             _ => Ok(()),
@@ -132,32 +143,43 @@ impl Importer {
         if id.0 == 0 || ttl > TTL_MAX {
             return Err(ImportError::Damaged("a lease is invalid"));
         }
-        // Log time begins with the first leader, so its election needs no extension.
+
+        // Log time begins at 0 with the first leader, so the lease has its whole TTL, and that election need not extend
+        // it.
         self.store.timers.set_lease(Lease { id, ttl, deadline: ttl, is_extended: true });
         self.check_quota()
     }
 
+    /// Imports an item of the bucket `key`, unless a newer change of its key was already read.
     fn add_change(&mut self, revision: &[u8], pair: &[u8]) -> Result<(), ImportError> {
         let (revision, mark) = revision.split_at_checked(REVISION_BYTES).unwrap_or_default();
         let position = self.add_revision(revision)?;
-        if position >= std::mem::replace(&mut self.position, position) {
+        let newer_position = std::mem::replace(&mut self.position, position);
+        if position >= newer_position {
             return Err(ImportError::Damaged("its revisions are not in order"));
         }
+
         let pair = Fields::of(pair)?;
         let key = pair.bytes(1);
         let canonical = CanonicalKey::from(&Literal::key_of_bytes(key)[..]);
         // `etcdutl snapshot restore --bump-revision` writes a change without a key.
-        if key.is_empty() || self.store.get(&canonical).is_some() || self.deleted.contains(&canonical) {
+        if key.is_empty() {
+            return Ok(());
+        }
+        let has_newer_change = self.store.get(&canonical).is_some() || self.deleted.contains(&canonical);
+        if has_newer_change {
             return Ok(());
         }
         match mark {
             b"" => self.add_pair(&canonical, pair, position.0)?,
+            // A deletion (tombstone). The older changes of this key must not bring it back.
             b"t" => _ = self.deleted.insert(canonical),
             _ => return Err(ImportError::Damaged("a change has an unknown type")),
         }
         self.check_quota()
     }
 
+    /// Adds a key with its current value. `revision` is that under which etcd has stored the change.
     fn add_pair(&mut self, canonical: &CanonicalKey, pair: Fields<'_>, revision: u64) -> Result<(), ImportError> {
         let [key, value] = [1, 5].map(|tag| pair.bytes(tag));
         let [create_revision, mod_revision, version, lease] = [2, 3, 4, 6].map(|tag| pair.number(tag));
@@ -176,13 +198,21 @@ impl Importer {
         Ok(())
     }
 
-    /// Raises the revision of the store to this one, and returns its two numbers.
+    /// Decodes a revision, and raises that of the store to it. Returns its number, and the position of the change
+    /// within it.
     fn add_revision(&mut self, encoded: &[u8]) -> Result<(u64, u64), ImportError> {
-        let numbers = encoded.first_chunk().zip(encoded.last_chunk()).filter(|_| encoded.len() == REVISION_BYTES);
-        let (revision, position) = numbers
-            .map(|(revision, position)| (u64::from_be_bytes(*revision), u64::from_be_bytes(*position)))
-            .filter(|(revision, _)| i64::try_from(*revision).is_ok())
-            .ok_or(ImportError::Damaged("a revision is invalid"))?;
+        const INVALID: ImportError = ImportError::Damaged("a revision is invalid");
+        if encoded.len() != REVISION_BYTES {
+            return Err(INVALID);
+        }
+        let revision = u64::from_be_bytes(*encoded.first_chunk().ok_or(INVALID)?);
+        let position = u64::from_be_bytes(*encoded.last_chunk().ok_or(INVALID)?);
+        // The revisions of etcd are signed, and never negative.
+        if i64::try_from(revision).is_err() {
+            return Err(INVALID);
+        }
+
+        // The store gets no history, so only its newest revision can be read.
         let revisions = &mut self.store.revisions;
         revisions.committed = revisions.committed.max(revision);
         revisions.compacted = revisions.committed;
@@ -198,16 +228,18 @@ impl Importer {
     }
 }
 
+/// Returns the beginning of a key or a name, with escapes, for an error message.
 fn shown(name: &[u8]) -> String {
     name.get(..SHOWN_BYTES_MAX).unwrap_or(name).escape_ascii().to_string()
 }
 
-/// An imported state takes the place of the first two blocks.
+/// The log index at which imported values count as written. An imported state takes the place of the first two blocks.
 const IMPORTED_AT: LogIndex = LogIndex(2);
 
+/// Two numbers of 8 bytes, and the `_` between them.
 const REVISION_BYTES: usize = 17;
 
-/// The limit of etcd.
+/// The longest TTL that etcd accepts.
 const TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
 
 const SHOWN_BYTES_MAX: usize = 200;

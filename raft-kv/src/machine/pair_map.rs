@@ -1,4 +1,5 @@
-//! An ordered map that can be frozen without copying its pairs, so that another thread can write a snapshot.
+//! The map of the store's current *pairs* (keys with their records). It is ordered, and can be frozen without copying
+//! the pairs, so that another thread can write a snapshot.
 //!
 //! The pairs are in *leaves*: short sorted vectors. An index finds the leaf of a key.
 //!
@@ -8,10 +9,11 @@
 //!   leaves    [a  b  c]   [e  h  k]   [m  x]       the last leaf has all greater keys
 //! ```
 //!
-//! A snapshot shares the leaves, and a write first copies its leaf if that is shared (copy-on-write). The copy shares the values.
+//! A snapshot shares the leaves, and a write first copies its leaf if that is shared (copy-on-write). The copy shares
+//! the values.
 //!
-//! A `BTreeMap` of all pairs would need up to twice the memory, and more cache misses per lookup. The persistent `OrdMap` of imbl
-//! has a licence (MPL-2.0) that is not among those of `deny.toml`.
+//! A `BTreeMap` of all pairs would need up to twice the memory, and more cache misses per lookup. The persistent
+//! `OrdMap` of imbl has a licence (MPL-2.0) that is not among those of `deny.toml`.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -23,15 +25,18 @@ use triomphe::Arc;
 use super::canonical_key::CanonicalKey;
 use super::stored::Slot;
 
+/// An ordered map from canonical keys to slots.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PairMap {
-    /// All leaves but the last one, by their greatest keys. Invariant: none is empty, so a scan never passes removed keys (fault P6).
+    /// All leaves but the last one, by their greatest keys. Invariant: none is empty, so removed keys cost a scan
+    /// nothing.
     index: BTreeMap<CanonicalKey, Arc<Leaf>>,
     last: Arc<Leaf>,
     len: usize,
 }
 
-/// Invariant: it has at most [`LEAF_LEN_MAX`] pairs. Its capacity follows its length, so short leaves need not be merged.
+/// Pairs in the order of their keys. Invariant: it has at most [`LEAF_LEN_MAX`] pairs. Its capacity follows its length,
+/// so short leaves need not be merged.
 type Leaf = Vec<(CanonicalKey, Slot)>;
 
 impl PairMap {
@@ -57,6 +62,8 @@ impl PairMap {
             None => self.index.range::<[u8], _>((Included(start), Unbounded)),
         };
         let mut leaves = indexed.map(|(_, leaf)| leaf).chain([&self.last]).map(|leaf| leaf.as_slice());
+
+        // Only the first leaf can have keys below `start`.
         let first = leaves.next().unwrap_or_default();
         let at = short.map_or_else(|| count_below(first, start), |short| count_below(first, &short));
         first.get(at..).unwrap_or_default().iter().chain(leaves.flatten())
@@ -66,7 +73,7 @@ impl PairMap {
         self.starting_at(&[])
     }
 
-    /// `new` receives the previous slot, which this also returns.
+    /// Inserts or replaces a pair, and returns the previous slot. `new` creates the new slot from the previous one.
     pub(super) fn insert_with(
         &mut self,
         canonical: &CanonicalKey,
@@ -78,10 +85,14 @@ impl PairMap {
             let new = new(Some(slot));
             return Some(replace(slot, new));
         }
+
+        // A `Vec` would double its capacity, which wastes memory in every leaf.
         if leaf.len() == leaf.capacity() {
             leaf.reserve_exact(STRIDE);
         }
         leaf.insert(at, (canonical.clone(), new(None)));
+
+        // A full leaf is split. Its upper half keeps the greatest key, and thus its place in the index.
         if leaf.len() >= LEAF_LEN_MAX {
             let lower: Leaf = leaf.drain(..LEAF_LEN_MAX / 2).collect();
             shrink(leaf);
@@ -91,8 +102,9 @@ impl PairMap {
         None
     }
 
-    /// Adds a key that is greater than all others, without a search.
+    /// Adds a key that is greater than all others, without a search. A restore fills the map this way.
     pub(super) fn push(&mut self, canonical: CanonicalKey, slot: Slot) {
+        // Leaves stay half full, as after a split.
         if self.last.len() >= LEAF_LEN_MAX / 2 {
             let full = take(&mut self.last);
             self.add_to_index(full);
@@ -104,12 +116,19 @@ impl PairMap {
     pub(super) fn remove(&mut self, canonical: &CanonicalKey) -> Option<Slot> {
         let leaf = self.leaf_of(canonical);
         let at = count_below(leaf, canonical);
-        leaf.get(at).filter(|(found, _)| found == canonical)?;
+        // This check comes first, so that a missing key does not copy a leaf that a snapshot shares.
+        let exists = leaf.get(at).is_some_and(|(found, _)| found == canonical);
+        if !exists {
+            return None;
+        }
+
         let leaf = Arc::make_mut(leaf);
         let (_, slot) = leaf.remove(at);
         if leaf.len() < leaf.capacity() / 2 {
             shrink(leaf);
         }
+
+        // The index has each leaf under its greatest key, so that entry must move. The last leaf has no entry.
         let was_greatest = at == leaf.len();
         if was_greatest && let Some(leaf) = self.index.remove(canonical) {
             self.add_to_index(leaf);
@@ -118,11 +137,12 @@ impl PairMap {
         Some(slot)
     }
 
+    /// Returns the leaf that has this key, or into which it belongs.
     fn leaf_of(&mut self, canonical: &CanonicalKey) -> &mut Arc<Leaf> {
         self.index.range_mut::<CanonicalKey, _>(canonical..).next().map_or(&mut self.last, |(_, leaf)| leaf)
     }
 
-    /// Drops an empty leaf.
+    /// Adds a leaf under its greatest key, or drops it if it is empty.
     fn add_to_index(&mut self, leaf: Arc<Leaf>) {
         if let Some((greatest, _)) = leaf.last() {
             self.index.insert(greatest.clone(), leaf);
@@ -130,7 +150,10 @@ impl PairMap {
     }
 }
 
-/// The number of smaller keys. It skips whole strides first. Unlike those of a binary search, these cache misses overlap.
+/// Returns the number of smaller keys in a leaf, which is the position of `canonical`.
+///
+/// It is a linear search that skips whole strides first. Its addresses are known in advance, so its cache misses
+/// overlap, unlike those of a binary search.
 fn count_below<K: Ord + ?Sized>(leaf: &[(CanonicalKey, Slot)], canonical: &K) -> usize
 where
     CanonicalKey: Borrow<K>,
@@ -141,7 +164,8 @@ where
     skipped + leaf.iter().skip(skipped).take_while(|pair| is_below(pair)).count()
 }
 
-/// Moves the pairs to a new allocation. With `shrink_to_fit`, an allocator may keep one of twice their size.
+/// Frees the spare capacity, by moving the pairs to a new allocation. With `shrink_to_fit`, an allocator may keep one
+/// of twice their size.
 fn shrink(leaf: &mut Leaf) {
     *leaf = leaf.split_off(0);
 }

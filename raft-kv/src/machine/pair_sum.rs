@@ -1,18 +1,23 @@
-//! The incremental hash of all pairs in the store, for the digest of the state.
+//! The incremental hash of all pairs in the store, for the digest by which servers compare their states.
+//!
+//! `hash_sum.rs` explains the sum. This file defines the bytes that are hashed for a pair. Servers with different
+//! versions of this program compare their digests, so these bytes must never change.
 
 use super::hash_sum::HashSum;
 use super::stored::{StoredValue, ValueRecord};
 use crate::command::{Lifetime, RecordMeta};
 
+/// The sum of the hashes of a set of pairs.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PairSum(HashSum);
 
 impl PairSum {
+    /// Returns the hash of a pair, without adding it to the sum.
     pub(super) fn hash(&mut self, canonical: &[u8], record: &ValueRecord<'_>) -> u128 {
         self.0.hash(|out| write_pair(canonical, record, out))
     }
 
-    /// Returns the record with its hash, but does not add that.
+    /// Returns the record in its stored form, which includes its hash. The sum does not change.
     pub(super) fn hashed(&mut self, canonical: &[u8], record: &ValueRecord<'_>) -> StoredValue {
         StoredValue::new(record, self.hash(canonical, record), &mut self.0.buffer)
     }
@@ -21,7 +26,8 @@ impl PairSum {
         self.0.add(hash);
     }
 
-    /// Hashes the pair again, so that damaged memory is detected.
+    /// Adds a pair by hashing its bytes again, instead of using its stored hash. A snapshot detects damaged memory this
+    /// way.
     pub(super) fn add_again(&mut self, canonical: &[u8], record: &ValueRecord<'_>) {
         let hash = self.hash(canonical, record);
         self.0.add(hash);
@@ -36,15 +42,21 @@ impl PairSum {
     }
 }
 
+/// Appends the bytes that are hashed for a pair. The key and the literal have their lengths before them, so that moving
+/// a byte from one field to the next changes the hash.
 fn write_pair(canonical: &[u8], record: &ValueRecord<'_>, out: &mut Vec<u8>) {
     let literal = record.literal;
+
+    // One byte for whether there is a literal, and eight for its length.
     let mut literal_header = [u8::from(literal.is_some()); 9];
     literal_header[1..].copy_from_slice(&super::count(literal.unwrap_or_default().len()).to_le_bytes());
+
     out.extend_from_slice([record.written.0, super::count(canonical.len())].map(u64::to_le_bytes).as_flattened());
     out.extend_from_slice(canonical);
     out.extend_from_slice(&literal_header);
     out.extend_from_slice(literal.unwrap_or_default());
     out.extend_from_slice(record.value);
+
     let RecordMeta { create_revision, mod_revision, version, lifetime } = record.meta;
     out.extend_from_slice([create_revision, mod_revision, version].map(u64::to_le_bytes).as_flattened());
     if lifetime != Lifetime::Permanent {

@@ -1,10 +1,14 @@
-//! Counts the *pinned* pairs: those that have left the store, but that a running snapshot may still hold (fault P8).
+//! Counts the memory of the *pinned* pairs: those that have left the store, but that a running snapshot may still hold.
+//!
+//! A snapshot shares the records of the store while another thread writes it. Overwriting or deleting such a record
+//! frees no memory until the snapshot ends, although the size of the store no longer includes it. The machine reports
+//! these bytes as `retained_size`, so that the server can speed up the snapshot or refuse large writes (fault P8).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-/// Not a part of the replicated state.
+/// The size of the pinned pairs. Each running snapshot holds a clone of the `Arc`. Not a part of the replicated state.
 #[derive(Debug, Default)]
 pub(super) struct PinnedPairs(Arc<Counters>);
 
@@ -13,6 +17,7 @@ pub(super) struct PinnedPairs(Arc<Counters>);
 struct Counters {
     /// The newest snapshot has the pairs that the changes before this number have written.
     next_change: AtomicU64,
+    /// The size of the pinned pairs. It is stale while no snapshot runs.
     bytes: AtomicUsize,
 }
 
@@ -24,25 +29,30 @@ impl Clone for PinnedPairs {
 }
 
 impl PinnedPairs {
-    /// The snapshot runs until the result is dropped.
+    /// Starts counting for a snapshot, which runs until the result is dropped. `next_change` is the number that the
+    /// history will give to its next change.
     pub(super) fn begin_snapshot(&self, next_change: u64) -> impl Send + use<> {
         self.0.next_change.store(next_change, Relaxed);
+
+        // This resets the count to 0, unless an earlier snapshot still runs.
         self.0.bytes.store(self.bytes(), Relaxed);
         self.0.clone()
     }
 
-    /// 0 while no snapshot runs.
+    /// Returns the size of the pinned pairs, which is 0 while no snapshot runs.
     pub(super) fn bytes(&self) -> usize {
         if Arc::strong_count(&self.0) > 1 { self.0.bytes.load(Relaxed) } else { 0 }
     }
 
+    /// Counts a pair that leaves the store, if the snapshot has it. `last_change` is the number of the change that
+    /// wrote it.
     pub(super) fn on_removed(&mut self, last_change: u64, bytes: usize) {
         if self.is_in_snapshot(last_change) {
             self.0.bytes.store(self.bytes().saturating_add(bytes), Relaxed);
         }
     }
 
-    /// A rollback may return a pinned pair to the store.
+    /// Stops counting a pinned pair that a rollback returns to the store.
     pub(super) fn on_added(&mut self, last_change: u64, bytes: usize) {
         if self.is_in_snapshot(last_change) {
             self.0.bytes.store(self.bytes().saturating_sub(bytes), Relaxed);

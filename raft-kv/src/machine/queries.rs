@@ -1,4 +1,11 @@
-//! Answers queries.
+//! Answers queries: the reads of the store, which do not enter the log.
+//!
+//! A request is a list of queries, which all see the same state. It arrives decoded (`read`) or encoded
+//! (`answer_encoded`). A get is one lookup in the pairs; `ranges.rs` answers the queries for ranges and events.
+//! Transactions use `Store::answer` for their reads too.
+//!
+//! Other requests wait while a query runs, so a `Budget` limits the work of each request. A request that reaches a
+//! limit gets only its first replies, and the client sends the remaining queries again.
 
 use std::borrow::Borrow;
 use std::ops::Bound;
@@ -19,11 +26,11 @@ use crate::watch::{EventQuery, EventSource};
 use raft_typed::codec;
 
 impl KvMachine {
-    /// Answers queries from one state without encoding them, for the closure of `Raft::read` or `Raft::watch`. It does not
-    /// [check permissions](Self::check_queries).
+    /// Answers queries from one state without encoding them, for the closure of `Raft::read` or `Raft::watch`. It does
+    /// not [check permissions](Self::check_queries).
     ///
-    /// Returns the first replies, and at least one: up to [`READ_BYTES_MAX`] of values, and about a millisecond of other work (fault P6). More
-    /// than [`QUERIES_MAX`] queries get one [`QueryReply::Malformed`].
+    /// Returns the first replies, and at least one: up to [`READ_BYTES_MAX`] of values, and about a millisecond of
+    /// other work (fault P6). More than [`QUERIES_MAX`] queries get one [`QueryReply::Malformed`].
     #[must_use]
     pub fn read(&self, queries: &[impl Borrow<KvQuery>]) -> InlineList<QueryReply> {
         self.store.answer_all(queries, |value| QueryReply::Value {
@@ -31,7 +38,8 @@ impl KvMachine {
         })
     }
 
-    /// Like [`read`](Self::read), but with encoded lists, and for their caller. It copies each value only into the response.
+    /// Answers an encoded request, after checking the permissions of its caller. Unlike [`read`](Self::read), it copies
+    /// each value directly into the response.
     pub(super) fn answer_encoded(&self, mut request: &[u8]) -> Vec<u8> {
         let caller = Caller::take_prefix(&mut request);
         let Ok(queries) = &codec::decode::<InlineList<KvQuery>>(request) else {
@@ -55,7 +63,8 @@ impl EventSource for KvMachine {
 }
 
 impl Store {
-    /// `found` creates the reply to a [`KvQuery::Get`].
+    /// Answers the queries in order, until a limit is reached. `found` creates the reply to a [`KvQuery::Get`], so the
+    /// caller decides whether the value is copied or borrowed.
     fn answer_all<'a, R: From<QueryReply>>(
         &'a self,
         queries: &[impl Borrow<KvQuery>],
@@ -64,25 +73,32 @@ impl Store {
         if queries.len() > QUERIES_MAX {
             return malformed("too many queries: the limit is 1024");
         }
+
+        // A single get is the usual request. It needs no limits and no `Vec`.
         if let [single] = queries
             && let KvQuery::Get { key } = single.borrow()
         {
             return found(self.get(key).map(StoredValue::value)).into();
         }
+
         let mut replies = Vec::with_capacity(queries.len());
         let mut budget = Budget::of_query();
         let mut value_bytes = 0_usize;
         for query in queries {
-            replies.push(match query.borrow() {
+            let reply = match query.borrow() {
                 KvQuery::Get { key } => {
                     let value = self.get(key).map(StoredValue::value);
                     let bytes = value.map_or(0, <[u8]>::len);
+
+                    // The first value is returned even if it exceeds the limit. Otherwise it could never be read.
                     if value_bytes > 0 && bytes > READ_BYTES_MAX.saturating_sub(value_bytes) {
                         break;
                     }
                     value_bytes = value_bytes.saturating_add(bytes);
                     found(value)
                 }
+
+                // These queries can be costly, so none begins once the budget is exceeded.
                 KvQuery::Range(_)
                 | KvQuery::Events { .. }
                 | KvQuery::Lease { .. }
@@ -93,11 +109,13 @@ impl Store {
                     break;
                 }
                 query => self.answer(query, &mut budget).into(),
-            });
+            };
+            replies.push(reply);
         }
         replies.into()
     }
 
+    /// Answers one query. Ranges, events and the keys of a lease end early once the budget is exceeded.
     pub(super) fn answer(&self, query: &KvQuery, budget: &mut Budget) -> QueryReply {
         match query {
             KvQuery::Get { key } => QueryReply::Value { value: self.get(key).map(StoredValue::owned_value) },
@@ -117,11 +135,17 @@ impl Store {
                 QueryReply::Lease(self.lease_page(*id, keys_from.as_deref(), budget).into())
             }
             KvQuery::Leases { after } => {
-                let leases = self.timers.leases_after(Bound::Excluded(*after)).zip(0..PAGE_ITEMS_MAX);
-                QueryReply::Leases(leases.map(|(lease, _)| lease).inspect(|_| budget.reply_with(0)).collect())
+                let leases: Vec<_> =
+                    self.timers.leases_after(Bound::Excluded(*after)).take(PAGE_ITEMS_MAX as usize).collect();
+                // A lease has no key or value, so it costs only the fixed work of an item.
+                for _ in &leases {
+                    budget.reply_with(0);
+                }
+                QueryReply::Leases(leases)
             }
             KvQuery::Status => QueryReply::Status(self.status().into()),
             KvQuery::Users(query) => {
+                // The size of all users is an upper bound for the reply.
                 budget.reply_with(if **query == UserQuery::Status { 0 } else { self.users.bytes() });
                 self.users
                     .answer(query)
@@ -144,12 +168,13 @@ impl Store {
         }
     }
 
+    /// Returns a lease, and its keys from `keys_from` on, as far as the budget allows.
     fn lease_page(&self, id: LeaseId, keys_from: Option<&[u8]>, budget: &mut Budget) -> LeasePage {
         let mut page = LeasePage { lease: self.timers.lease(id), keys: Vec::new(), more: false };
         let Some((attached, first)) = self.timers.keys_of(id).zip(keys_from) else { return page };
         for canonical in attached.range::<[u8], _>((Bound::Included(first), Bound::Unbounded)) {
-            page.more = budget.is_exceeded();
-            if page.more {
+            if budget.is_exceeded() {
+                page.more = true;
                 break;
             }
             budget.reply_with(canonical.len());

@@ -1,4 +1,11 @@
 //! Reads ranges of keys, at any revision in the history, and the events of that history.
+//!
+//! The store has only the current pairs, and the *history* of recent changes. To read an earlier revision, it merges
+//! the current keys with the recently deleted ones, and follows the changes of each key backwards. The *events* of a
+//! watch are the changes in the history that concern its keys.
+//!
+//! Both reads can be of any size, so they stop once their `Budget` is exceeded, and return where to continue. Such a
+//! part is a *slice* of a range, or a *page* of events.
 
 use std::iter;
 
@@ -16,14 +23,20 @@ use crate::command::{EventDetail, EventPage, KeyEvent, KeyRange, RangePage, Rang
 #[derive(Clone, Copy)]
 pub(super) struct KnownKey<'a> {
     canonical: &'a CanonicalKey,
+    /// `None` if the key is deleted.
     current: Option<&'a StoredValue>,
+    /// The number of its newest change in the history.
     last_change: u64,
 }
 
 impl Store {
-    /// Ends the slice once the budget is exceeded.
+    /// Returns the records that the query selects. If the budget is exceeded, the result is only a slice of them.
     pub(super) fn range(&self, query: &RangeQuery, budget: &mut Budget) -> Result<RangePage, StoreError> {
-        let revision = query.revision.map_or(Ok(self.revision()), |revision| self.check_readable(revision))?;
+        let revision = match query.revision {
+            Some(requested) => self.check_readable(requested)?,
+            None => self.revision(),
+        };
+
         let mut page = RangePage { revision: self.revision(), ..RangePage::default() };
         let mut selected = Vec::new();
         for key in self.keys_at(&query.keys, revision) {
@@ -38,13 +51,18 @@ impl Store {
             if !query.selects(&meta) {
                 continue;
             }
-            if query.limit == 0 || (query.is_in_key_order() && selected.len() >= query.records_max()) {
+
+            // In the order of the keys, the first records are the result. In any other order, a later key may belong
+            // before them, so the limit applies only after sorting.
+            let is_full = query.limit == 0 || (query.is_in_key_order() && selected.len() >= query.records_max());
+            if is_full {
                 page.more = true;
                 if query.counts_all { continue } else { break }
             }
             count_record(key.canonical, stored, query.returns_values(), budget);
             selected.push((key.canonical, meta, stored));
         }
+
         if !query.is_in_key_order() {
             page.more |=
                 query.sort_and_limit(&mut selected, |(canonical, meta, stored)| (canonical, meta, stored.value()));
@@ -56,6 +74,7 @@ impl Store {
         Ok(page)
     }
 
+    /// Returns the revision, unless it is in the future or compacted.
     fn check_readable(&self, revision: u64) -> Result<u64, StoreError> {
         if revision > self.revisions.committed {
             Err(StoreError::FutureRevision { newest: self.revisions.committed })
@@ -72,10 +91,15 @@ impl Store {
         let mut existing = existing
             .map(|(canonical, slot)| KnownKey { canonical, current: Some(&slot.stored), last_change: slot.last_change })
             .peekable();
-        let deleted =
-            (revision < self.revision()).then(|| self.history.deleted_from(&keys.start)).into_iter().flatten();
+
+        // Only an earlier revision can have keys that are now deleted.
+        let is_earlier = revision < self.revision();
+        let deleted = if is_earlier { Some(self.history.deleted_from(&keys.start)) } else { None };
+        let deleted = deleted.into_iter().flatten();
         let mut deleted =
             deleted.map(|(canonical, last_change)| KnownKey { canonical, current: None, last_change }).peekable();
+
+        // Both sequences are sorted, and no key is in both.
         let merged = iter::from_fn(move || {
             let is_first = |key: &KnownKey<'_>| existing.peek().is_none_or(|other| key.canonical < other.canonical);
             deleted.next_if(is_first).or_else(|| existing.next())
@@ -83,6 +107,7 @@ impl Store {
         merged.take_while(|key| keys.ends_after(key.canonical))
     }
 
+    /// Returns the record that a key had at this revision, or `None` if it was missing then.
     pub(super) fn record_at<'a>(
         &'a self,
         key: KnownKey<'a>,
@@ -91,13 +116,19 @@ impl Store {
     ) -> Option<&'a StoredValue> {
         let KnownKey { canonical, current, last_change } = key;
         budget.scan(canonical);
+
+        // A key that has not changed since then needs no search in the history.
         if current.is_some_and(|stored| stored.mod_revision() <= revision) {
             return current;
         }
         self.history.record_at(revision, current, last_change, budget)
     }
 
-    /// Ends the page once the budget is exceeded. Only the revision `from` can be split.
+    /// Returns the next page of events for these keys. It begins at the revision `from`, after `skip` changes of that
+    /// revision.
+    ///
+    /// A page ends once the budget is exceeded. It has either whole revisions, or a part of the single revision `from`,
+    /// if that is too large for one page.
     pub(super) fn events(
         &self,
         keys: &KeyRange,
@@ -105,38 +136,59 @@ impl Store {
         detail: EventDetail,
         budget: &mut Budget,
     ) -> Result<EventPage, StoreError> {
+        // The history has lost changes that the watcher needs. A `from` of 0 counts as 1, so that it is accepted as
+        // long as nothing was removed.
         if from.max(1) <= self.revisions.removed {
             mark!(WatcherBehind);
             return Err(StoreError::Compacted { oldest: self.revisions.removed.saturating_add(1) });
         }
         let revision = self.revisions.committed;
+
+        // The watcher is up to date, or begins at a future revision. It keeps its position.
         if from > revision {
             return Ok(EventPage { events: Vec::new(), next: from, skip, revision });
         }
-        let mut page = EventPage { events: Vec::new(), next: revision.saturating_add(1), skip: 0, revision };
+
+        // The changes come either from the links of the watched keys, or from a scan of all changes. A page that
+        // continues within a revision always scans.
         let few = if skip == 0 { self.few_changes(keys, from, budget) } else { None };
-        let all = few.is_none().then(|| (u64::from(skip)..).zip(self.history.since(from, skip)));
+        let all = if few.is_none() { Some((u64::from(skip)..).zip(self.history.since(from, skip))) } else { None };
         let changes = few.into_iter().flatten().chain(all.into_iter().flatten());
+
+        // Within a transaction, the history ends with uncommitted changes. They are no events yet.
+        let mut page = EventPage { events: Vec::new(), next: revision.saturating_add(1), skip: 0, revision };
         for (position, change) in changes.take_while(|(_, change)| change.revision <= revision) {
             let is_later = change.revision > from;
-            if budget.is_exceeded() && (is_later || !page.events.is_empty()) || is_later && skip > 0 {
+            // The revision `from` is split only after an event, so a page that ends within it is never empty.
+            let is_full = budget.is_exceeded() && (is_later || !page.events.is_empty());
+            // The last part of a split revision does not share its page with later revisions.
+            let ends_split_revision = is_later && skip > 0;
+            if is_full || ends_split_revision {
                 mark!(EventsPaged);
                 page.next = change.revision;
                 if is_later {
+                    // A later revision is not split. The next page has all of its events.
                     page.events.retain(|event| event.revision < change.revision);
                 } else {
                     page.skip = u32::try_from(position).unwrap_or(u32::MAX);
                 }
                 break;
             }
+
             budget.scan(&change.canonical);
-            page.events.extend(keys.contains(&change.canonical).then(|| event(change, detail, budget)).flatten());
+            if keys.contains(&change.canonical) {
+                page.events.extend(event(change, detail, budget));
+            }
         }
         Ok(page)
     }
 
-    /// The changes of these keys from the revision `from` on, each with its position among the changes of all keys since then. Returns
-    /// `None` unless they are a small part of those. So a watch does not pay for the writes that do not concern it (fault P9).
+    /// Returns the changes of these keys from the revision `from` on, each with its position among the changes of all
+    /// keys since then.
+    ///
+    /// It follows the links of each key instead of scanning the history, so a watch does not pay for the writes that do
+    /// not concern it (fault P9). That is faster only for few keys and changes. So it gives up, and returns `None`,
+    /// once it has cost a small part of the scan.
     fn few_changes(&self, keys: &KeyRange, from: u64, budget: &mut Budget) -> Option<Vec<(u64, &Change)>> {
         let first = self.history.first_since(from);
         let mut attempt = Budget::of_shortcut(self.history.end().saturating_sub(first));
@@ -146,6 +198,8 @@ impl Store {
             attempt.check().ok()
         };
         scan(&[])?;
+
+        // Revision 0 includes all deleted keys.
         let mut changes = Vec::new();
         for key in self.keys_at(keys, 0) {
             scan(key.canonical)?;
@@ -159,20 +213,30 @@ impl Store {
     }
 }
 
+/// Converts a change to an event with the requested detail, and charges it to the budget. Returns `None` only for a
+/// change without any record, which does not exist.
 fn event(change: &Change, detail: EventDetail, budget: &mut Budget) -> Option<KeyEvent> {
     let Change { canonical, revision, before, after, .. } = change;
     let before = before.as_ref();
+    let with_value = detail != EventDetail::Keys;
     let mut record = |stored: &StoredValue| {
-        count_record(canonical, stored, detail != EventDetail::Keys, budget);
-        stored.record(canonical, detail != EventDetail::Keys)
+        count_record(canonical, stored, with_value, budget);
+        stored.record(canonical, with_value)
     };
     let new = after.as_ref().map(&mut record);
-    let previous = before.filter(|_| detail == EventDetail::PreviousValues).map(&mut record);
-    let key = new.as_ref().map_or_else(|| Some(before?.owned_key(canonical)), |new| Some(new.key.clone()))?;
+    let previous = if detail == EventDetail::PreviousValues { before.map(&mut record) } else { None };
+
+    // The literal of the key is in its record. A deletion has only the old one.
+    let key = match &new {
+        Some(new) => new.key.clone(),
+        None => before?.owned_key(canonical),
+    };
     budget.reply_with(canonical.len());
     Some(KeyEvent { revision: *revision, key, new, previous })
 }
 
+/// Charges the budget for a record in a reply.
 fn count_record(canonical: &[u8], stored: &StoredValue, with_value: bool, budget: &mut Budget) {
-    budget.reply_with(stored.pair_bytes(canonical).saturating_sub(if with_value { 0 } else { stored.value().len() }));
+    let omitted = if with_value { 0 } else { stored.value().len() };
+    budget.reply_with(stored.pair_bytes(canonical).saturating_sub(omitted));
 }

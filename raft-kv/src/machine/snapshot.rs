@@ -1,4 +1,4 @@
-//! The format of snapshots. Each item is encoded by `codec.rs`.
+//! Writes the store as a snapshot, and restores it from one. Each item is encoded by `raft_typed::codec`.
 //!
 //! ```text
 //!     FORMAT
@@ -8,7 +8,9 @@
 //!     changes            the newest first, each with the record that it has replaced
 //! ```
 //!
-//! So each record is written once. A restore undoes all changes, and then applies them again.
+//! The changes are the history of the store. A change omits its new record, which is a current pair or the old record
+//! of a later change. So each record is written once. To find the new records, a restore undoes all changes, and then
+//! applies them again.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -34,6 +36,7 @@ use crate::command::Lease;
 use crate::users::Users;
 use raft_typed::codec::{self, CodecError};
 
+/// The small parts of the state, and the numbers of the pairs, leases and changes that follow in a snapshot.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct StateHeader {
     pub(super) pairs: u64,
@@ -43,6 +46,7 @@ pub(super) struct StateHeader {
     unix: Duration,
     leases: u64,
     changes: u64,
+    /// The number of the oldest change in the history.
     first_change: u64,
     users: Arc<Users>,
 }
@@ -53,7 +57,8 @@ type StoredChange<'a> = (&'a Bytes, u64, Option<ValueRecord<'a>>);
 /// "kvstate" and, in the highest byte, the version of the format.
 pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x08");
 
-/// A restore first drops a larger store (fault P8). A smaller one stays, so that its server can continue after an invalid snapshot.
+/// A restore first drops a store above this size, so that the memory need not hold two large states. A smaller one
+/// stays, so that its server can continue after an invalid snapshot.
 const KEPT_BYTES_MAX: u64 = 8 << 20;
 
 impl StateHeader {
@@ -74,15 +79,18 @@ impl StateHeader {
         }
     }
 
-    /// Does not cover the format of snapshots, so that programs with different formats agree on the digest. The sums are those of
-    /// the pairs, the leases and the changes.
+    /// Returns the digest of the state with this header. The sums are those of the pairs, the leases and the changes.
+    ///
+    /// It does not cover `FORMAT`, so that programs with different formats of snapshots agree on the digest.
     pub(super) fn digest(&self, sums: [[u8; 16]; 3]) -> Digest {
         Digest(Sha256::new().chain_update(codec::encode(self)).chain_update(sums.as_flattened()).finalize().into())
     }
 }
 
-/// The stream hashes everything that it writes. If the result is not the digest of the state, the memory is damaged
-/// (fault I12).
+/// Captures the state without copying its records, and returns a stream that writes it on another thread.
+///
+/// The stream hashes everything that it writes. If the result is not the digest of the state, the memory is damaged,
+/// and the snapshot fails instead of making the damage durable (fault I12).
 pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
     let store = &machine.store;
     let header = StateHeader::of(store);
@@ -91,21 +99,28 @@ pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
     let pinned = store.pinned.begin_snapshot(store.history.end());
     let history = store.history.freeze();
     let leases: Vec<Lease> = store.timers.leases_after(Bound::Unbounded).collect();
+
     FrozenState::stream(move |out| {
-        let (mut pair_sum, mut lease_sum, mut change_sum) = <(PairSum, HashSum, HashSum)>::default();
+        let mut pair_sum = PairSum::default();
+        let mut lease_sum = HashSum::default();
+        let mut change_sum = HashSum::default();
+        // All items are encoded into the same buffer.
         let mut item = Vec::new();
         let mut write = |encode: &mut dyn FnMut(&mut Vec<u8>)| {
             item.clear();
             encode(&mut item);
             out.append(&item)
         };
+
         write(&mut |out| _ = codec::encode_into(&(FORMAT, &header), out))?;
         for lease in leases {
             let hash = hash_lease(&mut lease_sum, &lease);
             lease_sum.add(hash);
             write(&mut |out| _ = codec::encode_into(&lease, out))?;
         }
-        // Each part is released once it is written, because the store may no longer need it.
+
+        // The loops consume the leaves and the chunks. Each one is thus released once it is written, which frees the
+        // records that the store has dropped meanwhile.
         for leaf in leaves {
             // The cache misses of these records overlap if they are decoded together.
             let records: Vec<_> = leaf.iter().map(|(key, slot)| (Bytes::new(key), slot.stored.contents())).collect();
@@ -114,7 +129,9 @@ pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
                 write(&mut |out| _ = codec::encode_into(pair, out))?;
             }
         }
+        // The snapshot holds no more pairs.
         drop(pinned);
+
         for chunk in history.into_iter().rev() {
             for change @ Change { canonical, revision, before, .. } in chunk.iter().rev() {
                 let hash = change.hash(&mut change_sum, |before| pair_sum.hash(canonical, &before.contents()));
@@ -124,12 +141,16 @@ pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
                 write(&mut |out| _ = codec::encode_into(&change, out))?;
             }
         }
+
         let sums = [pair_sum.to_bytes(), lease_sum.to_bytes(), change_sum.to_bytes()];
         if header.digest(sums) == digest { Ok(()) } else { Err(SnapshotError::Corrupted) }
     })
 }
 
-/// Accepts only states that [`freeze`] can write. No memory is reserved for the claimed numbers, which may be wrong (fault N1).
+/// Reads a store from a snapshot. If `previous`, the current store, is large, it is emptied first.
+///
+/// The snapshot may be invalid, so the order and the consistency of its items are checked. No memory is reserved for
+/// the numbers in its header, which may be wrong (fault N1).
 pub(super) fn read(snapshot: &mut SnapshotReader<'_>, previous: &mut Store) -> Result<Store, RestoreError> {
     let format: u64 = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
     if format != FORMAT {
@@ -140,7 +161,10 @@ pub(super) fn read(snapshot: &mut SnapshotReader<'_>, previous: &mut Store) -> R
     if previous.size().saturating_add(count(previous.history.bytes())) > KEPT_BYTES_MAX {
         snapshot.discard_state(previous);
     }
+
     let mut store = Store::default();
+
+    // The number 0 means "no change", and later numbers must not overflow.
     require((1..u64::MAX / 2).contains(&first_change), "invalid number of the first change")?;
     store.history = History::starting_at(first_change);
     store.retention = retention;
@@ -151,24 +175,32 @@ pub(super) fn read(snapshot: &mut SnapshotReader<'_>, previous: &mut Store) -> R
         revisions.removed <= revisions.compacted && revisions.compacted <= revisions.committed,
         "invalid revisions",
     )?;
-    let mut previous = None;
+
+    let mut previous_id = None;
     for _ in 0..leases {
         let lease: Lease = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
-        require(previous.replace(lease.id) < Some(lease.id), "the leases are not in order")?;
+        require(previous_id < Some(lease.id), "the leases are not in order")?;
+        previous_id = Some(lease.id);
         store.timers.set_lease(lease);
     }
-    let mut previous = None;
+
+    let mut previous_key: Option<CanonicalKey> = None;
     for _ in 0..pairs {
         let (canonical, stored) = snapshot.next_item(|bytes| decode_pair(bytes, &mut store.sum))?;
-        require(previous.replace(canonical.clone()).is_none_or(|it| it < canonical), "the keys are not in order")?;
+        require(previous_key.is_none_or(|key| key < canonical), "the keys are not in order")?;
+        previous_key = Some(canonical.clone());
+        // `read_history` links the keys that have changes.
         store.push(canonical, Slot { stored, last_change: 0 });
     }
+
     read_history(snapshot, changes, &mut store)?;
     require(snapshot.is_at_end()?, "unexpected bytes at its end")?;
     Ok(store)
 }
 
+/// Reads the changes, and rebuilds the history of a store that already has its current pairs.
 fn read_history(snapshot: &mut SnapshotReader<'_>, changes: u64, store: &mut Store) -> Result<(), RestoreError> {
+    // Undo the changes, the newest first. The record that an undo replaces is the new record of that change.
     let mut undone = Vec::new();
     let mut newest = store.revisions.committed;
     for _ in 0..changes {
@@ -184,6 +216,8 @@ fn read_history(snapshot: &mut SnapshotReader<'_>, changes: u64, store: &mut Sto
         require(existed || after.is_some(), "a change has no effect")?;
         undone.push((canonical, revision, after.map(|slot| slot.stored)));
     }
+
+    // Apply them again, the oldest first. That restores the current pairs, and links the changes of each key.
     for (canonical, revision, after) in undone.into_iter().rev() {
         raft_core::mark!(ChangeRestored);
         let last_change = store.history.end();
@@ -202,6 +236,7 @@ fn require(condition: bool, what: &str) -> Result<(), RestoreError> {
     if condition { Ok(()) } else { Err(RestoreError { what: what.into() }) }
 }
 
+/// Explains why a snapshot does not begin with [`FORMAT`].
 fn format_error(found: u64) -> String {
     let [name @ .., version] = found.to_le_bytes();
     let [expected_name @ .., expected] = FORMAT.to_le_bytes();

@@ -1,7 +1,15 @@
-//! An ordered map from canonical keys to records, with its history and its timers.
+//! The data of the key-value machine, and the changes of single keys.
 //!
-//! This file has the changes of single keys, and keeps all parts consistent. A command makes any number of them, and then ends with
-//! [`commit`](Store::commit) or [`roll_back`](Store::roll_back). `operations.rs` has the commands, and `queries.rs` the reads.
+//! The store maps *canonical keys* (the bytes by which keys are compared and ordered) to records. Other structures
+//! depend on these pairs: their size, their hash, their timers, and the history of recent changes. This file keeps all
+//! of them consistent. `operations.rs` calls it for commands, and `queries.rs` has the reads.
+//!
+//! A command changes the pairs in place, and appends each change to the history. It ends with
+//! [`commit`](Store::commit), which gives all its changes the next *revision*. If it fails,
+//! [`roll_back`](Store::roll_back) first uses the history to undo them.
+//!
+//! The store has no clock. [`advance`](Store::advance) receives the time from the log: the leader's wall clock, and
+//! *log time*, which is the time for which the cluster has had a leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,15 +30,18 @@ use super::timers::{Timers, weight};
 use crate::command::{Key, Lease, LeaseId, Lifetime, RecordMeta, StoreError};
 use crate::users::Users;
 
+/// The state of the key-value machine.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Store {
     pub(super) pairs: PairMap,
-    /// Invariant: the sum of all `pairs`.
+    /// Invariant: the sum of the hashes of all `pairs`.
     pub(super) sum: PairSum,
     /// Invariant: the sum of the sizes of all `pairs`.
     bytes: usize,
+    /// Counts the memory of removed pairs that a running snapshot still holds.
     pub(super) pinned: PinnedPairs,
     pub(super) history: History,
+    /// Decides how much of the history is kept.
     pub(super) retention: Retention,
     /// The number of changes that the current command has made.
     uncommitted: usize,
@@ -38,10 +49,13 @@ pub(super) struct Store {
     committed_history_bytes: usize,
     pub(super) timers: Timers,
     pub(super) revisions: Revisions,
+    /// The time of the last call of [`advance`](Self::advance).
     pub(super) time: LogTime,
     pub(super) users: Arc<Users>,
 }
 
+/// The newest revision, and the oldest ones that are still available.
+///
 /// Invariant: `removed <= compacted <= committed`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Revisions {
@@ -51,9 +65,11 @@ pub(super) struct Revisions {
     pub(super) compacted: u64,
     /// The history has all changes after this revision.
     pub(super) removed: u64,
-    /// A log time, and the compacted revision whose earlier changes are removed then. Until then, watchers can still read them.
+    /// The pending removal after a compaction: its log time, and the compacted revision. The changes before that
+    /// revision stay until then, so that watchers can still read them.
     removal: Option<(Duration, u64)>,
-    /// The log time at which the backoff after the rollback of a large delete ends.
+    /// Until this log time, deletes of ranges are limited, because a large one was rolled back. See `delete_range` in
+    /// `operations.rs`.
     pub(super) backoff_end: Duration,
 }
 
@@ -73,28 +89,36 @@ impl Default for Revisions {
 }
 
 impl Revisions {
-    /// Continues above the revisions that a recovery may have lost, and compacts there, which ends all older watches (fault K2).
+    /// Jumps above the revisions that a restore or a forced recovery may have lost, and compacts there, which ends all
+    /// older watches. If revisions repeated, watches would miss events, and fencing tokens would fall (fault K2).
+    ///
     /// The term of a recovery is its date in milliseconds.
     fn skip_lost(&mut self, term: Term) {
+        // The lost revisions are unknown. But revisions grow more slowly than this number, so it is above them.
         let by_date = term.0.saturating_sub(EPOCH_MILLISECONDS).saturating_mul(REVISIONS_PER_MILLISECOND);
         self.removed = if by_date > self.committed {
             by_date
         } else {
-            // The clock is behind, or the revisions come from elsewhere. The jump still grows with the date, so that a second restore
-            // of this state continues above the first.
+            // The clock is behind, or the revisions come from elsewhere, such as an import. The jump still grows with
+            // the date, so that a second restore of this state continues above the first.
             self.committed.saturating_add(by_date.max(REVISIONS_WITHOUT_DATE))
         };
         self.committed = self.removed.saturating_add(1);
         self.compacted = self.committed;
     }
 
+    /// Schedules the removal of the compacted changes. A pending removal stays as it is, so frequent compactions cannot
+    /// postpone it.
     fn schedule_removal(&mut self, now: Duration) {
         self.removal.get_or_insert((now.saturating_add(GRACE_PERIOD), self.compacted));
     }
 
+    /// Advances `removed` if the pending removal is due. `trim_history` then drops the changes.
     fn end_grace_period(&mut self, now: Duration) {
         let Some((_, compacted)) = self.removal.take_if(|(at, _)| *at <= now) else { return };
         self.removed = self.removed.max(compacted.min(self.compacted).saturating_sub(1));
+
+        // Another compaction has happened meanwhile. Its changes get a grace period of their own.
         if self.removed < self.compacted.saturating_sub(1) {
             self.schedule_removal(now);
         }
@@ -104,23 +128,29 @@ impl Revisions {
 impl Store {
     /// An estimate of the memory without the history, which is also more than a snapshot needs.
     pub(super) fn size(&self) -> u64 {
+        // A lease is in two indexes: by id and by deadline.
         let leases = self.timers.lease_count().saturating_mul(TIMER_BYTES * 2);
         count(self.bytes.saturating_add(leases).saturating_add(self.users.bytes()))
     }
 
-    /// Includes the changes of the current command.
+    /// Returns the current revision. Once the current command has changed a key, this is the revision that it will
+    /// commit.
     pub(super) fn revision(&self) -> u64 {
-        self.revisions.committed.saturating_add((self.uncommitted > 0).into())
+        let committed = self.revisions.committed;
+        if self.uncommitted > 0 { committed.saturating_add(1) } else { committed }
     }
 
     pub(super) fn get(&self, canonical: &[u8]) -> Option<&StoredValue> {
         self.pairs.get(canonical).map(|slot| &slot.stored)
     }
 
-    /// `lifetime` is `None` to keep that of the key.
+    /// Writes a key, and appends the change to the history. `lifetime` is `None` to keep that of the key. `at` is the
+    /// log index of the command.
     pub(super) fn put(&mut self, key: &Key<&[u8]>, value: &[u8], lifetime: Option<Lifetime>, at: LogIndex) {
         let revision = self.open_revision();
         let canonical = CanonicalKey::from(key.canonical);
+
+        // The new record depends on the old one. The closure builds it during the insertion, so one search is enough.
         let mut after = None;
         let before = self.pairs.insert_with(&canonical, |before| {
             let old = before.map(|slot| slot.stored.contents());
@@ -130,17 +160,21 @@ impl Store {
                 version: old.map_or(1, |old| old.meta.version.saturating_add(1)),
                 lifetime: lifetime.or(old.map(|old| old.meta.lifetime)).unwrap_or(Lifetime::Permanent),
             };
+            // An existing key keeps its spelling, as in a Python dict: a write of `True` leaves the key `1`.
             let literal = old.map_or(key.literal, |old| old.literal);
             let stored = self.sum.hashed(&canonical, &ValueRecord { literal, value, written: at, meta });
-            after.insert(Slot { stored, last_change: self.history.end() }).clone()
+            let slot = Slot { stored, last_change: self.history.end() };
+            after = Some(slot.clone());
+            slot
         });
+
         let removed = before.as_ref().map(|slot| Share::of(&canonical, slot));
         let added = after.as_ref().map(|slot| Share::of(&canonical, slot));
         self.account(&canonical, removed, added);
         self.history.push(canonical, revision, before, after.map(|slot| slot.stored));
     }
 
-    /// Returns whether the key existed.
+    /// Deletes a key, and appends the change to the history. Returns whether the key existed.
     pub(super) fn remove(&mut self, canonical: CanonicalKey) -> bool {
         let Some(before) = self.set(&canonical, None) else { return false };
         let revision = self.open_revision();
@@ -165,6 +199,7 @@ impl Store {
         self.pairs.push(canonical, slot);
     }
 
+    /// Updates everything that is derived from the pairs, after one was removed, added or replaced.
     fn account(&mut self, canonical: &CanonicalKey, removed: Option<Share>, added: Option<Share>) {
         if let Some(Share { hash, bytes, lifetime, last_change }) = removed {
             self.sum.remove(hash);
@@ -189,6 +224,7 @@ impl Store {
         self.revision()
     }
 
+    /// Ends the current command. If it has changed keys, its revision becomes the committed one.
     pub(super) fn commit(&mut self) {
         let revision = self.revision();
         let changes = count(std::mem::take(&mut self.uncommitted));
@@ -200,10 +236,13 @@ impl Store {
         self.trim_history();
     }
 
+    /// Drops the changes of removed revisions, and then the oldest revisions while the history is too large.
+    ///
     /// Removing a change is faster than making one, so this work needs no limit.
     fn trim_history(&mut self) {
         let data_bytes = self.size();
         self.history.remove_through(self.revisions.removed);
+
         while let Some(oldest) = self.history.oldest_revision()
             && count(self.history.bytes()) > self.retention.bytes_kept(oldest, data_bytes)
         {
@@ -211,6 +250,8 @@ impl Store {
             self.history.remove_through(oldest);
             self.retention.count_loss(oldest, data_bytes);
             self.revisions.removed = oldest;
+
+            // A read of `oldest` undoes only later changes, so it still works. Earlier revisions are gone.
             self.revisions.compacted = self.revisions.compacted.max(oldest);
         }
     }
@@ -218,14 +259,15 @@ impl Store {
     /// The log time at which [`advance`](Self::advance) has work.
     pub(super) fn next_deadline(&self) -> Option<Duration> {
         let retention = self.retention.next_deadline(count(self.history.bytes()));
-        [retention, self.revisions.removal.map(|(at, _)| at), self.timers.next_deadline(self.time)]
-            .into_iter()
-            .flatten()
-            .min()
+        let removal = self.revisions.removal.map(|(at, _)| at);
+        let timer = self.timers.next_deadline(self.time);
+        [retention, removal, timer].into_iter().flatten().min()
     }
 
+    /// Undoes the changes of the current command, the newest first.
     pub(super) fn roll_back(&mut self) {
-        for _ in 0..std::mem::take(&mut self.uncommitted) {
+        let changes = std::mem::take(&mut self.uncommitted);
+        for _ in 0..changes {
             if let Some((canonical, before)) = self.history.pop_newest() {
                 mark!(ChangeUndone);
                 self.set(&canonical, before);
@@ -233,6 +275,7 @@ impl Store {
         }
     }
 
+    /// Makes the revisions before this one unreadable at once. Their changes stay for a grace period, for the watchers.
     pub(super) fn compact(&mut self, revision: u64) -> Result<(), StoreError> {
         let Revisions { committed, compacted, .. } = self.revisions;
         if revision <= compacted {
@@ -245,13 +288,14 @@ impl Store {
         Ok(())
     }
 
+    /// Creates or renews a lease, which then expires `ttl` from now.
     pub(super) fn start_lease(&mut self, id: LeaseId, ttl: Duration) -> Lease {
         let lease = Lease { id, ttl, deadline: self.time.now.saturating_add(ttl), is_extended: false };
         self.timers.set_lease(lease);
         lease
     }
 
-    /// Returns the [`weight`] of the deleted keys.
+    /// Removes a lease, and deletes its keys. Returns the [`weight`] of these keys.
     pub(super) fn revoke_lease(&mut self, id: LeaseId) -> Result<usize, StoreError> {
         self.timers.remove_lease(id).ok_or(StoreError::LeaseNotFound(id))?;
         let keys = self.timers.detach_keys(id);
@@ -260,8 +304,7 @@ impl Store {
         Ok(deleted)
     }
 
-    /// Fires the timers that are due. Each lease has a revision of its own, and the keys with dates share one. If there are too many
-    /// leases, the next entries continue (fault P6). Keys never wait, so that no request finds one after its date (fault K4).
+    /// Sets the time, and deletes the leases and keys that have expired.
     pub(super) fn advance(&mut self, time: LogTime) {
         self.time = time;
         match time.gap {
@@ -271,14 +314,22 @@ impl Store {
         }
         self.revisions.end_grace_period(time.now);
         self.retention.advance(time.now);
+
+        // Each lease expires in a revision of its own. Very many at once would delay all requests, so the work is
+        // limited, and the next entries continue (fault P6).
         let mut expired = 0_usize;
         while expired < EXPIRED_PER_ENTRY
             && let Some(id) = self.timers.due_lease(time.now)
         {
             mark!(LeaseExpired);
-            expired = expired.saturating_add(self.revoke_lease(id).unwrap_or(0).max(1));
+            let deleted = self.revoke_lease(id).unwrap_or(0);
+            // A lease without keys counts too.
+            expired = expired.saturating_add(deleted.max(1));
             self.commit();
         }
+
+        // The keys with dates share one revision. They have no such limit, because no request may find a key after its
+        // date (fault K4).
         while let Some(canonical) = self.timers.pop_due_key(time.unix) {
             mark!(KeyExpired);
             self.remove(canonical);
@@ -299,10 +350,11 @@ impl Share {
 /// The beginning of 2026, in Unix time.
 const EPOCH_MILLISECONDS: u64 = 1_767_225_600_000;
 
-/// More than a store averages since its last recovery. Revisions stay below 10^14 until the year 2089: Lua writes only 14 digits.
+/// The rate at which a recovery assumes that revisions were used. It must be more than a store averages since its last
+/// recovery. But Lua writes only 14 digits, and at this rate revisions stay below 10^14 until the year 2089.
 const REVISIONS_PER_MILLISECOND: u64 = 50;
 
-/// The revisions of six hours, at that rate.
+/// The smallest jump if the date of a recovery gives no higher revision: the revisions of six hours, at that rate.
 const REVISIONS_WITHOUT_DATE: u64 = 1 << 30;
 
 /// The memory of a key in its leaf, which may be only half full, or copied during a snapshot.
@@ -311,5 +363,6 @@ const SLOT_BYTES: usize = 80;
 /// The memory of a key in the index of the timers.
 const TIMER_BYTES: usize = 80;
 
-/// The [`weight`] of the keys. Takes about two milliseconds.
+/// The total [`weight`] of deleted keys after which an entry expires no further lease. This takes about two
+/// milliseconds.
 const EXPIRED_PER_ENTRY: usize = 4096;

@@ -1,6 +1,7 @@
-//! The form in which the store holds a record. The pairs, the history and snapshots share it, so it never changes.
+//! The form in which the store holds a *record*: the value of a key, with its revisions and its lifetime. The pairs,
+//! the history and snapshots share a record, so it never changes.
 //!
-//! A record is one allocation, behind a pointer of one word:
+//! All data is in memory, so the overhead per key matters. A record is one allocation, behind a pointer of one word:
 //!
 //! ```text
 //!   reference count, Header, length │ mod_revision, create_revision, version, written │ lifetime │ literal │ value
@@ -16,18 +17,19 @@ use triomphe::ThinArc;
 use crate::command::{Key, KeyRecord, Lifetime, Pair, RecordMeta, Value};
 use crate::varint::{append_varint, next_varint};
 
-/// Clones share the record.
+/// An encoded record. Clones share it.
 #[derive(Clone, Debug)]
 pub(super) struct StoredValue(ThinArc<Header, u8>);
 
-/// The starts are offsets from the first varint.
+/// The hash of a record, and the starts of its parts. These are offsets from the first varint.
 #[derive(Debug)]
 struct Header {
-    /// A `u128` would need padding.
+    /// In little-endian order. A `u128` would need padding.
     hash: [u8; 16],
     lifetime_start: u8,
     literal_start: u8,
     value_start: u32,
+    /// Distinguishes an empty literal from none.
     has_literal: bool,
 }
 
@@ -39,7 +41,7 @@ pub(super) struct ValueRecord<'a> {
     pub(super) literal: Option<&'a [u8]>,
     #[serde(with = "serde_bytes")]
     pub(super) value: &'a [u8],
-    /// The height of the block that wrote the value.
+    /// The log index of the command that wrote the value.
     pub(super) written: LogIndex,
     pub(super) meta: RecordMeta,
 }
@@ -53,7 +55,10 @@ pub(super) struct Slot {
 }
 
 impl StoredValue {
-    /// Overwrites `buffer`. The offsets fit: the varints and the lifetime have at most 56 bytes, and the codec limits the literal.
+    /// Encodes a record. `buffer` is scratch space, and is overwritten.
+    ///
+    /// The casts of the offsets lose nothing: the varints and the lifetime have at most 56 bytes, and the codec limits
+    /// the literal.
     pub(super) fn new(record: &ValueRecord<'_>, hash: u128, buffer: &mut Vec<u8>) -> Self {
         let ValueRecord { literal, value, written, meta } = record;
         buffer.clear();
@@ -68,14 +73,18 @@ impl StoredValue {
         buffer.extend_from_slice(literal.unwrap_or_default());
         let value_start = buffer.len() as u32;
         buffer.extend_from_slice(value);
+
         let has_literal = literal.is_some();
         let header = Header { hash: hash.to_le_bytes(), lifetime_start, literal_start, value_start, has_literal };
         Self(ThinArc::from_header_and_slice(header, buffer))
     }
 
+    /// Decodes the record, without copying its literal or its value.
     #[inline]
     pub(super) fn contents(&self) -> ValueRecord<'_> {
         let mut varints = &self.0.slice;
+
+        // Each call reads the next varint, so the fields below must stay in the order in which `new` writes them.
         let mut next = || next_varint(&mut varints).unwrap_or_default();
         let meta =
             RecordMeta { mod_revision: next(), create_revision: next(), version: next(), lifetime: self.lifetime() };
@@ -86,13 +95,15 @@ impl StoredValue {
         self.contents().meta
     }
 
+    /// Returns the revision of the last write. It is the first varint, so nothing else is decoded.
     pub(super) fn mod_revision(&self) -> u64 {
         next_varint(&mut &self.0.slice).unwrap_or_default()
     }
 
     #[inline]
     pub(super) fn lifetime(&self) -> Lifetime {
-        match self.0.slice.get(self.header().lifetime_start.into()..self.header().literal_start.into()) {
+        let header = self.header();
+        match self.0.slice.get(header.lifetime_start.into()..header.literal_start.into()) {
             None | Some([]) => Lifetime::Permanent,
             Some(encoded) => codec::decode(encoded).unwrap_or(Lifetime::Permanent),
         }
@@ -107,6 +118,7 @@ impl StoredValue {
         u128::from_le_bytes(self.header().hash)
     }
 
+    /// Returns the upper half of the hash, for the reply to `KvQuery::Written`.
     pub(super) fn checksum(&self) -> u64 {
         u64::try_from(self.hash() >> 64).unwrap_or_default()
     }
@@ -123,6 +135,7 @@ impl StoredValue {
         Pair { key: self.owned_key(canonical), value: self.owned_value() }
     }
 
+    /// Copies the record for a reply. Without `with_value`, its value is empty.
     pub(super) fn record(&self, canonical: &[u8], with_value: bool) -> KeyRecord {
         let value = if with_value { self.owned_value() } else { Value(Bytes::new()) };
         KeyRecord { key: self.owned_key(canonical), value, meta: self.meta() }
@@ -135,7 +148,10 @@ impl StoredValue {
 
     fn literal(&self) -> Option<&[u8]> {
         let header = self.header();
-        self.0.slice.get(header.literal_start.into()..header.value_start as usize).filter(|_| header.has_literal)
+        if !header.has_literal {
+            return None;
+        }
+        self.0.slice.get(header.literal_start.into()..header.value_start as usize)
     }
 
     fn header(&self) -> &Header {

@@ -1,9 +1,11 @@
-//! The leases, and the keys that expire. Only the leases are state of their own: the rest is derived from the pairs.
+//! The leases, and the keys that expire. `store.rs` keeps these indexes up to date, and deletes the keys that are due.
 //!
-//! Keys expire at a date, as in Redis. Leases follow log time, because a lock must not depend on a wall clock (fault K4).
+//! A key can end in two ways. It expires at a date of the leader's wall clock, as in Redis. Or it is attached to a
+//! *lease*: a timer that a client renews, and that deletes its keys when it expires. Leases follow *log time*, the time
+//! for which the cluster has had a leader, because a lock must not depend on a wall clock (fault K4).
 //!
-//! Unlike in etcd, a renewal is a log entry, and elections extend a lease only once per renewal. So a deposed leader cannot
-//! renew a lease, and repeated elections cannot keep the lease of a failed holder alive.
+//! Unlike in etcd, a renewal is a log entry, and elections extend a lease only once per renewal. So a deposed leader
+//! cannot renew a lease, and repeated elections cannot keep the lease of a failed holder alive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -16,14 +18,18 @@ use super::hash_sum::HashSum;
 use crate::command::{ITEM_WORK, Lease, LeaseId, Lifetime};
 use raft_typed::codec;
 
+/// The leases, and the indexes of all deadlines. Only the leases are in a snapshot: the rest is derived from them and
+/// from the pairs.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Timers {
     leases: BTreeMap<LeaseId, Lease>,
-    /// Invariant: the sum of all `leases`.
+    /// Invariant: the sum of the hashes of all `leases`.
     sum: HashSum,
+    /// Invariant: one item per lease, with its deadline in log time.
     lease_deadlines: BTreeSet<(Duration, LeaseId)>,
-    /// Invariant: no set is empty.
+    /// The keys of each lease. Invariant: no set is empty.
     attached: BTreeMap<LeaseId, BTreeSet<CanonicalKey>>,
+    /// The keys that expire at a date, in Unix time.
     key_dates: BTreeSet<(Duration, CanonicalKey)>,
 }
 
@@ -44,7 +50,7 @@ impl Timers {
         self.sum.to_bytes()
     }
 
-    /// Replaces the lease with the same id.
+    /// Adds a lease, or replaces the one with the same id.
     pub(super) fn set_lease(&mut self, lease: Lease) {
         self.remove_lease(lease.id);
         self.leases.insert(lease.id, lease);
@@ -53,7 +59,9 @@ impl Timers {
         self.sum.add(hash);
     }
 
-    /// Gives the holders time to find a new leader. A renewal may wait for the old one until it times out.
+    /// Postpones the deadlines after an election, except those that were already postponed since their last renewal.
+    ///
+    /// The holders need time to find the new leader: a renewal may wait for the old one until it times out.
     pub(super) fn extend_leases(&mut self) {
         let renewed: Vec<Lease> = self.leases.values().filter(|lease| !lease.is_extended).copied().collect();
         for lease in renewed {
@@ -62,7 +70,7 @@ impl Timers {
         }
     }
 
-    /// Its keys stay attached until they are deleted.
+    /// Removes a lease. Its keys stay attached, because a renewal also removes the lease, and then adds it again.
     pub(super) fn remove_lease(&mut self, id: LeaseId) -> Option<Lease> {
         let lease = self.leases.remove(&id)?;
         self.lease_deadlines.remove(&(lease.deadline, id));
@@ -75,6 +83,7 @@ impl Timers {
         self.attached.get(&id)
     }
 
+    /// Removes the keys of a lease from the index, and returns them.
     pub(super) fn detach_keys(&mut self, id: LeaseId) -> BTreeSet<CanonicalKey> {
         self.attached.remove(&id).unwrap_or_default()
     }
@@ -91,6 +100,7 @@ impl Timers {
         match lifetime {
             Lifetime::Permanent => {}
             Lifetime::Lease(id) => {
+                // While a lease is revoked, its keys are already detached.
                 let Some(attached) = self.attached.get_mut(&id) else { return };
                 attached.remove(canonical);
                 if attached.is_empty() {
@@ -101,28 +111,35 @@ impl Timers {
         }
     }
 
+    /// Returns the earliest date at which a key expires.
     pub(super) fn next_date(&self) -> Option<Duration> {
         self.key_dates.first().map(|(date, _)| *date)
     }
 
-    /// In log time, if the wall clock continues evenly from `time`.
+    /// Returns the log time at which the next lease or key expires. For a key, it assumes that the wall clock continues
+    /// evenly from `time`.
     pub(super) fn next_deadline(&self, time: LogTime) -> Option<Duration> {
         let lease = self.lease_deadlines.first().map(|(deadline, _)| *deadline);
         let key = self.next_date().map(|date| time.now.saturating_add(date.saturating_sub(time.unix)));
         lease.into_iter().chain(key).min()
     }
 
+    /// Returns the lease with the earliest deadline, if that has passed.
     pub(super) fn due_lease(&self, now: Duration) -> Option<LeaseId> {
         self.lease_deadlines.first().filter(|(deadline, _)| *deadline <= now).map(|(_, id)| *id)
     }
 
+    /// Removes the key with the earliest date from the index and returns it, if that date has passed.
     pub(super) fn pop_due_key(&mut self, unix: Duration) -> Option<CanonicalKey> {
-        self.next_date().filter(|date| *date <= unix)?;
+        if self.next_date()? > unix {
+            return None;
+        }
         self.key_dates.pop_first().map(|(_, canonical)| canonical)
     }
 }
 
-/// The work of deleting a key, compared with that for a short one. A long key is copied and hashed (fault P6).
+/// Returns the work of deleting a key, where a short key counts as 1. A long key counts more, because it is copied and
+/// hashed.
 pub(super) fn weight(canonical: &CanonicalKey) -> usize {
     canonical.len() / ITEM_WORK + 1
 }
@@ -131,5 +148,6 @@ pub(super) fn hash_lease(sum: &mut HashSum, lease: &Lease) -> u128 {
     sum.hash(|out| _ = codec::encode_into(lease, out))
 }
 
-/// Longer than the timeouts after which clients switch to another server.
+/// The most by which an election extends a lease. It is longer than the timeouts after which clients switch to another
+/// server.
 const EXTENSION_MAX: Duration = Duration::from_secs(60);

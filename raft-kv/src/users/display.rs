@@ -4,7 +4,8 @@ use std::fmt;
 
 use super::{Access, Caller, Permission, UserChange};
 
-/// For example `a token of "ada" (3f9c)`. Anybody can send a token with any name, so the digits tell different tokens apart.
+/// Describes the caller, for example as `a token of "ada" (3f9c)`. Anybody can send a token with any name, so 16 bits
+/// of the verifier tell different tokens apart.
 impl fmt::Display for Caller<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -18,7 +19,7 @@ impl fmt::Display for Caller<'_> {
     }
 }
 
-/// The command of `raftkv client` that makes this change.
+/// Prints the command of `raftkv client` that makes this change, without the password.
 impl fmt::Display for UserChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -37,7 +38,7 @@ impl fmt::Display for UserChange {
     }
 }
 
-/// For example `read b'jobs/' --prefix`.
+/// Prints the access and the range as in a command, for example `read b'jobs/' --prefix`.
 impl fmt::Display for Permission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let access = match self.access {

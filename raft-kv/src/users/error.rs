@@ -1,4 +1,6 @@
-//! Errors that concern users.
+//! Errors that concern users: denied requests, failed logins, and invalid changes of users and roles.
+//!
+//! "Users are on" means that the store checks the permissions of each request (`UserChange::Enable`).
 
 use serde::{Deserialize, Serialize};
 
@@ -62,7 +64,7 @@ pub enum UserError {
 }
 
 impl UserError {
-    /// Whether the caller may not send the request.
+    /// Whether the request was refused because of who sent it, and not because of its content.
     #[must_use]
     pub const fn is_denial(self) -> bool {
         matches!(self, Self::NoUser | Self::InvalidToken | Self::PermissionDenied)

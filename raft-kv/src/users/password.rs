@@ -1,13 +1,17 @@
 //! Passwords and tokens.
 //!
+//! Checking a password is slow on purpose, so a client does it once: it logs in, and gets a *token* for its further
+//! requests. The token is a *secret* followed by the name of the user, both in hexadecimal. The servers store only the
+//! *verifier*, a fast hash of the secret.
+//!
 //! ```text
 //!   password ── bcrypt, with the salt ──> hash ── SHA-256, with the nonce ──> secret ── SHA-256 ──> verifier
-//!   the user has it                       etcd stores it                      in the token          in the state and in the log
+//!   the user has it                       etcd stores it                      in the token          in state and log
 //! ```
 //!
-//! So each server can check a token, without a table of tokens and without a key. A new password has a new salt, which invalidates the
-//! tokens. No token can be made from the files of a server, which lack the hash, or from a backup of etcd, which lacks the nonce.
-//! A token does not help to guess its password, because it lacks the salt.
+//! So each server can check a token, without a table of tokens and without a key. A new password has a new salt, which
+//! invalidates the tokens. No token can be made from the files of a server, which lack the hash, or from a backup of
+//! etcd, which lacks the nonce. A token does not help to guess its password, because it lacks the salt.
 
 use std::fmt;
 
@@ -20,9 +24,12 @@ use super::NAME_BYTES_MAX;
 /// The stored form of a password. As in etcd, only the first 72 bytes of a password count.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PasswordHash {
+    /// The cost of bcrypt: the binary logarithm of its number of rounds.
     cost: u32,
     salt: [u8; 16],
+    /// Random bytes that go into the secret, so that a bcrypt hash that was imported from etcd does not determine it.
     nonce: [u8; 16],
+    /// The first 128 bits of the SHA-256 hash of the secret.
     pub(super) verifier: u128,
 }
 
@@ -30,50 +37,64 @@ impl PasswordHash {
     /// The usual cost, as in etcd: about 60 ms.
     pub const COST: u32 = 10;
 
-    /// Matches no password, but takes as long to check. So the time of a failed login does not reveal whether the user exists.
+    /// A hash for logins of unknown users. It matches no password, but takes as long to check as a usual one. So the
+    /// time of a failed login does not reveal whether the user exists.
     pub const UNKNOWN: Self = Self { cost: Self::COST, salt: [0; 16], nonce: [0; 16], verifier: 0 };
 
-    /// Hashes a password with a new random salt. This is slow. Returns `None` unless the cost is between 4 and 31.
+    /// Hashes a password with `salt`, which must be new and random. This is slow. Returns `None` unless the cost is
+    /// between 4 and 31.
     #[must_use]
     pub fn new(password: &[u8], cost: u32, salt: [u8; 16]) -> Option<Self> {
-        // This hash is stored nowhere, so its nonce need not be a secret of its own.
-        Self::from_parts(&bcrypt::hash_with_salt(password, cost, salt).ok()?, salt)
+        let parts = bcrypt::hash_with_salt(password, cost, salt).ok()?;
+        // This bcrypt hash is stored nowhere, so the salt can also serve as the nonce.
+        Self::from_parts(&parts, salt)
     }
 
-    /// Converts a hash such as `$2a$10$...`, which etcd stores. `nonce` must be random, so that the hash alone gives no token.
+    /// Converts a hash such as `$2a$10$...`, which etcd stores. Returns `None` if it is malformed. `nonce` must be
+    /// random, so that the hash alone gives no token.
     #[must_use]
     pub fn from_bcrypt(text: &[u8], nonce: [u8; 16]) -> Option<Self> {
-        Self::from_parts(&str::from_utf8(text).ok()?.parse().ok()?, nonce)
+        let parts: HashParts = str::from_utf8(text).ok()?.parse().ok()?;
+        Self::from_parts(&parts, nonce)
     }
 
     /// Returns a token for the user with this hash, if the password is right. This is slow.
     #[must_use]
     pub fn log_in(&self, user: &str, password: &[u8]) -> Option<String> {
-        let secret = secret(&bcrypt::hash_with_salt(password, self.cost, self.salt).ok()?, self.nonce)?;
+        let parts = bcrypt::hash_with_salt(password, self.cost, self.salt).ok()?;
+        let secret = secret(&parts, self.nonce)?;
         if verifier(secret.as_bytes())? != self.verifier {
             return None;
         }
         Some(secret + &base16ct::lower::encode_string(user.as_bytes()))
     }
 
+    /// Returns the stored form of a bcrypt hash: its parameters and the verifier, but not its result.
     fn from_parts(parts: &HashParts, nonce: [u8; 16]) -> Option<Self> {
         let verifier = verifier(secret(parts, nonce)?.as_bytes())?;
         Some(Self { cost: parts.get_cost(), salt: parts.get_salt_raw(), nonce, verifier })
     }
 }
 
+/// Shows no fields, because they would let a reader of the output test guesses of the password.
 impl fmt::Debug for PasswordHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("PasswordHash")
     }
 }
 
-/// Returns the name of the user, and the verifier.
+/// Returns the name of the user in a token, and the verifier of its secret; or `None` if the token is malformed.
 pub(super) fn parse_token(token: &[u8]) -> Option<(String, u128)> {
-    let (secret, name) = token.split_at_checked(SECRET_BYTES).filter(|(_, name)| name.len() <= 2 * NAME_BYTES_MAX)?;
-    Some((String::from_utf8(base16ct::lower::decode_vec(name).ok()?).ok()?, verifier(secret)?))
+    let (secret, name_in_hex) = token.split_at_checked(SECRET_BYTES)?;
+    // No user has a longer name, and the name would enter the log with each command.
+    if name_in_hex.len() > 2 * NAME_BYTES_MAX {
+        return None;
+    }
+    let name = base16ct::lower::decode_vec(name_in_hex).ok()?;
+    Some((String::from_utf8(name).ok()?, verifier(secret)?))
 }
 
+/// Returns the secret of a token: the first 128 bits of SHA-256 of the nonce and the result of bcrypt, in hexadecimal.
 fn secret(parts: &HashParts, nonce: [u8; 16]) -> Option<String> {
     let text = parts.to_string();
     let hash = text.get(text.len().checked_sub(HASH_BYTES)?..)?;
@@ -81,6 +102,7 @@ fn secret(parts: &HashParts, nonce: [u8; 16]) -> Option<String> {
     Some(base16ct::lower::encode_string(secret.get(..SECRET_BYTES / 2)?))
 }
 
+/// Returns the first 128 bits of the SHA-256 hash of a secret.
 fn verifier(secret: &[u8]) -> Option<u128> {
     Sha256::digest(secret).first_chunk().copied().map(u128::from_le_bytes)
 }
@@ -88,7 +110,7 @@ fn verifier(secret: &[u8]) -> Option<u128> {
 /// The text of a bcrypt hash ends with its result, which has this length.
 const HASH_BYTES: usize = 31;
 
-/// The hexadecimal digits of 128 bits.
+/// The length of the secret in a token: the hexadecimal digits of 128 bits.
 const SECRET_BYTES: usize = 32;
 
 #[cfg(test)]

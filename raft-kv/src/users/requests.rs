@@ -1,4 +1,5 @@
-//! The changes and the queries of users and roles.
+//! The changes and the queries of users and roles, as clients send them. `Users::apply` and `Users::answer` execute
+//! them.
 
 use serde::{Deserialize, Serialize};
 
@@ -109,7 +110,7 @@ pub enum UserReply {
 }
 
 impl UserChange {
-    /// The most that the change adds to the size of the store.
+    /// Returns the most bytes that the change adds to the size of the store.
     pub(crate) fn growth(&self) -> usize {
         match self {
             Self::AddUser { user: name, .. } | Self::AddRole { role: name } | Self::GrantRole { role: name, .. } => {
@@ -120,6 +121,7 @@ impl UserChange {
         }
     }
 
+    /// Whether the change deletes the user or the role [`ROOT`], or takes that role from that user.
     pub(super) fn removes_root(&self) -> bool {
         match self {
             Self::DeleteUser { user: name } | Self::DeleteRole { role: name } => name == ROOT,

@@ -1,7 +1,8 @@
-//! An interval tree: finds the ranges that contain a key, in logarithmic time per range found.
+//! An interval tree: finds the ranges that contain a key, in logarithmic time per range found. The dispatcher
+//! (`watch.rs`) uses it to find the watches that a change concerns.
 //!
-//! It is an AVL tree, ordered by the starts of the ranges. Each node also has the greatest end in its subtree, so a search skips the
-//! subtrees that end before its key (Cormen et al., *Introduction to Algorithms*, "Interval trees").
+//! It is an AVL tree, ordered by the starts of the ranges. Each node also has the greatest end in its subtree, so a
+//! search skips the subtrees that end before its key (Cormen et al., *Introduction to Algorithms*, "Interval trees").
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -15,14 +16,16 @@ use crate::command::KeyRange;
 #[derive(Debug)]
 pub(super) struct RangeIndex<I>(Option<Box<Node<I>>>);
 
+/// One range, with all ids that have it.
 #[derive(Debug)]
 struct Node<I> {
     keys: KeyRange,
-    /// Never empty.
+    /// Invariant: never empty.
     ids: BTreeSet<I>,
     /// Invariant: the heights of the two subtrees differ by at most one.
     left: RangeIndex<I>,
     right: RangeIndex<I>,
+    /// The height of this subtree; 1 for a leaf.
     height: i16,
     /// The greatest end in this subtree. `None` if a range has no end.
     end_max: Option<Bytes>,
@@ -35,10 +38,14 @@ impl<I: Copy + Ord> RangeIndex<I> {
 
     /// Appends the ids whose ranges contain the key.
     pub(super) fn find(&self, key: &[u8], found: &mut Vec<I>) {
-        let Some(node) = self.0.as_ref().filter(|node| node.end_max.as_deref().is_none_or(|end| key < end)) else {
+        let Some(node) = &self.0 else { return };
+        let all_end_before_key = node.end_max.as_deref().is_some_and(|end| end <= key);
+        if all_end_before_key {
             return;
-        };
+        }
+
         node.left.find(key, found);
+        // If this range starts after the key, so do all ranges on its right.
         if *node.keys.start <= *key {
             if node.keys.ends_after(key) {
                 found.extend(&node.ids);
@@ -48,6 +55,7 @@ impl<I: Copy + Ord> RangeIndex<I> {
     }
 
     pub(super) fn insert(&mut self, keys: &KeyRange, id: I) {
+        // A new leaf gets its id in the `Equal` branch below, and its `end_max` from `rebalance`.
         let leaf = || Node {
             keys: keys.clone(),
             ids: BTreeSet::new(),
@@ -72,6 +80,9 @@ impl<I: Copy + Ord> RangeIndex<I> {
             Ordering::Greater => node.right.remove(keys, id),
             Ordering::Equal => _ = node.ids.remove(&id),
         }
+
+        // The last id of this range is gone. The next greater range takes over the node, which keeps the order. If the
+        // right subtree has none, the left one replaces the node.
         if node.ids.is_empty() {
             match node.right.pop_first() {
                 Some(successor) => (node.keys, node.ids) = successor,
@@ -81,11 +92,14 @@ impl<I: Copy + Ord> RangeIndex<I> {
         self.rebalance();
     }
 
+    /// Removes the smallest range, and returns it with its ids.
     fn pop_first(&mut self) -> Option<(KeyRange, BTreeSet<I>)> {
         if let Some(first) = self.0.as_mut()?.left.pop_first() {
             self.rebalance();
             return Some(first);
         }
+
+        // There is no left subtree, so the root is the smallest range.
         let Node { keys, ids, right, .. } = *self.0.take()?;
         *self = right;
         Some((keys, ids))
@@ -96,6 +110,8 @@ impl<I: Copy + Ord> RangeIndex<I> {
         let balance = self.balance();
         let Some(node) = &mut self.0 else { return };
         if balance > 1 {
+            // One rotation would only move a higher inner grandchild to the other side. So it is rotated outwards
+            // first. The other branch is the mirror image.
             if node.right.balance() < 0 {
                 node.right.rotate_right();
             }
@@ -118,7 +134,8 @@ impl<I: Copy + Ord> RangeIndex<I> {
         self.rotate(|node| &mut node.left, |node| &mut node.right);
     }
 
-    /// The child on the `rising` side becomes the root, and gets the old root on its `other` side.
+    /// Rotates this subtree: the child on the `rising` side becomes the root, and gets the old root on its `other`
+    /// side.
     fn rotate(&mut self, rising: fn(&mut Node<I>) -> &mut Self, other: fn(&mut Node<I>) -> &mut Self) {
         let Some(root) = &mut self.0 else { return };
         let Some(mut child) = rising(root).0.take() else { return };
@@ -129,7 +146,7 @@ impl<I: Copy + Ord> RangeIndex<I> {
         self.0 = Some(child);
     }
 
-    /// Positive if the right subtree is the higher one.
+    /// Returns the height of the right subtree minus that of the left one.
     fn balance(&self) -> i16 {
         self.0.as_ref().map_or(0, |node| node.right.height() - node.left.height())
     }
@@ -146,9 +163,12 @@ impl<I> Default for RangeIndex<I> {
 }
 
 impl<I: Copy + Ord> Node<I> {
+    /// Computes `height` and `end_max` again, from the children.
     fn update(&mut self) {
         self.height = self.left.height().max(self.right.height()) + 1;
         let ends = self.left.0.iter().chain(&self.right.0).map(|child| &child.end_max).chain([&self.keys.end]);
+
+        // `None` means no end, so it must be the greatest, although `Option` orders it first.
         self.end_max = ends.max_by_key(|end| (end.is_none(), *end)).cloned().flatten();
     }
 }

@@ -1,36 +1,50 @@
-//! Positions of blocks in a chain with gaps: 8 bytes per block.
+//! The positions of the blocks that an inspection has found, in 8 bytes per block.
+//!
+//! Damage and missing segments leave gaps in the chain, so the map consists of *runs* of consecutive blocks. A gap may
+//! hide a truncation. The blocks before it may therefore be *overruled*: a later leader has replaced them. For that
+//! reason, each run has its own record of which blocks are committed.
 
 use std::ops::RangeInclusive;
 
 use raft_core::{Digest, LogIndex};
 
+/// Maps the height of a block to its position in the stream of frames.
+///
 /// Runs are not empty and are in ascending order. Two runs are adjacent only if the hash between them is unknown.
 #[derive(Debug, Default)]
 pub(super) struct BlockMap {
     runs: Vec<BlockRun>,
 }
 
+/// Blocks with consecutive heights.
 #[derive(Debug)]
 struct BlockRun {
+    /// Height of the first block.
     first: u64,
+    /// Hash of the block before the first one, unless it was lost.
     before: Option<Digest>,
     positions: Vec<u64>,
-    /// The blocks up to this height are committed. That proves nothing about an earlier run, which may end with overruled blocks.
+    /// The blocks up to this height are committed. That proves nothing about an earlier run, which may end with
+    /// overruled blocks.
     committed: LogIndex,
 }
 
+/// Where to find the hash of the previous block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PrevBlock {
-    /// `None` if the hash was lost.
+    /// The block begins a run, which stores this hash; `None` if it was lost.
     Known(Option<Digest>),
+    /// The previous block is at this position.
     At(u64),
 }
 
 impl BlockMap {
-    /// Also removes all blocks at this height and above.
+    /// Adds a block, which replaces all blocks at its height and above. `before` is the hash of the previous block, if
+    /// it is known.
     pub(super) fn append(&mut self, height: LogIndex, position: u64, before: Option<Digest>) {
         self.truncate(height);
         match self.runs.last_mut() {
+            // Without the previous hash, nothing shows that the block belongs to the chain of this run.
             Some(run) if run.end() == height.0 && before.is_some() => run.positions.push(position),
             _ => {
                 self.runs.push(BlockRun { first: height.0, before, positions: vec![position], committed: LogIndex(0) })
@@ -38,6 +52,7 @@ impl BlockMap {
         }
     }
 
+    /// Removes the blocks from height `from` on.
     pub(super) fn truncate(&mut self, from: LogIndex) {
         while let Some(run) = self.runs.last_mut() {
             let kept = usize::try_from(from.0.saturating_sub(run.first)).unwrap_or(usize::MAX);
@@ -57,17 +72,20 @@ impl BlockMap {
         }
     }
 
-    /// Records that the chain of the last block is committed up to this height. Before a gap, that height may have an overruled block.
+    /// Records that the chain of the last block is committed up to this height. Before a gap, that height may have an
+    /// overruled block.
     pub(super) fn commit_in_last_run(&mut self, height: LogIndex) {
         if self.runs.last().is_some_and(|run| run.first <= height.0) {
             self.commit(height);
         }
     }
 
+    /// Returns the heights that are known to be committed, as at most one range per run.
     pub(super) fn committed(&self) -> impl Iterator<Item = RangeInclusive<LogIndex>> + '_ {
         self.runs.iter().map(|run| LogIndex(run.first)..=run.committed).filter(|heights| !heights.is_empty())
     }
 
+    /// Returns the position of a block, and where to find the hash before it.
     pub(super) fn locate(&self, height: LogIndex) -> Option<(u64, PrevBlock)> {
         let at = self.runs.partition_point(|run| run.first <= height.0).checked_sub(1)?;
         let run = self.runs.get(at)?;
@@ -80,10 +98,13 @@ impl BlockMap {
         Some((position, before))
     }
 
+    /// Returns the first and the last height of each run.
     pub(super) fn ranges(&self) -> impl Iterator<Item = (LogIndex, LogIndex)> + '_ {
         self.runs.iter().map(|run| (LogIndex(run.first), LogIndex(run.end().saturating_sub(1))))
     }
 
+    /// Returns the first and the last height of the first gap after block `above`, in a log that should reach block
+    /// `last`.
     pub(super) fn missing(&self, above: LogIndex, last: LogIndex) -> Option<(LogIndex, LogIndex)> {
         let mut next = above.next();
         for (first, end) in self.ranges().filter(|(_, end)| *end > above) {
@@ -92,11 +113,12 @@ impl BlockMap {
             }
             next = end.next();
         }
-        (next <= last).then_some((next, last))
+        if next <= last { Some((next, last)) } else { None }
     }
 }
 
 impl BlockRun {
+    /// The height after the last block.
     const fn end(&self) -> u64 {
         self.first.saturating_add(self.positions.len() as u64)
     }

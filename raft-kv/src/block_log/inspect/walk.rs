@@ -1,4 +1,12 @@
-//! Inspection of segments, which continues behind damage.
+//! The walk over all segments of a directory, which produces the findings of an inspection.
+//!
+//! A *segment* is one file of the log. It has a header, a *checkpoint* that summarizes all earlier segments, and then
+//! *frames*, one per write. The *seal* is a separate file that records how far the log was durable.
+//!
+//! While the log is intact, the walk replays it with the same checks as recovery. Damage ends that replay, because the
+//! lost bytes may have contained any write. The walk then searches for the next valid frame, and continues to collect
+//! blocks. The term, the vote and the last block count as unknown until a later frame or the seal shows them again. The
+//! next checkpoint begins a new replay.
 
 use raft_core::error::StorageError;
 use raft_core::message::StateDigest;
@@ -19,26 +27,34 @@ use crate::block::{Genesis, link};
 use crate::block_log::segments::reader::SegmentReader;
 use crate::disk::{Disk, ReadOnlyDisk};
 
+/// An inspection in progress. `sealed.rs` and `snapshots.rs` have more of its methods.
 pub(super) struct SegmentWalk<'a, P> {
     pub disk: &'a ReadOnlyDisk,
+    /// Called with `read` and the total number of bytes.
     progress: P,
+    /// The number of bytes read so far.
     read: u64,
     pub counts: Counts,
     pub findings: Vec<Finding>,
+    /// The segments so far whose start is known.
     pub segments: Vec<Segment>,
     pub map: BlockMap,
     pub genesis: Option<Genesis>,
+    /// The snapshot that the frames so far have installed.
     pub installed: Option<SnapshotMeta>,
-    /// `None` between damage and the next checkpoint.
+    /// The replay, and the segments that it has covered. `None` between damage and the next checkpoint.
     replay: Option<(Segments, FrameReplay<'a, ReadOnlyDisk>)>,
     pub incarnation: Option<Incarnation>,
+    /// The last term and vote; `None` if damage may hide later ones.
     pub hard_state: Option<HardState>,
-    /// `None` if damage may hide a later block.
+    /// The last block; `None` if damage may hide a later one.
     pub last: Option<BlockRef>,
     pub seal: Option<Seal>,
+    /// The position at which the previous segment ended, if it is known.
     expected_start: Option<u64>,
 }
 
+/// A segment in relation to the others.
 #[derive(Clone, Copy)]
 struct SegmentContext {
     number: u64,
@@ -75,48 +91,61 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         self.replay.is_none()
     }
 
+    /// Adds a finding about `file`, at offset `byte` if that is known.
     pub(super) fn report(&mut self, severity: FindingSeverity, file: &str, byte: Option<u64>, what: String) {
         let is_archived = self.disk.is_below(file);
         self.findings.push(Finding { severity, file: self.disk.place_of(file), byte, what, is_archived });
     }
 
+    /// Reports that `bytes` more bytes have been read.
     pub(super) fn advance(&mut self, bytes: u64) {
         self.read = self.read.saturating_add(bytes);
         (self.progress)(self.read, self.counts.bytes);
     }
 
+    /// Reads all segments in ascending order, including the archive. Damage becomes a finding. Fails only if there is
+    /// no log, if it has another format version, or if the seal cannot be read.
     pub(super) fn segments(&mut self) -> Result<(), OpenError> {
         let files = self.disk.files();
         let numbers = segment_numbers(&files);
         if numbers.is_empty() && !files.iter().any(|name| is_snapshot(name) || name == SEAL) {
             return Err(OpenError::Missing { place: self.disk.place() });
         }
+
+        // All headers are read first, because a segment ends where the next one starts.
         let headers = numbers.iter().map(|number| self.header(*number)).collect::<Result<Vec<_>, _>>()?;
         self.seal = Seal::read(self.disk)?;
+
         let mut before = None;
         for (at, (number, start)) in numbers.iter().zip(&headers).enumerate() {
+            // `is_below` tells whether the file is in the archive.
             let count = if self.disk.is_below(&segment_name(*number)) {
                 &mut self.counts.archived
             } else {
                 &mut self.counts.segments
             };
             *count = count.saturating_add(1);
-            before.into_iter().for_each(|before| self.check_number(before, *number));
-            let behind = at.saturating_add(1);
-            let next = numbers.get(behind).filter(|next| **next == number.saturating_add(1));
-            let next = next.and_then(|_| headers.get(behind).copied().flatten());
-            let context = SegmentContext { number: *number, next, is_last: behind == numbers.len() };
+            if let Some(before) = before {
+                self.check_number(before, *number);
+            }
+
+            let following = at.saturating_add(1);
+            let has_successor = numbers.get(following) == Some(&number.saturating_add(1));
+            let next = if has_successor { headers.get(following).copied().flatten() } else { None };
+            let context = SegmentContext { number: *number, next, is_last: following == numbers.len() };
             if let Err(error) = self.segment(context, *start) {
                 self.report(FindingSeverity::Damage, &segment_name(*number), None, error.to_string());
                 self.lose_replay();
             }
             before = Some(*number);
         }
+
         self.check_seal(numbers.last().copied());
         self.check_end();
         Ok(())
     }
 
+    /// Returns the position at which a segment starts, or `None` if its header is invalid or cannot be read.
     fn header(&self, number: u64) -> Result<Option<u64>, OpenError> {
         let header = SegmentReader::open(self.disk, number).and_then(|mut reader| reader.header());
         match header {
@@ -129,6 +158,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         }
     }
 
+    /// Reports missing segments between the numbers `before` and `number`.
     fn check_number(&mut self, before: u64, number: u64) {
         let expected = before.saturating_add(1);
         if number == expected {
@@ -145,12 +175,18 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         self.lose_replay();
     }
 
+    /// Reads one segment. `header` is its start according to its header, if that is valid.
     fn segment(&mut self, context: SegmentContext, header: Option<u64>) -> Result<(), StorageError> {
         let file = segment_name(context.number);
-        let expected = self.expected_start.take().or((context.number == 1).then_some(0));
+        let first_start = if context.number == 1 { Some(0) } else { None };
+        let expected = self.expected_start.take().or(first_start);
         let mut reader = SegmentReader::open(self.disk, context.number)?;
         let len = reader.len();
-        let Some(start) = header.or(self.sealed_in(context.number).map(|end| end.segment_start)).or(expected) else {
+
+        // The checksum of a frame covers its position, so no frame can be read without the start. If the header is
+        // damaged, the seal or the end of the previous segment may still provide it.
+        let sealed_start = self.sealed_in(context.number).map(|end| end.segment_start);
+        let Some(start) = header.or(sealed_start).or(expected) else {
             self.report(
                 FindingSeverity::Damage,
                 &file,
@@ -161,12 +197,17 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             self.advance(len);
             return Ok(());
         };
+
         let first = reader.checkpoint(start)?;
         let has_begun = header.is_some() && first.is_some();
-        if !has_begun && self.has_not_begun(&mut reader, context, start)? {
-            self.advance(len);
-            return Ok(());
+        if !has_begun {
+            let was_interrupted = self.report_if_interrupted(&mut reader, context, start)?;
+            if was_interrupted {
+                self.advance(len);
+                return Ok(());
+            }
         }
+
         if header.is_none() {
             self.report(FindingSeverity::Damage, &file, Some(0), "invalid segment header".into());
         }
@@ -175,6 +216,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             self.report(FindingSeverity::Damage, &file, Some(0), what);
             self.lose_replay();
         }
+
         let segment =
             Segment { number: context.number, start, checkpoint_end: first.as_ref().map_or(start, |(_, end)| *end) };
         self.segments.push(segment);
@@ -187,24 +229,30 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
                 let what = "invalid checkpoint";
                 self.report(FindingSeverity::Damage, &file, Some(SEGMENT_HEADER_LEN as u64), what.into());
                 self.lose_replay();
+
+                // The frames after the checkpoint may still be intact.
                 self.next_known_position(reader.next_frame(start, start)?, context.number, start)
             }
         };
         self.frames(&mut reader, context, segment, begin)
     }
 
-    /// Reports whether a crash interrupted the creation of this segment.
-    fn has_not_begun(
+    /// Returns whether a crash explains the invalid beginning of this segment, and reports that as harmless.
+    fn report_if_interrupted(
         &mut self,
         reader: &mut SegmentReader<'a, ReadOnlyDisk>,
         context: SegmentContext,
         start: u64,
     ) -> Result<bool, StorageError> {
         let file = segment_name(context.number);
+
+        // A segment was complete once if another one follows it, if it was archived, or if the seal refers to it.
         if !context.is_last || self.disk.is_below(&file) || self.sealed_in(context.number).is_some() {
             return Ok(false);
         }
-        // The first segment gets its name only when it is complete.
+
+        // The first segment gets its name only when it is complete. In any other, a frame may record that the beginning
+        // was durable.
         if context.number == 1 || reader.scan_tail(start, start)?.damage.is_some() {
             return Ok(false);
         }
@@ -213,7 +261,8 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         Ok(true)
     }
 
-    /// After damage, the replay begins again with this checkpoint.
+    /// Compares a checkpoint with the segments before it, and adopts its contents. After damage or a contradiction, the
+    /// replay begins again with this checkpoint.
     fn checkpoint(&mut self, segment: Segment, checkpoint: Checkpoint) {
         let file = segment.name();
         let byte = Some(SEGMENT_HEADER_LEN as u64);
@@ -223,11 +272,13 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             self.replay = None;
         }
         self.genesis.get_or_insert_with(|| checkpoint.genesis.clone());
+
         let is_equal = self.replay.as_ref().map(|(_, replay)| replay.checkpoint() == checkpoint);
         self.installed.clone_from(&checkpoint.snapshot);
         self.last = Some(checkpoint.last);
         self.incarnation = Some(checkpoint.incarnation);
         self.hard_state = Some(checkpoint.hard_state);
+
         match &mut self.replay {
             Some((segments, _)) if is_equal == Some(true) => return segments.push(segment),
             Some(_) => {
@@ -239,6 +290,8 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         self.replay = Some((Segments::new(segment), FrameReplay::new(self.disk, checkpoint)));
     }
 
+    /// Reads the frames of a segment from position `begin` on, and skips damaged ones. `None` means that no frame is
+    /// left.
     fn frames(
         &mut self,
         reader: &mut SegmentReader<'a, ReadOnlyDisk>,
@@ -247,11 +300,13 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         begin: Option<u64>,
     ) -> Result<(), StorageError> {
         let mut next = begin;
-        let mut done = 0;
+        let mut reported_offset = 0;
         while let Some(at) = next {
-            self.advance(segment.offset(at).saturating_sub(done));
-            done = segment.offset(at);
+            self.advance(segment.offset(at).saturating_sub(reported_offset));
+            reported_offset = segment.offset(at);
             self.apply_seal(segment.number, at);
+
+            // The segment ends here. The rest of its file is zeros, or old frames if the file was reused.
             if context.next.is_some_and(|next| next <= at) {
                 self.expected_start = Some(at);
                 break;
@@ -264,11 +319,12 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
                 next = self.missing_frame(reader, context, segment, at)?;
             }
         }
-        self.advance(reader.len().saturating_sub(done));
+        self.advance(reader.len().saturating_sub(reported_offset));
         Ok(())
     }
 
-    /// Returns the position where reading continues.
+    /// Decides why there is no valid frame at position `at`, and reports damage. Returns the position where reading
+    /// continues, or `None` if the segment ends.
     fn missing_frame(
         &mut self,
         reader: &mut SegmentReader<'a, ReadOnlyDisk>,
@@ -279,6 +335,8 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         let file = segment.name();
         let start = segment.start;
         let byte = Some(segment.offset(at));
+
+        // In the last segment, this is the end of the log unless the seal or a later frame records that it was durable.
         let is_sealed = self.sealed_in(segment.number).is_some_and(|end| at < end.position);
         if context.is_last && !is_sealed {
             let evidence = reader.scan_tail(start, at)?;
@@ -290,13 +348,17 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
                 return Ok(None);
             }
         }
-        let behind = self.next_known_position(reader.next_frame(start, at)?, segment.number, at);
-        if !context.is_last && behind.is_none() && context.next.is_none() {
+
+        // If the next segment is missing or has no valid header, the end of this one is unknown. Without a later frame,
+        // this position counts as its end. The next segment gets its own finding.
+        let resume_at = self.next_known_position(reader.next_frame(start, at)?, segment.number, at);
+        if !context.is_last && resume_at.is_none() && context.next.is_none() {
             self.expected_start = Some(at);
             return Ok(None);
         }
-        let held = reader.frame_header(start, at)?;
-        let mut what = match held {
+
+        let intact_header = reader.frame_header(start, at)?;
+        let mut what = match intact_header {
             Some(header) if segment.offset(at).saturating_add(header.len as u64) > reader.len() => {
                 String::from("the file ends inside a frame")
             }
@@ -304,20 +366,23 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             None if segment.offset(at) >= reader.len() => String::from("the file ends too early"),
             None => String::from("invalid frame header"),
         };
-        match behind {
+        match resume_at {
             Some(next) => what.push_str(&format!("; reading continues at byte {}", segment.offset(next))),
             None => what.push_str("; the rest of the file cannot be read"),
         }
         self.report(FindingSeverity::Damage, &file, byte, what);
-        // The damaged frame may have contained a later vote, unless its intact header shows another length.
+
+        // The damage may hide a later vote. The known vote stays valid only if exactly one frame was skipped, and its
+        // intact header shows another length than that of a vote.
         let end = |header: FrameHeader| at.saturating_add(FRAME_HEADER_LEN as u64).saturating_add(header.len as u64);
-        let was_other = |header: FrameHeader| header.len != HARD_STATE_LEN && behind == Some(end(header));
-        let hard_state = self.hard_state.filter(|_| held.is_some_and(was_other));
+        let hides_no_vote = |header: FrameHeader| header.len != HARD_STATE_LEN && resume_at == Some(end(header));
+        let hard_state = if intact_header.is_some_and(hides_no_vote) { self.hard_state } else { None };
         self.lose_replay();
         self.hard_state = hard_state;
-        Ok(behind)
+        Ok(resume_at)
     }
 
+    /// Processes a frame with valid checksums at position `at`, and reports it if it contradicts earlier frames.
     fn frame(&mut self, segment: Segment, at: u64, body: &[u8]) {
         let body_at = at.saturating_add(FRAME_HEADER_LEN as u64);
         let fault = self.replay.as_mut().and_then(|(segments, replay)| {
@@ -333,6 +398,8 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             self.report(FindingSeverity::Damage, &segment.name(), Some(segment.offset(at)), what);
             self.lose_replay();
         }
+
+        // The walk keeps its own map and promises, because they must continue where there is no replay.
         match FrameBody::parse(body) {
             Some(FrameBody::Append(blocks)) => self.append(segment, body_at, blocks),
             Some(FrameBody::Truncate(before)) => {
@@ -345,10 +412,14 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         }
     }
 
+    /// Adds the blocks of an append frame to the map, up to the first invalid one.
     fn append(&mut self, segment: Segment, body_at: u64, blocks: FrameBlocks<'_>) {
         for (place, entry, hash) in blocks.map_while(|block| block) {
             let position = body_at.saturating_add(place as u64);
-            if let Some(last) = self.last.filter(|_| self.has_lost_replay()) {
+            // The replay checks the links while it runs. After damage, they are checked here.
+            if self.has_lost_replay()
+                && let Some(last) = self.last
+            {
                 if entry.index != last.height.next() || entry.term < last.term {
                     // Damage may hide a truncation that explains this.
                     self.last = None;
@@ -359,14 +430,18 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
                 }
             }
             self.map.append(entry.index, position, self.last.map(|last| last.hash));
-            if let Payload::StateDigest(record) = &entry.payload {
-                // Only a committed block is applied.
-                StateDigest::from_bytes(record).inspect(|record| self.map.commit_in_last_run(record.index));
+            // A digest entry describes the state after an earlier block. Only a committed block is applied, so that
+            // block is committed.
+            if let Payload::StateDigest(bytes) = &entry.payload
+                && let Some(digest) = StateDigest::from_bytes(bytes)
+            {
+                self.map.commit_in_last_run(digest.index);
             }
             self.last = Some(BlockRef { height: entry.index, term: entry.term, hash });
         }
     }
 
+    /// Ends the replay after damage, and forgets everything that the lost bytes may have changed.
     pub(super) fn lose_replay(&mut self) {
         self.replay = None;
         self.last = None;
@@ -374,14 +449,18 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         self.hard_state = None;
     }
 
+    /// Checks that all blocks after the installed snapshot exist, outside the archive.
     fn check_end(&mut self) {
-        let is_told =
+        let has_reported_damage =
             self.findings.iter().any(|finding| finding.severity == FindingSeverity::Damage && !finding.is_archived);
         let snapshot = self.installed.as_ref().map_or(LogIndex(0), |meta| meta.last_included_index);
         let last = self.last.map_or(LogIndex(0), |last| last.height);
+
+        // The position at which the segments outside the archive begin.
         let live =
             self.segments.iter().find(|segment| !self.disk.is_below(&segment.name())).map(|segment| segment.start);
         let first = self.map.locate(snapshot.next()).map(|(position, _)| position);
+
         let what = match (live, self.map.missing(snapshot, last)) {
             (None, _) if self.counts.segments == 0 => String::from("all segments of the log are missing"),
             (_, Some((first, last))) => {
@@ -395,7 +474,9 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             }
             _ => return,
         };
-        if !is_told {
+
+        // Missing blocks are usually the result of damage that already has a more precise finding.
+        if !has_reported_damage {
             let severity = FindingSeverity::Damage;
             let file = self.disk.place();
             self.findings.push(Finding { severity, file, byte: None, what, is_archived: false });

@@ -1,4 +1,11 @@
-//! Reset: moves all files aside and creates an empty log with a new incarnation.
+//! Reset: moves all files aside and creates an empty log. It is the last resort for a damaged log that cannot be
+//! repaired.
+//!
+//! The server loses its votes and its entries, so it must not count as the same member. The new log therefore has a new
+//! *incarnation*, the random id of a disk, and the server must be added to the cluster again.
+//!
+//! Two empty marker files make this survive a crash. One shows that the reset is incomplete. The name of the other
+//! records the server's former role and its *lineage*, the id of the cluster's history that it may rejoin.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -21,6 +28,7 @@ const RESET_PENDING: &str = "starting-over";
 /// former role and lineage, as in `rejoining-voter-3fa9c2d1e0b47765`.
 const REJOINING: &str = "rejoining-";
 
+/// Begins the name of a directory with the files from before a reset. A number follows.
 const ASIDE_PREFIX: &str = "aside-";
 
 /// Whether a crash interrupted a reset, which must then be repeated.
@@ -29,7 +37,7 @@ pub fn is_reset_pending(disk: &FileDisk) -> bool {
     disk.holds(RESET_PENDING)
 }
 
-/// The former membership of a server that still has to be added to the cluster again after a reset.
+/// Returns the former membership of a server that still has to be added to the cluster again after a reset.
 #[must_use]
 pub fn former_membership(disk: &FileDisk) -> Option<FormerMembership> {
     disk.files().iter().find_map(|name| {
@@ -41,7 +49,7 @@ pub fn former_membership(disk: &FileDisk) -> Option<FormerMembership> {
     })
 }
 
-/// Call this when the cluster has accepted the server with its new log.
+/// Deletes the marker with the former membership. Call this when the cluster has accepted the server with its new log.
 ///
 /// # Errors
 /// The marker file could not be deleted.
@@ -53,11 +61,13 @@ pub fn rejoined(dir: &Path, former: FormerMembership) -> Result<(), DiskError> {
     }
 }
 
+/// The name of the marker file that records this membership.
 fn marker(FormerMembership { lineage, was_voter }: FormerMembership) -> String {
     format!("{REJOINING}{}-{:016x}", if was_voter { "voter" } else { "learner" }, lineage.0)
 }
 
-/// When this directory was reset, according to the modification times of the old files' directories.
+/// Returns the times at which this directory was reset, according to the modification times of the old files'
+/// directories.
 #[must_use]
 pub fn reset_times(dir: &Path) -> Vec<SystemTime> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
@@ -85,9 +95,12 @@ pub fn reset(
             disk.settle(&[FileOperation::Create { file: mark }])?;
         }
     }
+
     let free = (1_u64..).map(|number| format!("{ASIDE_PREFIX}{number}")).find(|name| !dir.join(name).exists());
     let aside = free.unwrap_or_default();
     let files = disk.files();
+
+    // The server needs its address book to find the others again, and the type of its state does not change.
     let moved: Vec<(&String, String)> = files
         .iter()
         .filter(|name| !marks.contains(&name.as_str()) && ![ADDRESSES, TYPE].contains(&name.as_str()))
@@ -95,7 +108,8 @@ pub fn reset(
         .collect();
     let moves: Vec<FileOperation<'_>> = moved.iter().map(|(from, to)| FileOperation::Rename { from, to }).collect();
     disk.settle(&moves)?;
-    // The new log will use the same archive names.
+
+    // The disk does not list subdirectories, so they move separately. The new log will use the same archive names.
     let to = dir.join(&aside);
     create_dir(&to).map_err(OpenError::Disk)?;
     for below in [ARCHIVE, DAMAGED].into_iter().filter(|below| dir.join(below).is_dir()) {
@@ -103,6 +117,7 @@ pub fn reset(
         let moved = std::fs::rename(&from, to.join(below));
         moved.map_err(|error| OpenError::Disk(DiskError::io("rename", &from, &error)))?;
     }
+
     let log = BlockLog::create(disk, genesis.clone(), new, options)?;
     // Keeps the lock until the marker is deleted.
     let mut disk = log.into_disk();

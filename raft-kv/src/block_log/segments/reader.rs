@@ -1,4 +1,9 @@
-//! Reads the file of a segment from the beginning to the end, with bounded memory.
+//! Reads the file of a segment from the beginning to the end, with bounded memory. Recovery, inspection and the scrub
+//! use it.
+//!
+//! A *segment* is one file of the log: a header followed by *frames*, one per write. Invalid bytes are a normal result
+//! here, because a crash can tear the last write. The methods return `None` for them, and an error only if the file
+//! cannot be read.
 //!
 //! A byte of a frame has two addresses:
 //!
@@ -15,10 +20,13 @@ use crate::block_log::frame::{
 use crate::block_log::segments::segment_name;
 use crate::disk::Disk;
 
+/// The length of one read, 256 KiB, so that many small frames share a system call. A longer frame gets a longer buffer.
 const BUFFER_LEN: usize = 1 << 18;
 
+/// A search compares the file with this, to skip its unused parts.
 static ZEROS: [u8; BUFFER_LEN] = [0; BUFFER_LEN];
 
+/// A buffered reader of one segment. It ignores bytes that extend the file after it was opened.
 pub(crate) struct SegmentReader<'a, D> {
     disk: &'a D,
     file: String,
@@ -29,15 +37,18 @@ pub(crate) struct SegmentReader<'a, D> {
     buffer: Vec<u8>,
 }
 
+/// The result of examining the bytes from the first invalid frame to the end of the file.
 pub(crate) struct TailScan {
-    /// Evidence that the bytes at the invalid position were durable.
+    /// Evidence that the bytes at the invalid position were durable, as text for an error message.
     pub damage: Option<String>,
-    /// Whether a crash interrupted a write: a frame header follows the position.
+    /// Whether there is a valid frame header at or after the position. Without `damage`, a crash interrupted that
+    /// write.
     pub is_torn: bool,
     /// From this offset on, the file contains only zeros.
     pub used_len: u64,
 }
 
+/// The result of a search for a frame header.
 struct Search {
     /// The header that was accepted, with its position.
     found: Option<(u64, FrameHeader)>,
@@ -60,7 +71,7 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
         Ok(self.bytes(0, SEGMENT_HEADER_LEN)?.and_then(SegmentHeader::parse).unwrap_or(SegmentHeader::Invalid))
     }
 
-    /// Returns the checkpoint with the position after it.
+    /// Reads the first frame, which summarizes the earlier segments. Returns it with the position after it.
     pub(crate) fn checkpoint(&mut self, start: u64) -> Result<Option<(Checkpoint, u64)>, StorageError> {
         let Some((header, body)) = self.frame(start, start)? else { return Ok(None) };
         let end = start.saturating_add(FRAME_HEADER_LEN as u64).saturating_add(header.len as u64);
@@ -70,12 +81,14 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
         })
     }
 
+    /// Returns the header and the body of the frame at `position`, if both are valid.
     pub(crate) fn frame(&mut self, start: u64, position: u64) -> Result<Option<(FrameHeader, &[u8])>, StorageError> {
         let Some(header) = self.frame_header(start, position)? else { return Ok(None) };
         let body = self.bytes(file_offset(start, position).saturating_add(FRAME_HEADER_LEN as u64), header.len)?;
         Ok(body.filter(|body| header.matches(body)).map(|body| (header, body)))
     }
 
+    /// Returns the header of the frame at `position` if it is valid, without checking the body.
     pub(crate) fn frame_header(&mut self, start: u64, position: u64) -> Result<Option<FrameHeader>, StorageError> {
         let bytes = self.bytes(file_offset(start, position), FRAME_HEADER_LEN)?;
         Ok(bytes.and_then(|bytes| FrameHeader::parse(position, bytes.first_chunk()?)))
@@ -123,9 +136,11 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
             if let Some(last) = bytes.iter().rposition(|byte| *byte != 0) {
                 used_len = offset.saturating_add(last as u64).saturating_add(1);
             }
+
             let found =
                 FrameHeader::find_all(stream_position(start, offset), bytes).find(|(_, header)| is_hit(*header));
-            if found.is_some() || len < BUFFER_LEN {
+            let is_end_of_file = len < BUFFER_LEN;
+            if found.is_some() || is_end_of_file {
                 return Ok(Search { found, used_len });
             }
             // Windows overlap, so that a header across a boundary is found.
@@ -133,15 +148,18 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
         }
     }
 
-    /// Returns `None` if the file ends before `offset + len`.
+    /// Returns `len` bytes at `offset`, and refills the buffer if it lacks them. Returns `None` if the file ends
+    /// earlier.
     fn bytes(&mut self, offset: u64, len: usize) -> Result<Option<&[u8]>, StorageError> {
         let rest = usize::try_from(self.len.saturating_sub(offset)).unwrap_or(usize::MAX);
         if offset > self.len || len > rest {
             return Ok(None);
         }
+
+        // The distance from the beginning of the buffer to `offset`; `None` if the buffer begins later.
         let skip = |buffer_offset: u64| offset.checked_sub(buffer_offset).and_then(|skip| usize::try_from(skip).ok());
-        let held = skip(self.buffer_offset).is_some_and(|skip| skip.saturating_add(len) <= self.buffer.len());
-        if !held {
+        let is_buffered = skip(self.buffer_offset).is_some_and(|skip| skip.saturating_add(len) <= self.buffer.len());
+        if !is_buffered {
             self.buffer_offset = offset;
             self.buffer.resize(len.max(BUFFER_LEN.min(rest)), 0);
             self.disk.read_at(&self.file, offset, &mut self.buffer)?;

@@ -1,7 +1,12 @@
-//! Encoding of a snapshot file.
+//! Encodes and decodes a snapshot file.
+//!
+//! The state arrives in *chunks*, and its length is unknown until the last one. The table of chunks therefore follows
+//! the state, and a reader finds it through a trailer of fixed length. Each chunk has its own checksum, so a part of
+//! the state can be verified without reading the rest. The number after a field is its length in bytes.
 //!
 //! ```text
-//! header   magic 8 | version 4 | description length 4 | crc32c 4 (of the 16 bytes before and the description) | description
+//! header   magic 8 | version 4 | description length 4 | crc32c 4 (of the 16 bytes before and the description) |
+//!          description
 //! state    the state machine's bytes, chunk after chunk
 //! table    for each chunk: length 4 | crc32c 4
 //! trailer  state length 8 | number of chunks 4 | table crc32c 4 | crc32c 4 (of the 16 bytes before)
@@ -21,8 +26,10 @@ const HEADER_LEN: usize = 20;
 const TRAILER_LEN: usize = 20;
 const TABLE_ENTRY_LEN: usize = 8;
 
+/// The place and the checksum of one chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StoredChunk {
+    /// Offset in the state, not in the file.
     pub offset: u64,
     pub len: usize,
     pub crc: u32,
@@ -33,7 +40,8 @@ impl StoredChunk {
         self.offset.saturating_add(self.len as u64)
     }
 
-    /// Appends the chunk to `out`, and returns whether its checksum is valid. The state begins at offset `state_at` of the file.
+    /// Appends the chunk to `out`, and returns whether its checksum is valid. The state begins at offset `state_at` of
+    /// the file.
     pub(crate) fn read_into(
         &self,
         disk: &impl Disk,
@@ -49,13 +57,16 @@ impl StoredChunk {
     }
 }
 
+/// Everything in a snapshot file except the state.
 #[derive(Debug)]
 pub(crate) struct SnapshotLayout {
     pub meta: SnapshotMeta,
+    /// Offset in the file at which the state begins.
     pub state_at: u64,
     pub chunks: Vec<StoredChunk>,
 }
 
+/// Appends the bytes that precede the state to `out`.
 pub(crate) fn encode_header(meta: &SnapshotMeta, out: &mut Vec<u8>) {
     let mut description = Vec::new();
     encode_snapshot_meta(meta, &mut description);
@@ -68,6 +79,7 @@ pub(crate) fn encode_header(meta: &SnapshotMeta, out: &mut Vec<u8>) {
     out.extend(description);
 }
 
+/// Appends the bytes that follow the state to `out`: the table and the trailer.
 pub(crate) fn encode_end(chunks: &[StoredChunk], out: &mut Vec<u8>) {
     let begin = out.len();
     for chunk in chunks {
@@ -75,6 +87,7 @@ pub(crate) fn encode_end(chunks: &[StoredChunk], out: &mut Vec<u8>) {
         out.extend(chunk.crc.to_le_bytes());
     }
     let table_crc = crc32c(out.get(begin..).unwrap_or_default());
+
     let trailer_at = out.len();
     out.extend(chunks.last().map_or(0, StoredChunk::end).to_le_bytes());
     out.extend(u32::try_from(chunks.len()).unwrap_or(u32::MAX).to_le_bytes());
@@ -92,38 +105,60 @@ pub(crate) fn read(disk: &impl Disk, file: &str) -> Result<SnapshotLayout, Stora
     let len = disk.len(file)?;
     let (meta, state_at) = read_header(disk, file, len)?.ok_or_else(damaged)?;
     let (chunks, table_at) = read_table(disk, file, len)?.ok_or_else(damaged)?;
+
+    // The header and the table are read from opposite ends of the file. The chunks must fill the space between them
+    // exactly.
     let state_end = state_at.saturating_add(chunks.last().map_or(0, StoredChunk::end));
     if state_end == table_at { Ok(SnapshotLayout { meta, state_at, chunks }) } else { Err(damaged()) }
 }
 
+/// Returns the description and the offset of the state, or `None` if the header is invalid. `len` is the length of the
+/// file.
 fn read_header(disk: &impl Disk, file: &str, len: u64) -> Result<Option<(SnapshotMeta, u64)>, DiskError> {
     let mut header = [0; HEADER_LEN];
     if len < HEADER_LEN as u64 {
         return Ok(None);
     }
     disk.read_at(file, 0, &mut header)?;
+
     let description_len = u64::from(u32_at(&header, 12));
     let state_at = description_len.saturating_add(HEADER_LEN as u64);
-    let (Some(capacity), true) = (usize::try_from(description_len).ok(), state_at <= len) else { return Ok(None) };
+    // The length is not verified yet. A damaged one must not cause a huge allocation.
+    if state_at > len {
+        return Ok(None);
+    }
+    let Ok(capacity) = usize::try_from(description_len) else { return Ok(None) };
     let mut description = vec![0; capacity];
     disk.read_at(file, HEADER_LEN as u64, &mut description)?;
+
     let crc = crc32c_of_both(header.get(..16).unwrap_or_default(), &description);
-    let is_ours = header.starts_with(&MAGIC) && u32_at(&header, 8) == VERSION && u32_at(&header, 16) == crc;
-    Ok(parse_snapshot_meta(&description).filter(|_| is_ours).map(|meta| (meta, state_at)))
+    let is_valid = header.starts_with(&MAGIC) && u32_at(&header, 8) == VERSION && u32_at(&header, 16) == crc;
+    if !is_valid {
+        return Ok(None);
+    }
+    Ok(parse_snapshot_meta(&description).map(|meta| (meta, state_at)))
 }
 
+/// Returns the chunks and the offset of the table, or `None` if the table or the trailer is invalid. `len` is the
+/// length of the file.
 fn read_table(disk: &impl Disk, file: &str, len: u64) -> Result<Option<(Vec<StoredChunk>, u64)>, DiskError> {
     let mut trailer = [0; TRAILER_LEN];
     let Some(trailer_at) = len.checked_sub(TRAILER_LEN as u64) else { return Ok(None) };
     disk.read_at(file, trailer_at, &mut trailer)?;
     let table_len = u64::from(u32_at(&trailer, 8)).saturating_mul(TABLE_ENTRY_LEN as u64);
     let is_intact = u32_at(&trailer, 16) == crc32c(trailer.get(..16).unwrap_or_default());
-    let Some(table_at) = trailer_at.checked_sub(table_len).filter(|_| is_intact) else { return Ok(None) };
+    if !is_intact {
+        return Ok(None);
+    }
+
+    let Some(table_at) = trailer_at.checked_sub(table_len) else { return Ok(None) };
     let mut table = vec![0; usize::try_from(table_len).unwrap_or(usize::MAX)];
     disk.read_at(file, table_at, &mut table)?;
     if u32_at(&trailer, 12) != crc32c(&table) {
         return Ok(None);
     }
+
+    // The table stores only lengths: each chunk begins where the previous one ends.
     let mut offset = 0_u64;
     let chunk = |entry: &[u8]| {
         let chunk = StoredChunk { offset, len: u32_at(entry, 0) as usize, crc: u32_at(entry, 4) };
@@ -133,6 +168,7 @@ fn read_table(disk: &impl Disk, file: &str, len: u64) -> Result<Option<(Vec<Stor
     Ok(Some((table.chunks_exact(TABLE_ENTRY_LEN).map(chunk).collect(), table_at)))
 }
 
+/// Reads the little-endian number at offset `at`; 0 if `bytes` is too short.
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
     bytes.get(at..).and_then(|bytes| bytes.first_chunk()).map_or(0, |bytes| u32::from_le_bytes(*bytes))
 }

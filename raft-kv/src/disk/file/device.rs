@@ -1,7 +1,11 @@
-//! The free space of a host's device, less the space for the writes that its groups have accepted (fault D6).
+//! The free space of a host's device, less the space for the writes that its groups have accepted.
 //!
-//! A write *claims* its bytes when it is submitted, and releases them once the device has counted them. So two groups never count on
-//! the same free bytes.
+//! The file system counts a write only once a writer thread has performed it. Until then, several groups could count on
+//! the same free bytes, and one of their writes would fail, which stops its group (fault D6). So a write *claims* its
+//! bytes when it is submitted, and *releases* them once the file system has counted them.
+//!
+//! Both counters only grow. A measurement of the free space sets `claimed_max = free + released`, and from then on
+//! `claimed_max - claimed` bytes are available. So a claim takes effect at once, without a lock or a system call.
 
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -11,8 +15,10 @@ use std::time::{Duration, Instant};
 
 use super::lock;
 
+/// The space accounting of one host. All amounts are in bytes.
 #[derive(Debug)]
 pub(super) struct Device {
+    /// A directory on the device.
     path: PathBuf,
     groups: AtomicU64,
     /// The sum of all claims so far.
@@ -21,6 +27,7 @@ pub(super) struct Device {
     released: AtomicU64,
     /// The value of `claimed` at which the device is full, according to the last measurement.
     claimed_max: AtomicU64,
+    /// The time of the last measurement. The lock also keeps two threads from measuring at once.
     measured_at: Mutex<Instant>,
 }
 
@@ -47,17 +54,22 @@ impl Device {
         self.released.fetch_add(bytes, SeqCst);
     }
 
-    /// The bytes that one group may still use, according to the last measurement.
+    /// Returns the bytes that one group may still use, according to the last measurement.
     pub(super) fn unclaimed_bytes(&self) -> u64 {
         let for_others = self.groups().saturating_sub(1).saturating_mul(VOTE_BYTES);
-        self.claimed_max.load(SeqCst).saturating_sub(self.claimed.load(SeqCst)).saturating_sub(for_others)
+        let unclaimed = self.claimed_max.load(SeqCst).saturating_sub(self.claimed.load(SeqCst));
+        unclaimed.saturating_sub(for_others)
     }
 
+    /// Whether a group may use this number of bytes. Measures the free space again, unless a recent measurement has
+    /// shown ample space. A device of unknown size counts as unlimited.
     pub(super) fn has_space_for(&self, bytes: u64) -> bool {
         let mut measured_at = lock(&self.measured_at);
-        if measured_at.elapsed() > MEASUREMENT_AGE_MAX || self.unclaimed_bytes() < bytes.saturating_add(AMPLE_BYTES) {
+        let is_outdated = measured_at.elapsed() > MEASUREMENT_AGE_MAX;
+        if is_outdated || self.unclaimed_bytes() < bytes.saturating_add(AMPLE_BYTES) {
             *measured_at = Instant::now();
-            // Read first, so that a write which completes in between counts twice, and not never.
+            // `released` is read before the measurement. A write that completes in between then counts twice, which is
+            // safe. In the other order, it would not count at all.
             let released = self.released.load(SeqCst);
             let free = self.measure().map_or(u64::MAX, |device| device.f_bavail.saturating_mul(device.f_frsize));
             self.claimed_max.store(free.saturating_add(released), SeqCst);
@@ -65,21 +77,26 @@ impl Device {
         self.unclaimed_bytes() >= bytes
     }
 
+    /// Returns the size of the device, or `u64::MAX` if it is unknown.
     pub(super) fn capacity(&self) -> u64 {
         self.measure().map_or(u64::MAX, |device| device.f_blocks.saturating_mul(device.f_frsize))
     }
 
-    /// `None` if the file system reports no size, as ramfs does.
+    /// Asks the file system for its size and free space. Returns `None` if that fails, or if it reports no size, as
+    /// ramfs does.
     fn measure(&self) -> Option<rustix::fs::StatVfs> {
         rustix::fs::statvfs(&self.path).ok().filter(|device| device.f_blocks > 0)
     }
 }
 
-/// Stays free for the votes and membership changes of each other group.
+/// The space that stays free per other group, so that a group that fills the device does not keep the others from
+/// writing their votes and membership changes. These writes are small.
 const VOTE_BYTES: u64 = 64 << 10;
 
-/// A short log checks the free space in each round of the event loop. With this much to spare, a recent measurement saves the
-/// system call.
+/// A short log checks the free space in each round of the event loop. With this much to spare, a recent measurement
+/// saves the system call.
 const AMPLE_BYTES: u64 = 256 << 20;
 
+/// The longest time for which a measurement is reused. Another process would have to write over 50 GB/s to use up
+/// `AMPLE_BYTES` in this time.
 const MEASUREMENT_AGE_MAX: Duration = Duration::from_millis(5);

@@ -1,4 +1,8 @@
-//! The system calls for a real directory.
+//! The system calls for the directory of one group. `queue.rs` decides their order, and when to sync a write.
+//!
+//! A change of a name is durable only once its directory is synced (fault D4), so `create`, `rename` and `remove` do
+//! that before they return. Files are identified by their numbers (see `file.rs`), and `open_files.rs` has their
+//! descriptors.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -12,24 +16,36 @@ use super::open_files::OpenFiles;
 use super::{DiskError, lock};
 use crate::system;
 
-/// The files that a host keeps open for later use. Each group has an equal share, and at most a quarter.
+/// The files that a host keeps open for later use. Each group has an equal share, and at most a quarter. The limit
+/// leaves most of a process's file descriptors, often 1,024, to connections.
 const OPEN_MAX: u64 = 256;
 
+/// The bytes that `free_gradually` frees per sync. Larger steps would delay the syncs of the log for longer, and
+/// smaller ones would need more syncs.
 const FREED_PER_STEP: u64 = 16 << 20;
 
-/// The default size of a segment.
+/// A deleted file up to this size is freed at once. This is the default size of a segment, so that deleting one needs
+/// no thread.
 const FREED_AT_ONCE_MAX: u64 = 64 << 20;
 
+/// The operations of the write queue on a directory. Tests replace them to inject failures. `file` is the number of a
+/// file, and `name` its name in the directory.
 pub(super) trait FileSystem: Send + Sync + 'static {
+    /// Creates an empty file, durably.
     fn create(&self, file: u64, name: &str) -> Result<(), DiskError>;
+    /// Writes to a file. The bytes are durable only after `sync`.
     fn write(&self, file: u64, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
     /// Extends the file to at least `len` bytes with zeros, and allocates their space.
     fn reserve(&self, file: u64, name: &str, len: u64) -> Result<(), DiskError>;
+    /// Makes the writes to a file durable.
     fn sync(&self, file: u64, name: &str) -> Result<(), DiskError>;
+    /// Renames a file durably, and replaces an existing one.
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError>;
+    /// Deletes a file, durably.
     fn remove(&self, file: u64, name: &str) -> Result<(), DiskError>;
 }
 
+/// The real [`FileSystem`]. The threads that read, write and prepare files share it.
 #[derive(Debug)]
 pub(super) struct Directory {
     path: PathBuf,
@@ -47,10 +63,12 @@ impl Directory {
         self.with_files(|files| files.add(file, self.path.join(name)));
     }
 
+    /// Returns the descriptor of the file with this number, and opens the file if necessary.
     pub(super) fn open(&self, file: u64) -> io::Result<Arc<File>> {
         self.with_files(|files| files.open(file, false))
     }
 
+    /// Converts the error of a system call on the file `name`. `operation` is the verb of the message.
     pub(super) fn failed(&self, operation: &str, name: &str, error: &io::Error) -> DiskError {
         let path = self.path.join(name);
         match error.kind() {
@@ -59,20 +77,23 @@ impl Directory {
         }
     }
 
+    /// Runs `action` under the lock of the open files, and then closes those that exceed this group's share.
     fn with_files<T>(&self, action: impl FnOnce(&mut OpenFiles) -> T) -> T {
         let mut files = lock(&self.files);
         let result = action(&mut files);
-        files.close_unused(OPEN_MAX / self.device.groups().max(4));
+        let share = OPEN_MAX / self.device.groups().max(4);
+        files.close_unused(share);
         result
     }
 
-    /// Opens the directory that contains this file. This comes first in every operation, so that one that lacks a file
-    /// descriptor has had no effect, and can be repeated (fault D13).
+    /// Opens the directory that contains this file, for a later sync. This comes before the change, so that an
+    /// operation that lacks a file descriptor has had no effect, and can be repeated (fault D13).
     fn open_parent_of(&self, name: &str) -> Result<File, DiskError> {
         File::open(parent(&self.path.join(name))).map_err(|error| self.failed("open the directory of", name, &error))
     }
 
-    /// A failed sync is final (fault D3), whatever the reason.
+    /// Converts the result of a sync. Its error is never `Exhausted`, which the queue would retry: a second sync can
+    /// succeed although the data is lost (fault D3).
     fn synced(&self, name: &str, result: io::Result<()>) -> Result<(), DiskError> {
         result.map_err(|error| match self.failed("sync", name, &error) {
             DiskError::Exhausted { what } => DiskError::Io { what },
@@ -82,7 +103,7 @@ impl Directory {
 }
 
 impl FileSystem for Directory {
-    /// Replaces a file that an earlier attempt may have left.
+    /// Creates the file, or truncates one that an earlier attempt has left.
     fn create(&self, file: u64, name: &str) -> Result<(), DiskError> {
         let path = self.path.join(name);
         let parent = self.open_parent_of(name)?;
@@ -93,7 +114,8 @@ impl FileSystem for Directory {
     }
 
     fn write(&self, file: u64, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let written = self.with_files(|files| files.open(file, true)).and_then(|file| file.write_all_at(bytes, offset));
+        let opened = self.with_files(|files| files.open(file, true));
+        let written = opened.and_then(|file| file.write_all_at(bytes, offset));
         written.map_err(|error| self.failed("write", name, &error))
     }
 
@@ -112,19 +134,26 @@ impl FileSystem for Directory {
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
         let old = self.path.join(from);
         let new = self.path.join(to);
+
+        // The new name may be in a subdirectory, such as the archive. Then both directories change, and need a sync.
         create_dir(parent(&new))?;
         let mut parents = vec![self.open_parent_of(to)?];
         if parent(&old) != parent(&new) {
             parents.push(self.open_parent_of(from)?);
         }
+
+        // The rename runs without the lock of the open files, so a reader may open the file meanwhile. It tries both
+        // paths.
         self.with_files(|files| files.begin_rename(&old, &new));
         std::fs::rename(&old, &new).map_err(|error| self.failed("rename", from, &error))?;
         self.with_files(|files| files.finish_rename(&old, &new));
+
         parents.iter().try_for_each(|parent| self.synced(from, parent.sync_all()))
     }
 
     fn remove(&self, file: u64, name: &str) -> Result<(), DiskError> {
         let parent = self.open_parent_of(name)?;
+        // The blocks of a file are freed when its last descriptor is closed. This one delays that for `free_gradually`.
         let removed = self.open(file);
         self.with_files(|files| files.remove(file));
         std::fs::remove_file(self.path.join(name)).map_err(|error| self.failed("remove", name, &error))?;
@@ -136,16 +165,30 @@ impl FileSystem for Directory {
     }
 }
 
-/// Shrinks a large file that has no name any more, on another thread. Freeing a gigabyte at once stalls the log for longer than an
-/// election timeout (fault P9). After an error, closing the file frees the rest.
+/// Shrinks a large deleted file step by step on another thread, and returns that thread, if it has started one.
+///
+/// Freeing a gigabyte at once stalls the log for longer than an election timeout. After an error, closing the file
+/// frees the rest.
 pub(super) fn free_gradually(file: Arc<File>) -> Option<JoinHandle<io::Result<()>>> {
-    let len = file.metadata().ok().filter(|it| it.nlink() == 0 && it.len() > FREED_AT_ONCE_MAX)?.len();
-    let shrink = move |steps| file.set_len(steps * FREED_PER_STEP).and_then(|()| file.sync_all());
-    let thread = thread::Builder::new().name("block-log-free".into());
-    thread.spawn(move || (0..len / FREED_PER_STEP).rev().try_for_each(shrink)).ok()
+    let metadata = file.metadata().ok()?;
+    // A file with another hard link is still in use under that name, so it must keep its contents.
+    if metadata.nlink() > 0 || metadata.len() <= FREED_AT_ONCE_MAX {
+        return None;
+    }
+
+    let steps = metadata.len() / FREED_PER_STEP;
+    let shrink = move || -> io::Result<()> {
+        for steps_left in (0..steps).rev() {
+            file.set_len(steps_left * FREED_PER_STEP)?;
+            file.sync_all()?;
+        }
+        Ok(())
+    };
+    thread::Builder::new().name("block-log-free".into()).spawn(shrink).ok()
 }
 
-/// Creates a directory and its parents, all of them durable (fault D4). Only the owner can use them (fault N11).
+/// Creates a directory and its missing parents, and makes each new one durable. Only the owner can use them, because
+/// the log contains all data.
 pub(crate) fn create_dir(dir: &Path) -> Result<(), DiskError> {
     if dir.is_dir() {
         return Ok(());
@@ -154,15 +197,18 @@ pub(crate) fn create_dir(dir: &Path) -> Result<(), DiskError> {
     create_dir(parent)?;
     match DirBuilder::new().mode(0o700).create(dir) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(DiskError::io("create", dir, &error)),
+        // If another thread has just created the directory, it may not have synced it yet.
         _ => sync_dir(parent),
     }
 }
 
+/// Returns the directory that contains a path: `.` for a bare name, and the root for the root.
 pub(super) fn parent(dir: &Path) -> &Path {
     let parent = dir.parent().unwrap_or(dir);
     if parent.as_os_str().is_empty() { Path::new(".") } else { parent }
 }
 
+/// Makes the names in a directory durable.
 pub(super) fn sync_dir(dir: &Path) -> Result<(), DiskError> {
     let synced = File::open(dir).and_then(|dir| dir.sync_all());
     synced.map_err(|error| DiskError::io("sync", dir, &error))

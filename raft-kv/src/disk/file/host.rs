@@ -1,5 +1,8 @@
 //! The directory of a host: the logs of its groups, and the resources that they share.
 //!
+//! A *host* runs the Raft groups of one server. It opens this directory once, and gets a [`FileDisk`] per group from
+//! it.
+//!
 //! ```text
 //! LOCK             one lock for all groups
 //! segment-..., ... the log of group 0
@@ -7,7 +10,9 @@
 //! deleted/9/       empty: group 9 was deleted
 //! ```
 //!
-//! A delete takes effect with one rename, from `groups` to `deleted`. It is unfinished while that directory is not empty.
+//! A crash must not leave half of a log, so a delete takes effect with one rename, from `groups` to `deleted`. The
+//! files are removed afterwards. The delete is unfinished while the renamed directory is not empty, and the next start
+//! or the next use of the group finishes it. The empty directory stays as a record of the delete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -35,19 +40,24 @@ pub struct HostDirectory {
     groups: Mutex<Groups>,
     failed_deletes: BTreeMap<GroupId, DiskError>,
     pub(super) device: Arc<Device>,
+    /// The threads that write and sync the logs.
     pub(super) writers: Arc<Pool>,
-    /// A long spare segment takes much longer than a batch, so it must not occupy a writer.
+    /// The threads that prepare spare segments. A long one takes much longer than a batch, so it must not occupy a
+    /// writer.
     pub(super) preparers: Arc<Pool>,
     pub(super) _lock: DirectoryLock,
 }
 
 #[derive(Debug, Default)]
 struct Groups {
+    /// See [`HostDirectory::stored_groups`].
     stored: BTreeSet<GroupId>,
+    /// The groups for which a [`GroupLock`] exists.
     in_use: BTreeSet<GroupId>,
 }
 
-/// Exclusive use of the files of one group (fault D7).
+/// Exclusive use of the files of one group. The lock file keeps other processes out, and this lock keeps one process
+/// from opening a group twice, or deleting an open one.
 #[derive(Debug)]
 pub(super) struct GroupLock {
     pub(super) host: Arc<HostDirectory>,
@@ -62,9 +72,10 @@ impl HostDirectory {
     pub fn open(root: impl AsRef<Path>) -> Result<Arc<Self>, DiskError> {
         let root = root.as_ref();
         create_dir(root)?;
-        // Fault D4: a new directory is lost if its parent is not synced. A crash may have interrupted the start that
-        // created it.
+        // A new directory is lost in a crash unless its parent is synced (fault D4). `create_dir` skips an existing
+        // directory, but a crash may have interrupted the start that created it.
         sync_dir(parent(root))?;
+
         let no_thread = |error| DiskError::io("start a thread for", root, &error);
         let _lock = DirectoryLock::exclusive(root)?;
         let writers = Pool::start("block-log-writer", WRITERS_MAX).map_err(no_thread)?;
@@ -80,13 +91,23 @@ impl HostDirectory {
             preparers,
             _lock,
         };
-        let failure = |group| Some((group, host.finish_delete(group).err()?));
-        host.failed_deletes = host.deleted_groups()?.into_iter().filter_map(failure).collect();
+
+        // A delete that cannot be finished must not keep the other groups from starting.
+        for group in host.deleted_groups()? {
+            if let Err(error) = host.finish_delete(group) {
+                host.failed_deletes.insert(group, error);
+            }
+        }
+
         for group in host.groups_in(GROUPS)?.into_iter().chain([GroupId(0)]) {
-            // A directory that cannot be listed may have a log. Its group reports the error.
-            let is_stored = names_in(&Self::group_dir(root, group)).map_or(true, |names| has_log(&names));
+            let may_have_log = match names_in(&Self::group_dir(root, group)) {
+                Ok(names) => has_log(&names),
+                // A directory that cannot be listed may have a log. Its group reports the error.
+                Err(_) => true,
+            };
             // The files of group 0 stay in place until its delete is finished.
-            host.set_stored(group, is_stored && !host.failed_deletes.contains_key(&group));
+            let is_being_deleted = host.failed_deletes.contains_key(&group);
+            host.set_stored(group, may_have_log && !is_being_deleted);
         }
         Ok(Arc::new(host))
     }
@@ -109,8 +130,8 @@ impl HostDirectory {
         below(root, DELETED, group).exists()
     }
 
-    /// Opens the directory of a group, and creates it if necessary. A writer calls `notify` after each durable batch and after a
-    /// failure.
+    /// Opens the directory of a group, and creates it if necessary. A writer thread calls `notify` after each durable
+    /// batch and after a failure.
     ///
     /// # Errors
     /// [`DiskError::InUse`] if the group is open.
@@ -120,13 +141,17 @@ impl HostDirectory {
         notify: impl Fn() + Send + Sync + 'static,
     ) -> Result<FileDisk, DiskError> {
         let group_lock = self.lock_group(group)?;
+        // A group that was deleted must begin without its old files.
         self.finish_delete(group)?;
+
         let dir = Self::group_dir(&self.root, group);
         create_dir(&dir)?;
-        // Fault D4: another thread or an interrupted start may have created a directory, and not synced it yet.
+        // Another thread or an interrupted start may have created `groups` or `groups/ID`, and not synced its parent
+        // yet. So both parents are synced here. For group 0, `open` has done that.
         if dir != self.root {
             dir.ancestors().skip(1).take(2).try_for_each(sync_dir)?;
         }
+
         self.set_stored(group, true);
         FileDisk::new(dir, group_lock, Box::new(notify))
     }
@@ -157,12 +182,14 @@ impl HostDirectory {
         sync_dir(parent(&path))
     }
 
-    /// The text from [`store_type`](Self::store_type). A damaged file counts as missing, so it keeps no group from opening.
+    /// Returns the text from [`store_type`](Self::store_type). A damaged file counts as missing, so it keeps no group
+    /// from opening.
     #[must_use]
     pub fn stored_type(&self, group: GroupId) -> Option<String> {
         let content = fs::read_to_string(Self::group_dir(&self.root, group).join(TYPE)).ok()?;
         let (_, text) = content.split_once(' ')?;
-        (with_checksum(text) == content).then(|| text.into())
+        let is_intact = with_checksum(text) == content;
+        if is_intact { Some(text.into()) } else { None }
     }
 
     /// Records for ever that a group is deleted, and removes its files, if it has any.
@@ -171,11 +198,19 @@ impl HostDirectory {
     /// [`DiskError::InUse`] if the group is open. After any other error, the group is either intact or deleted.
     pub fn delete(self: &Arc<Self>, group: GroupId) -> Result<(), DiskError> {
         let _group_lock = self.lock_group(group)?;
+        // The rename below can only replace an empty directory, so an earlier delete of this group must be finished.
         self.finish_delete(group)?;
+
         let from = below(&self.root, GROUPS, group);
         let to = below(&self.root, DELETED, group);
-        // The root cannot be renamed. For group 0, a directory that is not empty takes its place.
-        create_dir(&if group == GroupId(0) { from.join(DELETING) } else { from.clone() })?;
+        if group == GroupId(0) {
+            // The log of group 0 is in the root, which cannot be renamed. A directory with one entry takes its place:
+            // while that entry exists, the delete counts as unfinished.
+            create_dir(&from.join(DELETING))?;
+        } else {
+            // A group without files gets a directory too, so that its delete is recorded.
+            create_dir(&from)?;
+        }
         create_dir(parent(&to))?;
         fs::rename(&from, &to).map_err(|error| DiskError::io("rename", &from, &error))?;
         self.set_stored(group, false);
@@ -183,40 +218,52 @@ impl HostDirectory {
         self.finish_delete(group)
     }
 
+    /// Removes the remaining files of a deleted group. Does nothing unless the group has an unfinished delete.
     fn finish_delete(&self, group: GroupId) -> Result<(), DiskError> {
         let dir = below(&self.root, DELETED, group);
         if names_in(&dir)?.is_empty() {
             return Ok(());
         }
-        // The process may have crashed before the rename was durable.
+        // The process may have crashed before the rename was durable. Without this sync, a power failure could bring
+        // the group back with some of its files missing.
         self.sync_renames()?;
         if group == GroupId(0) {
+            // The root also has the files of the host, which stay. `dir` is emptied last, so that the next start
+            // repeats this step if it is interrupted.
             remove_from(&self.root, belongs_to_log)?;
         }
         remove_from(&dir, |_| true)
     }
 
+    /// Makes the renames from `groups` to `deleted` durable, and these two directories themselves.
     fn sync_renames(&self) -> Result<(), DiskError> {
         let dirs = [self.root.clone(), self.root.join(DELETED), self.root.join(GROUPS)];
         dirs.iter().filter(|dir| dir.is_dir()).try_for_each(|dir| sync_dir(dir))
     }
 
     fn lock_group(self: &Arc<Self>, group: GroupId) -> Result<GroupLock, DiskError> {
-        if !lock(&self.groups).in_use.insert(group) {
+        let was_free = lock(&self.groups).in_use.insert(group);
+        if !was_free {
             return Err(DiskError::InUse { dir: Self::group_dir(&self.root, group).display().to_string() });
         }
         Ok(GroupLock { host: Arc::clone(self), group })
     }
 
+    /// Records whether a group is stored. The device and the pools get the new number of groups, because the shares of
+    /// the resources and the number of threads depend on it.
     fn set_stored(&self, group: GroupId, is_stored: bool) {
         let stored = &mut lock(&self.groups).stored;
-        stored.remove(&group);
-        stored.extend(is_stored.then_some(group));
+        if is_stored {
+            stored.insert(group);
+        } else {
+            stored.remove(&group);
+        }
         self.device.set_groups(stored.len());
         self.writers.set_groups(stored.len());
         self.preparers.set_groups(stored.len());
     }
 
+    /// Returns the groups that have an entry in `groups` or `deleted`. Names that are not numbers are ignored.
     fn groups_in(&self, folder: &str) -> Result<BTreeSet<GroupId>, DiskError> {
         Ok(names_in(&self.root.join(folder))?.iter().filter_map(|name| name.parse().ok().map(GroupId)).collect())
     }
@@ -235,15 +282,17 @@ impl Drop for GroupLock {
     }
 }
 
+/// Returns the contents of a type file: the CRC of the text in hexadecimal, a space, and the text.
 fn with_checksum(text: &str) -> String {
     format!("{:08x} {text}", crc32c(text.as_bytes()))
 }
 
+/// Returns the path `root/folder/ID`.
 fn below(root: &Path, folder: &str, group: GroupId) -> PathBuf {
     root.join(folder).join(group.0.to_string())
 }
 
-/// A missing directory counts as empty.
+/// Returns the names of the files and subdirectories in a directory. A missing directory counts as empty.
 fn names_in(dir: &Path) -> Result<Vec<String>, DiskError> {
     match entries(dir) {
         Ok(entries) => Ok(entries.into_iter().map(|(name, _)| name).collect()),
@@ -252,6 +301,7 @@ fn names_in(dir: &Path) -> Result<Vec<String>, DiskError> {
     }
 }
 
+/// Durably removes the entries of a directory whose names `is_removed` selects.
 fn remove_from(dir: &Path, is_removed: fn(&str) -> bool) -> Result<(), DiskError> {
     for path in names_in(dir)?.iter().filter(|name| is_removed(name)).map(|name| dir.join(name)) {
         remove(&path).map_err(|error| DiskError::io("remove", &path, &error))?;
@@ -259,11 +309,13 @@ fn remove_from(dir: &Path, is_removed: fn(&str) -> bool) -> Result<(), DiskError
     sync_dir(dir)
 }
 
-/// A large snapshot must not stall the logs of the other groups (fault P9).
+/// Removes a file, or a directory with its contents.
 fn remove(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return fs::remove_dir_all(path);
     }
+    // Freeing a large snapshot at once would stall the logs of the other groups. The open descriptor keeps its blocks
+    // allocated, until `free_gradually` has freed them step by step.
     let opened = File::options().write(true).open(path);
     fs::remove_file(path)?;
     if let Ok(file) = opened {
@@ -274,8 +326,14 @@ fn remove(path: &Path) -> io::Result<()> {
 
 pub(crate) const GROUPS: &str = "groups";
 pub(crate) const DELETED: &str = "deleted";
+/// The file in a group's directory that [`HostDirectory::store_type`] writes.
 pub(crate) const TYPE: &str = "type";
+/// The entry of `deleted/0` that marks the delete of group 0 as unfinished.
 const DELETING: &str = "deleting";
 
+/// The most groups that write at once. A writer mostly waits for a sync, so more writers than cores are useful; the
+/// limit keeps a host with many groups from needing a thread for each.
 pub(super) const WRITERS_MAX: usize = 16;
+/// The most spare segments that are written at once. They compete with the logs for the device, so they get few
+/// threads.
 const PREPARERS_MAX: usize = 2;

@@ -1,4 +1,15 @@
 //! The submitted operations of one group, and the jobs in which the threads of its host perform them.
+//!
+//! The event loop adds operations to the queue, and each gets a *ticket*: its number. A *writer* thread takes all
+//! waiting operations as one *batch*, performs and syncs them, and publishes the last ticket as durable. Operations
+//! that arrive meanwhile form the next batch, so one sync serves many writes (group commit). A queue has at most one
+//! writer at a time, which keeps the operations in order.
+//!
+//! The queue also *prepares* one file at a time: a thread of another pool allocates the next segment of the log under a
+//! temporary name. The file goes from `unprepared` through `is_preparing` to `prepared`, where `FileDisk` takes it.
+//!
+//! The bytes of both kinds of work are *claimed* from the free space until the file system has counted them
+//! (`device.rs`).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,12 +30,17 @@ use crate::block_log::{RECEIVING, SEGMENT};
 use crate::disk::clear_buffer;
 use crate::system::{ZEROS_SYNCED, ZEROS_WRITTEN};
 
+/// The pause before an operation is repeated for lack of a resource, such as file descriptors. It avoids a busy loop,
+/// and is short compared with an election timeout.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
 
-/// The first write to an allocated block also changes the metadata of its file, which makes a sync slower. Writing zeros in advance
-/// avoids that, but writes each block twice. From this number of bytes per sync on, that costs more than it saves.
+/// The average size of a batch from which on a prepared file is only allocated, and not filled with zeros.
+///
+/// The first write to an allocated block also changes the metadata of its file, which makes a sync slower. Writing
+/// zeros in advance avoids that, but writes each block twice. For large batches, that costs more than it saves.
 const LARGE_BATCH_BYTES: usize = 64 << 10;
 
+/// A `FileOperation` that owns its data, so that another thread can perform it. `file` is the number of the file.
 #[derive(Debug)]
 pub(super) enum QueuedOperation {
     Create { file: u64, name: String },
@@ -33,12 +49,14 @@ pub(super) enum QueuedOperation {
     Remove { file: u64, name: String },
 }
 
+/// Wakes the owner of the disk after a batch has become durable or has failed.
 pub(super) type Notify = Box<dyn Fn() + Send + Sync>;
 
+/// The queue of one group. Its `FileDisk` and its running jobs share it.
 pub(super) struct WriteQueue {
     group: GroupId,
     queue: Mutex<QueueState>,
-    /// Signals the end of a job while the queue is closing.
+    /// Signals the end of a job to `close`.
     job_ended: Condvar,
     file_system: Arc<dyn FileSystem>,
     notify: Notify,
@@ -49,23 +67,32 @@ pub(super) struct WriteQueue {
 
 #[derive(Debug, Default)]
 struct QueueState {
+    /// The operations that no writer has taken yet, oldest first.
     waiting: Vec<QueuedOperation>,
+    /// The last ticket that was given out.
     submitted: u64,
+    /// The last ticket that is durable; at most `submitted`.
     durable: u64,
+    /// The first failure. Once it is set, no further batch is performed.
     failed: Option<DiskError>,
+    /// Set by `close`. Jobs then stop retrying operations and writing zeros.
     closing: bool,
     /// Whether the queue has a writer, or waits for one. It never has two.
     is_scheduled: bool,
     /// The file that waits for a thread to prepare it.
     unprepared: Option<PreparedFile>,
     is_preparing: bool,
+    /// The file that is complete, but still has its temporary name.
     prepared: Option<PreparedFile>,
+    /// The time at which preparing or reserving last failed for lack of space. A successful preparation clears it.
     full_since: Option<Instant>,
+    /// The empty buffer of an earlier write, which saves the next write an allocation.
     spare_buffer: Vec<u8>,
     /// Moving average of the bytes that a batch appends to the log.
     batch_bytes: usize,
 }
 
+/// A file of `len` zeros that is created in the background, and later renamed from `temporary_name` to `name`.
 #[derive(Debug)]
 pub(super) struct PreparedFile {
     pub file: u64,
@@ -93,9 +120,13 @@ impl WriteQueue {
         lock(&self.queue)
     }
 
+    /// Returns the last durable ticket, or the first error.
     pub(super) fn durable(&self) -> Result<u64, DiskError> {
         let queue = self.lock();
-        queue.failed.clone().map_or(Ok(queue.durable), Err)
+        match &queue.failed {
+            Some(error) => Err(error.clone()),
+            None => Ok(queue.durable),
+        }
     }
 
     pub(super) fn set_full_since(&self, when: Option<Instant>) {
@@ -114,14 +145,19 @@ impl WriteQueue {
     pub(super) fn close(&self) {
         let mut queue = self.lock();
         queue.closing = true;
-        self.device.release(queue.unprepared.take().map_or(0, |file| file.len));
+        // A preparation that has not begun is cancelled: its job will find nothing to do.
+        if let Some(cancelled) = queue.unprepared.take() {
+            self.device.release(cancelled.len);
+        }
         drop(self.job_ended.wait_while(queue, |queue| queue.is_scheduled || queue.is_preparing));
     }
 
+    /// Marks the queue as failed, and returns its first error, which may be an earlier one.
     pub(super) fn fail(&self, error: DiskError) -> DiskError {
         self.lock().failed.get_or_insert(error).clone()
     }
 
+    /// Returns the final name of the prepared file, if one is ready.
     pub(super) fn prepared(&self) -> Option<String> {
         self.lock().prepared.as_ref().map(|prepared| prepared.name.clone())
     }
@@ -130,15 +166,17 @@ impl WriteQueue {
         self.lock().prepared.take()
     }
 
-    /// Performs an operation before the next submitted one.
+    /// Queues an operation without scheduling a writer. It is performed before the next submitted one.
     pub(super) fn submit_without_ticket(&self, operation: QueuedOperation) {
         self.lock().waiting.push(operation);
     }
 
+    /// Queues an operation, and returns its ticket.
     pub(super) fn submit(self: &Arc<Self>, operation: QueuedOperation) -> Result<u64, DiskError> {
         self.add(operation.bytes(), |queue| queue.waiting.push(operation))
     }
 
+    /// Queues a copy of `bytes` as a write, and returns its ticket.
     pub(super) fn submit_write(
         self: &Arc<Self>,
         file: u64,
@@ -147,6 +185,7 @@ impl WriteQueue {
         bytes: &[u8],
     ) -> Result<u64, DiskError> {
         self.add(bytes.len(), |queue| match queue.waiting.last_mut() {
+            // The write continues the last waiting one, as appends to the log do. Joined, they need one system call.
             Some(QueuedOperation::Write { file: last, offset: start, bytes: before, .. })
                 if *last == file && start.saturating_add(before.len() as u64) == offset =>
             {
@@ -160,15 +199,20 @@ impl WriteQueue {
         })
     }
 
+    /// Claims `bytes` of free space, lets `add` change the waiting operations, and returns the next ticket. Schedules a
+    /// writer unless the queue has one.
     fn add(self: &Arc<Self>, bytes: usize, add: impl FnOnce(&mut QueueState)) -> Result<u64, DiskError> {
         let mut queue = self.lock();
         if let Some(error) = &queue.failed {
             return Err(error.clone());
         }
+
         self.device.claim(bytes as u64);
         add(&mut queue);
         queue.submitted = queue.submitted.saturating_add(1);
         let ticket = queue.submitted;
+
+        // A scheduled writer takes the new operation too, or schedules another job for it in `write_batch`.
         let was_scheduled = std::mem::replace(&mut queue.is_scheduled, true);
         drop(queue);
         if !was_scheduled {
@@ -182,17 +226,29 @@ impl WriteQueue {
         pool.run(self.group, Box::new(move || work(&queue)));
     }
 
-    /// The job of a writer: performs all waiting operations. Later ones wait behind the other groups.
+    /// The job of a writer: performs all waiting operations, and reports the result.
     fn write_batch(self: &Arc<Self>) {
         let mut queue = self.lock();
         let batch = take(&mut queue.waiting);
         let ticket = queue.submitted;
         let failure = queue.failed.clone();
         drop(queue);
-        let write = || perform(&*self.file_system, &batch, || !self.lock().closing);
-        let result = failure.map_or_else(|| catch_panic(write).flatten(), Err);
+
+        let result = match failure {
+            // Nothing becomes durable after a failure, so operations that were already waiting are dropped.
+            Some(error) => Err(error),
+            None => {
+                // `close` waits for this job, so the retries must end then.
+                let may_repeat = || !self.lock().closing;
+                catch_panic(|| perform(&*self.file_system, &batch, may_repeat)).flatten()
+            }
+        };
         self.device.release(batch.iter().map(|operation| operation.bytes() as u64).sum());
-        if self.finish_batch(batch, ticket, result) {
+
+        // Operations that have arrived meanwhile get a new job, which waits behind the other groups. A loop would let
+        // a busy group keep its writer for ever.
+        let has_more = self.finish_batch(batch, ticket, result);
+        if has_more {
             self.schedule_job(&self.writers, Self::write_batch);
         }
         if let Err(error) = catch_panic(&self.notify) {
@@ -200,25 +256,29 @@ impl WriteQueue {
         }
     }
 
-    /// Returns whether the queue needs another job.
+    /// Records the result of the batch that ends with `ticket`. Returns whether the queue needs another job.
     fn finish_batch(&self, batch: Vec<QueuedOperation>, ticket: u64, result: Result<(), DiskError>) -> bool {
         let mut queue = self.lock();
         match result {
             Ok(()) => queue.durable = ticket,
-            // Faults D3 and D5: after a failed sync it is unknown which bytes reached the device, and a second sync
-            // would not tell.
+            // A failure is final: after a failed sync it is unknown which bytes reached the device, and a second sync
+            // would not tell (fault D3).
             Err(error) => {
                 queue.failed.get_or_insert(error);
             }
         }
+
+        // The newest batch has a weight of 1/16 in the average. Batches without appends to the log do not count.
         let log_bytes: usize = batch.iter().map(QueuedOperation::log_bytes).sum();
         if log_bytes > 0 {
             queue.batch_bytes = queue.batch_bytes.saturating_mul(15).saturating_add(log_bytes) / 16;
         }
+
         if let Some(QueuedOperation::Write { mut bytes, .. }) = batch.into_iter().next_back() {
             clear_buffer(&mut bytes, self.device.groups());
             queue.spare_buffer = bytes;
         }
+
         if queue.closing {
             self.job_ended.notify_all();
         }
@@ -226,30 +286,34 @@ impl WriteQueue {
         queue.is_scheduled
     }
 
+    /// Whether a new file may be prepared: no other one is waiting, being written, or ready.
     pub(super) fn can_prepare(&self) -> bool {
         let queue = self.lock();
         queue.unprepared.is_none() && !queue.is_preparing && queue.prepared.is_none()
     }
 
-    /// The file gets its final name with the next submitted operation, because only the caller knows which names are in
-    /// use.
+    /// Begins to prepare a file in the background. The file gets its final name with the next submitted operation,
+    /// because only the caller has the names that are in use.
     pub(super) fn prepare(self: &Arc<Self>, file: PreparedFile) {
         self.device.claim(file.len);
         self.lock().unprepared = Some(file);
         self.schedule_job(&self.preparers, Self::write_spare);
     }
 
-    /// The job of a thread that prepares files.
+    /// The job of a thread that prepares files: creates the waiting file, and publishes it as `prepared`.
     fn write_spare(self: &Arc<Self>) {
         let mut queue = self.lock();
+        // `close` may have cancelled the preparation.
         let Some(spare) = queue.unprepared.take() else { return };
         queue.is_preparing = true;
         drop(queue);
+
         let written = self.write_zeros(&spare);
         if written.is_err() {
-            // A file that remains is deleted at the next start.
+            // The incomplete file must not occupy space. If this fails too, the next start deletes it.
             let _ = self.file_system.remove(spare.file, &spare.temporary_name);
         }
+
         let mut queue = self.lock();
         match written {
             Ok(()) => {
@@ -257,29 +321,37 @@ impl WriteQueue {
                 queue.full_since = None;
             }
             Err(DiskError::Full { .. }) => queue.full_since = Some(Instant::now()),
+            // Preparing is optional, so its failure does not stop the log.
             Err(_) => {}
         }
         queue.is_preparing = false;
         self.job_ended.notify_all();
     }
 
+    /// Creates the file under its temporary name, allocates its space, and makes it durable.
     fn write_zeros(&self, spare: &PreparedFile) -> Result<(), DiskError> {
         let PreparedFile { file, temporary_name: ref name, len, .. } = *spare;
         let reserved = self.file_system.create(file, name).and_then(|()| self.file_system.reserve(file, name, len));
+        // The file system has now counted the space, or the file will not need it.
         self.device.release(len);
         reserved?;
+
+        // Under large batches, written zeros cost more than they save.
         if self.lock().batch_bytes >= LARGE_BATCH_BYTES {
             return self.file_system.sync(file, name);
         }
+
         let zeros = vec![0; ZEROS_WRITTEN];
         let mut at = 0;
         while at < len {
+            // `close` waits for this job, and a long file would delay it.
             if self.lock().closing {
                 return Err(DiskError::Io { what: format!("prepare {name}: the disk is closing") });
             }
             let part = usize::try_from(len.saturating_sub(at)).unwrap_or(usize::MAX).min(ZEROS_WRITTEN);
             self.file_system.write(file, name, at, zeros.get(..part).unwrap_or(&zeros))?;
             at = at.saturating_add(part as u64);
+            // One long sync at the end would delay the syncs of the log.
             if at.is_multiple_of(ZEROS_SYNCED) || at >= len {
                 self.file_system.sync(file, name)?;
             }
@@ -295,17 +367,22 @@ impl fmt::Debug for WriteQueue {
 }
 
 impl QueuedOperation {
+    /// The number of bytes that this operation writes.
     const fn bytes(&self) -> usize {
         if let Self::Write { bytes, .. } = self { bytes.len() } else { 0 }
     }
 
+    /// The number of bytes that this operation writes to a segment of the log, unlike a snapshot or another file.
     fn log_bytes(&self) -> usize {
         if matches!(self, Self::Write { name, .. } if name.starts_with(SEGMENT)) { self.bytes() } else { 0 }
     }
 }
 
-/// All operations are durable on return. Consecutive writes are synced together; every other operation is a barrier
-/// (contract 3). While the operating system lacks a resource for an operation, and `may_repeat` returns `true`, the
+/// Performs operations in order on this thread. They are all durable if it returns `Ok`.
+///
+/// Consecutive writes share one sync per file. Every other operation is a *barrier*: the writes before it are synced
+/// first (contract 3 of `Disk`), so that, for example, a file never gets its final name before its contents are
+/// durable. While the operating system lacks a resource for an operation, and `may_repeat` returns `true`, the
 /// operation is repeated.
 pub(super) fn perform(
     file_system: &dyn FileSystem,
@@ -318,11 +395,15 @@ pub(super) fn perform(
             result => return result,
         }
     };
+
+    // The files with writes that are not synced yet: the name of each by its number.
     let mut written = BTreeMap::new();
     let sync_all = |written: &mut BTreeMap<u64, &String>| {
         take(written).into_iter().try_for_each(|(file, name)| {
             let start = Instant::now();
             let synced = repeat(&|| file_system.sync(file, name));
+            // The long syncs of a received snapshot would distort the latency of the log, so they have their own
+            // metric.
             let durations = if name.starts_with(RECEIVING) {
                 histogram!("raft_disk_snapshot_fsync_duration_seconds")
             } else {
@@ -332,8 +413,10 @@ pub(super) fn perform(
             synced
         })
     };
+
     for operation in operations {
-        if !matches!(operation, QueuedOperation::Write { .. }) {
+        let is_barrier = !matches!(operation, QueuedOperation::Write { .. });
+        if is_barrier {
             sync_all(&mut written)?;
         }
         repeat(&|| match operation {
@@ -349,7 +432,8 @@ pub(super) fn perform(
     sync_all(&mut written)
 }
 
-/// A panic fails only its own group, and leaves no caller waiting for ever.
+/// Runs `work`, and turns a panic into an error. So a panic fails only its own group, and leaves no caller waiting for
+/// ever.
 fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, DiskError> {
     catch_unwind(AssertUnwindSafe(work))
         .map_err(|_| DiskError::Io { what: String::from("a writer thread has panicked") })

@@ -1,12 +1,16 @@
 //! Reads the users and roles in a snapshot of etcd.
 //!
+//! Each one is added with the same `UserChange`s that an operator would send, so the limits of the store apply. The
+//! numbers in the table are the tags of protobuf fields.
+//!
 //! | bucket | key | value |
 //! |---|---|---|
 //! | `authRoles` | the name | 2 permissions (1 type, 2 key, 3 end of the range) |
 //! | `authUsers` | the name | 2 bcrypt hash, 3 roles, 4 options (1 no password) |
 //! | `auth` | `authEnabled` | the byte 0 or 1 |
 //!
-//! etcd may store empty ranges, grants of missing roles and invalid hashes. They permit nothing there, and are omitted here.
+//! etcd may store empty ranges, grants of missing roles and invalid hashes. They permit nothing there, and are omitted
+//! here.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Seek};
@@ -17,8 +21,11 @@ use super::{ImportError, shown};
 use crate::command::KeyRange;
 use crate::users::{Access, PasswordHash, Permission, ROOT, UserChange, UserError, Users};
 
+/// Returns the users and roles of the file. `nonce` is random, and is used to convert the password hashes.
 pub(super) fn read(file: &mut BoltFile<'_, impl Read + Seek>, nonce: [u8; 16]) -> Result<Users, ImportError> {
     let mut users = Users::default();
+
+    // The order matters: a user needs its roles, and authentication can only be enabled once the user root exists.
     file.visit_backwards("authRoles", |name, role| add_role(&mut users, text(name)?, Fields::of(role)?))?;
     file.visit_backwards("authUsers", |name, user| add_user(&mut users, text(name)?, Fields::of(user)?, nonce))?;
     file.visit_backwards("auth", |name, value| match (name, value) {
@@ -28,6 +35,7 @@ pub(super) fn read(file: &mut BoltFile<'_, impl Read + Seek>, nonce: [u8; 16]) -
     Ok(users)
 }
 
+/// Adds a role with its permissions.
 fn add_role(users: &mut Users, name: &str, role: Fields<'_>) -> Result<(), ImportError> {
     apply(users, name, &UserChange::AddRole { role: name.into() })?;
     // etcd may list a range twice, and then both permissions apply.
@@ -38,10 +46,11 @@ fn add_role(users: &mut Users, name: &str, role: Fields<'_>) -> Result<(), Impor
             0 => Access::Read,
             1 => Access::Write,
             2 => Access::ReadWrite,
+            // An unknown type permits nothing.
             _ => continue,
         };
-        let combined =
-            permissions.entry(KeyRange::of_etcd_permission(permission.bytes(2), permission.bytes(3))).or_insert(access);
+        let keys = KeyRange::of_etcd_permission(permission.bytes(2), permission.bytes(3));
+        let combined = permissions.entry(keys).or_insert(access);
         if *combined != access {
             *combined = Access::ReadWrite;
         }
@@ -51,14 +60,17 @@ fn add_role(users: &mut Users, name: &str, role: Fields<'_>) -> Result<(), Impor
     })
 }
 
+/// Adds a user with its password and its roles.
 fn add_user(users: &mut Users, name: &str, user: Fields<'_>, nonce: [u8; 16]) -> Result<(), ImportError> {
     let has_password = Fields::of(user.bytes(4))?.number(1) == 0;
-    let password = PasswordHash::from_bcrypt(user.bytes(2), nonce).filter(|_| has_password);
+    // The option "no password" overrides a stored hash.
+    let password = if has_password { PasswordHash::from_bcrypt(user.bytes(2), nonce) } else { None };
     apply(users, name, &UserChange::AddUser { user: name.into(), password })?;
     user.repeated(3)
         .try_for_each(|role| apply(users, name, &UserChange::GrantRole { user: name.into(), role: text(role)?.into() }))
 }
 
+/// Applies a change, but ignores the grant of an empty range or of a missing role. `name` is for the error message.
 fn apply(users: &mut Users, name: &str, change: &UserChange) -> Result<(), ImportError> {
     match users.apply(change) {
         Ok(()) | Err(UserError::EmptyRange | UserError::RoleNotFound) => Ok(()),
