@@ -1,4 +1,7 @@
-//! Server for the clients of etcd v3: gRPC and the JSON gateway on one port.
+//! The etcd port: a server for the clients of etcd v3, with gRPC and the JSON gateway on one port.
+//!
+//! The port has no data of its own. It translates each *call* (one RPC, with one message or a stream in each direction)
+//! to operations and queries of the store. This file starts the port, and has the steps that all calls share.
 //!
 //! | layer | files | contents |
 //! |---|---|---|
@@ -6,9 +9,18 @@
 //! | calls | `call.rs`, `call_options.rs`, `messages.rs`, `json.rs`, `error.rs` | the messages of a call, in either format |
 //! | services | `kv.rs`, `txn.rs`, `large_results.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `auth.rs`, `cluster.rs`, `maintenance.rs` | translation to operations and queries |
 //!
-//! `routes.rs` leads a call to its service. Everything runs on the client thread, except the work on large responses.
+//! A put or a get takes this path:
 //!
-//! Keys and values are bytes literals. `docs/ETCD.md` lists the differences from etcd.
+//! 1. `connection.rs` admits the connection, and selects the protocol.
+//! 2. `grpc.rs` or `gateway.rs` starts a task for the call, which runs `Handler::handle`.
+//! 3. `routes.rs` finds the function for the method, and `Handler::unary` decodes the request.
+//! 4. `kv.rs` writes to the store or reads from it, and `Handler::unary` encodes the response.
+//!
+//! Everything runs on the client thread, which all ports share. Only the work on large responses moves to other
+//! threads.
+//!
+//! In the store, the keys and values of this port are literals of type bytes. `docs/ETCD.md` lists the differences from
+//! etcd.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -50,11 +62,15 @@ use connection::Reservation;
 use crate::local::LocalStore;
 use crate::monitor::{Monitor, calls};
 
+/// The state that all connections of the port share.
 struct EtcdServer {
+    /// The store without a user. A call that needs permissions uses `Handler::store`.
     store: LocalStore,
     cluster: ClusterView,
+    /// Answers the probes and the requests for metrics.
     monitor: Monitor,
     limits: ConnectionLimits,
+    /// Limits the number of connections.
     open: OpenConnections,
     /// The memory that is reserved by *unauthenticated* connections: those on which no user has called yet.
     unauthenticated_bytes: Cell<usize>,
@@ -63,15 +79,18 @@ struct EtcdServer {
 /// The context in which the services handle one call.
 struct Handler {
     server: Rc<EtcdServer>,
-    /// For the user of this call.
+    /// The store for the user of this call, whose permissions it checks.
     store: Rc<LocalStore>,
-    /// The decoded request, and the results that are not encoded yet.
+    /// Counts the decoded request, and the results that are not encoded yet, towards the memory budget of all clients.
     memory: Reservation,
     /// Whether a write of this call is applied, or may still be.
     may_have_written: Cell<bool>,
 }
 
-/// Serves etcd's clients on `address`. `peers` are the options with which this server asks the other members for their `urls`.
+/// Serves etcd's clients on `address`.
+///
+/// `urls` are the client URLs of this server in the list of members. `peers` are the options with which this server
+/// asks the other members for theirs.
 pub(crate) fn serve_etcd(
     tcp: &Tcp,
     store: &LocalStore,
@@ -82,7 +101,8 @@ pub(crate) fn serve_etcd(
 ) -> Result<(), TcpError> {
     let limits = tcp.limits();
     let own_store = store.clone();
-    // A client that offers both protocols, such as curl, wants the gateway.
+    // TLS selects the first of these protocols that the client offers. A client that offers both, such as curl, wants
+    // the gateway.
     tcp.listen(&store.inbox, address, &["http/1.1", "h2"], move || {
         let cluster = ClusterView::start(&own_store.inbox, urls, peers);
         let open = OpenConnections::new(limits.port_clients_max, "raft_network_etcd_connections");
@@ -101,7 +121,8 @@ pub(crate) fn serve_etcd(
 }
 
 impl Handler {
-    /// `method` is the path of gRPC.
+    /// Runs one call to its end, and sends its status to the client. `method` is the path of the call in gRPC, also for
+    /// the gateway.
     async fn handle(&self, method: &str, options: CallOptions, mut call: Call) {
         let start = Instant::now();
         let result = tokio::select! {
@@ -110,14 +131,20 @@ impl Handler {
             result = self.route(method, &mut call) => result,
             expired = options.expired() => Err(expired),
         };
+
+        // A call can fail after it has submitted a write. Its error must not suggest that nothing was done.
         let result = if self.may_have_written.get() { result.map_err(error::after_write) } else { result };
+
+        // Only known methods are counted. Otherwise a client could create any number of metrics.
         if let Some(route) = routes::ROUTES.iter().find(|route| route.method == method) {
-            calls::count(route.method, result.as_ref().map_or_else(Status::code, |()| Code::Ok), start.elapsed());
+            let code = result.as_ref().map_or_else(Status::code, |()| Code::Ok);
+            calls::count(route.method, code, start.elapsed());
         }
         call.output.finish(result).await;
     }
 
-    /// For a wait that has no end of its own. The client continues it on another server (fault K3).
+    /// Runs `wait`, but fails as soon as this server begins to stop. A wait without an end of its own, such as a watch,
+    /// would otherwise delay the stop. The client continues on another server (fault K3).
     async fn until_stop<T>(&self, wait: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         let mut stop = self.server.store.inbox.stop_guard();
         tokio::select! {
@@ -127,7 +154,9 @@ impl Handler {
         }
     }
 
-    /// Ends a stream once this server is unavailable (fault K3). The text is none of etcd's, so clients resume it on another server.
+    /// Runs `stream`, but fails once this server is unavailable, for example because it cannot apply entries. The
+    /// client would otherwise wait for responses that never come. The error has none of etcd's texts, so clients resume
+    /// the stream on another server.
     async fn while_available(&self, stream: impl Future<Output = Result<(), Status>>) -> Result<(), Status> {
         tokio::select! {
             biased;
@@ -136,7 +165,8 @@ impl Handler {
         }
     }
 
-    /// Stops `respond` if the client cancels the call.
+    /// Serves a call with one request and one response: decodes the request, runs `respond`, and sends its result.
+    /// Drops `respond` if the client cancels the call.
     async fn unary<Q: call::Wire, A: call::Wire>(
         &self,
         Call { input, output }: &mut Call,
@@ -151,24 +181,27 @@ impl Handler {
         output.send([response], &self.memory).await
     }
 
+    /// Returns the header of a response. It is always `Some`, because the messages have an optional field for it.
     fn header(&self, revision: u64) -> Option<messages::ResponseHeader> {
         Some(self.server.cluster.header(revision))
     }
 }
 
-/// Slow work runs on another thread, so that it delays no other client.
+/// Runs `work` on another thread if it is slow, so that it delays no other client. Otherwise runs it in place.
 async fn on_other_thread_if<R: Send + 'static>(
     is_slow: bool,
     work: impl FnOnce() -> R + Send + 'static,
 ) -> Result<R, Status> {
-    /// More threads would take the processors from the event loop.
+    /// The permits for slow work. More threads would take the processors from the event loop.
     static THREADS: Semaphore = Semaphore::const_new(2);
     if !is_slow {
         return Ok(work());
     }
-    let thread = THREADS.acquire().await;
+
+    let permit = THREADS.acquire().await;
     let finished = spawn_blocking(move || {
-        let _thread = thread;
+        // The thread holds the permit, because the work continues even if the call is cancelled.
+        let _permit = permit;
         work()
     });
     finished.await.map_err(|error| Status::unavailable(error.to_string()))

@@ -1,4 +1,5 @@
-//! For the tests and fuzz targets of this repository (feature `internals`). Not an API.
+//! Exposes private parts of this crate to the tests and fuzz targets of this repository (feature `internals`). This is
+//! no API: it may change at any time.
 
 use bytes::Bytes;
 
@@ -8,7 +9,10 @@ use crate::resp::parser::{RespParser, copy_words};
 #[cfg(feature = "etcd")]
 pub mod etcd;
 
-/// Parses Redis commands until the first error. Omits those that exceed a limit.
+/// Feeds `pieces` to the parser of the Redis protocol, as if each were one read from a socket.
+///
+/// Returns the words of each command, and the error that has ended the input, if any. Omits the commands that exceed a
+/// limit.
 pub fn read_resp<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Vec<Bytes>>, Option<String>) {
     let mut parser = RespParser::default();
     let mut commands = Vec::new();
@@ -17,6 +21,7 @@ pub fn read_resp<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Vec<Byt
         loop {
             match parser.next(|words| words.ok().map(copy_words)) {
                 Ok(Some(words)) => commands.extend(words),
+                // The next command needs more input.
                 Ok(None) => break,
                 Err(error) => return (commands, Some(error.to_string())),
             }

@@ -1,4 +1,11 @@
-//! The store as a front end sees it on its own server.
+//! [`LocalStore`], the handle through which the front ends write and read the store on their own server.
+//!
+//! * A write is encoded as a command, and goes through the Raft log. The command names its *caller*, the identity of
+//!   the client. The state machine checks the caller's permissions when it applies the command.
+//! * A read does not enter the log. It runs a function on this server's state machine, and checks the permissions in
+//!   that same state. A linearizable read first waits until this state has all completed writes.
+//!
+//! The submodules add logins, watches, and the limits of the history.
 
 use std::borrow::Borrow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -23,32 +30,50 @@ mod summary;
 mod unauthenticated;
 pub(crate) mod watchers;
 
-/// The state machine of a server of the store.
+/// The state machine of a server: the store, inside the sessions that apply a remote client's retries only once.
 pub(crate) type StoreMachine = Sessions<KvMachine>;
 
-/// The store for one caller, whose writes, queries and watches are checked. Clones share the dispatcher of their watchers.
+/// A handle to the store for one caller, whose permissions apply to all writes, queries and watches. Clones share the
+/// watch dispatcher, the queue of logins, and the write filter.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalStore {
+    /// Passes requests to the server's event loop, and gives access to its state machine.
     pub(crate) inbox: Inbox,
+    /// The task that wakes the watchers. The watchers own it, so it exists only while there are any.
     pub(crate) dispatcher: Arc<Mutex<Weak<DispatchTask>>>,
     pub(crate) caller: Arc<Caller<'static>>,
+    /// The logins that wait for their password to be hashed.
     hashes: Arc<HashQueue>,
+    /// Keeps the writes of unauthenticated clients out of the log.
     write_filter: Arc<UnauthenticatedFilter>,
 }
 
+/// How recent the state must be that a read sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Consistency {
+    /// The state has all writes that any server has acknowledged before the read began. This needs a leader.
     Linearizable,
-    /// The state of this server, which has all writes that it has acknowledged.
+    /// The state of this server as it is. It has all writes that this server has acknowledged, but may lack others.
     Local,
 }
 
+/// Why a request to the [`LocalStore`] has failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum LocalError {
+    /// The server has not completed the request, for example because there is no leader.
     #[error(transparent)]
     Server(#[from] Error),
+    /// The store has rejected the request, for example because the caller lacks a permission.
     #[error(transparent)]
     Store(#[from] StoreError),
+}
+
+/// The two ways of a write into the log, each with the future of its reply.
+enum Submission<A, C> {
+    /// The write filter has admitted the caller.
+    Admitted(A),
+    /// The caller may be unauthenticated, so the write first waits for a check of the current users.
+    AfterCheck(C),
 }
 
 impl From<UserError> for LocalError {
@@ -58,7 +83,7 @@ impl From<UserError> for LocalError {
 }
 
 impl LocalStore {
-    /// The caller is anonymous.
+    /// Returns a handle for an anonymous caller.
     pub(crate) fn new(inbox: Inbox) -> Self {
         Self {
             inbox,
@@ -73,17 +98,21 @@ impl LocalStore {
         Self { caller: caller.into(), ..self.clone() }
     }
 
-    /// See [`Inbox::for_client`].
+    /// Returns a handle whose reads count as those of one client. Under overload, the clients are served round-robin.
     pub(crate) fn for_client(&self) -> Self {
         Self { inbox: self.inbox.for_client(), ..self.clone() }
     }
 
-    /// For a caller that has one write at a time, such as a Redis connection.
+    /// Like [`write_for`](Self::write_for), under a random client number. That suits a caller that has only one write
+    /// in flight, such as a Redis connection, because it needs no order among its writes.
     pub(crate) async fn write(&self, operations: InlineList<&Operation>) -> Result<Outcomes, LocalError> {
         self.write_for(rand::random(), operations).await
     }
 
-    /// Applies the operations as one command, exactly once. `client` is that of [`Inbox::write_for`].
+    /// Applies the operations as one command: atomically, and exactly once. Returns their outcomes.
+    ///
+    /// The writes of one `client` keep their order, see [`Inbox::write_for`]. This is no `async fn`, so that the future
+    /// does not borrow the operations, and an admitted write is submitted before the first poll.
     pub(crate) fn write_for(
         &self,
         client: u64,
@@ -91,24 +120,31 @@ impl LocalStore {
     ) -> impl Future<Output = Result<Outcomes, LocalError>> + use<> {
         let bytes: usize = operations.iter().map(|operation| operation.bytes().saturating_add(OPERATION_BYTES)).sum();
         let mut command = Vec::with_capacity(bytes + self.caller.name().map_or(0, |name| name.len() + OPERATION_BYTES));
+
+        // The command bypasses the sessions. Only a remote client needs one, because it may retry on another server.
         command.extend_from_slice(DIRECT_PREFIX);
         self.caller.write_prefix(&mut command);
         codec::encode_into(&operations, &mut command);
+
         let write_filter = self.write_filter.clone();
-        let written = if write_filter.admits(&self.caller) {
-            Ok(self.inbox.write_for(client, command))
+        let submission = if write_filter.admits(&self.caller) {
+            Submission::Admitted(self.inbox.write_for(client, command))
         } else {
-            Err(Box::pin(self.clone().write_if_user(client, command)))
+            // This path is rare. The box keeps its state out of the future of every other write.
+            Submission::AfterCheck(Box::pin(self.clone().write_if_user(client, command)))
         };
         async move {
-            let (_, reply) = match written {
-                Ok(admitted) => admitted.await?,
-                Err(suspected) => suspected.await?,
+            let (_, reply) = match submission {
+                Submission::Admitted(write) => write.await?,
+                Submission::AfterCheck(write) => write.await?,
             };
             let outcomes: Outcomes = codec::decode(&reply).map_err(|_| Error::ReplyLost)?;
+
+            // A command ends at the operation that fails, so only the last outcome can be an error.
             match outcomes.last() {
                 Some(OperationOutcome::Malformed { what }) => Err(invalid(what)),
                 Some(&OperationOutcome::Failed(StoreError::User(error))) if error.is_denial() => {
+                    // A denied write has entered the log. From now on, the filter checks the callers first.
                     write_filter.on_denial();
                     Err(error.into())
                 }
@@ -117,6 +153,7 @@ impl LocalStore {
         }
     }
 
+    /// Answers one query, if the caller may send it. A reply that reports a failure becomes an error.
     pub(crate) async fn query(&self, query: &KvQuery, consistency: Consistency) -> Result<QueryReply, LocalError> {
         match self.read_permitted(&[query], consistency, |store| store.read(&[query]).pop()).await? {
             Some(QueryReply::Failed(error)) => Err(error.into()),
@@ -132,10 +169,14 @@ impl LocalStore {
         consistency: Consistency,
         read: impl Fn(&KvMachine) -> R,
     ) -> Result<R, LocalError> {
-        self.read_checked(consistency, |store| store.check_queries(&self.caller, queries).map(|()| read(store))).await
+        self.read_checked(consistency, |store| {
+            store.check_queries(&self.caller, queries)?;
+            Ok(read(store))
+        })
+        .await
     }
 
-    /// A follower may not have applied a grant yet, so only a linearizable read denies a request.
+    /// Runs `read`, which checks a permission and may deny the request.
     async fn read_checked<R>(
         &self,
         mut consistency: Consistency,
@@ -143,18 +184,20 @@ impl LocalStore {
     ) -> Result<R, LocalError> {
         loop {
             match self.read(consistency, &read).await? {
+                // A follower may not have applied a recent grant yet, so only a linearizable read may deny a request.
                 Err(_) if consistency == Consistency::Local => consistency = Consistency::Linearizable,
                 result => return Ok(result?),
             }
         }
     }
 
-    /// Needs no permission.
+    /// Returns the status of the store, such as its revision. Needs no permission.
     pub(crate) async fn status(&self, consistency: Consistency) -> Result<StoreStatus, LocalError> {
         Ok(self.read(consistency, KvMachine::status).await?)
     }
 
-    /// Checks no permission, so `read` must not return keys or values to a client.
+    /// Runs `read` on the state of this server. Checks no permission, so `read` must not return keys or values to a
+    /// client.
     pub(crate) async fn read<R>(&self, consistency: Consistency, read: impl Fn(&KvMachine) -> R) -> Result<R, Error> {
         let read = move |sessions: &StoreMachine| read(sessions.machine());
         match consistency {
@@ -164,18 +207,21 @@ impl LocalStore {
     }
 }
 
+/// Returns the error for a reply whose type does not match the request.
 pub(crate) fn unexpected_reply() -> LocalError {
     invalid("unexpected reply of the store")
 }
 
+/// Returns the error for a malformed request, which had no effect.
 pub(crate) fn invalid(what: &str) -> LocalError {
     Error::from(Rejection::Invalid { what: what.into() }).into()
 }
 
-/// No code panics while it holds one of these locks.
+/// Locks a mutex, and ignores poisoning: no code panics while it holds one of these locks.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The encoding of an operation or a caller needs about this many bytes besides its key, value or name.
+/// The encoding of an operation or a caller needs about this many bytes besides its key, value or name. The estimate
+/// only sizes the buffer of a command, so that it rarely has to grow.
 const OPERATION_BYTES: usize = 48;

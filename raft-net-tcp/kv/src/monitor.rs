@@ -1,4 +1,8 @@
-//! The probes and the metrics of a server, for all ports that speak HTTP.
+//! The health probes and the metrics of a server, for Kubernetes, load balancers and Prometheus.
+//!
+//! This file decides the responses, and contains no HTTP server. The etcd port, or an HTTP server of the program,
+//! passes the path of each request to [`Monitor::respond`]. The paths and formats are those of etcd, so that existing
+//! probes and alerts work.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,7 +21,8 @@ use crate::local::StoreMachine;
 pub(crate) mod calls;
 mod metrics;
 
-/// Answers the requests of monitoring systems, as etcd does. The etcd port has one; create another for an HTTP server of your own.
+/// Answers the requests of monitoring systems, as etcd does. The etcd port has one; create another for an HTTP server
+/// of your own.
 ///
 /// | path | response |
 /// |---|---|
@@ -42,14 +47,16 @@ pub struct MonitorResponse {
     pub is_ok: bool,
     /// The header `Content-Type`.
     pub content_type: &'static str,
-    /// It contains no keys or values.
+    /// The text of the response. It contains no keys or values of the store.
     pub body: String,
 }
 
 /// A condition that etcd reports as an alarm. Here it lasts exactly as long as its cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Alarm {
+    /// The disk or the quota is full.
     NoSpace,
+    /// The states of the servers differ.
     Corrupt,
 }
 
@@ -58,8 +65,8 @@ impl Monitor {
     pub const DURATION_BUCKETS: [f64; 14] =
         [0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048, 4.096, 8.192];
 
-    /// For a server from [`spawn`](crate::spawn). Without `recorded`, there are only the metrics of the store and of its ports, not
-    /// [those of the server](raft_net_tcp#metrics).
+    /// Creates a monitor for a server from [`spawn`](crate::spawn). Without `recorded`, there are only the metrics of
+    /// the store and of its ports, not [those of the server](raft_net_tcp#metrics).
     #[must_use]
     pub fn new(inbox: Inbox, tcp: Tcp, recorded: Option<RecordedMetrics>) -> Self {
         metrics::register_rare_events();
@@ -72,21 +79,15 @@ impl Monitor {
             "/livez" => in_time(self.check_live()).await.map(|()| "ok\n".into()),
             "/readyz" => in_time(self.check_ready()).await.map(|()| "ok\n".into()),
             "/metrics" => in_time(self.metrics()).await,
-            "/health" => {
-                let checked = in_time(self.check_health(query)).await;
-                let is_ok = checked.is_ok();
-                let reason =
-                    checked.err().unwrap_or_default().replace(|c: char| c.is_control() || "\"\\".contains(c), " ");
-                let body = format!(r#"{{"health":"{is_ok}","reason":"{reason}"}}"#);
-                return Some(MonitorResponse { is_ok, content_type: "application/json", body });
-            }
+            "/health" => return Some(health_response(in_time(self.check_health(query)).await)),
             _ => return None,
         };
         let content_type = "text/plain; version=0.0.4; charset=utf-8";
         Some(MonitorResponse { is_ok: text.is_ok(), content_type, body: text.unwrap_or_else(|reason| reason + "\n") })
     }
 
-    /// A server that opens or repairs its files must not be killed.
+    /// Checks that the event loop responds. A server that opens or repairs its files passes too, because a failed
+    /// liveness probe would get it killed.
     async fn check_live(&self) -> Result<(), Error> {
         if self.is_recovering() { Ok(()) } else { self.status().await.map(drop) }
     }
@@ -95,13 +96,15 @@ impl Monitor {
         readiness(&self.settled_status().await?)
     }
 
+    /// Checks for alarms, and then for readiness. The errors for an alarm and for a missing leader are those of etcd.
     async fn check_health(&self, query: &str) -> Result<(), String> {
         let has = |name, value| query.split('&').any(|pair| pair.split_once('=') == Some((name, value)));
         let is_excluded = |alarm: &Alarm| has("exclude", alarm.name());
         if let Some(alarm) = self.inbox.status().borrow().iter().flat_map(Alarm::all_of).find(|it| !is_excluded(it)) {
             return Err(format!("ALARM {}", alarm.name()));
         }
-        // Older releases of kubeadm use this as the liveness probe.
+
+        // Older releases of kubeadm use this as the liveness probe, so it must not depend on a leader.
         if has("serializable", "true") {
             return self.check_live().await.map_err(|error| error.to_string());
         }
@@ -111,43 +114,51 @@ impl Monitor {
         }
     }
 
+    /// Returns all metrics, in the text format of Prometheus.
     async fn metrics(&self) -> Result<String, Error> {
-        /// Unauthenticated clients may ask for the metrics.
+        /// Unauthenticated clients may ask for the metrics, so rendering them may occupy only one thread.
         static THREAD: Semaphore = Semaphore::const_new(1);
         self.check_running()?;
         let status = self.tcp.status(&self.inbox).await?;
         self.inbox.record_gauges();
+        // If the state machine is busy or cannot be read, only the metrics of the store are left out.
         let store = timeout(SHORT_WAIT, self.inbox.read_local(|store: &StoreMachine| store.machine().status())).await;
         let text = metrics::of_status(&status, store.ok().and_then(Result::ok));
         #[cfg(feature = "etcd")]
         let text = text + &calls::text(&self.inbox).await;
+
         let recorded = self.recorded.clone();
         let thread = THREAD.acquire().await;
         let rendered = spawn_blocking(move || {
+            // The permit is held until the text is complete, even if the client has left.
             let _thread = thread;
-            metrics::with_names_of_etcd(&(text + &recorded.map(|render| render()).unwrap_or_default()))
+            let recorded_text = recorded.map(|render| render()).unwrap_or_default();
+            metrics::with_names_of_etcd(&(text + &recorded_text))
         });
         rendered.await.map_err(|_| ServerError::ShutDown.into())
     }
 
-    /// After an election, a server needs a few ticks to confirm that it has caught up. That must not fail a probe.
+    /// Returns the status, after a short wait if the server is catching up. After an election, a server needs a few
+    /// ticks to confirm that it has caught up. That must not fail a probe.
     async fn settled_status(&self) -> Result<Status, String> {
         let is_settled = |it: &Option<Status>| it.as_ref().is_none_or(|it| it.readiness != Readiness::CatchingUp);
         drop(timeout(SHORT_WAIT, self.inbox.status().wait_for(is_settled)).await);
         self.status().await.map_err(|error| error.to_string())
     }
 
-    /// Asks the event loop, because the published status of a blocked server is out of date.
+    /// Asks the event loop for the status. The published status would not reveal a server that is blocked.
     async fn status(&self) -> Result<Status, Error> {
         self.check_running()?;
         self.inbox.inspect(|server| server.status()).await
     }
 
-    /// A request to the event loop would wait until the server has opened or repaired its files.
+    /// Fails while the server opens or repairs its files. A request to the event loop would wait until that is
+    /// complete.
     fn check_running(&self) -> Result<(), Rejection> {
         if self.is_recovering() { Err(Rejection::Recovering) } else { Ok(()) }
     }
 
+    /// Whether the server opens or repairs its files. It publishes no status meanwhile.
     fn is_recovering(&self) -> bool {
         self.inbox.status().borrow().is_none()
     }
@@ -160,10 +171,13 @@ impl fmt::Debug for Monitor {
 }
 
 impl Alarm {
+    /// Returns the alarms of a server with this status.
     pub(crate) fn all_of(status: &Status) -> impl Iterator<Item = Self> + use<> {
         let is_full = !status.has_free_space || status.growth_refusal.as_ref().is_some_and(lacks_space);
         let is_corrupt = status.readiness == Readiness::StatesDiffer;
-        is_full.then_some(Self::NoSpace).into_iter().chain(is_corrupt.then_some(Self::Corrupt))
+        let no_space = if is_full { Some(Self::NoSpace) } else { None };
+        let corrupt = if is_corrupt { Some(Self::Corrupt) } else { None };
+        no_space.into_iter().chain(corrupt)
     }
 
     pub(crate) const fn name(self) -> &'static str {
@@ -174,10 +188,22 @@ impl Alarm {
     }
 }
 
+/// Whether a write was refused because a disk or the quota is full.
 pub(crate) const fn lacks_space(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::DiskFull | Refusal::QuotaExceeded { .. })
 }
 
+/// Formats the result of `/health` as etcd's JSON.
+fn health_response(checked: Result<(), String>) -> MonitorResponse {
+    let is_ok = checked.is_ok();
+    // The reason becomes a JSON string, so each character that would need an escape is replaced.
+    let needs_escape = |c: char| c.is_control() || "\"\\".contains(c);
+    let reason = checked.err().unwrap_or_default().replace(needs_escape, " ");
+    let body = format!(r#"{{"health":"{is_ok}","reason":"{reason}"}}"#);
+    MonitorResponse { is_ok, content_type: "application/json", body }
+}
+
+/// Returns the reason why a server with this status is not ready, if there is one.
 fn readiness(status: &Status) -> Result<(), String> {
     match status {
         Status { fault: Some(fault), .. } => Err(fault.to_string()),
@@ -186,12 +212,15 @@ fn readiness(status: &Status) -> Result<(), String> {
     }
 }
 
+/// Runs a check for at most [`RESPONSE_TIME_MAX`], and turns its error into the text of a response.
 async fn in_time<T>(check: impl Future<Output = Result<T, impl fmt::Display>>) -> Result<T, String> {
     let checked = timeout(RESPONSE_TIME_MAX, check).await.map_err(|_| "the server does not respond")?;
     checked.map_err(|reason| reason.to_string())
 }
 
-/// A probe of Kubernetes waits for one second by default.
+/// The wait for something that a response can do without. It is half of the second for which a probe of Kubernetes
+/// waits by default.
 const SHORT_WAIT: Duration = Duration::from_millis(500);
 
+/// After this time, a request gets 503. Otherwise the requests to a blocked server would pile up.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(10);

@@ -1,16 +1,17 @@
-//! Server for Redis clients: commands in Redis's protocol (RESP2) become replicated operations of the key-value
-//! machine.
+//! The port for Redis clients: commands in Redis's protocol (RESP) become operations and queries of the replicated
+//! store. Each connection has one task (`connection.rs`), and all these tasks run on the server's client thread.
 //!
 //! # The path of a command
 //!
 //! 1. `parser.rs` splits the received bytes into commands.
-//! 2. `command_table.rs` selects a function in `command/`, which translates the command into operations (`SET k v` becomes a `Put`) or
-//!    queries (`GET k`).
+//! 2. `command_table.rs` selects a function in `command/`, which translates the command into operations (`SET k v`
+//!    becomes a `Put`) or queries (`GET k`).
 //! 3. `connection/batches.rs` groups consecutive writes into one transaction, and consecutive reads into one query.
 //! 4. `store.rs` submits the transaction to the server, which applies it exactly once.
 //! 5. `command/write.rs` and `command/read.rs` turn the outcomes into replies.
 //!
-//! Clients can connect to any server, and reads are linearizable on all of them. `docs/REDIS.md` lists the differences from Redis.
+//! Clients can connect to any server, and reads are linearizable on all of them. `docs/REDIS.md` lists the differences
+//! from Redis.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -37,17 +38,20 @@ mod transaction;
 use connection::RedisConnection;
 use cursors::ScanCursors;
 
+/// The state that all connections of the port share.
 struct RedisServer {
     limits: ConnectionLimits,
+    /// The store for an anonymous caller. Each connection derives a handle for its own user.
     store: LocalStore,
     cursors: ScanCursors,
+    /// Counts the admitted connections, and limits their number.
     open: OpenConnections,
 }
 
 /// Serves Redis clients on `address`, for the server with this inbox, whose state machine must be a
-/// [`KvMachine`](raft_kv::KvMachine) in [`Sessions`](raft_typed::session::Sessions).
-/// The port has the protections of [`Tcp::listen`]. While [users](raft_kv::users) are on, a client is the user of its `AUTH`, or else
-/// the one that its certificate names.
+/// [`KvMachine`](raft_kv::KvMachine) in [`Sessions`](raft_typed::session::Sessions). The port has the protections of
+/// [`Tcp::listen`]. While [users](raft_kv::users) are on, a client is the user of its `AUTH`, or else the one that its
+/// certificate names.
 ///
 /// # Errors
 /// The address is in use, or [exposed](raft_net_tcp::TcpOptions::check_exposure). A password does not replace TLS.
@@ -55,9 +59,12 @@ pub fn serve_redis(tcp: &Tcp, inbox: &Inbox, address: SocketAddr) -> Result<(), 
     listen_for_redis(tcp, &LocalStore::new(inbox.clone()), address)
 }
 
+/// Like [`serve_redis`], with a store that shares its queue of logins with the other ports.
 pub(crate) fn listen_for_redis(tcp: &Tcp, store: &LocalStore, address: SocketAddr) -> Result<(), TcpError> {
     let limits = tcp.limits();
     let own_store = store.clone();
+    // The outer closure runs once on the client thread, so its state can be in an `Rc`. The inner one runs for each
+    // accepted connection.
     tcp.listen(&store.inbox, address, &[], move || {
         let cursors = ScanCursors::new(rand::random());
         let open = OpenConnections::new(limits.port_clients_max, "raft_network_redis_connections");

@@ -1,4 +1,5 @@
-//! A server of the key-value store.
+//! Assembles a server of the key-value store: Raft with the block log and TCP, the store as its state machine, and the
+//! front ends through which clients reach it. `raftkv server` calls [`spawn`].
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -17,9 +18,11 @@ use crate::native::extension;
 #[cfg(feature = "redis")]
 use crate::resp::listen_for_redis;
 
-/// The ports for Redis and etcd clients, with [these certificates](raft_net_tcp::TcpOptions::port_security). By default there are
-/// none.
-/// Their clients also decide how long the [history](raft_kv::store::HistoryLimits) must be.
+/// The options of the ports for Redis and etcd clients. By default, neither port is open. They use [these
+/// certificates](raft_net_tcp::TcpOptions::port_security).
+///
+/// The limits of the [history](raft_kv::store::HistoryLimits), the recent changes that watches and reads of earlier
+/// revisions need, are here too, because they depend on the clients.
 #[derive(Clone, Default)]
 pub struct FrontEnds {
     /// The address of the ports. Default: the one on which the server listens.
@@ -28,20 +31,21 @@ pub struct FrontEnds {
     pub redis_port: Option<u16>,
     /// The port for the clients of etcd v3, with gRPC and JSON. It needs the feature `etcd`.
     pub etcd_port: Option<u16>,
-    /// The `clientURLs` of this server in the list of members. Default: the etcd port at [`listen`](Self::listen) if that is one
-    /// address, and otherwise at the host of this server.
+    /// The `clientURLs` of this server in the list of members. Default: the etcd port at [`listen`](Self::listen) if
+    /// that is one address, and otherwise at the host of this server.
     pub etcd_urls: Vec<String>,
-    /// The history keeps each change for this time, if it has the space. Default: ten minutes with the etcd port; otherwise only its size
-    /// counts.
+    /// The history keeps each change for this time, if it has the space. Default: ten minutes with the etcd port;
+    /// otherwise only its size counts.
     pub history_age: Option<Duration>,
-    /// The size of the history, within a quarter of the quota. Default: 4 MiB without an age; otherwise that quarter, or 1 GiB without a quota.
+    /// The size of the history, within a quarter of the quota. Default: 4 MiB without an age; otherwise that quarter,
+    /// or 1 GiB without a quota.
     pub history_bytes: Option<u64>,
-    /// For the [`Monitor`] of the etcd port.
+    /// The program's own metrics, which the [`Monitor`] of the etcd port adds to its response.
     pub recorded_metrics: Option<RecordedMetrics>,
 }
 
-/// Starts a server with the block log that [serves logins and watches](crate::serve_logins_and_watches), and returns at once, as
-/// [`Builder::spawn`](raft_net_tcp::Builder::spawn) does.
+/// Starts a server with the block log that [serves logins and watches](crate::serve_logins_and_watches), and returns at
+/// once, as [`Builder::spawn`](raft_net_tcp::Builder::spawn) does.
 #[allow(clippy::type_complexity, reason = "an alias would hide the state machine from the reader")]
 pub fn spawn(options: Options, front_ends: FrontEnds) -> Result<(Raft<Raw<Sessions<KvMachine>>>, Tcp), ServerError> {
     let etcd_urls = etcd_urls(&options, &front_ends);
@@ -51,51 +55,65 @@ pub fn spawn(options: Options, front_ends: FrontEnds) -> Result<(Raft<Raw<Sessio
     let tls = options.tcp.tls.clone();
     let tcp = Tcp::new(options.tcp);
     let opened = tcp.clone();
+
+    // The front ends need the inbox, through which requests reach the server. The builder creates it, and passes it to
+    // this function.
     let transport = move |inbox: Inbox| {
         let transport = opened.open(inbox.clone())?;
         let store = LocalStore::new(inbox.clone());
         extension::extend(&opened, &store, &etcd_urls);
-        let limited = store.with_caller(Caller::Operator);
-        inbox.spawn(move || limit_history(limited, history));
-        let address = |port: Option<u16>| Some(SocketAddr::new(listen.unwrap_or(opened.local_address()?.ip()), port?));
-        if let Some(address) = address(redis_port) {
+
+        // This task writes to the store without a login, so it acts as an operator.
+        let operator_store = store.with_caller(Caller::Operator);
+        inbox.spawn(move || limit_history(operator_store, history));
+
+        let address_of = |port: Option<u16>| {
+            let ip = listen.unwrap_or(opened.local_address()?.ip());
+            Some(SocketAddr::new(ip, port?))
+        };
+        if let Some(address) = address_of(redis_port) {
             listen_for_redis(&opened, &store, address)?;
         }
-        if let Some(address) = address(etcd_port) {
-            serve_etcd(
-                &opened,
-                &store,
-                Monitor::new(inbox.clone(), opened.clone(), recorded_metrics),
-                address,
-                etcd_urls,
-                ClientOptions { cluster, tls, ..ClientOptions::default() },
-            )?;
+        if let Some(address) = address_of(etcd_port) {
+            let monitor = Monitor::new(inbox.clone(), opened.clone(), recorded_metrics);
+            let client_options = ClientOptions { cluster, tls, ..ClientOptions::default() };
+            serve_etcd(&opened, &store, monitor, address, etcd_urls, client_options)?;
         }
         Ok(transport)
     };
-    Ok((
-        Raft::builder(options.raft).storage(options.files).transport(transport).spawn(Raw(StoreMachine::default()))?,
-        tcp,
-    ))
+
+    let builder = Raft::builder(options.raft).storage(options.files).transport(transport);
+    let raft = builder.spawn(Raw(StoreMachine::default()))?;
+    Ok((raft, tcp))
 }
 
+/// Returns the URLs under which etcd clients can reach this server, for the list of members.
 fn etcd_urls(options: &Options, front_ends: &FrontEnds) -> Vec<String> {
     let Some(port) = front_ends.etcd_port else { return Vec::new() };
     if !front_ends.etcd_urls.is_empty() {
         return front_ends.etcd_urls.clone();
     }
+
     let scheme = if options.tcp.ports_use_tls() { "https" } else { "http" };
     let at_ip = |ip| format!("{scheme}://{}", SocketAddr::new(ip, port));
-    let separate = front_ends.listen.filter(|ip| !ip.is_unspecified()).map(at_ip);
-    let own = options.raft.own_address().and_then(|own| Some(format!("{scheme}://{}:{port}", own.rsplit_once(':')?.0)));
-    Vec::from_iter(separate.or(own).or(options.tcp.listen.map(|address| at_ip(address.ip()))))
+    // A client cannot connect to a wildcard such as 0.0.0.0. The next best choice is the host under which the other
+    // servers reach this one.
+    let at_port_address = front_ends.listen.filter(|ip| !ip.is_unspecified()).map(at_ip);
+    let at_member_host = options.raft.own_address().and_then(|own| {
+        let (host, _) = own.rsplit_once(':')?;
+        Some(format!("{scheme}://{host}:{port}"))
+    });
+    let at_listen_address = options.tcp.listen.map(|address| at_ip(address.ip()));
+    Vec::from_iter(at_port_address.or(at_member_host).or(at_listen_address))
 }
 
+/// Fails the start of a server whose options ask for a Redis port that this build lacks.
 #[cfg(not(feature = "redis"))]
 fn listen_for_redis(_: &Tcp, _: &LocalStore, _: SocketAddr) -> Result<(), &'static str> {
     Err("this server was built without a port for Redis clients: enable the feature `redis` of raft-net-kv")
 }
 
+/// Fails the start of a server whose options ask for an etcd port that this build lacks.
 #[cfg(not(feature = "etcd"))]
 fn serve_etcd(
     _: &Tcp,

@@ -1,4 +1,11 @@
-//! The service Auth: logins, and the administration of users and roles. The store decides who may do that.
+//! The service Auth: logins, and the administration of users and roles.
+//!
+//! A user has roles, and a role has permissions on ranges of keys. All of them are part of the replicated store, which
+//! also decides who may read or change them. So most calls here only translate their request to a `UserChange` or a
+//! `UserQuery`.
+//!
+//! Permissions need more work. The store has keys of several types, but etcd's clients see only those of type bytes. So
+//! they see only that part of a permission.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -18,10 +25,12 @@ use crate::local::login::LoginSource;
 use crate::local::{Consistency, unexpected_reply};
 
 impl Handler {
+    /// Checks a password, and returns the token that the client sends with its later calls.
     pub(super) async fn authenticate(&self, request: AuthenticateRequest) -> Result<AuthenticateResponse, Status> {
         let connection = &self.memory.connection;
         let source = LoginSource { connection: connection.id, host: connection.host() };
         let token = self.store.log_in(&request.name, request.password.as_bytes(), source).await?;
+        // The connection now leaves the small budget for unauthenticated clients.
         connection.count_as_client();
         Ok(AuthenticateResponse { header: self.current_header().await?, token })
     }
@@ -96,6 +105,7 @@ impl Handler {
         self.change_users(UserChange::RevokePermission { role: request.role, keys }).await
     }
 
+    /// Lists the permissions of a role. Omits those that cover no key of type bytes.
     pub(super) async fn role_get(&self, request: RoleRequest) -> Result<RoleGetResponse, Status> {
         let perm = self.permissions(request.role).await?.iter().filter_map(KeyPermission::of).collect();
         Ok(RoleGetResponse { header: self.current_header().await?, perm })
@@ -106,18 +116,24 @@ impl Handler {
         Ok(RolesResponse { header: self.current_header().await?, roles })
     }
 
-    /// `hashed` is a bcrypt hash in base64. If both are empty, the user cannot log in.
+    /// Returns the hash to store for a new password. The client sends either the `password`, or `hashed`, a bcrypt hash
+    /// in base64. If both are empty, the result is `None`, and the user cannot log in.
     async fn new_password(&self, password: &str, hashed: &str) -> Result<Option<PasswordHash>, Status> {
         if !password.is_empty() {
             return Ok(Some(self.store.hash_password(password.as_bytes()).await?));
-        } else if hashed.is_empty() {
+        }
+        if hashed.is_empty() {
             return Ok(None);
         }
         let hash = STANDARD.decode(hashed).ok().and_then(|text| PasswordHash::from_bcrypt(&text, rand::random()));
         hash.map(Some).ok_or_else(|| Status::invalid_argument("hashedPassword must be a bcrypt hash in base64"))
     }
 
-    /// A request refers to the permission that RoleGet shows with its bounds, even if that one also covers keys of other types.
+    /// Returns the range of the role's permission that RoleGet shows as `requested`, or `requested` itself if there is
+    /// none.
+    ///
+    /// The stored range may also cover keys of other types. A client can only name the bounds that it sees, so its
+    /// grant or revocation would otherwise miss that permission.
     async fn stored_range(&self, role: &str, requested: KeyRange) -> Result<KeyRange, Status> {
         let is_requested = |permission: &Permission| {
             KeyPermission::of(permission)
@@ -127,10 +143,12 @@ impl Handler {
         Ok(granted.map_or(requested, |permission| permission.keys))
     }
 
+    /// Applies a change of users or roles through the log.
     async fn change_users(&self, change: UserChange) -> Result<HeaderResponse, Status> {
         Ok(HeaderResponse { header: self.header(self.apply(change.into()).await?) })
     }
 
+    /// Runs a query whose reply is a list of users or roles.
     async fn names(&self, query: UserQuery) -> Result<Vec<String>, Status> {
         let UserReply::Names(names) = self.query_users(query).await? else { return Err(unexpected_reply().into()) };
         Ok(names)
@@ -150,16 +168,19 @@ impl Handler {
         Ok(*reply)
     }
 
+    /// Returns a header with the current revision of this server.
     async fn current_header(&self) -> Result<Option<ResponseHeader>, Status> {
         Ok(self.header(self.store.status(Consistency::Local).await?.revision))
     }
 }
 
 impl KeyPermission {
-    /// The part of a permission that covers keys of type bytes, if any.
+    /// Returns the part of a permission that covers keys of type bytes, or `None` if it covers none.
     fn of(Permission { keys, access }: &Permission) -> Option<Self> {
         let visible = key_prefix(b"");
+        // etcd has no empty key, so its smallest key is a zero byte.
         let start = keys.start.clone().max(key_range(&[0], b"").start);
+        // An empty `range_end` means one key, and a zero byte means no end.
         let range_end = match &keys.end {
             _ if keys.single().is_some() => Bytes::new(),
             Some(end) if visible.contains(end) => key_bytes(end),
@@ -170,13 +191,11 @@ impl KeyPermission {
             Access::Write => PermissionType::Write,
             Access::ReadWrite => PermissionType::ReadWrite,
         };
-        (visible.contains(&start) && keys.contains(&start)).then(|| Self {
-            kind: kind as i32,
-            key: key_bytes(&start),
-            range_end,
-        })
+        let covers_visible_key = visible.contains(&start) && keys.contains(&start);
+        if covers_visible_key { Some(Self { kind: kind as i32, key: key_bytes(&start), range_end }) } else { None }
     }
 
+    /// Checks this permission of etcd, and translates it to one of the store.
     fn translate(&self) -> Result<Permission, Status> {
         let access = match PermissionType::try_from(self.kind) {
             _ if self.key.is_empty() => return Err(error::of_user(UserError::EmptyRange)),

@@ -1,4 +1,8 @@
-//! The messages of one call, in protobuf or in JSON.
+//! Receives and sends the messages of one call, in protobuf or in JSON.
+//!
+//! The services see only a `Call`, so the same code serves gRPC (`grpc.rs`) and the JSON gateway (`gateway.rs`). This
+//! file decodes the requests and encodes the responses. It counts both towards the memory budget of all clients
+//! (`connection.rs`).
 
 use std::rc::Rc;
 
@@ -11,58 +15,70 @@ use super::grpc::{GrpcInput, GrpcOutput};
 use super::json::Json;
 use super::{error, gateway, grpc, on_other_thread_if};
 
+/// The two directions of one call.
 pub(super) struct Call {
     pub(super) input: Input,
     pub(super) output: Output,
 }
 
+/// The requests of a call.
 pub(super) enum Input {
     Grpc(GrpcInput),
     Json(JsonInput),
 }
 
+/// The responses of a call.
 pub(super) enum Output {
     Grpc(GrpcOutput),
     Json(JsonOutput),
 }
 
-/// A request or a response.
+/// A request or a response, which has an encoding in both formats.
 pub(super) trait Wire: prost::Message + Json + 'static {}
 
 impl<M: prost::Message + Json + 'static> Wire for M {}
 
 impl Input {
-    /// Returns `None` after the last request. Dropping the future loses nothing.
+    /// Returns the next request, or `None` after the last one. Dropping the future loses nothing.
     pub(super) async fn next<Q: Wire>(&mut self) -> Result<Option<Q>, Status> {
         match self {
-            Self::Grpc(input) => Ok(input.next().await?.map(decode).transpose()?.map(|(request, _)| request)),
+            Self::Grpc(input) => {
+                let Some(bytes) = input.next().await? else { return Ok(None) };
+                let (request, _fields) = decode(bytes)?;
+                Ok(Some(request))
+            }
             Self::Json(input) => input.next(),
         }
     }
 
-    /// Announces that any number of requests follow.
+    /// Prepares for any number of requests: a task receives them while the call is busy. The gateway needs none,
+    /// because it has read the whole body already.
     pub(super) fn read_ahead(&mut self) {
         if let Self::Grpc(input) = self {
             input.read_ahead();
         }
     }
 
-    /// The request of a call that has only one. Its bytes stay reserved until the call ends, and its decoded fields count in `memory`.
+    /// Returns the request of a call that has only one. Its bytes stay reserved until the call ends, and its decoded
+    /// fields count in `memory`.
     pub(super) async fn only<Q: Wire>(&mut self, memory: &Reservation) -> Result<Q, Status> {
         match self {
             Self::Grpc(input) => {
                 let bytes = input.next().await?.ok_or_else(|| Status::invalid_argument("the call has no request"))?;
                 input.discard_rest();
                 let (request, fields) = decode(bytes)?;
-                memory.grow(fields * FIELD_BYTES).map(|()| request)
+                memory.grow(fields * FIELD_BYTES)?;
+                Ok(request)
             }
+            // An empty body stands for a request without fields. The gateway has reserved the memory already.
             Self::Json(input) => Ok(input.next()?.unwrap_or_default()),
         }
     }
 }
 
 impl Output {
-    /// Announces that any number of responses follow.
+    /// Prepares for any number of responses. gRPC sends its headers now, and the gateway switches to one line per
+    /// response.
     pub(super) fn begin_stream(&mut self) -> Result<(), Status> {
         match self {
             Self::Grpc(output) => return output.begin(),
@@ -71,13 +87,17 @@ impl Output {
         Ok(())
     }
 
-    /// Waits while the client does not read the earlier responses (backpressure). `memory` is that of the responses, and is released.
+    /// Encodes the responses, and sends them together. Waits while the client does not read the earlier ones
+    /// (backpressure).
+    ///
+    /// `memory` is the reservation for the data in the responses. It is released, and the encoded bytes count instead.
     pub(super) async fn send<A: Wire>(
         &mut self,
         responses: impl AsRef<[A]> + Send + 'static,
         memory: &Reservation,
     ) -> Result<(), Status> {
         let length: usize = responses.as_ref().iter().map(|it| grpc::PREFIX_BYTES + it.encoded_len()).sum();
+        // Only an estimate for the capacity: base64 needs 4 bytes for 3, and the fields have names.
         let json_length = length / 3 * 4 + 256;
         let (append, capacity): (fn(&A, &mut Vec<u8>), _) = match self {
             Self::Grpc(_) => (grpc::frame, length),
@@ -89,14 +109,16 @@ impl Output {
             responses.as_ref().iter().for_each(|response| append(response, &mut out));
             out
         };
+
         let is_large = length > ENCODED_IN_PLACE_BYTES_MAX;
         if is_large {
-            // It may have to wait for a thread.
+            // The responses may have to wait for a thread. They count with their encoded size meanwhile.
             memory.release();
             memory.grow(length)?;
         }
         let encoded = on_other_thread_if(is_large, encode).await?;
         memory.release();
+
         let payload = Payload::new(&memory.connection, encoded)?;
         match self {
             Self::Grpc(output) => output.send(payload).await,
@@ -104,7 +126,7 @@ impl Output {
         }
     }
 
-    /// Ends when the client cancels the call, or disconnects.
+    /// Waits until the client cancels the call or disconnects, and returns the error for that.
     pub(super) async fn cancelled(&mut self) -> Status {
         match self {
             Self::Grpc(output) => output.reset().await,
@@ -113,10 +135,12 @@ impl Output {
         error::cancelled()
     }
 
+    /// Ends the call, and reports its result to the client.
     pub(super) async fn finish(self, result: Result<(), Status>) {
         match (self, result) {
             (Self::Grpc(output), result) => output.finish(result),
             (Self::Json(output), Err(error)) => output.fail(&error).await,
+            // The gateway has no final status. Dropping the output ends the body.
             (Self::Json(_), Ok(())) => {}
         }
     }
@@ -128,21 +152,23 @@ pub(super) fn reserve_call(connection: &Rc<Connection>) -> Result<Reservation, S
     memory.grow(CALL_BYTES).map(|()| memory)
 }
 
-/// Also returns an upper bound of the number of fields.
+/// Decodes a request in protobuf. Also returns an upper bound of the number of its fields.
 fn decode<Q: Wire>(bytes: bytes::Bytes) -> Result<(Q, usize), Status> {
     let mut input = LimitedInput { bytes, steps: 0 };
-    let request = Q::decode(&mut input);
+    let decoded = Q::decode(&mut input);
+    // This check comes first: an input that was cut off causes a misleading error, or an incomplete request.
     if input.steps > 2 * FIELDS_MAX {
         return Err(error::too_many_operations());
     }
-    request
-        .map(|request| (request, input.steps / 2))
-        .map_err(|error| Status::internal(format!("grpc: error unmarshalling request: {error}")))
+    let request = decoded.map_err(|error| Status::internal(format!("grpc: error unmarshalling request: {error}")))?;
+    Ok((request, input.steps / 2))
 }
 
-/// Ends early after too many fields, because two bytes can decode to hundreds (fault N5). A field takes two steps or more.
+/// The input of the decoder, which ends early after too many fields. An empty field has two bytes but can decode to
+/// hundreds, so a request of legal size could otherwise fill the memory (fault N5).
 struct LimitedInput {
     bytes: bytes::Bytes,
+    /// The number of calls of `advance`. A field takes at least two: one for its tag, and one for its value or length.
     steps: usize,
 }
 
@@ -158,7 +184,8 @@ impl Buf for LimitedInput {
     fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
         self.steps = self.steps.saturating_add(1);
-        // The decoder checks the remaining length before each item, but reads a varint near the end byte by byte.
+        // Dropping the rest stops the decoder, which checks the remaining length before each item. But it reads a
+        // varint near the end byte by byte, without a further check, so the last bytes must stay.
         if self.steps > 2 * FIELDS_MAX && self.bytes.len() > VARINT_BYTES_MAX {
             self.bytes.clear();
         }
@@ -169,17 +196,21 @@ impl Buf for LimitedInput {
     }
 }
 
-/// More than the largest valid transaction has.
+/// The most fields in a request. The largest valid transaction has fewer.
 pub(super) const FIELDS_MAX: usize = 16 << 10;
 
-/// The most memory of a decoded field, without its bytes (fault P8).
+/// The most memory of a decoded field, without its bytes. An operation of a transaction is the largest element of a
+/// list.
 pub(super) const FIELD_BYTES: usize = size_of::<super::messages::RequestOp>();
 
+/// A varint of protobuf has 7 bits per byte, so 64 bits need 10 bytes.
 const VARINT_BYTES_MAX: usize = 10;
 
+/// An estimate of the memory of a call without its messages.
 const CALL_BYTES: usize = 4 << 10;
 
-/// Takes about a millisecond in JSON (fault P4).
+/// Larger responses are encoded on another thread, so that they delay no other client. This size takes about a
+/// millisecond in JSON.
 const ENCODED_IN_PLACE_BYTES_MAX: usize = 256 << 10;
 
 #[cfg(test)]

@@ -1,4 +1,6 @@
-//! The headers with which a client identifies itself, and limits the duration of a call.
+//! Reads the headers of a call, with which a client identifies its user and limits how long the call may wait.
+//!
+//! `grpc.rs` and `gateway.rs` parse them, and `Handler::handle` enforces the limits.
 
 use std::future::pending;
 use std::time::Duration;
@@ -8,15 +10,18 @@ use http::{HeaderMap, HeaderName};
 use tokio::time::sleep;
 use tonic::Status;
 
+/// The conditions under which a call fails instead of waiting longer.
 #[derive(Clone, Copy)]
 pub(super) struct CallOptions {
-    /// The call fails once this server has had no leader for a while.
+    /// Whether the call fails once this server has had no leader for a while.
     pub(super) needs_leader: bool,
+    /// The time until the deadline of the client.
     timeout: Option<Duration>,
 }
 
 impl CallOptions {
-    /// The name of the header `hasleader` differs between gRPC and the gateway.
+    /// Reads the options from the headers. `has_leader` is the name of the header `hasleader`, which differs between
+    /// gRPC and the gateway.
     pub(super) fn new(headers: &HeaderMap, has_leader: HeaderName) -> Self {
         Self {
             needs_leader: headers.get(has_leader).is_some_and(|value| value == "true"),
@@ -24,7 +29,10 @@ impl CallOptions {
         }
     }
 
-    /// A client cancels its call at the deadline, unless it is cut off. It must not get a lock long after that (fault N16).
+    /// Waits for the deadline of the call, and returns the error for it. Never ends if the call has none.
+    ///
+    /// A client cancels its call at the deadline itself, but that does not arrive if the client is cut off. Its call
+    /// must not get a lock long after that (fault N16).
     pub(super) async fn expired(self) -> Status {
         let Some(timeout) = self.timeout else { return pending().await };
         sleep(timeout).await;
@@ -32,12 +40,13 @@ impl CallOptions {
     }
 }
 
-/// Empty if the call has none.
+/// Returns the token from a login, which identifies the user. It is empty if the call has none.
 pub(super) fn token(headers: &HeaderMap) -> &[u8] {
     let value = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION)).map_or(&[][..], |value| value.as_bytes());
     value.strip_prefix(b"Bearer ").unwrap_or(value)
 }
 
+/// Parses a timeout of gRPC: digits, and then one letter for the unit, as in `500m`.
 fn parse_timeout(text: &[u8]) -> Option<Duration> {
     let (unit, count) = text.split_last()?;
     let unit = match unit {

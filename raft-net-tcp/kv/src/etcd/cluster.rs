@@ -1,4 +1,8 @@
-//! MemberList and Status, and the view of the cluster that all calls share.
+//! The calls MemberList and Status, and the view of the cluster that all calls share.
+//!
+//! `ClusterView` follows the Raft status of this server. It provides the header of each response, and tells a call
+//! whether this server has a leader and has caught up. It also collects the *client URLs* of the members, at which
+//! their etcd ports can be reached. `cluster/changes.rs` has the calls that change the members.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -24,6 +28,7 @@ use crate::native::request::StoreRequest;
 
 mod changes;
 
+/// The cluster as this server sees it.
 pub(super) struct ClusterView {
     id: NodeId,
     inbox: Inbox,
@@ -32,18 +37,22 @@ pub(super) struct ClusterView {
     is_leaderless: watch::Receiver<bool>,
     /// Whether this server has caught up with a leader since it started.
     was_ready: Cell<bool>,
+    /// The options for requests to the other members.
     peers: ClientOptions,
     /// The lock lets only one call ask the members.
     urls: Mutex<MemberUrls>,
 }
 
+/// A cache of the client URLs of the members.
 struct MemberUrls {
     /// A member that does not respond keeps its last URLs.
     by_member: BTreeMap<NodeId, Vec<String>>,
+    /// When the last round of requests ended.
     asked: Option<Instant>,
 }
 
 impl Handler {
+    /// Lists the members in the configuration of this server. Needs no leader.
     pub(super) async fn member_list(&self, (): ()) -> Result<MemberListResponse, Status> {
         let cluster = &self.server.cluster;
         let (status, revision) = self.own_status().await?;
@@ -59,9 +68,11 @@ impl Handler {
         Ok(MemberListResponse { header: self.header(revision), members: status.members.iter().map(member).collect() })
     }
 
+    /// Returns the status of this server. Needs no leader.
     pub(super) async fn status(&self, (): ()) -> Result<StatusResponse, Status> {
         let (status, revision) = self.own_status().await?;
-        let no_leader = status.leader.is_none().then(|| error::no_leader().message().to_owned());
+        // As in etcd, `errors` lists a missing leader and the alarms.
+        let no_leader = if status.leader.is_none() { Some(error::no_leader().message().to_owned()) } else { None };
         let alarms = Alarm::all_of(&status).map(|alarm| format!("memberID:{} alarm:{} ", status.id, alarm.name()));
         let size = signed(status.state_bytes.unwrap_or(0));
         Ok(StatusResponse {
@@ -78,7 +89,7 @@ impl Handler {
         })
     }
 
-    /// Also returns the revision. Needs no leader.
+    /// Returns the Raft status of this server, and the revision of its store. Needs no leader.
     pub(super) async fn own_status(&self) -> Result<(raft_core::status::Status, u64), LocalError> {
         let revision = self.server.store.status(Consistency::Local).await?.revision;
         let status = self.server.cluster.status.borrow().clone();
@@ -87,6 +98,7 @@ impl Handler {
 }
 
 impl ClusterView {
+    /// Creates the view, and starts the task that follows the leader. `urls` are the client URLs of this server.
     pub(super) fn start(inbox: &Inbox, urls: Vec<String>, peers: ClientOptions) -> Self {
         let id = inbox.options().id;
         let (sender, is_leaderless) = watch::channel(false);
@@ -103,32 +115,46 @@ impl ClusterView {
         }
     }
 
+    /// Returns the header of a response. The id of the cluster is that of its lineage, which a restore or a forced
+    /// recovery changes.
     pub(super) fn header(&self, revision: u64) -> ResponseHeader {
         let (cluster_id, raft_term) = self.status.borrow().as_ref().map_or((0, 0), |it| (it.lineage.0, it.term.0));
         ResponseHeader { cluster_id, member_id: self.id.0.into(), revision: signed(revision), raft_term }
     }
 
-    /// Like etcd, a restarted server answers no local read from its old state. Nor does an unavailable one, unless it only lacks a leader.
+    /// Succeeds if this server may answer from its own state, without asking the leader. Waits a few seconds for that
+    /// after a start.
     pub(super) async fn caught_up(&self) -> Result<(), Status> {
         match self.inbox.check_available() {
+            // As in etcd, local reads continue without a leader. A server that is unavailable for another reason
+            // refuses them.
             Err(Error::NotApplied(Rejection::Refused(Refusal::Unavailable(Readiness::NoLeader)))) => {}
             checked => checked.map_err(LocalError::Server)?,
         }
-        if !self.was_ready.get() {
-            let is_ready =
-                |it: &Option<raft_core::status::Status>| it.as_ref().is_some_and(|it| it.readiness == Readiness::Ready);
-            let wait =
-                async { matches!(timeout(CATCH_UP_WAIT, self.status.clone().wait_for(is_ready)).await, Ok(Ok(_))) };
-            Box::pin(wait).await.then(|| self.was_ready.set(true)).ok_or_else(error::no_leader)?;
+        if self.was_ready.get() {
+            return Ok(());
         }
+
+        // The state of a restarted server may be far behind. Like etcd, it answers no local read until it has caught up
+        // once.
+        let is_ready =
+            |it: &Option<raft_core::status::Status>| it.as_ref().is_some_and(|it| it.readiness == Readiness::Ready);
+        let wait = async { matches!(timeout(CATCH_UP_WAIT, self.status.clone().wait_for(is_ready)).await, Ok(Ok(_))) };
+        let became_ready = Box::pin(wait).await;
+        if !became_ready {
+            return Err(error::no_leader());
+        }
+        self.was_ready.set(true);
         Ok(())
     }
 
+    /// Ends once this server has had no leader for longer than an election usually takes.
     pub(super) async fn leader_lost(&self) {
         drop(self.is_leaderless.clone().wait_for(|is_leaderless| *is_leaderless).await);
     }
 
-    /// The configuration has only the addresses for servers, so each member is asked for its URLs.
+    /// Returns the client URLs of the members. The configuration has only the addresses that servers use among each
+    /// other, so this asks each member, unless the cache is fresh.
     async fn urls_of(&self, members: &[MemberStatus]) -> BTreeMap<NodeId, Vec<String>> {
         let mut urls = self.urls.lock().await;
         if urls.asked.is_none_or(|asked| asked.elapsed() >= ASK_INTERVAL) {
@@ -140,6 +166,7 @@ impl ClusterView {
         urls.by_member.clone()
     }
 
+    /// Asks one member for its client URLs, over our own protocol. Returns `None` if that fails.
     async fn ask_for_urls(&self, member: &MemberStatus) -> Option<(NodeId, Vec<String>)> {
         let mut client = Client::new([(member.id, member.address.as_ref()?)], self.peers.clone());
         let response = client.ask(member.id, &codec::encode(&StoreRequest::EtcdUrls)).await.ok()?;
@@ -147,12 +174,17 @@ impl ClusterView {
     }
 }
 
-/// An ordinary failover must not end the watches: Kubernetes would list all objects again.
+/// Sets `is_leaderless` once this server has had no leader for `grace_period`, and clears it when a leader appears.
+///
+/// The flag ends the calls that require a leader. An ordinary failover must not end such watches, because Kubernetes
+/// would list all objects again.
 async fn follow_leader(mut status: StatusWatch, grace_period: Duration, is_leaderless: watch::Sender<bool>) {
     let has_leader = |status: &Option<raft_core::status::Status>| status.as_ref().is_some_and(|it| it.leader.is_some());
     while status.wait_for(|status| !has_leader(status)).await.is_ok() {
-        if !matches!(timeout(grace_period, status.wait_for(has_leader)).await, Ok(Ok(_))) {
+        let found_leader = matches!(timeout(grace_period, status.wait_for(has_leader)).await, Ok(Ok(_)));
+        if !found_leader {
             is_leaderless.send_replace(true);
+            // The wait fails only if the server has stopped.
             if status.wait_for(has_leader).await.is_err() {
                 return;
             }
@@ -161,6 +193,7 @@ async fn follow_leader(mut status: StatusWatch, grace_period: Duration, is_leade
     }
 }
 
+/// Maps our roles to the two of etcd. A member that is leaving still votes.
 const fn is_learner(role: MemberRole) -> bool {
     !matches!(role, MemberRole::Voter | MemberRole::Leaving)
 }
@@ -169,9 +202,18 @@ const fn is_learner(role: MemberRole) -> bool {
 pub(super) const SERVER_VERSION: &str = "3.5.16";
 pub(super) const CLUSTER_VERSION: &str = "3.5.0";
 
+/// The grace period of `follow_leader`, in election timeouts. It leaves room for a failover that needs more than one
+/// election.
 const LEADERLESS_TIMEOUTS: u32 = 6;
 
+/// How long a local read waits for a restarted server to catch up. After that it fails, and the client can try another
+/// server.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(5);
 
+/// How long the cached URLs are fresh. MemberList needs no user, so this also limits the requests that any client can
+/// cause.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The deadline of a request to another member. It is short, because a member that is down delays MemberList by this
+/// time.
 const ASK_TIME_MAX: Duration = Duration::from_millis(500);

@@ -1,4 +1,14 @@
-//! A connection of an etcd client, and its share of the memory of all clients (fault N5).
+//! A connection of an etcd client: its admission, its socket, and its share of the memory of all clients.
+//!
+//! The listener calls `admit` for each new socket. That reads the first bytes, and hands the connection to `grpc.rs` or
+//! `gateway.rs`.
+//!
+//! A client can send large requests, and then not read the responses. So that it cannot fill the memory, all clients
+//! share a *budget* (fault N5). Each part of a call that holds memory has a `Reservation`, and the connection reports
+//! their sum to the budget. A call fails if its reservation cannot grow.
+//!
+//! A connection is *unauthenticated* until a user has called on it. Such connections share a small part of the budget,
+//! and are closed first when the port is full. So they cannot lock out the users (fault N14).
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -20,13 +30,16 @@ use super::authority::AuthorityRepair;
 use super::{EtcdServer, Handler, call_options, gateway, grpc};
 use crate::local::LocalStore;
 
+/// The state that the calls of one connection share.
 pub(super) struct Connection {
     pub(super) server: Rc<EtcdServer>,
-    /// The token of the last call, and the store for its user.
+    /// The token of the last call, and the store for its user. Further calls with the same token reuse the store.
     last_caller: RefCell<(Vec<u8>, Rc<LocalStore>)>,
-    /// A random number.
+    /// A random number that identifies this client, so that the queues of writes and logins can serve the clients
+    /// round-robin.
     pub(super) id: u64,
     socket: RefCell<AcceptedSocket>,
+    /// The entry in the table of open connections, which a new connection may take if the port is full.
     place: ConnectionPlace,
     /// Whether no user has called yet.
     is_unauthenticated: Cell<bool>,
@@ -34,9 +47,10 @@ pub(super) struct Connection {
     reserved_bytes: Cell<usize>,
     /// Invariant: the remaining bytes of all payloads.
     unsent_bytes: Cell<usize>,
-    /// Whether a part of a payload was sent since the last check.
+    /// Whether a part of a payload was sent since the last check in `stalled`.
     has_sent: Cell<bool>,
-    /// The input pauses at 0. The protocol must then raise this number, and read again.
+    /// The input that the socket may still return. It pauses at 0, and wakes no task: the protocol must then raise this
+    /// number, and read again.
     pub(super) readable_bytes: Cell<usize>,
 }
 
@@ -52,35 +66,38 @@ pub(super) struct Payload {
     memory: Reservation,
 }
 
-/// The socket for the HTTP library. Its input begins with the bytes that were read to select the protocol.
+/// The socket for the HTTP library.
 pub(super) struct SharedSocket {
     connection: Rc<Connection>,
+    /// The bytes that were read to select the protocol. The input begins with them.
     head: Bytes,
     repair: AuthorityRepair,
 }
 
-/// Waits for the head of the first request, and then starts the task of the connection. It counts as unauthenticated until a user calls
-/// (fault N14).
+/// Waits for the head of the first request, and then starts the task of the connection. Closes the socket if no head
+/// arrives, or if the port has no room.
 pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
     let Some(head) = read_head(&mut socket).await else { return };
     let id = rand::random();
     let Some(place) = server.open.admit(id, false) else { return };
-    let (reserved_bytes, unsent_bytes, has_sent) = Default::default();
     let connection = Connection {
         server: server.clone(),
         last_caller: RefCell::new((Vec::new(), server.store.for_client().for_socket(&socket, None).into())),
         id,
         socket: socket.into(),
         place,
-        is_unauthenticated: true.into(),
-        reserved_bytes,
-        unsent_bytes,
-        has_sent,
-        readable_bytes: usize::MAX.into(),
+        is_unauthenticated: Cell::new(true),
+        reserved_bytes: Cell::new(0),
+        unsent_bytes: Cell::new(0),
+        has_sent: Cell::new(false),
+        readable_bytes: Cell::new(usize::MAX),
     };
+
+    // The guard delays a stop of the server, so that the connection can complete its calls.
     let mut stop = server.store.inbox.stop_guard();
     spawn_local(async move {
         let connection = Rc::new(connection);
+        // Every connection of HTTP/2 begins with this text.
         let is_grpc = head.starts_with(b"PRI * HTTP/2.0");
         let socket = SharedSocket { connection: connection.clone(), head, repair: AuthorityRepair::new(is_grpc) };
         let serve = async {
@@ -98,28 +115,37 @@ pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
     });
 }
 
-/// An empty line ends the head of HTTP/1.1, and also the first part of the preface of HTTP/2.
+/// Reads until an empty line, and returns all bytes so far. That line ends the head of HTTP/1.1, and also the first
+/// part of the preface of HTTP/2. Returns `None` if the input ends first, or the head is too long.
 async fn read_head(socket: &mut AcceptedSocket) -> Option<Bytes> {
     let mut head = Vec::with_capacity(512);
     let mut searched = 0;
     while !head.get(searched..)?.windows(4).any(|bytes| bytes == b"\r\n\r\n") {
+        // The four bytes may be split between two reads, so the next search includes the last three.
         searched = head.len().saturating_sub(3);
         let room = HEAD_BYTES_MAX.saturating_sub(head.len());
-        socket.take(room as u64).read_buf(&mut head).await.ok().filter(|count| *count > 0)?;
+        let count = socket.take(room as u64).read_buf(&mut head).await.ok()?;
+        if count == 0 {
+            return None;
+        }
     }
     Some(head.into())
 }
 
 impl Connection {
+    /// Returns an empty reservation.
     pub(super) fn reservation(self: &Rc<Self>) -> Reservation {
         Reservation { connection: self.clone(), bytes: Cell::new(0) }
     }
 
+    /// Returns the context for a new call. Its user is that of the token in `headers`, or else that of the client's
+    /// certificate.
     pub(super) fn handler(self: &Rc<Self>, headers: &HeaderMap) -> Handler {
         let token = call_options::token(headers);
         let (last_token, store) = &mut *self.last_caller.borrow_mut();
         if token != last_token {
-            *store = store.for_socket(&self.socket.borrow(), (!token.is_empty()).then_some(token)).into();
+            let given_token = if token.is_empty() { None } else { Some(token) };
+            *store = store.for_socket(&self.socket.borrow(), given_token).into();
             *last_token = token.into();
         }
         Handler {
@@ -143,6 +169,7 @@ impl Connection {
         self.is_unauthenticated.get()
     }
 
+    /// Marks the connection as authenticated, and takes its memory out of the budget for unauthenticated ones.
     pub(super) fn count_as_client(&self) {
         if self.is_unauthenticated.get() {
             self.is_unauthenticated.set(false);
@@ -151,7 +178,7 @@ impl Connection {
         }
     }
 
-    /// Ends when the client has closed the connection.
+    /// Reads and drops all input, until the client closes the connection.
     pub(super) async fn discard_input(self: &Rc<Self>) {
         self.readable_bytes.set(usize::MAX);
         let mut socket =
@@ -159,39 +186,54 @@ impl Connection {
         drop(copy(&mut socket, &mut sink()).await);
     }
 
-    /// Ends when the client has stopped reading large responses. A slow watcher has only a small one, so it stays connected.
+    /// Ends when the client has read nothing of its large responses for a whole period. A slow watcher has only a small
+    /// response waiting, so it stays connected.
     async fn stalled(&self) {
         let limits = &self.server.limits;
         let mut was_full = false;
         loop {
             sleep(limits.client_stall_max).await;
             let is_full = self.unsent_bytes.get() > limits.client_queue_bytes_max;
-            if !self.has_sent.take() && was_full && is_full {
+            let has_sent = self.has_sent.take();
+            // One check is not enough: the responses may have been queued just before it.
+            if was_full && is_full && !has_sent {
                 return;
             }
             was_full = is_full;
         }
     }
 
+    /// Records the new sum of all reservations. Returns whether it fits into the budget. The sum is recorded in either
+    /// case.
     fn set_reserved(&self, bytes: usize) -> bool {
         let previous = self.reserved_bytes.replace(bytes);
-        self.place.set_idle_since((bytes == 0).then(Instant::now));
+        // A full port closes idle connections to make room.
+        let idle_since = if bytes == 0 { Some(Instant::now()) } else { None };
+        self.place.set_idle_since(idle_since);
         let fits = self.socket.borrow_mut().count_buffers(bytes);
         if !self.is_unauthenticated() {
             return fits;
         }
+
         let EtcdServer { unauthenticated_bytes, limits, .. } = &*self.server;
         unauthenticated_bytes.update(|all| all.saturating_sub(previous).saturating_add(bytes));
-        // Other unauthenticated clients must not prevent a login.
-        fits && (bytes <= HEAD_BYTES_MAX || unauthenticated_bytes.get() <= limits.client_buffers_bytes_max / 8)
+        let fits_shared_part = unauthenticated_bytes.get() <= limits.client_buffers_bytes_max / 8;
+        // A small amount is exempt, so that other unauthenticated clients cannot prevent a login.
+        let is_small = bytes <= HEAD_BYTES_MAX;
+        fits && (is_small || fits_shared_part)
     }
 }
 
 impl Reservation {
-    /// Fails with Unavailable: after any other error, clients would give up their watches, or take a write for refused.
+    /// Adds `bytes` to this reservation, and fails if the budget is exceeded. The bytes count even then, until they are
+    /// released.
+    ///
+    /// The error is Unavailable. After any other one, clients would give up their watches, or assume that a write was
+    /// refused.
     pub(super) fn grow(&self, bytes: usize) -> Result<(), Status> {
         self.bytes.update(|own| own.saturating_add(bytes));
-        if self.connection.set_reserved(self.connection.reserved_bytes.get().saturating_add(bytes)) {
+        let fits = self.connection.set_reserved(self.connection.reserved_bytes.get().saturating_add(bytes));
+        if fits {
             return Ok(());
         }
         Err(Status::unavailable(
@@ -199,6 +241,7 @@ impl Reservation {
         ))
     }
 
+    /// Returns up to `bytes` of this reservation to the budget.
     pub(super) fn shrink(&self, bytes: usize) {
         let bytes = bytes.min(self.bytes.get());
         if bytes > 0 {
@@ -207,6 +250,7 @@ impl Reservation {
         }
     }
 
+    /// Returns the whole reservation to the budget. It can grow again afterwards.
     pub(super) fn release(&self) {
         self.shrink(usize::MAX);
     }
@@ -219,6 +263,7 @@ impl Drop for Reservation {
 }
 
 impl Payload {
+    /// Counts an encoded message towards the budget. Fails if it does not fit, unless it is very short.
     pub(super) fn new(connection: &Rc<Connection>, bytes: Vec<u8>) -> Result<Self, Status> {
         let payload = Self::uncounted(connection, bytes);
         match payload.memory.grow(payload.bytes.len()) {
@@ -227,7 +272,7 @@ impl Payload {
         }
     }
 
-    /// For a short text that must be sent even if the budget is used up.
+    /// Wraps a short text, such as an error, that must be sent even if the budget is used up.
     pub(super) fn uncounted(connection: &Rc<Connection>, bytes: Vec<u8>) -> Self {
         connection.unsent_bytes.update(|unsent| unsent.saturating_add(bytes.len()));
         Self { bytes: bytes.into(), memory: connection.reservation() }
@@ -263,14 +308,18 @@ impl AsyncRead for SharedSocket {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let start = buffer.filled().len();
+        // `grpc.rs` ends this pause, and wakes the task itself.
         if self.connection.readable_bytes.get() == 0 {
             return Poll::Pending;
-        } else if self.head.is_empty() {
+        }
+
+        if self.head.is_empty() {
             ready!(Pin::new(&mut *self.connection.socket.borrow_mut()).poll_read(context, buffer))?;
         } else {
             let count = self.head.len().min(buffer.remaining());
             buffer.put_slice(&self.head.split_to(count));
         }
+
         self.connection.readable_bytes.update(|bytes| bytes.saturating_sub(buffer.filled().len() - start));
         self.repair.apply(buffer.filled_mut().get_mut(start..).unwrap_or_default());
         Poll::Ready(Ok(()))
@@ -291,8 +340,9 @@ impl AsyncWrite for SharedSocket {
     }
 }
 
-/// The response to a plain write is not refused, because that would hide its outcome.
+/// A response up to this size is sent even if the budget is used up. That covers the response to a plain write, whose
+/// outcome a refusal would hide.
 const ALWAYS_SENT_BYTES_MAX: usize = 256;
 
-/// The headers of a request, in both protocols.
+/// The most bytes in the headers of a request, in both protocols.
 pub(super) const HEAD_BYTES_MAX: usize = 16 << 10;

@@ -1,4 +1,8 @@
-//! The errors of calls. Clients recognize those of etcd by their exact text.
+//! Translates the errors of the server and the store to statuses of gRPC, with which a call fails.
+//!
+//! Clients recognize the errors of etcd by their exact text, so the texts that pass through the function `etcd` must
+//! not change. Clients also conclude from an error whether a write may have happened: `timed_out` means that the
+//! outcome is unknown, and most others mean that nothing was done.
 
 use raft_core::error::Refusal;
 use raft_core::status::Readiness;
@@ -15,6 +19,7 @@ impl From<LocalError> for Status {
         match error {
             LocalError::Store(error) => of_store(error),
             LocalError::Server(Error::OutcomeUnknown | Error::ReplyLost) => timed_out(),
+            // This request can no longer take effect, but etcd's "request timed out" would mean that it still may.
             LocalError::Server(Error::NotApplied(Rejection::Timeout)) => no_leader(),
             LocalError::Server(Error::NotApplied(Rejection::Refused(refusal))) => of_refusal(&refusal),
             LocalError::Server(Error::NotApplied(Rejection::Invalid { what })) => Self::invalid_argument(what),
@@ -23,6 +28,7 @@ impl From<LocalError> for Status {
     }
 }
 
+/// Translates an error with which the store has refused an operation or a query.
 pub(super) fn of_store(error: StoreError) -> Status {
     match error {
         StoreError::Compacted { .. } => etcd(Code::OutOfRange, "mvcc: required revision has been compacted"),
@@ -35,6 +41,7 @@ pub(super) fn of_store(error: StoreError) -> Status {
     }
 }
 
+/// Translates a denied request, or a failed change of users and roles.
 pub(super) fn of_user(error: UserError) -> Status {
     let precondition = |text| etcd(Code::FailedPrecondition, text);
     match error {
@@ -57,12 +64,13 @@ pub(super) fn of_user(error: UserError) -> Status {
     }
 }
 
-/// For a watch that is denied. It has the form in which Go prints an error.
+/// Returns the `cancel_reason` of a watch that is denied. As in etcd, it has the form in which Go prints an error.
 pub(super) fn cancel_reason(denial: UserError) -> String {
     let error = of_user(denial);
     format!("rpc error: code = {:?} desc = {}", error.code(), error.message())
 }
 
+/// Translates the reason for which the server has refused a request without executing it.
 fn of_refusal(refusal: &Refusal) -> Status {
     match refusal {
         _ if lacks_space(refusal) => etcd(Code::ResourceExhausted, "mvcc: database space exceeded"),
@@ -75,11 +83,18 @@ fn of_refusal(refusal: &Refusal) -> Status {
     }
 }
 
-/// Clients take most errors to mean that nothing was done (fault C9). The code Unknown reports the result of a lock or an election.
+/// Returns the error for a call that has failed after a write that is applied, or may still be.
+///
+/// Clients take most errors to mean that nothing was done, so these become "request timed out" (fault C9).
 pub(super) fn after_write(error: Status) -> Status {
-    if matches!(error.code(), Code::Unknown | Code::DeadlineExceeded | Code::DataLoss) { error } else { timed_out() }
+    match error.code() {
+        // Unknown reports the result of a lock or an election. The other two do not deny the write.
+        Code::Unknown | Code::DeadlineExceeded | Code::DataLoss => error,
+        _ => timed_out(),
+    }
 }
 
+/// The error for a write that is applied, but whose deferred reads have failed (`large_results.rs`).
 pub(super) fn results_lost(cause: &Status) -> Status {
     Status::data_loss(format!("the write was applied, but its results cannot be read: {}", cause.message()))
 }
@@ -113,17 +128,20 @@ pub(super) fn unimplemented(what: &str) -> Status {
     Status::unimplemented(format!("this server does not implement {what}"))
 }
 
-/// In etcd, the cluster chooses the id of a new member. Our servers get it at their start.
+/// The error for MemberAdd and MemberUpdate. In etcd, the cluster chooses the id of a new member. Our servers get
+/// theirs at their start, and etcd's request has no field for it.
 pub(super) fn needs_our_client() -> Status {
     unimplemented(
         "this call: to add a member or change its address, run `raftkv client add ID HOST:PORT`. A new server needs --join",
     )
 }
 
+/// An error of etcd with the code InvalidArgument.
 pub(super) fn invalid(text: &str) -> Status {
     etcd(Code::InvalidArgument, text)
 }
 
+/// An error of etcd: `text` with the prefix that all of them have.
 pub(super) fn etcd(code: Code, text: &str) -> Status {
     Status::new(code, format!("etcdserver: {text}"))
 }

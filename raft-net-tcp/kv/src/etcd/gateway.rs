@@ -1,4 +1,9 @@
-//! The JSON gateway: the same calls as POST requests of HTTP/1.1. A stream of responses has one per line.
+//! Serves a connection that uses the JSON gateway: the same calls as in gRPC, as POST requests of HTTP/1.1. It also
+//! answers the probes, such as `GET /health`. `connection.rs` calls `serve`.
+//!
+//! The library `hyper` calls `respond` for each request. That starts a task for the call, which reads the whole
+//! request, and then passes its responses back through a channel. Each response is one *line* of the body. The first
+//! line decides the HTTP status, so an error in a running stream is only a last line.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -29,24 +34,31 @@ use super::grpc::MESSAGE_BYTES_MAX;
 use super::routes::Route;
 use crate::monitor::MonitorResponse;
 
+/// The requests of a call: a sequence of JSON values.
 pub(super) struct JsonInput {
     /// The rest of the body.
     body: Bytes,
+    /// Counts the call, its body and the decoded requests towards the memory budget.
     _memory: Reservation,
 }
 
+/// The end of the channel at which a call sends its responses.
 pub(super) struct JsonOutput {
     connection: Rc<Connection>,
     /// The status of the first line becomes that of the response.
     lines: mpsc::Sender<(StatusCode, Payload)>,
+    /// Whether the call may have several responses. Responses and errors then have another form.
     pub(super) is_stream: bool,
 }
 
+/// The body of an HTTP response.
 struct Lines {
+    /// The line that `respond` has taken from the channel to learn the status, or the answer to a probe.
     first: Option<Payload>,
     rest: mpsc::Receiver<(StatusCode, Payload)>,
 }
 
+/// Serves the requests of a connection until it ends, or the server stops.
 pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket, stop: &mut StopGuard) {
     let service = service_fn(|request| respond(connection.clone(), request));
     // Without `writev`, the library would copy each response into a buffer that the budget does not count.
@@ -58,11 +70,12 @@ pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket, sto
         _ = &mut served => return,
         () = stop.requested() => {}
     }
-    // This completes the current request, and closes an idle connection at once (fault K3).
+    // The server stops. This completes the current request, and closes an idle connection at once (fault K3).
     served.as_mut().graceful_shutdown();
     drop(served.await);
 }
 
+/// Answers a probe, or starts the task of a call. Returns as soon as the HTTP status is known, and the body follows.
 async fn respond(connection: Rc<Connection>, request: Request<Incoming>) -> Result<Response<Lines>, Infallible> {
     let (lines, mut rest) = mpsc::channel(1);
     let mut content_type = "application/json";
@@ -73,12 +86,15 @@ async fn respond(connection: Rc<Connection>, request: Request<Incoming>) -> Resu
         content_type = probed.content_type;
         match Payload::new(&connection, probed.body.into()) {
             Ok(body) => Some((status, body)),
+            // The answer does not fit into the memory budget.
             Err(error) => Some((http_status(error.code()), Payload::uncounted(&connection, error.message().into()))),
         }
     } else {
         spawn_local(handle(request, JsonOutput { connection, lines, is_stream: false }));
         rest.recv().await
     };
+
+    // A stream may end without any line. Its status is then OK.
     let (status, first) = first.unzip();
     let mut response = Response::new(Lines { first, rest });
     *response.status_mut() = status.unwrap_or(StatusCode::OK);
@@ -86,6 +102,7 @@ async fn respond(connection: Rc<Connection>, request: Request<Incoming>) -> Resu
     Ok(response)
 }
 
+/// Answers `/version`, a health probe or `/metrics`. Returns `None` for any other path.
 async fn probe(connection: &Connection, uri: &Uri) -> Option<MonitorResponse> {
     if uri.path() == "/version" {
         let body = json!({"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION}).to_string();
@@ -95,18 +112,24 @@ async fn probe(connection: &Connection, uri: &Uri) -> Option<MonitorResponse> {
     Box::pin(connection.server.monitor.respond(uri.path(), uri.query().unwrap_or_default())).await
 }
 
+/// The task of one call: finds its route, reads its body, and runs it.
 async fn handle(request: Request<Incoming>, output: JsonOutput) {
     let (head, body) = request.into_parts();
     let connection = output.connection.clone();
     let options = CallOptions::new(&head.headers, const { HeaderName::from_static("grpc-metadata-hasleader") });
     let handler = connection.handler(&head.headers);
-    let route = Route::of_json_path(head.uri.path()).filter(|_| head.method == Method::POST);
+
+    let route = if head.method == Method::POST { Route::of_json_path(head.uri.path()) } else { None };
+    // The user is recognized before the body is read, because a large body may not fit into the budget for
+    // unauthenticated clients.
     if let Some(route) = route {
         handler.recognize(route.guard).await;
     }
     let method = route.map(|route| route.method).ok_or_else(|| {
         Status::not_found(format!("this server does not implement {} {}", head.method, head.uri.path()))
     });
+
+    // The body is read even for an unknown path. An error in the body takes precedence.
     match JsonInput::read(&connection, body).await.and_then(|input| Ok((method?, input))) {
         Ok((method, input)) => {
             let call = Call { input: Input::Json(input), output: Output::Json(output) };
@@ -116,10 +139,12 @@ async fn handle(request: Request<Incoming>, output: JsonOutput) {
     }
 }
 
+/// Appends the only response of a call.
 pub(super) fn line<A: Wire>(message: &A, out: &mut Vec<u8>) {
     message.write(&[], out);
 }
 
+/// Appends one response of a stream, in the wrapper that etcd's gateway uses.
 pub(super) fn line_of_stream<A: Wire>(message: &A, out: &mut Vec<u8>) {
     out.extend(b"{\"result\":");
     message.write(&[], out);
@@ -127,32 +152,38 @@ pub(super) fn line_of_stream<A: Wire>(message: &A, out: &mut Vec<u8>) {
 }
 
 impl JsonInput {
+    /// Reads the whole body. Fails if it stalls, or exceeds a limit or the memory budget.
     async fn read(connection: &Rc<Connection>, mut body: Incoming) -> Result<Self, Status> {
         let memory = reserve_call(connection)?;
-        let mut all = Vec::new();
         let stall_max = connection.server.limits.client_stall_max;
         let incomplete = || Status::invalid_argument("the request is incomplete");
+        let mut all = Vec::new();
         let mut fields = 0;
-        while let Some(frame) = timeout(stall_max, poll_fn(|context| Pin::new(&mut body).poll_frame(context)))
-            .await
-            .map_err(|_| incomplete())?
-        {
+        loop {
+            let next_frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context));
+            let Some(frame) = timeout(stall_max, next_frame).await.map_err(|_| incomplete())? else { break };
             let data = frame.map_err(|_| incomplete())?.into_data().unwrap_or_default();
-            // Base64 has none of these characters.
-            fields += data.iter().filter(|byte| matches!(byte, b',' | b'{' | b'[')).count();
+
+            // The limit is that of gRPC, but base64 needs 4 bytes for 3.
             if all.len() + data.len() > MESSAGE_BYTES_MAX / 3 * 4 {
                 return Err(error::too_large());
-            } else if fields > FIELDS_MAX {
+            }
+            // A tiny field can decode to hundreds of bytes, so the fields are counted before the parser runs. Each
+            // follows one of these characters, which base64 does not contain.
+            fields += data.iter().filter(|byte| matches!(byte, b',' | b'{' | b'[')).count();
+            if fields > FIELDS_MAX {
                 return Err(error::too_many_operations());
             }
             memory.grow(data.len())?;
             all.extend_from_slice(&data);
         }
-        // The decoded request.
+
+        // The decoded request needs memory besides the body.
         memory.grow(all.len() / 4 * 3 + fields * FIELD_BYTES)?;
         Ok(Self { body: all.into(), _memory: memory })
     }
 
+    /// Parses the next request. Returns `None` at the end of the body.
     pub(super) fn next<Q: Wire>(&mut self) -> Result<Option<Q>, Status> {
         let mut values = Deserializer::from_slice(&self.body).into_iter::<Value>();
         let Some(value) = values.next() else { return Ok(None) };
@@ -164,14 +195,17 @@ impl JsonInput {
 }
 
 impl JsonOutput {
+    /// Passes a line to the connection. Waits while the channel still has the previous one.
     pub(super) async fn send(&self, line: Payload) -> Result<(), Status> {
         self.lines.send((StatusCode::OK, line)).await.map_err(|_| error::cancelled())
     }
 
+    /// Ends when `hyper` has dropped the response, because the connection has ended.
     pub(super) async fn closed(&self) {
         self.lines.closed().await;
     }
 
+    /// Ends the call with an error, in the form that etcd's gateway uses for a stream or for a single response.
     pub(super) async fn fail(self, error: &Status) {
         let status = http_status(error.code());
         let code = error.code() as i32;
@@ -185,6 +219,7 @@ impl JsonOutput {
         self.send_last(status, &body).await;
     }
 
+    /// Sends the last line, even if the memory budget is used up.
     async fn send_last(self, status: StatusCode, body: &Value) {
         let line = format!("{body}{}", if self.is_stream { "\n" } else { "" });
         drop(self.lines.send((status, Payload::uncounted(&self.connection, line.into()))).await);
@@ -207,6 +242,7 @@ impl Body for Lines {
     }
 }
 
+/// Returns the HTTP status for an error code of gRPC.
 const fn http_status(code: Code) -> StatusCode {
     match code {
         Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => StatusCode::BAD_REQUEST,

@@ -1,5 +1,10 @@
-//! The JSON form of protobuf messages: bytes are base64, enumerations are names, integers of 64 bits are strings, and defaults are
-//! omitted.
+//! Reads and writes the JSON form of protobuf messages, for the gateway (`gateway.rs`).
+//!
+//! In this form, bytes are base64, enumerations are names, integers of 64 bits are strings, and fields with their
+//! default value are omitted. Clients depend on the omission: Patroni takes `"TTL":"0"` for a living lease.
+//!
+//! This file implements the trait `Json` for the types of fields. The macro in `messages.rs` implements it for each
+//! message, with `ObjectWriter` and `ObjectReader`.
 
 use std::io::Write as _;
 
@@ -10,20 +15,24 @@ use serde_json::{Map, Value};
 
 /// A message, or the type of a field.
 pub(crate) trait Json: Default + PartialEq {
+    /// Appends the JSON text of this value.
     fn write(&self, names: Names, out: &mut Vec<u8>);
 
-    /// The error names the field, and what was expected.
+    /// Converts a parsed JSON value. The error names the field, and what was expected.
     fn read(value: Value, names: Names) -> Result<Self, String>;
 }
 
 /// The names of an enumeration, by their numbers. Empty for other fields.
 pub(super) type Names = &'static [&'static str];
 
+/// Writes the fields of a message as a JSON object.
 pub(super) struct ObjectWriter<'a> {
     out: &'a mut Vec<u8>,
+    /// Whether no field was written yet.
     is_empty: bool,
 }
 
+/// Takes the fields of a message out of a JSON object. Unknown fields are ignored.
 pub(super) struct ObjectReader(Map<String, Value>);
 
 impl<'a> ObjectWriter<'a> {
@@ -32,9 +41,11 @@ impl<'a> ObjectWriter<'a> {
         Self { out, is_empty: true }
     }
 
+    /// Writes a field, unless it has its default value.
     pub(super) fn field<T: Json>(&mut self, name: &str, value: &T, names: Names) {
         if *value != T::default() {
-            let separator = if std::mem::take(&mut self.is_empty) { "" } else { "," };
+            let separator = if self.is_empty { "" } else { "," };
+            self.is_empty = false;
             append(self.out, format_args!("{separator}\"{name}\":"));
             value.write(names, self.out);
         }
@@ -50,11 +61,13 @@ impl ObjectReader {
         if let Value::Object(fields) = value { Ok(Self(fields)) } else { Err("expected an object".into()) }
     }
 
-    /// Accepts the name in camel case and in snake case.
+    /// Takes a field, whose name may be in camel case or in snake case. A missing field and `null` give the default
+    /// value.
     pub(super) fn field<T: Json>(&mut self, name: &str, names: Names) -> Result<T, String> {
         fn letters(name: &str) -> impl Iterator<Item = u8> {
             name.bytes().filter(|byte| *byte != b'_').map(|byte| byte.to_ascii_lowercase())
         }
+        // The check of the length keeps a very long key from being scanned for each field.
         let has_name = |key: &str| key.len() <= 2 * name.len() && letters(key).eq(letters(name));
         match self.0.iter_mut().find(|(key, _)| has_name(key)).map(|(_, value)| value.take()) {
             None | Some(Value::Null) => Ok(T::default()),
@@ -91,6 +104,7 @@ macro_rules! impl_integer {
             }
 
             fn read(value: Value, _: Names) -> Result<Self, String> {
+                // Clients send an integer as a string or as a number.
                 let number = if let Value::String(text) = &value { text.parse().ok() } else { value.to_string().parse().ok() };
                 number.ok_or_else(|| "expected an integer".into())
             }
@@ -100,7 +114,7 @@ macro_rules! impl_integer {
 
 impl_integer!(i64, u64);
 
-/// An enumeration.
+/// An enumeration, which is the only use of `i32` in the messages. A request may have the name or the number.
 impl Json for i32 {
     fn write(&self, names: Names, out: &mut Vec<u8>) {
         match usize::try_from(*self).ok().and_then(|number| names.get(number)) {
@@ -141,6 +155,7 @@ impl Json for Bytes {
     }
 
     fn read(value: Value, _: Names) -> Result<Self, String> {
+        // Protobuf's JSON permits both alphabets of base64, with or without padding.
         let decode = |text| STANDARD_NO_PAD.decode(text).or_else(|_| URL_SAFE_NO_PAD.decode(text)).ok();
         let bytes = value.as_str().and_then(|text| decode(text.trim_end_matches('=')));
         bytes.map(Self::from).ok_or_else(|| "expected a string in base64".into())
@@ -149,7 +164,9 @@ impl Json for Bytes {
 
 impl<T: Json> Json for Option<T> {
     fn write(&self, names: Names, out: &mut Vec<u8>) {
-        self.iter().for_each(|value| value.write(names, out));
+        if let Some(value) = self {
+            value.write(names, out);
+        }
     }
 
     fn read(value: Value, names: Names) -> Result<Self, String> {
@@ -161,7 +178,9 @@ impl<T: Json> Json for Vec<T> {
     fn write(&self, names: Names, out: &mut Vec<u8>) {
         out.push(b'[');
         for (index, element) in self.iter().enumerate() {
-            out.extend((index > 0).then_some(b','));
+            if index > 0 {
+                out.push(b',');
+            }
             element.write(names, out);
         }
         out.push(b']');

@@ -1,8 +1,8 @@
-//! The service Lease. A lease deletes its keys unless a client renews it (`lease/keep_alive.rs`) within its *TTL*, the time to live. The
-//! messages give that time in seconds.
+//! The service Lease. A lease deletes its keys unless a client renews it (`lease/keep_alive.rs`) within its *TTL*, the
+//! time to live. The messages give that time in seconds.
 //!
-//! A call that reads begins with one linearizable read. It then reads pages from the local state, which is at least as new, and lets
-//! other clients run between them.
+//! A call that reads begins with one linearizable read. It then reads pages from the local state, which is at least as
+//! new, and lets other clients run between them.
 
 use std::time::{Duration, SystemTime};
 
@@ -29,7 +29,7 @@ impl Handler {
         if request.ttl > TTL_SECONDS_MAX {
             return Err(error::etcd(Code::OutOfRange, "too large lease TTL"));
         }
-        let id = (request.id != 0).then(|| lease_id(request.id));
+        let id = if request.id == 0 { None } else { Some(lease_id(request.id)) };
         let ttl = Duration::from_secs(unsigned(request.ttl)).max(TTL_MIN);
         let outcomes = self.write(Operation::GrantLease { id, ttl }.into()).await?;
         self.lease_response(outcomes)
@@ -52,6 +52,7 @@ impl Handler {
         let Some((lease, keys)) = self.read_lease(&request).await? else {
             return Ok(LeaseTimeToLiveResponse { header, id, ttl: -1, granted_ttl: 0, keys: Vec::new() });
         };
+
         let unix = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let remaining = status.remaining(lease.deadline, unix).min(lease.ttl);
         let ttl = signed(remaining.as_secs());
@@ -84,7 +85,7 @@ impl Handler {
         // Our own client may attach keys of other types than bytes, which this port does not show.
         let visible = key_prefix(b"");
         let mut keys = Vec::new();
-        let mut keys_from = request.keys.then(|| visible.start.clone());
+        let mut keys_from = if request.keys { Some(visible.start.clone()) } else { None };
         loop {
             let query = KvQuery::Lease { id: lease_id(request.id), keys_from };
             let QueryReply::Lease(page) = self.store.query(&query, Consistency::Local).await? else {
@@ -101,7 +102,7 @@ impl Handler {
         }
     }
 
-    /// The response to a grant or a renewal.
+    /// Builds the response to a grant or a renewal from the outcome of its write.
     fn lease_response(&self, outcomes: Outcomes) -> Result<LeaseResponse, Status> {
         let [OperationOutcome::Lease { lease, revision }] = outcomes[..] else { return Err(unexpected_reply().into()) };
         Ok(LeaseResponse {

@@ -1,7 +1,11 @@
-//! The services Lock and Election, with the keys that etcd's clients use when they lock by themselves.
+//! The services Lock and Election. An election is a lock whose holder, the *leader*, also publishes a value. This has
+//! nothing to do with the leader of Raft.
 //!
-//! Each candidate creates the key `NAME/LEASE`. The key with the lowest creation revision holds the lock, and that revision is the fencing
-//! token. A candidate watches only its predecessor, so a release wakes one of them.
+//! A lock is a queue of keys. Each *candidate* creates the key `NAME/LEASE`, which is deleted when its lease ends. The
+//! key with the lowest creation revision holds the lock, and that revision is the fencing token. A candidate watches
+//! only its predecessor, so a release wakes one candidate.
+//!
+//! etcd's clients use the same keys when they lock by themselves, so both kinds of clients exclude each other.
 
 use bytes::Bytes;
 use raft_kv::store::{
@@ -23,7 +27,8 @@ use super::messages::{
 };
 use crate::local::{Consistency, LocalError, LocalStore, unexpected_reply};
 
-/// Deletes the key of a candidate whose call ends while it waits, unless a later call has written it again.
+/// A guard that deletes the key of a candidate whose call ends while it waits. The key would otherwise get the lock for
+/// a client that no longer waits for it.
 struct Candidacy {
     store: LocalStore,
     /// `None` once the candidate has won.
@@ -31,31 +36,41 @@ struct Candidacy {
 }
 
 impl Handler {
+    /// Waits for a lock, and returns the key that holds it.
     pub(super) async fn lock(&self, request: CampaignRequest) -> Result<LockResponse, Status> {
         let CampaignResponse { header, leader } =
             self.campaign(CampaignRequest { value: Bytes::new(), ..request }).await?;
         Ok(LockResponse { header, key: leader.unwrap_or_default().key })
     }
 
+    /// Releases a lock by deleting its key.
     pub(super) async fn unlock(&self, UnlockRequest { key }: UnlockRequest) -> Result<HeaderResponse, Status> {
         Ok(HeaderResponse { header: self.delete_range(DeleteRangeRequest { key, ..Default::default() }).await?.header })
     }
 
+    /// Enters the queue of an election, and waits until this candidate is the leader.
     pub(super) async fn campaign(&self, request: CampaignRequest) -> Result<CampaignResponse, Status> {
         let CampaignRequest { name, mut lease, value } = request;
-        // Otherwise a candidate could enter a queue that it may not read, or get a lease that it cannot use.
+        // The permission is checked first. Otherwise a candidate could enter a queue that it may not read, or get a
+        // lease that it cannot use.
         self.store.authorize(Right::Keys(&candidates(&name), Access::ReadWrite), Consistency::Local).await?;
         if lease == 0 {
             lease = self.grant(LeaseGrantRequest { ttl: DEFAULT_TTL_SECONDS, id: 0 }).await?.id;
         }
+
+        // The key has the lease in hexadecimal. Go prints a negative number with a sign, but Rust would print its two's
+        // complement.
         let sign = if lease < 0 { "-" } else { "" };
         let key = Bytes::from([&name[..], format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat());
         let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() }.operation()?;
         let own = self.enter_queue(put, key_range(&key, b""), candidates(&name)).await?;
         let rev = signed(own.meta.create_revision);
-        // The lease may have expired during the wait.
+
+        // The lease may have expired during the wait. The key is then missing, or a later call has created it again.
         let current = self.read_range(RangeQuery::new(key_range(&key, b"")), Consistency::Linearizable).await?;
-        if current.records.first().is_none_or(|record| record.meta.create_revision != own.meta.create_revision) {
+        let has_own_key =
+            current.records.first().is_some_and(|record| record.meta.create_revision == own.meta.create_revision);
+        if !has_own_key {
             return Err(Status::unknown("mutex: session is expired"));
         }
         Ok(CampaignResponse {
@@ -64,6 +79,7 @@ impl Handler {
         })
     }
 
+    /// Changes the value of the leader. Fails if the caller has lost its key.
     pub(super) async fn proclaim(&self, request: ProclaimRequest) -> Result<HeaderResponse, Status> {
         let leader = request.leader.ok_or_else(missing_leader)?;
         let put =
@@ -76,6 +92,7 @@ impl Handler {
         }
     }
 
+    /// Deletes the key of the leader. Also succeeds if the caller has lost its key already.
     pub(super) async fn resign(&self, request: ResignRequest) -> Result<HeaderResponse, Status> {
         let leader = request.leader.ok_or_else(missing_leader)?;
         let delete = DeleteRangeRequest { key: leader.key.clone(), ..Default::default() };
@@ -83,27 +100,36 @@ impl Handler {
         Ok(HeaderResponse { header: response.await?.header })
     }
 
+    /// Returns the key and the value of the current leader.
     pub(super) async fn leader(&self, request: LeaderRequest) -> Result<LeaderResponse, Status> {
         let mut page = self.read_range(oldest(candidates(&request.name)), Consistency::Linearizable).await?;
         let leader = page.records.pop().ok_or_else(|| Status::unknown("election: no leader"))?;
         Ok(LeaderResponse { header: self.header(page.revision), kv: Some(key_value(leader)) })
     }
 
-    /// Sends each new leader and each proclamation, in order.
+    /// Sends the current leader, and then each new leader and each proclamation, in order.
     pub(super) async fn observe(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
         let keys = candidates(&input.only::<LeaderRequest>(&self.memory).await?.name);
         output.begin_stream()?;
+
         let store = &*self.store;
         let start = store.status(Consistency::Linearizable).await?.revision;
         let from = start.saturating_add(1).into();
         let (mut watcher, _) = store.watch(keys.clone(), Some(from), EventDetail::Keys, EventFilter::default()).await?;
+
+        // The watcher only tells in which revisions the queue has changed. The leader is then read at each of them, so
+        // that none is missed.
         let mut revisions = vec![start];
         let mut sent = None;
         loop {
             for revision in revisions {
                 let query = RangeQuery { revision: Some(revision), ..oldest(keys.clone()) };
                 let leader = self.read_range(query, Consistency::Local).await?.records.pop();
-                if let Some(leader) = leader.filter(|leader| sent.replace(leader.meta) != Some(leader.meta)) {
+                // Most changes concern only the candidates that wait, and leave the leader as it was.
+                if let Some(leader) = leader
+                    && sent != Some(leader.meta)
+                {
+                    sent = Some(leader.meta);
                     let response = LeaderResponse { header: self.header(revision), kv: Some(key_value(leader)) };
                     output.send([response], &self.memory).await?;
                 }
@@ -120,6 +146,8 @@ impl Handler {
 
     /// Writes the key of a candidate, and waits until all older keys of the `queue` are deleted. Returns its record.
     async fn enter_queue(&self, put: Operation, key: KeyRange, queue: KeyRange) -> Result<KeyRecord, Status> {
+        // The read in the same command returns the revisions of the key. If the key existed already, it keeps its place
+        // in the queue.
         let read = KvQuery::Range(RangeQuery { keys_only: true, ..RangeQuery::new(key) }.into());
         let operations = vec![put, Operation::read(read)];
         let own = match self.write(operations.into()).await?.pop() {
@@ -127,8 +155,10 @@ impl Handler {
             _ => None,
         };
         let own = own.ok_or_else(unexpected_reply)?;
+
         let store = &*self.store;
         let mut candidacy = Candidacy { store: store.clone(), record: Some(own.clone()) };
+        // The predecessor is the newest of the older keys.
         let create_revisions = 0..=own.meta.create_revision.saturating_sub(1);
         let predecessor = RangeQuery { create_revisions, is_descending: true, keys_only: true, ..oldest(queue) };
         // This server has applied the write, and no older key can appear later. So local reads suffice.
@@ -140,18 +170,22 @@ impl Handler {
             let from = page.revision.saturating_add(1);
             let (mut watcher, _) =
                 store.watch(keys, Some(from.into()), EventDetail::Keys, EventFilter::default()).await?;
+            // A change of the predecessor does not mean that the lock is free: it may have given up while an older key
+            // remains. So the loop reads the queue again, also if the history has lost the events.
             match self.until_stop(async { Ok(watcher.next().await) }).await? {
                 Ok(_) | Err(LocalError::Store(StoreError::Compacted { .. })) => {}
                 Err(error) => return Err(error.into()),
             }
         }
+
         candidacy.record = None;
         Ok(own)
     }
 
+    /// Runs `operation` only if the key of `leader` still exists with the same creation revision.
     async fn as_leader(&self, leader: LeaderKey, operation: RequestOp) -> Result<TxnResponse, Status> {
-        // A missing key has the creation revision 0.
         let target = CompareTarget::Create as i32;
+        // A missing key has the creation revision 0, so the comparison would hold for it. No key has -1.
         let create_revision = if leader.rev == 0 { -1 } else { leader.rev };
         let compare = vec![Compare { key: leader.key, target, create_revision, ..Compare::default() }];
         self.txn(TxnRequest { compare, success: vec![operation], failure: Vec::new() }).await
@@ -161,9 +195,11 @@ impl Handler {
 impl Drop for Candidacy {
     fn drop(&mut self) {
         let Some(KeyRecord { key, meta, .. }) = self.record.take() else { return };
+        // A later call with the same lease may have written the key again, and still needs it.
         let is_unchanged = Condition::new(&key.canonical, Comparison::Equal, Field::ModRevision(meta.mod_revision));
         let operations = Operation::branch(vec![is_unchanged], vec![Operation::Delete { key }], Vec::new());
         let store = self.store.clone();
+        // The call may have ended because the server stops. The guard delays that for the delete.
         let stop = store.inbox.stop_guard();
         // If this fails, the key remains until its lease ends.
         self.store.inbox.spawn(move || async move {
@@ -173,10 +209,12 @@ impl Drop for Candidacy {
     }
 }
 
+/// Returns the range of the keys in the queue of the lock `name`.
 fn candidates(name: &[u8]) -> KeyRange {
     key_prefix(&[name, b"/"].concat())
 }
 
+/// Returns a query for the key that was created first. In a queue, it holds the lock.
 fn oldest(keys: KeyRange) -> RangeQuery {
     RangeQuery { sort_by: SortBy::CreateRevision, limit: 1, ..RangeQuery::new(keys) }
 }
@@ -185,5 +223,5 @@ fn missing_leader() -> Status {
     Status::unknown("\"leader\" field must be provided")
 }
 
-/// For a candidate without a lease, as in etcd.
+/// The TTL of the lease that a candidate gets if it brings none, as in etcd.
 const DEFAULT_TTL_SECONDS: i64 = 60;

@@ -1,4 +1,7 @@
-//! The calls of routine jobs: Snapshot, Defragment, HashKV, Alarm, and the health service of gRPC.
+//! The calls of routine jobs and probes: Snapshot, Defragment, HashKV, Alarm, and the health service of gRPC.
+//!
+//! Our servers work differently from etcd here. Each call does the closest equivalent, so that existing scripts
+//! continue to work. In particular, etcd's *snapshot* is what we call a backup. `docs/ETCD.md` lists the effects.
 
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
@@ -19,17 +22,21 @@ use crate::local::{Consistency, LocalError};
 use crate::monitor::Alarm;
 
 impl Handler {
-    /// Sends a backup in our format. Its size is not known in advance, so `remaining_bytes` is only a lower bound.
+    /// Sends a backup in our format, and then its SHA-256, as etcd's clients expect. The size is not known in advance,
+    /// so `remaining_bytes` is only a lower bound.
     pub(super) async fn snapshot(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
         input.only::<()>(&self.memory).await?;
         let memory = self.memory.connection.reservation();
         memory.grow(BACKUP_BYTES)?;
+
+        // A thread reads the backup, at most one queued part ahead of the client.
         let (sender, mut parts) = mpsc::channel(1);
         let read =
             self.server.store.inbox.stream_backup(sender).map_err(|error| Status::unavailable(error.to_string()));
         let send = async {
             let mut next = parts.recv().await;
-            // The local state now has all that the backup has. So no backup passes a revocation, and none needs a leader.
+            // The role is checked again after the first part: the local state now has all that the backup has. So no
+            // backup passes a revocation, and none needs a leader.
             self.store.authorize(Right::Root, Consistency::Local).await?;
             output.begin_stream()?;
             while let Some(mut part) = next.map(Bytes::from) {
@@ -37,17 +44,20 @@ impl Handler {
                     let blob = part.split_to(part.len().min(BLOB_BYTES));
                     let remaining_bytes = (part.len() + size_of::<raft_core::Digest>()) as u64;
                     let sent = output.send([SnapshotResponse { remaining_bytes, blob }], &self.memory);
+                    // A client that stops reading must not keep the thread and the memory of the backup.
                     timeout(self.server.limits.client_stall_max, sent).await.map_err(|_| error::timed_out())??;
                 }
                 next = parts.recv().await;
             }
             Ok(())
         };
+
         let (checksum, ()) = tokio::try_join!(read, send)?;
         output.send([SnapshotResponse { remaining_bytes: 0, blob: checksum.0.to_vec().into() }], &self.memory).await
     }
 
-    /// Begins a snapshot, which frees the disk space of deleted data. The call does not wait for it: it must also succeed on a full disk.
+    /// Begins a Raft snapshot, which frees the disk space of deleted data. The call does not wait for it, because it
+    /// must also succeed on a full disk.
     pub(super) async fn defragment(&self, (): ()) -> Result<HeaderResponse, Status> {
         let (_, revision) = self.own_status().await?;
         self.server.store.inbox.inspect(|server| server.start_snapshot()).await.map_err(LocalError::Server)?;
@@ -62,12 +72,14 @@ impl Handler {
         Ok(HashResponse {
             header: self.header(store.revision),
             hash: summary.hash,
+            // etcd reports -1 before the first compaction.
             compact_revision: if store.compact_revision == 0 { -1 } else { signed(store.compact_revision) },
             hash_revision: signed(summary.revision),
         })
     }
 
-    /// An alarm ends with its cause. So a request to disarm it succeeds, but lists no alarm as disarmed.
+    /// Lists the alarms of this server. An alarm ends with its cause, so a request to disarm it succeeds, but lists no
+    /// alarm as disarmed.
     pub(super) async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
         if request.action == AlarmAction::Activate as i32 {
             return Err(error::unimplemented("raising alarms: they begin and end with their causes"));
@@ -76,18 +88,20 @@ impl Handler {
         let revision = self.server.store.status(Consistency::Local).await.map_or(0, |store| store.revision);
         let status = self.server.store.inbox.status().borrow();
         let status = status.as_ref().ok_or(LocalError::Server(Error::NotApplied(Rejection::Recovering)))?;
+
+        let is_get = request.action == AlarmAction::Get as i32;
+        let is_requested = |alarm: &i32| request.alarm == AlarmType::Any as i32 || request.alarm == *alarm;
         let alarms = Alarm::all_of(status)
             .map(|alarm| match alarm {
                 Alarm::NoSpace => AlarmType::NoSpace as i32,
                 Alarm::Corrupt => AlarmType::Corrupt as i32,
             })
-            .filter(|alarm| {
-                request.action == AlarmAction::Get as i32 && [AlarmType::Any as i32, *alarm].contains(&request.alarm)
-            })
+            .filter(|alarm| is_get && is_requested(alarm))
             .map(|alarm| AlarmMember { member_id: status.id.0.into(), alarm });
         Ok(AlarmResponse { header: self.header(revision), alarms: alarms.collect() })
     }
 
+    /// Answers the standard health check of gRPC.
     pub(super) async fn check_health(&self, request: HealthCheckRequest) -> Result<HealthCheckResponse, Status> {
         match self.serving_status(&request) {
             SERVICE_UNKNOWN => Err(Status::not_found("unknown service")),
@@ -95,25 +109,30 @@ impl Handler {
         }
     }
 
-    /// Sends the current status, and then each change.
+    /// Sends the current health status, and then each change.
     pub(super) async fn watch_health(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
         let request = input.only(&self.memory).await?;
         let mut sent = None;
         loop {
             let status = self.serving_status(&request);
-            if sent.replace(status) != Some(status) {
+            if sent != Some(status) {
+                sent = Some(status);
                 output.send([HealthCheckResponse { status }], &self.memory).await?;
             }
-            if let Ok(cancelled) = timeout(self.server.store.inbox.options().election_timeout, output.cancelled()).await
-            {
+
+            // The status is checked once per election timeout, until the client cancels the call.
+            let interval = self.server.store.inbox.options().election_timeout;
+            if let Ok(cancelled) = timeout(interval, output.cancelled()).await {
                 return Err(cancelled);
             }
         }
     }
 
-    /// Clients leave a server that is not serving, so an election does not count. As in etcd, only the whole server has a status.
+    /// Returns the health status. Clients leave a server that is not serving, so it still counts as serving during an
+    /// ordinary election.
     fn serving_status(&self, request: &HealthCheckRequest) -> i64 {
         match self.server.store.inbox.check_available() {
+            // As in etcd, only the whole server has a status. Its name is empty.
             _ if !request.service.is_empty() => SERVICE_UNKNOWN,
             Ok(()) => SERVING,
             Err(_) => NOT_SERVING,
@@ -121,11 +140,12 @@ impl Handler {
     }
 }
 
+// The values of `ServingStatus` in `grpc.health.v1`.
 const SERVING: i64 = 1;
 const NOT_SERVING: i64 = 2;
 const SERVICE_UNKNOWN: i64 = 3;
 
-/// As in etcd.
+/// The most bytes of a backup per response, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
 
 /// The memory of a running backup: its thread, and the parts that are read, queued and sent.

@@ -1,12 +1,20 @@
-//! The messages of etcd's API, as far as this server uses them: `rpc.proto`, `kv.proto`, `auth.proto`, `v3lock.proto` and `v3election.proto`.
+//! The messages of etcd's API, as far as this server uses them.
 //!
-//! The members of a `oneof` are optional fields, which have the same encodings. A request without fields is `()`.
+//! etcd defines and documents them in `rpc.proto`, `kv.proto`, `auth.proto`, `v3lock.proto` and `v3election.proto`.
+//! They are declared by hand here, so that the build needs no `protoc`. One declaration gives a message both of its
+//! encodings: protobuf for gRPC, and JSON for the gateway (`json.rs`). The tags and the names in JSON must match those
+//! of etcd.
+//!
+//! The members of a `oneof` are separate fields, which have the same encodings. A request without fields is `()`. Calls
+//! with the same fields share a message, such as `HeaderResponse`.
 
 use bytes::Bytes;
 use serde_json::Value;
 
 use super::json::{Json, Names, ObjectReader, ObjectWriter};
 
+/// Declares a struct per message, and implements `prost::Message` and `Json` for it.
+///
 /// A field is `tag name [as "name in JSON"]: type = (attribute of prost) [in enumeration]`.
 macro_rules! messages {
     ($($name:ident {
@@ -32,13 +40,15 @@ macro_rules! messages {
     )+};
 }
 
+/// Expands to its first argument. With an optional argument in front, the second one is the default.
 macro_rules! first {
     ($first:expr $(, $second:expr)?) => {
         $first
     };
 }
 
-/// The numbers must count from 0.
+/// Declares enumerations. A variant is `number name "name in JSON"`. The numbers must count from 0, because they are
+/// the positions in `NAMES`.
 macro_rules! enumerations {
     ($($name:ident { $($number:tt $variant:ident $json:literal),+ })+) => {$(
         #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]

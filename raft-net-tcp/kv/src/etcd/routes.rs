@@ -1,4 +1,8 @@
-//! The table of all calls: the guard of each, its paths, and the function that serves it.
+//! The table of all calls of the etcd port: the paths of each, the function that serves it, and its *guard*, which is
+//! the check of the user before that function runs.
+//!
+//! A macro turns the table into the list `ROUTES` and into `Handler::route`, which `Handler::handle` calls. So no call
+//! can be added without a guard.
 
 use raft_kv::users::Right;
 use tonic::Status;
@@ -26,16 +30,19 @@ pub(super) enum Guard {
     Store,
     /// It needs the role root.
     Root,
-    /// The same, but in the state of this server, so that it works without a leader.
+    /// It needs the role root in the state of this server, so that it works without a leader.
     LocalRoot,
 }
 
+/// Defines `ROUTES`, and one function per block of rows. The function passes the guard of a method, and then evaluates
+/// its result. For any other method, it evaluates the expression after `else`.
+///
 /// A row is `guard method [paths in the gateway] => result`.
 macro_rules! routes {
     ($self:ident, $call:ident, $($function:ident {
         $($guard:ident $method:literal $paths:tt => $serve:expr,)+
     } else |$other:ident| $fallback:expr,)+) => {
-        /// The server has no other calls.
+        /// All calls that the server has.
         pub const ROUTES: &[Route] = &[$($(Route { method: $method, json_paths: &$paths, guard: Guard::$guard },)+)+];
 
         impl Handler {$(
@@ -52,7 +59,8 @@ macro_rules! routes {
     };
 }
 
-// The state of the rarer calls is boxed, because the task of each call has room for the largest one.
+// The future of `route` has room for the state of its largest call. So it has only Range and Put, and the rarer calls
+// are boxed.
 routes! {
     self, call,
     route {
@@ -111,6 +119,7 @@ routes! {
 }
 
 impl Route {
+    /// Finds the call for a path of the gateway.
     pub(super) fn of_json_path(path: &str) -> Option<&'static Self> {
         let path = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?;
         ROUTES.iter().find(|route| route.json_paths.contains(&path))
@@ -118,14 +127,21 @@ impl Route {
 }
 
 impl Handler {
-    /// The first call of a user takes its connection out of the budget for unauthenticated clients. A probe must not wait for the state.
+    /// Takes the connection out of the small budget for unauthenticated clients if this call has a user, or if users
+    /// are off.
     pub(super) async fn recognize(&self, guard: Guard) {
         let connection = &self.memory.connection;
-        if connection.is_unauthenticated() && guard != Guard::Open && !Box::pin(self.store.is_unauthenticated()).await {
+        // The check reads the state. An open call, such as a probe, must not wait for that.
+        if !connection.is_unauthenticated() || guard == Guard::Open {
+            return;
+        }
+        let lacks_user = Box::pin(self.store.is_unauthenticated()).await;
+        if !lacks_user {
             connection.count_as_client();
         }
     }
 
+    /// Fails unless the user of this call satisfies the guard.
     async fn pass(&self, guard: Guard) -> Result<(), Status> {
         self.recognize(guard).await;
         let consistency = match guard {

@@ -1,7 +1,14 @@
-//! Txn: compare, then, else.
+//! The call Txn, etcd's transaction: a list of comparisons, a branch of operations that runs if all of them hold, and a
+//! branch that runs otherwise. An operation is a range, a put, a delete or a nested Txn. `kv.rs` also uses this file,
+//! for deletes and some puts.
 //!
-//! A request that may write becomes one transaction of the store, whose outcomes are read in the same order. Any other request is a
-//! series of reads at one revision, so that it does not enter the log (fault P6).
+//! A request takes one of two paths:
+//!
+//! * If it may write, `translate` turns it into one command of the store: a flat list of operations, in which an `If`
+//!   precedes its two branches. The store returns one outcome per operation. `txn_response` walks through the request
+//!   again, and takes the outcomes in the same order.
+//! * If it only reads, `read_txn` evaluates it on this server, with a series of reads at one revision. So it does not
+//!   enter the log, where every server would repeat its work (fault P6).
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -24,60 +31,77 @@ use super::{Handler, error};
 use crate::local::{Consistency, LocalError, unexpected_reply};
 
 impl Handler {
+    /// Checks a transaction, and runs it.
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
         let mut operations = translate(&request, OPERATIONS_MAX)?;
+        // The command needs room for one more operation, which reads the status.
         if operations.len() >= TRANSACTION_OPERATIONS_MAX {
             return Err(error::too_many_operations());
         }
-        [&request.success, &request.failure].into_iter().try_for_each(|branch| written_keys(branch).map(drop))?;
-        if operations.iter().all(|operation| matches!(operation, Operation::If { .. } | Operation::Read { .. })) {
+        // As in etcd, a branch must not write a key twice, even if it is not taken.
+        written_keys(&request.success)?;
+        written_keys(&request.failure)?;
+
+        let only_reads =
+            operations.iter().all(|operation| matches!(operation, Operation::If { .. } | Operation::Read { .. }));
+        if only_reads {
             return self.read_txn(&request, operations).await;
         }
+
         check_size(&request)?;
+        // The header of the response needs the revision after the transaction.
         operations.push(Operation::read(KvQuery::Status));
         let mut outcomes = match self.write(operations.into()).await {
+            // The store has undone the command. It may fit without its reads (`large_results.rs`).
             Err(LocalError::Store(StoreError::TooMuchWork)) => {
                 self.write_then_read(translate(&request, OPERATIONS_MAX)?).await?
             }
             outcomes => Vec::from(outcomes?),
         };
+
         let Some(OperationOutcome::Read { reply: QueryReply::Status(status), .. }) = outcomes.pop() else {
             return Err(unexpected_reply().into());
         };
+        // The response has only the branches that were taken.
         outcomes.retain(|outcome| !matches!(outcome, OperationOutcome::Skipped));
         let response = self.txn_response(&request, &mut outcomes.into_iter()).ok_or_else(unexpected_reply)?;
         Ok(TxnResponse { header: self.header(status.revision), ..response })
     }
 
+    /// Runs one operation as a transaction without comparisons.
     pub(super) async fn apply_one(&self, operation: RequestOp) -> Result<ResponseOp, Status> {
         let mut response = self.txn(TxnRequest { success: vec![operation], ..TxnRequest::default() }).await?;
         Ok(response.responses.pop().ok_or_else(unexpected_reply)?)
     }
 
-    /// `outcomes` are those of the operations that were not skipped.
+    /// Builds the response to a transaction from the `outcomes` of the operations that were not skipped. Returns `None`
+    /// if they do not match the request.
     fn txn_response(&self, request: &TxnRequest, outcomes: &mut IntoIter<OperationOutcome>) -> Option<TxnResponse> {
         let OperationOutcome::Checked { holds } = outcomes.next()? else { return None };
         let responses = request.branch(holds).iter().map(|operation| self.response(operation, outcomes));
         let responses = responses.collect::<Option<_>>()?;
+        // A nested response has an empty header. `txn` replaces that of the outermost one.
         Some(TxnResponse { header: Some(ResponseHeader::default()), succeeded: holds, responses })
     }
 
+    /// Builds the response to one operation of a branch. It takes one outcome for each operation that `append` has
+    /// produced for it, unless that was skipped.
     fn response(&self, request: &RequestOp, outcomes: &mut IntoIter<OperationOutcome>) -> Option<ResponseOp> {
-        let mut previous = |is_requested: bool| -> Option<Vec<KeyValue>> {
-            let records = if is_requested { next_page(outcomes)?.records } else { Vec::new() };
-            Some(records.into_iter().map(key_value).collect())
-        };
         let mut response = ResponseOp::default();
         if let Some(range) = &request.request_range {
             let page = next_page(outcomes)?;
             let header = self.header(page.revision);
             response.response_range = Some(range_response(header, page, range.keys_only, range.count_only));
         } else if let Some(put) = &request.request_put {
-            let prev_kv = previous(put.prev_kv)?.pop();
-            let OperationOutcome::Applied { revision } = outcomes.nth(put.ignore_lease.into())? else { return None };
+            let prev_kv = if put.prev_kv { next_pairs(outcomes)?.pop() } else { None };
+            if put.ignore_lease {
+                // This is the outcome of the check that the key exists.
+                outcomes.next()?;
+            }
+            let OperationOutcome::Applied { revision } = outcomes.next()? else { return None };
             response.response_put = Some(PutResponse { header: self.header(revision), prev_kv });
         } else if let Some(delete) = &request.request_delete_range {
-            let prev_kvs = previous(delete.prev_kv)?;
+            let prev_kvs = if delete.prev_kv { next_pairs(outcomes)? } else { Vec::new() };
             let OperationOutcome::DeletedRange { count, revision, .. } = outcomes.next()? else { return None };
             response.response_delete_range =
                 Some(DeleteRangeResponse { header: self.header(revision), deleted: signed(count), prev_kvs });
@@ -87,28 +111,41 @@ impl Handler {
         Some(response)
     }
 
+    /// Runs a transaction that only reads, without the log. `operations` are its translation, and serve only to check
+    /// the permissions.
     async fn read_txn(&self, request: &TxnRequest, operations: Vec<Operation>) -> Result<TxnResponse, Status> {
+        // A stale state is acceptable only if every operation says so. Comparisons have no such flag, so a transaction
+        // without operations is linearizable.
         let is_serializable = |it: &RequestOp| it.request_range.as_ref().is_some_and(|range| range.serializable);
-        let mut reads = request.success.iter().chain(&request.failure).peekable();
-        let is_local = reads.peek().is_some() && reads.all(is_serializable);
+        let has_operations = !request.success.is_empty() || !request.failure.is_empty();
+        let is_local = has_operations && request.success.iter().chain(&request.failure).all(is_serializable);
         let consistency = if is_local { Consistency::Local } else { Consistency::Linearizable };
         self.server.cluster.caught_up().await?;
+
+        // This read fixes the revision. All others read that one, so together they are atomic.
         let revision =
             self.store.read_permitted(&all_reads(operations), consistency, |store| store.status().revision).await?;
         Ok(TxnResponse { header: self.header(revision), ..self.read_at(request, revision).await? })
     }
 
+    /// Evaluates a transaction that only reads, as if `revision` were the current one.
     async fn read_at(&self, request: &TxnRequest, revision: u64) -> Result<TxnResponse, Status> {
         let mut succeeded = true;
         for compare in &request.compare {
-            succeeded = succeeded && self.holds_at(compare, revision).await?;
+            if !self.holds_at(compare, revision).await? {
+                succeeded = false;
+                break;
+            }
         }
+
         let mut responses = Vec::new();
         for operation in request.branch(succeeded) {
             let mut response = ResponseOp::default();
             if let Some(range) = &operation.request_range {
                 let mut query = range.query()?;
-                if *query.revision.get_or_insert(revision) > revision {
+                // The store may have advanced meanwhile. For this transaction, a later revision is still in the future.
+                let requested = *query.revision.get_or_insert(revision);
+                if requested > revision {
                     return Err(error::of_store(StoreError::FutureRevision { newest: revision }));
                 }
                 let page = RangePage { revision, ..self.read_range(query, Consistency::Local).await? };
@@ -122,41 +159,49 @@ impl Handler {
         Ok(TxnResponse { header: Some(ResponseHeader::default()), succeeded, responses })
     }
 
-    /// Reads a limited number of records at a time.
+    /// Whether a comparison holds for all keys of its range at `revision`. Reads one slice of the records at a time, so
+    /// a large range needs little memory.
     async fn holds_at(&self, compare: &Compare, revision: u64) -> Result<bool, Status> {
         let Condition { keys, comparison, field, .. } = compare.condition()?;
-        let keys_only = !matches!(field, Field::Text(_));
-        let mut query = RangeQuery { revision: Some(revision), keys_only, ..RangeQuery::new(keys) };
-        let mut is_missing = true;
+        let compares_value = matches!(field, Field::Text(_));
+        let mut query = RangeQuery { revision: Some(revision), keys_only: !compares_value, ..RangeQuery::new(keys) };
         let holds = |pair: &KeyValue| match (comparison, order(pair, &field)) {
             (Comparison::NotEqual, order) => order.is_ne(),
             (Comparison::Equal, order) => order.is_eq(),
             (Comparison::Less, order) => order.is_lt(),
             (Comparison::Greater, order) => order.is_gt(),
         };
+
+        let mut has_keys = false;
         loop {
             let slice = self.read_slice(&query, Consistency::Local).await?;
-            is_missing &= slice.records.is_empty();
+            has_keys |= !slice.records.is_empty();
             if !slice.records.into_iter().all(|record| holds(&key_value(record))) {
                 return Ok(false);
             }
             yield_now().await;
-            match slice.next_slice {
-                Some(start) => query.keys.start = start,
-                None => return Ok(!is_missing || keys_only && holds(&KeyValue::default())),
-            }
+            let Some(start) = slice.next_slice else { break };
+            query.keys.start = start;
         }
+        if has_keys {
+            return Ok(true);
+        }
+
+        // As in etcd, the numbers of a missing key compare as 0, and every comparison of its value fails.
+        Ok(!compares_value && holds(&KeyValue::default()))
     }
 }
 
 impl TxnRequest {
+    /// Returns the operations that run if the comparisons have this result.
     fn branch(&self, succeeded: bool) -> &[RequestOp] {
         if succeeded { &self.success } else { &self.failure }
     }
 }
 
 impl Compare {
-    /// All comparisons, also the nested ones, see the state before the transaction.
+    /// Translates this comparison to a condition of the store. All comparisons, also the nested ones, see the state
+    /// before the transaction.
     fn condition(&self) -> Result<Condition, Status> {
         let keys = checked_range(&self.key, &self.range_end)?;
         let (Ok(result), Ok(target)) = (CompareResult::try_from(self.result), CompareTarget::try_from(self.target))
@@ -169,7 +214,9 @@ impl Compare {
             CompareResult::Less => Comparison::Less,
             CompareResult::NotEqual => Comparison::NotEqual,
         };
-        // Every field is greater than a negative constant, which the store cannot represent.
+
+        // The store has no negative numbers. Every field is greater than a negative constant, so such a comparison
+        // becomes one that never holds (below 0), or one that always holds (below `u64::MAX`).
         let number = |field: fn(u64) -> Field, constant: i64| match comparison {
             _ if constant >= 0 => (comparison, field(unsigned(constant))),
             Comparison::Equal | Comparison::Less => (Comparison::Less, field(0)),
@@ -186,7 +233,7 @@ impl Compare {
     }
 }
 
-/// The reads of the comparisons and of all branches, which need permission even if they are skipped.
+/// Returns the reads of the comparisons and of all branches. They need permission even if they are skipped.
 fn all_reads(operations: Vec<Operation>) -> Vec<KvQuery> {
     let mut queries = Vec::new();
     for operation in operations {
@@ -199,6 +246,7 @@ fn all_reads(operations: Vec<Operation>) -> Vec<KvQuery> {
     queries
 }
 
+/// Compares a field of `pair` with the constant in `field`.
 fn order(pair: &KeyValue, field: &Field) -> Ordering {
     match field {
         Field::Version(version) => unsigned(pair.version).cmp(version),
@@ -211,18 +259,29 @@ fn order(pair: &KeyValue, field: &Field) -> Ordering {
     }
 }
 
-/// Each of the three lists may have `count_max` elements. The longest one reduces this number for nested requests.
+/// Translates a transaction to a flat list of operations of the store.
+///
+/// As in etcd, the comparisons and each branch may have `count_max` elements. The longest of the three lists reduces
+/// this number for nested transactions.
 fn translate(request: &TxnRequest, count_max: usize) -> Result<Vec<Operation>, Status> {
     let count = request.compare.len().max(request.success.len()).max(request.failure.len());
-    let count_max = count_max.checked_sub(count).ok_or_else(error::too_many_operations)?;
+    let nested_count_max = count_max.checked_sub(count).ok_or_else(error::too_many_operations)?;
     let conditions = request.compare.iter().map(Compare::condition).collect::<Result<_, _>>()?;
-    let branch = |requests: &[RequestOp]| {
-        let mut operations = Vec::with_capacity(requests.len());
-        requests.iter().try_for_each(|request| append(request, count_max, &mut operations)).map(|()| operations)
-    };
-    Ok(Operation::branch(conditions, branch(&request.success)?, branch(&request.failure)?))
+    let then = translate_branch(&request.success, nested_count_max)?;
+    let otherwise = translate_branch(&request.failure, nested_count_max)?;
+    Ok(Operation::branch(conditions, then, otherwise))
 }
 
+fn translate_branch(requests: &[RequestOp], count_max: usize) -> Result<Vec<Operation>, Status> {
+    let mut operations = Vec::with_capacity(requests.len());
+    for request in requests {
+        append(request, count_max, &mut operations)?;
+    }
+    Ok(operations)
+}
+
+/// Appends the operations of the store for one operation of etcd. The option `prev_kv` becomes a read before the write.
+/// `Handler::response` depends on this order.
 fn append(request: &RequestOp, count_max: usize, operations: &mut Vec<Operation>) -> Result<(), Status> {
     let read = |query: RangeQuery| Operation::read(KvQuery::Range(query.into()));
     let previous = |keys: &KeyRange| read(RangeQuery::new(keys.clone()));
@@ -231,20 +290,26 @@ fn append(request: &RequestOp, count_max: usize, operations: &mut Vec<Operation>
     } else if let Some(put) = &request.request_put {
         let write = put.operation()?;
         let keys = checked_range(&put.key, b"")?;
-        operations.extend(put.prev_kv.then(|| previous(&keys)));
+        if put.prev_kv {
+            operations.push(previous(&keys));
+        }
         if put.ignore_lease {
-            // The key must exist. Keeping the value of a missing key fails with the right error.
+            // etcd refuses `ignore_lease` for a missing key, but the store would create the key. So a missing key leads
+            // to a write that keeps its value, which fails with the right error.
             let fail = Operation::Write { key: Key::of_bytes(&put.key), value: None, expiry: Expiry::Keep };
             operations.extend(Operation::branch(vec![Condition::exists(&keys.start, false)], vec![fail], vec![]));
         }
         operations.push(write);
     } else if let Some(delete) = &request.request_delete_range {
         let keys = checked_range(&delete.key, &delete.range_end)?;
-        operations.extend(delete.prev_kv.then(|| previous(&keys)));
+        if delete.prev_kv {
+            operations.push(previous(&keys));
+        }
         operations.push(Operation::DeleteRange { keys });
     } else if let Some(nested) = &request.request_txn {
         operations.extend(translate(nested, count_max)?);
     } else {
+        // This is the error of etcd for an empty operation.
         return Err(error::of_store(StoreError::KeyNotFound));
     }
     Ok(())
@@ -256,35 +321,48 @@ struct WrittenKeys<'a> {
     deletes: Vec<(&'a Bytes, &'a Bytes)>,
 }
 
-/// Fails if a key is put twice, or put and deleted. This has the gaps of etcd's check: it misses a range without an end, and a
-/// nested delete after a nested put.
+/// Returns the keys that a branch may write. Fails if a key is put twice, or put and deleted.
+///
+/// This has the gaps of etcd's check: it misses a range without an end, and a nested delete after a nested put.
 fn written_keys(branch: &[RequestOp]) -> Result<WrittenKeys<'_>, Status> {
+    // The deletes come first, because only a put is checked against the keys so far.
     let deletes = branch.iter().filter_map(|it| it.request_delete_range.as_ref()).map(|it| (&it.key, &it.range_end));
     let mut written = WrittenKeys { puts: BTreeSet::new(), deletes: deletes.collect() };
+
     for nested in branch.iter().filter_map(|it| it.request_txn.as_ref()) {
         let then = written_keys(&nested.success)?;
         let otherwise = written_keys(&nested.failure)?;
-        then.puts.union(&otherwise.puts).try_for_each(|key| written.put(key))?;
+        // Only one of the two branches runs, so both may put the same key.
+        for &key in then.puts.union(&otherwise.puts) {
+            written.put(key)?;
+        }
         written.deletes.extend(then.deletes.into_iter().chain(otherwise.deletes));
     }
-    branch.iter().filter_map(|it| it.request_put.as_ref()).try_for_each(|put| written.put(&put.key))?;
+
+    for put in branch.iter().filter_map(|it| it.request_put.as_ref()) {
+        written.put(&put.key)?;
+    }
     Ok(written)
 }
 
 impl<'a> WrittenKeys<'a> {
+    /// Adds a put. Fails if its key is put or deleted already.
     fn put(&mut self, key: &'a Bytes) -> Result<(), Status> {
         let is_deleted = self
             .deletes
             .iter()
             .any(|(start, end)| if end.is_empty() { key == *start } else { (*start..*end).contains(&key) });
-        if self.puts.insert(key) && !is_deleted {
-            Ok(())
-        } else {
-            Err(error::invalid("duplicate key given in txn request"))
-        }
+        let is_new = self.puts.insert(key);
+        if is_new && !is_deleted { Ok(()) } else { Err(error::invalid("duplicate key given in txn request")) }
     }
 }
 
+/// Takes the next outcome, and returns the pairs that it has read.
+fn next_pairs(outcomes: &mut IntoIter<OperationOutcome>) -> Option<Vec<KeyValue>> {
+    Some(next_page(outcomes)?.records.into_iter().map(key_value).collect())
+}
+
+/// Takes the next outcome. Returns `None` unless it is that of a range read.
 fn next_page(outcomes: &mut IntoIter<OperationOutcome>) -> Option<RangePage> {
     if let OperationOutcome::Read { reply: QueryReply::Range(page), .. } = outcomes.next()? {
         Some(*page)
@@ -293,5 +371,5 @@ fn next_page(outcomes: &mut IntoIter<OperationOutcome>) -> Option<RangePage> {
     }
 }
 
-/// The default of etcd.
+/// The most comparisons in a transaction, and the most operations per branch. This is the default of etcd.
 pub(super) const OPERATIONS_MAX: usize = 128;

@@ -1,4 +1,8 @@
 //! A small gRPC client for the tests and benchmarks, which works with etcd and with our servers.
+//!
+//! It uses HTTP/2 directly. Each call is one stream. Each message on it has a prefix of five bytes: a flag for
+//! compression, and the length. The status of the call is in the trailers, or in the headers if the call has no
+//! response.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use h2::client::{Builder, ResponseFuture, SendRequest};
@@ -14,7 +18,7 @@ use crate::etcd::json::Json;
 pub use crate::etcd::messages::*;
 pub use crate::etcd::routes::{ROUTES, Route};
 
-/// Clones share the connection.
+/// A connection to an etcd port. Clones share it.
 #[derive(Clone, Debug)]
 pub struct EtcdClient {
     requests: SendRequest<Bytes>,
@@ -26,8 +30,11 @@ pub struct EtcdClient {
 #[derive(Debug)]
 pub struct EtcdCall {
     requests: SendStream<Bytes>,
+    /// Yields the headers of the response.
     head: ResponseFuture,
+    /// The body of the response; `None` until the headers have arrived.
     responses: Option<RecvStream>,
+    /// The received bytes that were not returned yet.
     buffer: BytesMut,
 }
 
@@ -50,11 +57,12 @@ impl EtcdClient {
         Ok(())
     }
 
-    /// A call with one request and one response. `method` is a path such as `/etcdserverpb.KV/Put`.
+    /// Makes a call with one request and one response. `method` is a path such as `/etcdserverpb.KV/Put`.
     pub async fn call<A: Message + Default>(&self, method: &'static str, request: &impl Message) -> Result<A, Status> {
         let mut call = self.open(method).await?;
         call.requests.send_data(framed(request), true).map_err(unavailable)?;
         let response = call.next().await?.ok_or_else(|| Status::internal("the call has no response"))?;
+        // The status follows the response, and may still be an error.
         call.next::<()>().await.map(|_| response)
     }
 
@@ -78,10 +86,11 @@ impl EtcdCall {
         self.requests.send_data(framed(request), false).map_err(unavailable)
     }
 
-    /// Returns `None` after the last response. Dropping the future loses nothing.
+    /// Returns the next response, or `None` after the last one. Dropping the future loses nothing.
     pub async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, Status> {
         let responses = match &mut self.responses {
             Some(responses) => responses,
+            // The first call waits for the headers. They have the status if the call has failed at once.
             none => {
                 let (head, responses) = (&mut self.head).await.map_err(unavailable)?.into_parts();
                 check(&head.headers)?;
@@ -89,6 +98,7 @@ impl EtcdCall {
             }
         };
         loop {
+            // The buffer may already have a whole message.
             if let Some(([_, length @ ..], rest)) = self.buffer.split_first_chunk::<5>()
                 && let length = u32::from_be_bytes(*length) as usize
                 && rest.len() >= length
@@ -96,16 +106,20 @@ impl EtcdCall {
                 self.buffer.advance(5);
                 return A::decode(self.buffer.split_to(length).freeze()).map(Some).map_err(unavailable);
             }
+
             let Some(data) = responses.data().await.transpose().map_err(unavailable)? else {
-                return check(&responses.trailers().await.map_err(unavailable)?.unwrap_or_default()).map(|()| None);
+                let trailers = responses.trailers().await.map_err(unavailable)?.unwrap_or_default();
+                check(&trailers)?;
+                return Ok(None);
             };
+            // This reopens the window of HTTP/2, so that the server can send more.
             responses.flow_control().release_capacity(data.len()).map_err(unavailable)?;
             self.buffer.extend_from_slice(&data);
         }
     }
 }
 
-/// The body of a request to the gateway.
+/// Encodes a request as the body for the JSON gateway.
 #[expect(private_bounds, reason = "all messages of this module implement it")]
 pub fn to_json(request: &impl Json) -> Vec<u8> {
     let mut body = Vec::new();
@@ -113,12 +127,14 @@ pub fn to_json(request: &impl Json) -> Vec<u8> {
     body
 }
 
+/// Encodes a request with its prefix.
 fn framed(request: &impl Message) -> Bytes {
     let mut bytes = Vec::with_capacity(5 + request.encoded_len());
     frame(request, &mut bytes);
     bytes.into()
 }
 
+/// Fails if these headers or trailers have a status of gRPC other than OK.
 fn check(headers: &HeaderMap) -> Result<(), Status> {
     let is_ok = headers.get("grpc-status").is_none_or(|code| code == "0");
     if is_ok { Ok(()) } else { Status::from_header_map(headers).map_or(Ok(()), Err) }

@@ -1,7 +1,9 @@
-//! The task that wakes the watchers of a server.
+//! The task that wakes the watchers of a server (`watchers.rs`) when their keys change.
 //!
-//! A watch is *idle* once it has read the whole history, and *active* otherwise. Whenever entries were applied, this task lets the
-//! [`Dispatcher`] look up the new changes, and wakes the watches that become active. It runs only while there are watches.
+//! A watch is a position in the history, the store's list of recent changes. It is *idle* once it has read the whole
+//! history, and *active* otherwise. If every write woke every idle watch, its cost would grow with the number of
+//! watches. Instead, one task lets the [`Dispatcher`] look up the new changes whenever entries were applied, and wakes
+//! only the watches that they concern. It runs only while there are watches.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -23,17 +25,18 @@ pub(super) struct Subscription {
     wakeup: Arc<Notify>,
 }
 
-/// The subscriptions own the task together, so it ends with the last of them.
+/// The running task. The subscriptions own it together, so it ends with the last of them.
 #[derive(Debug)]
 pub(crate) struct DispatchTask {
     watches: Arc<Mutex<Watches>>,
     _abort_on_drop: JoinSet<()>,
 }
 
+/// The state that the task shares with the subscriptions.
 #[derive(Debug, Default)]
 struct Watches {
     dispatcher: Dispatcher,
-    /// Invariant: has the same watches as `dispatcher`.
+    /// The signal that wakes each watcher. Invariant: has the same watches as `dispatcher`.
     wakeups: BTreeMap<WatchId, Arc<Notify>>,
     /// The revision of the users at the last dispatch; `None` if users were off.
     users_revision: Option<u64>,
@@ -61,11 +64,12 @@ impl LocalStore {
         task
     }
 
+    /// Dispatches the new changes whenever the server has applied entries, until the task is aborted.
     async fn run_dispatcher(self, watches: Arc<Mutex<Watches>>) {
         loop {
             // The wait begins before the read, so that it misses no entry.
             let applied = self.inbox.applied();
-            // After an error, the server is unavailable until it applies entries again.
+            // After an error, the server is unavailable until it applies entries again. The next pass then catches up.
             drop(self.read(Consistency::Local, |store| lock(&watches).dispatch(store)).await);
             applied.await;
         }
@@ -79,13 +83,14 @@ impl Subscription {
         let wakeup = self.wakeup.clone();
         let id = self.id;
         async move {
+            // `Notify` stores a wakeup that nobody waited for, so a wakeup may be stale.
             while lock(&watches).dispatcher.is_idle(id) {
                 wakeup.notified().await;
             }
         }
     }
 
-    /// See [`Dispatcher::read`].
+    /// Returns the next page of this watch, without events after the revision `last`. See [`Dispatcher::read`].
     pub(super) fn read(&self, store: &KvMachine, last: u64) -> Result<Option<EventPage>, StoreError> {
         let page = lock(&self.task.watches).dispatcher.read(self.id, store, last)?;
         let has_more = page.as_ref().is_some_and(|page| page.next <= page.revision);
@@ -100,6 +105,7 @@ impl Subscription {
 impl Drop for Subscription {
     fn drop(&mut self) {
         lock(&self.task.watches).remove(self.id);
+        // A future from `active` can outlive the subscription, and would otherwise wait forever.
         self.wakeup.notify_one();
     }
 }
@@ -116,20 +122,25 @@ impl Watches {
         self.wakeups.remove(&id);
     }
 
-    /// Dispatches all new changes, which is faster than applying them. With one page per call, costly reads of other clients would
-    /// leave the dispatcher behind the history, and end all watches (fault P8).
+    /// Wakes the idle watches whose keys have changed, or all of them if the users have changed.
     fn dispatch(&mut self, store: &KvMachine) {
         let wake = |id| {
             if let Some(wakeup) = self.wakeups.get(&id) {
                 wakeup.notify_one();
             }
         };
-        let users_revision = store.users().is_enabled().then(|| store.users().revision());
+
+        let users = store.users();
+        let users_revision = if users.is_enabled() { Some(users.revision()) } else { None };
         if self.users_revision != users_revision {
             self.users_revision = users_revision;
-            // Each watcher must check its permissions again.
+            // A watcher may have lost its permission. Its next read checks that, and ends the watch.
             self.dispatcher.wake_all(wake);
         }
+
+        // Dispatch all pages at once, which is faster than applying their changes was. With one page per call, costly
+        // reads of other clients could delay the dispatcher until the history has lost its position. That would end all
+        // watches (fault P8).
         while self.dispatcher.dispatch(store, wake) {}
     }
 }

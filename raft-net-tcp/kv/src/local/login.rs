@@ -1,14 +1,17 @@
-//! Checks and hashes passwords, on a thread that may block.
+//! Logins for all ports: checks a password, and returns the token with which the client then sends its requests.
 //!
-//! A server checks one password at a time, so unauthenticated clients occupy at most one core (fault N14). Before its hash, a login passes
-//! several *lines*, each of which admits one login at a time:
+//! A password hash is slow on purpose (about 60 ms), and anybody can ask for one. So it runs on a thread that may
+//! block, and a server checks one password at a time: unauthenticated clients occupy at most one core (fault N14).
+//!
+//! With a single queue, a flood of logins would still lock out all other users. So a login passes several *lines*
+//! before its hash. Each is a first-in, first-out lock, which the login holds until its hash is complete:
 //!
 //! ```text
 //!   its connection ──> its name from its host ──> its name ──> its host ──> the server
 //! ```
 //!
-//! A flood from one connection, or for one name, so has only one login in the later lines, and delays other users by one hash. Wrong
-//! guesses from one host also delay the same user on another host by only one hash.
+//! A flood from one connection, or for one name, therefore has only one login in the later lines, and delays other
+//! users by one hash. Wrong guesses from one host also delay the same user on another host by only one hash.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
@@ -29,9 +32,12 @@ use super::{Consistency, LocalError, LocalStore, lock};
 /// The logins that wait for their hash. The ports limit their number, like that of other requests.
 #[derive(Default)]
 pub(super) struct HashQueue {
+    /// The lock of each line. The logins in a line own it, so it is freed with the last of them.
     lines: Mutex<HashMap<Line, Weak<FairMutex<()>>>>,
-    /// By the name of the user. Redis clients log in with each connection, which would otherwise take a hash each.
+    /// The last successful login of each user, by name. Redis clients log in with each connection, which would
+    /// otherwise take a hash each.
     last_logins: Mutex<HashMap<String, SuccessfulLogin>>,
+    /// Limits the rate of warnings about failed logins.
     failures: Mutex<LogLimit>,
 }
 
@@ -42,14 +48,16 @@ pub(crate) struct LoginSource {
     pub(crate) host: IpAddr,
 }
 
+/// A cached login, which can be repeated without the slow hash.
 struct SuccessfulLogin {
+    /// The stored hash at that time. The cached login is invalid once the user has another one.
     hash: PasswordHash,
     /// A fast hash of the password, with a random key.
     fingerprint: u64,
     token: String,
 }
 
-/// A name is represented by its hash, because it may be long.
+/// Identifies a line. A name is represented by its hash, because it may be long.
 #[derive(Debug, PartialEq, Eq, Hash)]
 enum Line {
     Connection(u64),
@@ -60,12 +68,13 @@ enum Line {
 }
 
 impl LocalStore {
-    /// Returns a token.
+    /// Checks the password of the user `name`, and returns a token for that user.
     pub(crate) async fn log_in(&self, name: &str, password: &[u8], source: LoginSource) -> Result<String, LocalError> {
         let users = self.users_for_login().await?;
         if !users.is_enabled() {
             return Err(UserError::NotEnabled.into());
         }
+
         let permit = self.hashes.acquire(source, name).await;
         let name = name.to_owned();
         let password = password.to_vec();
@@ -80,14 +89,16 @@ impl LocalStore {
             }
             token
         });
-        Ok(checked.await.map_err(|_| Error::from(ServerError::ShutDown))?.ok_or(UserError::WrongPassword)?)
+        let token = checked.await.map_err(|_| Error::from(ServerError::ShutDown))?;
+        Ok(token.ok_or(UserError::WrongPassword)?)
     }
 
+    /// Returns the current users, or those of this server if there is no leader.
     async fn users_for_login(&self) -> Result<Arc<Users>, Error> {
         let users = |store: &KvMachine| store.users().clone();
         match self.read(Consistency::Linearizable, users).await {
-            // An operator must be able to log in for a backup when the majority is gone. A token for an old password is harmless,
-            // because each request checks it again.
+            // An operator must be able to log in for a backup when the majority is gone. A token for an old password is
+            // harmless, because each request checks it again.
             Err(Error::NotApplied(Rejection::Refused(Refusal::Unavailable(Readiness::NoLeader)))) => {
                 self.read(Consistency::Local, users).await
             }
@@ -110,20 +121,25 @@ impl LocalStore {
 }
 
 impl HashQueue {
-    /// Returns the token. Call it only with a permit, so that each wrong guess takes the time of a hash.
+    /// Returns the token, or `None` for a wrong name or password. Call it only with a permit, so that each wrong guess
+    /// takes the time of a hash.
     fn check(&self, users: &Users, name: &str, password: &[u8]) -> Option<String> {
+        // An unknown user also costs a hash, so that the time does not reveal which users exist.
         let hash = users.password(name).unwrap_or(PasswordHash::UNKNOWN);
         let mut logins = lock(&self.last_logins);
         let fingerprint = logins.hasher().hash_one(password);
         if let Some(last) = logins.get(name).filter(|last| last.hash == hash && last.fingerprint == fingerprint) {
             return Some(last.token.clone());
         }
+
         let token = hash.log_in(name, password)?;
+        // Forget the users that were deleted, or whose password has changed.
         logins.retain(|name, last| users.password(name) == Some(last.hash));
         logins.insert(name.into(), SuccessfulLogin { hash, fingerprint, token: token.clone() });
         Some(token)
     }
 
+    /// Logs a failed login, unless too many have failed recently.
     fn log_failure(self: Arc<Self>, users: &Users, name: &str, source: LoginSource) {
         // An unknown name may be a password that was typed into the wrong field.
         let user = if users.password(name).is_some() { format!("user {name:?}") } else { "an unknown user".into() };
@@ -139,6 +155,8 @@ impl HashQueue {
         tokio::spawn(flush.in_current_span());
     }
 
+    /// Passes all lines, and returns the permit for one hash. All logins lock in the same order, so they cannot
+    /// deadlock.
     async fn acquire(&self, LoginSource { connection, host }: LoginSource, name: &str) -> [OwnedMutexGuard<()>; 5] {
         let name = lock(&self.lines).hasher().hash_one(name);
         [
@@ -150,8 +168,10 @@ impl HashQueue {
         ]
     }
 
+    /// Waits until this login is the first in a line. Creates the line if it is empty.
     fn wait_in(&self, line: Line) -> impl Future<Output = OwnedMutexGuard<()>> {
         let mut lines = lock(&self.lines);
+        // Remove the empty lines before the map would grow. Otherwise it would keep every name and host ever seen.
         if lines.len() == lines.capacity() {
             lines.retain(|_, line| line.strong_count() > 0);
         }

@@ -1,4 +1,5 @@
-//! Counts and hashes the keys of this server, so that it can be compared with the others and with a backup.
+//! Counts and hashes the keys of this server, so that an operator can compare it with the other servers and with a
+//! backup. `KvClient::summary` asks for this.
 
 use raft_kv::store::{DataSummary, KeyRange, KvQuery, QueryReply, RangeQuery};
 use tokio::task::yield_now;
@@ -6,12 +7,17 @@ use tokio::task::yield_now;
 use super::{Consistency, LocalError, LocalStore, unexpected_reply};
 
 impl LocalStore {
-    /// Reads all keys at one revision, by default the newest. The caller needs the permission for that.
+    /// Returns the number and the hash of all keys at one revision, by default the newest. The caller needs the
+    /// permission to read all keys.
     pub(crate) async fn summarize(&self, revision: Option<u64>) -> Result<DataSummary, LocalError> {
-        // With only a local read, a follower could differ because it has not applied the last write yet.
+        // With only a local read, a follower could differ because it has not applied the last write yet. But a
+        // linearizable read needs a leader, and a summary must also work without one.
         let has_leader = self.inbox.status().borrow().as_ref().is_some_and(|status| status.leader.is_some());
         let consistency = if has_leader { Consistency::Linearizable } else { Consistency::Local };
         let newest = self.status(consistency).await?.revision;
+
+        // A query returns a slice of limited size. All slices read the same revision, so later writes do not change the
+        // result.
         let mut summary = DataSummary::new(revision.unwrap_or(newest));
         let mut range = RangeQuery { revision: Some(summary.revision), ..RangeQuery::new(KeyRange::ALL) };
         loop {

@@ -1,7 +1,10 @@
-//! Keeps the writes of unauthenticated clients, which have not logged in as a user, out of the log (fault N14).
+//! Keeps the writes of unauthenticated clients, which have not logged in although users are on, out of the log.
 //!
-//! The state machine denies them, but only after all servers have stored them. So after a denial, a server compares the caller of each
-//! write with a copy of the users. That needs no lock on the state machine. The copy may be old, so it never denies a write itself.
+//! The state machine denies such writes, but only after all servers have stored them. So anybody could make the whole
+//! cluster write to its disks (fault N14). To prevent that, a server switches on a filter after the first denial. The
+//! filter looks up the caller of each write in a copy of the users, which needs no lock on the state machine.
+//!
+//! The copy may be old, so it never denies a write itself. If it lacks the caller, the current users decide.
 
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -12,19 +15,23 @@ use raft_kv::users::{Caller, Right, Users};
 
 use super::{Consistency, LocalError, LocalStore, lock};
 
+/// Selects the writes whose caller must be checked before they enter the log.
 #[derive(Debug, Default)]
 pub(super) struct UnauthenticatedFilter {
-    /// Unset until the first denial. `None` if the next write must renew the copy.
+    /// The copy of the users. It is unset until the first denial, so that writes take no lock before that. It holds
+    /// `None` if the next write must renew the copy.
     users: OnceLock<Mutex<Option<Arc<Users>>>>,
 }
 
 impl UnauthenticatedFilter {
     /// Whether a write may enter the log at once. Otherwise it needs [`LocalStore::write_if_user`].
     pub(super) fn admits(&self, caller: &Caller<'_>) -> bool {
+        let Some(copy) = self.users.get() else { return true };
         let is_user = |users: &Users| users.authorize(caller, Right::User).is_ok();
-        self.users.get().is_none_or(|copy| lock(copy).as_deref().is_some_and(is_user))
+        lock(copy).as_deref().is_some_and(is_user)
     }
 
+    /// Switches the filter on, after the state machine has denied a write. Discards the copy, which may be out of date.
     pub(super) fn on_denial(&self) {
         self.set(None);
     }
@@ -35,6 +42,7 @@ impl UnauthenticatedFilter {
 }
 
 impl LocalStore {
+    /// Renews the filter's copy of the users, and submits the command only if the caller is authenticated.
     pub(super) async fn write_if_user(self, client: u64, command: Vec<u8>) -> Result<(Position, Bytes), LocalError> {
         let check = |store: &KvMachine| {
             self.write_filter.set(Some(store.users().clone()));

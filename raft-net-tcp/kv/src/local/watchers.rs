@@ -1,7 +1,9 @@
-//! A [`Watcher`] follows the changes of a range of keys for one client.
+//! A [`Watcher`] follows the changes of a range of keys for one client. The watches of our own protocol and of the etcd
+//! port are built on it.
 //!
-//! It has no queue: it reads pages of events from the history of the store, in the task of its client. At the end of the history it
-//! sleeps, until the task in `dispatch.rs` finds a change of its keys. Each read checks the permissions again.
+//! A watcher has no queue, so a slow client needs no extra memory. It reads pages of events from the history, the
+//! store's list of recent changes, in the task of its client. At the end of the history it sleeps, until the task in
+//! `dispatch.rs` finds a change of its keys. Each read checks the permissions again.
 
 use raft_kv::KvMachine;
 use raft_kv::store::{EventDetail, EventPage, KeyRange, StoreError};
@@ -37,23 +39,27 @@ impl LocalStore {
             Ok((store.revision(), from.and_then(|from| compaction_error(store, from))))
         };
         let (revision, start_error) = self.read_checked(Consistency::Local, begin).await?;
+
         let from = from.unwrap_or(revision.saturating_add(1).into());
         let subscription = self.subscribe(EventQuery { keys: keys.clone(), from, detail }, filter);
         Ok((Watcher { store: self.clone(), keys, subscription, start_error }, revision))
     }
 
+    /// Checks that the caller may read all of `keys`.
     fn check_watch(&self, store: &KvMachine, keys: &KeyRange) -> Result<(), UserError> {
         store.users().authorize(&self.caller, Right::Keys(keys, Access::Read))
     }
 }
 
 impl Watcher {
-    /// Waits for events, as long as the server is available (fault K3). Dropping the future loses none.
+    /// Waits for the next page that has events. Dropping the future loses none.
     pub(crate) async fn next(&mut self) -> Result<EventPage, LocalError> {
         loop {
             tokio::select! {
                 biased;
                 () = self.changed() => {}
+                // A server that cannot apply entries gets no events. The error lets the client switch to another server
+                // (fault K3).
                 error = self.store.inbox.unavailable() => return Err(error.into()),
             }
             match self.read().await? {
@@ -64,7 +70,7 @@ impl Watcher {
         }
     }
 
-    /// Ends when a read may return events, or when the watcher is dropped.
+    /// Waits until a read may return events, or until the watcher is dropped.
     pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
         self.subscription.active()
     }
@@ -87,14 +93,17 @@ impl Watcher {
     }
 }
 
-/// The error for a new watch that begins at a compacted revision. Its reads might succeed, because the history keeps such revisions
-/// for a moment. But that is only meant for the watches that began earlier.
+/// Returns the error for a new watch that begins at a compacted revision, and otherwise `None`.
+///
+/// The reads of such a watch might succeed, because the history keeps compacted revisions for a moment. But that grace
+/// period is only meant for the watches that began earlier.
 fn compaction_error(store: &KvMachine, from: EventPosition) -> Option<StoreError> {
     let oldest = store.status().compact_revision;
     if from.revision.max(1) >= oldest {
         return None;
     }
-    // The error must name a revision that can be watched. If the events of `oldest` are lost too, this query names a later one.
+    // The error must name a revision that can be watched. If the events of `oldest` are lost too, this query names a
+    // later one.
     let query = EventQuery { keys: KeyRange::ALL, from: oldest.into(), detail: EventDetail::Keys };
     Some(store.events(&query).err().unwrap_or(StoreError::Compacted { oldest }))
 }

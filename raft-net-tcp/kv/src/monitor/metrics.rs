@@ -1,26 +1,33 @@
-//! The text for Prometheus.
+//! Formats metrics as text for Prometheus, for the path `/metrics` of the monitor.
+//!
+//! The runtime records most metrics itself, with the crate `metrics`. This file adds those that come from the status of
+//! the server and of the store. It also repeats some under etcd's names, so that alerts for etcd work unchanged.
 
 use metrics::{counter, histogram};
 use raft_core::NodeId;
 use raft_kv::store::StoreStatus;
 use raft_net_tcp::ServerStatus;
 
-/// The metrics that the runtime does not record.
+/// Returns the metrics that the runtime does not record. `store` is `None` if the state machine could not be read.
 pub(super) fn of_status(status: &ServerStatus, store: Option<StoreStatus>) -> String {
     let mut text = String::new();
+    // Appends one metric. Each of its values comes with its labels.
     let mut add = |name: &str, kind: &str, help: &str, values: Vec<(String, u64)>| {
         text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
         text.extend(values.iter().map(|(labels, value)| format!("{name}{labels} {value}\n")));
     };
     let one = |value: u64| vec![(String::new(), value)];
+
     let commands = one(status.applied_commands);
     add("raft_server_commands_applied_total", "counter", "Applied commands since the start.", commands);
+
     if let Some(StoreStatus { revision, history_bytes, revisions_lost_early, .. }) = store {
         add("raft_store_revision", "counter", "The revision of the last change.", one(revision));
         add("raft_store_history_bytes", "gauge", "The memory of the history.", one(history_bytes));
         let lost = one(revisions_lost_early);
         add("raft_store_history_lost_early_total", "counter", "Revisions that were removed for lack of space.", lost);
     }
+
     let label = |id: &NodeId| format!("{{peer=\"{id}\"}}");
     let peers = status.members.iter().filter(|member| member.id != status.id);
     let active = peers.map(|member| (label(&member.id), status.connected.contains(&member.id).into()));
@@ -31,7 +38,8 @@ pub(super) fn of_status(status: &ServerStatus, store: Option<StoreStatus>) -> St
     text
 }
 
-/// A recorder would omit these metrics until their first event, and an alert on their rate would miss that event.
+/// Registers the metrics of rare events. A recorder would omit them until their first event, and an alert on their rate
+/// would miss that event.
 pub(super) fn register_rare_events() {
     counter!("raft_server_leader_changes_seen_total").increment(0);
     counter!("raft_server_proposals_failed_total").increment(0);
@@ -39,7 +47,7 @@ pub(super) fn register_rare_events() {
     drop(histogram!("raft_disk_snapshot_fsync_duration_seconds"));
 }
 
-/// Repeats some metrics under the names and labels that the alerts for etcd use.
+/// Returns `text`, followed by copies of some metrics under the names and labels that the alerts for etcd use.
 pub(super) fn with_names_of_etcd(text: &str) -> String {
     let copies = NAMES_IN_ETCD.iter().flat_map(|(ours, theirs)| {
         let lines = text.split_inclusive('\n').filter(move |line| line.contains(ours));
@@ -48,7 +56,8 @@ pub(super) fn with_names_of_etcd(text: &str) -> String {
     [text.to_owned()].into_iter().chain(copies).collect()
 }
 
-/// None of our names here may be a part of the name of another metric.
+/// Pairs of our name and etcd's. Lines are selected by substring, so none of our names here may be a part of the name
+/// of another metric.
 const NAMES_IN_ETCD: [(&str, &str); 13] = [
     ("raft_server_has_leader", "etcd_server_has_leader"),
     ("raft_server_is_leader", "etcd_server_is_leader"),

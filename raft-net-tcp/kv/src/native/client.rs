@@ -1,4 +1,11 @@
-//! Client of the key-value machine.
+//! [`KvClient`], the client of the store in our own protocol.
+//!
+//! It is a typed layer over [`Client`], which finds the leader, retries, and makes sure that a write is applied once. A
+//! write encodes its operations as one command (`write_all`), and a read encodes one query (`query`). Both then pick
+//! the expected variant out of the reply. The submodules build transactions, leases, locks, logins and watches on that.
+//!
+//! A *canonical key* is the form of a key by which the store compares and orders it: `Key::canonical`. A *revision* is
+//! the number of a change of the store.
 
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId};
@@ -25,7 +32,8 @@ pub use watch::{KeyHistory, KeyWatch};
 
 /// A client of the key-value machine. Each write is applied exactly once, and each read is linearizable.
 ///
-/// It sends one request at a time. Give each task a [clone](Client::clone). [`KeyWatch`] and [`Lock`] have further examples.
+/// It sends one request at a time. Give each task a [clone](Client::clone). [`KeyWatch`] and [`Lock`] have further
+/// examples.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -106,6 +114,7 @@ impl KvClient {
     pub async fn write_all(&mut self, operations: Operations) -> Result<ClientResponse<Outcomes>, KvError> {
         let ClientResponse { server, index, hash, value } = self.client.write(&codec::encode(&operations)).await?;
         let value: Outcomes = codec::decode(&value).map_err(|_| ClientError::UnexpectedReply)?;
+        // A command ends at the operation that fails, so only the last outcome can be an error.
         match value.last() {
             Some(OperationOutcome::Malformed { what }) => Err(ClientError::Malformed { what: what.to_string() }.into()),
             Some(OperationOutcome::Failed(error)) => Err((*error).into()),
@@ -124,7 +133,9 @@ impl KvClient {
         let mut all = RangePage::default();
         loop {
             let mut response = self.range_slice(query.clone()).await?;
-            if query.add_slice(std::mem::take(&mut response.value), &mut all) {
+            // This also moves `query` on to the next slice.
+            let is_complete = query.add_slice(std::mem::take(&mut response.value), &mut all);
+            if is_complete {
                 return Ok(ClientResponse { value: all, ..response });
             }
         }
@@ -142,13 +153,14 @@ impl KvClient {
             .await
     }
 
-    /// Counts and hashes the keys of one server at a revision, by default its newest. Needs the permission to read all keys, but no leader.
+    /// Counts and hashes the keys of one server at a revision, by default its newest. Needs the permission to read all
+    /// keys, but no leader.
     pub async fn summary(&mut self, server: NodeId, revision: Option<u64>) -> Result<DataSummary, KvError> {
         let response = self.client.ask(server, &codec::encode(&StoreRequest::Summary { revision })).await?;
         Ok(codec::decode::<SummaryResponse>(&response).map_err(|_| ClientError::UnexpectedReply)??)
     }
 
-    /// Returns the height of the block that last wrote a canonical key.
+    /// Returns the index of the log entry that last wrote a canonical key.
     pub async fn last_write(&mut self, canonical: Bytes) -> Result<ClientResponse<Option<LogIndex>>, KvError> {
         let found =
             |reply| if let QueryReply::Written { height, .. } = reply { Some(height.map(LogIndex)) } else { None };
@@ -161,7 +173,8 @@ impl KvClient {
         select(self.write(operation).await?, found)
     }
 
-    /// `found` returns `None` for a reply that does not match the query.
+    /// Sends a query, and extracts the result from its reply with `found`, which returns `None` for a reply of the
+    /// wrong type.
     async fn query<T>(
         &mut self,
         query: &KvQuery,
@@ -176,7 +189,8 @@ impl KvClient {
     }
 }
 
-/// `found` returns `None` for a value that does not match the request.
+/// Replaces the value of a response with the part that `found` extracts. `found` returns `None` for a value that does
+/// not match the request, which becomes an error.
 fn select<T, U>(response: ClientResponse<T>, found: impl FnOnce(T) -> Option<U>) -> Result<ClientResponse<U>, KvError> {
     let ClientResponse { server, index, hash, value } = response;
     Ok(ClientResponse { server, index, hash, value: found(value).ok_or(ClientError::UnexpectedReply)? })

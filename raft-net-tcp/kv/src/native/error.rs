@@ -1,4 +1,5 @@
-//! Errors of the key-value client.
+//! [`KvError`], the error of all requests of a [`KvClient`](crate::KvClient). It combines the errors of the cluster and
+//! of the store with those that the client detects itself, such as a lost lock.
 
 use raft_kv::store::{LeaseId, StoreError};
 use raft_net_tcp::ClientError;

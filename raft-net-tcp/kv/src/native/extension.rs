@@ -1,4 +1,12 @@
-//! The store's part of our own port: the user of a connection, and the requests of a [`KvClient`](crate::KvClient) to one particular server.
+//! The store's part of our own port, on the server.
+//!
+//! `raft-net-tcp` passes the commands and queries of a client to the state machine, but has no users or watches. The
+//! store adds them with one [`ClientService`] per connection, which:
+//!
+//! * puts the *caller*, the identity of the client, before each command and query, so that the state machine can check
+//!   its permissions;
+//! * answers the requests of a [`KvClient`](crate::KvClient) to one particular server, such as logins and watches;
+//! * decides who may send the requests of an operator, such as a change of the members or a backup.
 
 use std::future::ready;
 use std::net::IpAddr;
@@ -17,21 +25,27 @@ use crate::local::{Consistency, LocalError, LocalStore};
 use crate::native::long_poll::poll;
 use crate::native::request::StoreRequest;
 
+/// Serves one connection.
 #[derive(Clone)]
 struct StoreService {
+    /// The store, for the caller of this connection.
     store: LocalStore,
+    /// The URLs of this server's etcd port. Other servers ask for them, for etcd's list of members.
     etcd_urls: Arc<[String]>,
 }
 
 /// Lets the server with this inbox serve the logins and the watches of a [`KvClient`](crate::KvClient). Call it in
-/// [`Builder::transport`](raft_net_tcp::Builder::transport): until then, a client can claim to be any [user](raft_kv::users).
+/// [`Builder::transport`](raft_net_tcp::Builder::transport): until then, a client can claim to be any
+/// [user](raft_kv::users).
 pub fn serve_logins_and_watches(tcp: &Tcp, inbox: &Inbox) {
     extend(tcp, &LocalStore::new(inbox.clone()), &[]);
 }
 
+/// Installs the function that creates the service for a client's certificate and token.
 pub(crate) fn extend(tcp: &Tcp, store: &LocalStore, etcd_urls: &[String]) {
     let service = StoreService { store: store.clone(), etcd_urls: etcd_urls.into() };
     tcp.extend(move |certificate, token| {
+        // A login takes precedence over the certificate.
         let caller = match (token, certificate) {
             (Some(token), _) => Caller::from_token(token),
             (None, Some(CertificateOwner::Client(id))) => Caller::certified(&format!("client-{id}")),
@@ -86,7 +100,8 @@ impl From<LocalError> for ServiceError {
     }
 }
 
-/// An error of the store is part of the response. After an error of this server, the client tries another one.
+/// Encodes a response. An error of the store is part of it. An error of this server is returned instead, so that the
+/// client tries another one.
 fn encode_result(result: Result<impl Serialize, LocalError>) -> Result<Vec<u8>, ServiceError> {
     let response = match result {
         Ok(value) => Ok(value),
@@ -96,26 +111,32 @@ fn encode_result(result: Result<impl Serialize, LocalError>) -> Result<Vec<u8>, 
     Ok(codec::encode(&response))
 }
 
-/// An operator must be able to repair a cluster that has no quorum, so the local state decides then. A server that cannot read even
-/// that, for example after a panic, admits the requests that return no data. With TLS, only operators can send those.
+/// Checks that the caller may send the request of an operator. `reads_data` is set if the request returns log entries
+/// or a snapshot.
+///
+/// An operator must be able to repair a broken cluster, so the check uses the newest users that it can get in time.
 async fn require_root(store: &LocalStore, reads_data: bool) -> Result<(), LocalError> {
     if *store.caller == Caller::Operator {
         return Ok(());
     }
+
     let users = |consistency| store.read(consistency, |machine: &KvMachine| machine.users().clone());
     let mut newest = match timeout(USERS_WAIT, users(Consistency::Local)).await {
         Ok(Ok(local)) => local,
+        // The state cannot be read, for example after a panic. Data is never returned without a check.
         _ if reads_data => users(Consistency::Local).await?,
+        // Other requests are admitted, because the repair may need them. With TLS, only operators can send them.
         _ => return Ok(()),
     };
-    // A cluster that has never had users does not wait for a quorum.
-    if newest.revision() > 1
-        && let Ok(Ok(confirmed)) = timeout(USERS_WAIT, users(Consistency::Linearizable)).await
-    {
+
+    // The local users may be out of date, so prefer those that a quorum confirms. Without a quorum, the local ones
+    // decide. A cluster that has never had users skips this wait.
+    let has_had_users = newest.revision() > 1;
+    if has_had_users && let Ok(Ok(confirmed)) = timeout(USERS_WAIT, users(Consistency::Linearizable)).await {
         newest = confirmed;
     }
     Ok(newest.authorize(&store.caller, Right::Root)?)
 }
 
-/// Below the time after which a client switches to another server.
+/// The wait for one read of the users. It is below the time after which a client switches to another server.
 const USERS_WAIT: Duration = Duration::from_millis(800);

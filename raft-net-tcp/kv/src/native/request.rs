@@ -1,9 +1,14 @@
-//! The requests that the store adds to our protocol.
+//! The messages that the store adds to our protocol, for requests that are neither commands nor queries.
+//!
+//! A [`KvClient`](crate::KvClient) sends them with `Client::ask`, and `extension.rs` answers them. An error of the
+//! store is part of the response. An error of the server travels outside of it, so that the client can try another
+//! server.
 
 use raft_kv::store::{DataSummary, EventDetail, EventPage, KeyRange, StoreError};
 use serde::{Deserialize, Serialize};
 
-/// A request to one particular server, which does not pass through the log. It has no `Debug`, which would show a password.
+/// A request to one particular server, which does not pass through the log. It has no `Debug`, which would show a
+/// password.
 #[derive(Serialize, Deserialize)]
 pub enum StoreRequest {
     /// Asks for the next events of a watch. The response is a `PollResponse`.
@@ -19,7 +24,7 @@ pub enum StoreRequest {
     EtcdUrls,
     /// Asks for the number and the hash of this server's keys. The response is a `SummaryResponse`.
     Summary {
-        /// By default the newest one.
+        /// The revision at which the keys are read. By default the newest one.
         revision: Option<u64>,
     },
 }
@@ -31,17 +36,20 @@ pub struct PollRequest {
     pub keys: KeyRange,
     /// The content of each event.
     pub detail: EventDetail,
-    /// The first revision.
+    /// The first revision whose events the client still needs.
     pub from: u64,
-    /// The number of events of the revision `from` that the client has already.
+    /// The number of changes of the revision `from` that earlier pages have covered. It is 0 unless that revision is
+    /// too large for one page.
     pub skip: u32,
     /// Whether the server waits for events, up to `POLL_WAIT`.
     pub waits: bool,
 }
 
+/// The next events of a watch, with the position for the next request.
 pub(crate) type PollResponse = Result<EventPage, StoreError>;
 
-/// A token.
+/// The token with which the client sends its later requests.
 pub(crate) type LoginResponse = Result<String, StoreError>;
 
+/// The number and the hash of a server's keys.
 pub(crate) type SummaryResponse = Result<DataSummary, StoreError>;

@@ -1,7 +1,12 @@
-//! Translates Redis commands into operations and queries, and their results into replies.
+//! Translates Redis commands into operations and queries of the store, and their results into replies.
 //!
-//! The functions in `strings.rs`, `keys.rs` and `expiry.rs` check the arguments in the order in which Redis does, so that a command
-//! with several mistakes gets the same error.
+//! A connection passes the *words* of each command, its name and its arguments, to [`RedisCommand::parse`]. That looks
+//! up the name in `command_table.rs`, and calls the command's function in `strings.rs`, `keys.rs`, `expiry.rs` or
+//! `lcs.rs`. These functions execute nothing. They return what to send to the store, and how to form the reply. So the
+//! connection can batch commands, or queue them in a transaction.
+//!
+//! The functions check the arguments in the order in which Redis does, so that a command with several mistakes gets the
+//! same error.
 
 use std::borrow::Cow;
 
@@ -23,37 +28,42 @@ mod write;
 pub(super) use read::ReadCommand;
 pub(super) use write::WriteCommand;
 
+/// A translated command, by the way in which the connection executes it.
 #[derive(Debug)]
 pub(super) enum RedisCommand {
+    /// A command that uses no keys, such as `PING`, with its words.
     Server(&'static CommandSpec, Vec<Bytes>),
     Read(ReadCommand),
     Write(WriteCommand),
     Transaction(TransactionCommand),
-    /// The command is unknown, has a wrong number of words, or exceeds a limit. Between `MULTI` and `EXEC`, it aborts the transaction.
+    /// The command is unknown, has a wrong number of words, or exceeds a limit. Between `MULTI` and `EXEC`, it aborts
+    /// the transaction.
     Refused(String),
     /// An argument is invalid. Between `MULTI` and `EXEC`, the command is queued, and only it fails.
     Invalid(ErrorText),
-    /// A malicious web page could send commands in the body of an HTTP request, so the connection closes.
+    /// A line of an HTTP request. A malicious web page could send commands in its body, so the connection closes.
     Http,
 }
 
 /// A known command with a valid number of words.
 pub(super) struct Call<'a> {
     spec: &'static CommandSpec,
-    /// The first one is the name.
+    /// The name of the command, and then its arguments.
     words: &'a [&'a [u8]],
     cursors: &'a ScanCursors,
 }
 
-/// The error becomes a [`RedisCommand::Invalid`].
+/// The result of a command's function. The error becomes a [`RedisCommand::Invalid`].
 pub(super) type Translation = Result<RedisCommand, ErrorText>;
 
+/// An error reply, which begins with a code such as `ERR`.
 pub(super) type ErrorText = Cow<'static, str>;
 
-/// Most commands have one key, and then need no allocation for a list.
+/// A list that needs no allocation for one item. Most commands have one key.
 pub(super) type OneOrMore<T> = smallvec::SmallVec<[T; 1]>;
 
 impl RedisCommand {
+    /// Translates the words of a command. A mistake gives a command too, whose reply is the error.
     pub(super) fn parse(words: &[&[u8]], cursors: &ScanCursors) -> Self {
         let name = words.first().copied().unwrap_or_default();
         match command_table::find(name) {
@@ -65,10 +75,13 @@ impl RedisCommand {
         }
     }
 
+    /// Returns the refusal of a command that the parser has skipped because of its size.
     pub(super) fn skipped(command: &SkippedCommand) -> Self {
         Self::refused(&command.name, format!("ERR {}", command.limit))
     }
 
+    /// Returns a command that fails with `error`. For some names, the refusal has a further effect: a failed `WATCH` or
+    /// `EXEC` changes the transaction, and `POST` or `Host:` reveals an HTTP request.
     fn refused(name: &[u8], error: String) -> Self {
         let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
         if is("post") || is("host:") {
@@ -84,11 +97,12 @@ impl RedisCommand {
 }
 
 impl<'a> Call<'a> {
-    /// For a command that does not use the state machine.
+    /// Translates a command that uses no keys. It keeps its words for `server_commands.rs`.
     pub(super) fn for_server(&self) -> Translation {
         Ok(RedisCommand::Server(self.spec, copy_words(self.words)))
     }
 
+    /// Returns a word, where 0 is the name. A missing word is empty.
     pub(super) fn word(&self, position: usize) -> &'a [u8] {
         self.words.get(position).copied().unwrap_or_default()
     }
@@ -98,13 +112,16 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Like Redis, refuses other forms of a number, such as `+1`, `01` and `-0`.
+/// Parses a decimal integer. Like Redis, refuses other forms of a number, such as `+1`, `01` and `-0`.
 pub(super) fn integer(word: &[u8]) -> Result<i64, &'static str> {
+    // The longest `i64` has a sign and 19 digits.
     let text = str::from_utf8(word).ok().filter(|text| text.len() <= 20).ok_or(NOT_INTEGER)?;
-    text.parse().ok().filter(|number: &i64| itoa::Buffer::new().format(*number) == text).ok_or(NOT_INTEGER)
+    let number: i64 = text.parse().map_err(|_| NOT_INTEGER)?;
+    let is_plain = itoa::Buffer::new().format(number) == text;
+    if is_plain { Ok(number) } else { Err(NOT_INTEGER) }
 }
 
-/// Accepts only the number 0.
+/// Checks the number of a database. This server has only database 0.
 pub(super) fn check_database(word: &[u8]) -> Result<(), &'static str> {
     match i32::try_from(integer(word)?) {
         Ok(0) => Ok(()),
@@ -113,6 +130,8 @@ pub(super) fn check_database(word: &[u8]) -> Result<(), &'static str> {
     }
 }
 
+/// Returns the *canonical key* for the name of a Redis key: the bytes under which the store keeps it. The store has
+/// keys of several types, and those of Redis are of type bytes.
 pub(super) fn canonical(key: &[u8]) -> Bytes {
     Literal::key_of_bytes(key).into()
 }
@@ -122,16 +141,18 @@ pub(super) fn key_name(canonical: &[u8]) -> &[u8] {
     canonical.get(1..).unwrap_or_default()
 }
 
-/// The name of an option, for a `match`. A word that is longer than all options stays so.
+/// Returns the name of an option in lower case, for a `match`. It is cut to 16 bytes, which need no allocation. All
+/// options are shorter, so a word that was cut matches none.
 fn option(word: &[u8]) -> smallvec::SmallVec<[u8; 16]> {
     word.iter().take(16).map(u8::to_ascii_lowercase).collect()
 }
 
-/// The start of a word, for an error.
+/// Returns the start of a word as printable text, for an error.
 fn show(word: &[u8], bytes_max: usize) -> String {
     word.get(..bytes_max).unwrap_or(word).escape_ascii().to_string()
 }
 
+/// Returns Redis's error for an unknown command, which quotes the name and the start of the arguments.
 fn unknown_command(words: &[&[u8]]) -> String {
     let mut arguments = String::new();
     for word in words.iter().skip(1) {
@@ -142,6 +163,7 @@ fn unknown_command(words: &[&[u8]]) -> String {
     format!("ERR unknown command '{name}', with args beginning with: {arguments}")
 }
 
+/// An error quotes this much of a name, and of the arguments together, as in Redis.
 const SHOWN_BYTES_MAX: usize = 128;
 
 const SYNTAX: &str = "ERR syntax error";

@@ -1,24 +1,32 @@
-//! The supported commands, as `COMMAND` describes them.
+//! The table of the supported Redis commands. To add a command, add a row to [`COMMANDS`].
+//!
+//! `RedisCommand::parse` looks up each received command here, checks its number of words, and calls the function that
+//! translates it for the store. The same rows are the reply to `COMMAND`, so their fields have the format of Redis.
 
 use super::command::expiry::{self, TimeFormat};
 use super::command::{Call, RedisCommand, Translation, keys, lcs, strings};
 use super::reply_buffer::ReplyBuffer;
 use super::transaction::TransactionCommand;
 
+/// One row of the table.
 #[derive(Debug)]
 pub(super) struct CommandSpec {
+    /// The name, in lower case.
     pub(super) name: &'static str,
     /// The number of words, including the name. `-n` means at least `n`.
     arity: i64,
+    /// The kind of the command, such as `readonly`. Only `COMMAND` uses it, like `keys`.
     flag: &'static str,
     /// The positions of the keys: first, last (-1 for the last word) and step. All are 0 if there are no keys.
     keys: [i64; 3],
     pub(super) translate: Translate,
 }
 
+/// Turns the words of a command into the queries or operations for the store.
 type Translate = fn(&Call<'_>) -> Translation;
 
 impl CommandSpec {
+    /// Whether the command may have this number of words, including its name.
     pub(super) fn accepts_length(&self, words: usize) -> bool {
         let words = i64::try_from(words).unwrap_or(i64::MAX);
         if self.arity < 0 { words >= self.arity.saturating_neg() } else { words == self.arity }
@@ -32,6 +40,7 @@ impl CommandSpec {
         self.name == "quit"
     }
 
+    /// Appends the entry of this command in the reply to `COMMAND`.
     pub(super) fn describe(&self, out: &mut ReplyBuffer) {
         out.array(6);
         out.bulk(self.name.as_bytes());
@@ -42,11 +51,13 @@ impl CommandSpec {
     }
 }
 
+/// Looks up a command by its name, in any case.
 pub(super) fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     COMMANDS.iter().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// The error for a command of Redis that this server lacks on purpose. Client libraries recognize its beginning.
+/// Returns the error for a command of Redis that this server lacks on purpose, or `None` for any other name. It begins
+/// like the error for an unknown command, which client libraries recognize.
 pub(super) fn unsupported(name: &[u8]) -> Option<String> {
     UNSUPPORTED.iter().find_map(|(feature, names)| {
         let name = names.split(' ').find(|known| known.as_bytes().eq_ignore_ascii_case(name))?;
@@ -58,6 +69,7 @@ const fn spec(name: &'static str, arity: i64, flag: &'static str, keys: [i64; 3]
     CommandSpec { name, arity, flag, keys, translate }
 }
 
+/// Returns the row for a command that `server_commands.rs` answers.
 const fn server(name: &'static str, arity: i64, flag: &'static str) -> CommandSpec {
     spec(name, arity, flag, NO_KEY, |call| call.for_server())
 }
@@ -72,7 +84,7 @@ const TWO_KEYS: [i64; 3] = [1, 2, 1];
 const KEYS: [i64; 3] = [1, -1, 1];
 const PAIRS: [i64; 3] = [1, -1, 2];
 
-/// The search is linear, so the most frequent commands come first.
+/// The supported commands. The search is linear, so the most frequent ones come first.
 pub(super) const COMMANDS: &[CommandSpec] = &[
     spec("get", 2, "readonly", ONE_KEY, strings::get),
     spec("set", -3, "write", ONE_KEY, strings::set),
@@ -139,6 +151,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     server("quit", -1, "fast"),
 ];
 
+/// Each missing feature of Redis, with the names of its commands.
 const UNSUPPORTED: [(&str, &str); 11] = [
     (
         "lists",

@@ -1,7 +1,15 @@
-//! A connection of a Redis client.
+//! The task that serves one Redis client: it receives bytes, parses commands, executes them, and sends the replies.
 //!
-//! Consecutive writes, or consecutive reads, are executed as one batch. A batch starts only after the previous one is
-//! complete, so a client reads its own writes.
+//! A client may *pipeline*: send many commands without waiting for their replies. Consecutive writes, or consecutive
+//! reads, are then executed as one *batch*, which needs only one request to the store (`batches.rs`). A batch starts
+//! only after the previous one is complete, so a client reads its own writes.
+//!
+//! ```text
+//!   socket ──> (read_ahead) ──> parser ──> batch ──> store ──> replies ──> socket
+//! ```
+//!
+//! All these buffers count towards a memory budget that the clients of the server share. A connection begins in
+//! `login.rs`, which then starts `run`.
 
 use std::cell::Cell;
 use std::future::{Future as _, poll_fn};
@@ -35,31 +43,37 @@ mod batches;
 mod login;
 mod transactions;
 
+/// The state of one connection.
 pub(super) struct RedisConnection {
     server: Rc<RedisServer>,
-    /// For the user of this connection, like the cursors.
+    /// The store for the user of this connection. A login replaces it, and the `SCAN` cursors too.
     store: LocalStore,
     cursors: ScanCursors,
     id: u64,
-    /// `None` until the client is admitted.
+    /// The entry among the open connections of the port. `None` until the client is admitted.
     place: Option<ConnectionPlace>,
     socket: AcceptedSocket,
     read_ahead: ReadAhead,
     parser: RespParser,
+    /// A parsed command that did not fit into the previous batch, and begins the next one.
     next_command: Option<RedisCommand>,
-    /// The memory of the last parsed command, and that of the earlier ones in the current batch (fault P8).
+    /// The estimated memory of the last parsed command. Parsed commands have left the input buffer, but must still
+    /// count towards the budget (fault P8).
     next_bytes: usize,
+    /// The same for the earlier commands of the current batch.
     batch_bytes: usize,
     replies: ReplyBuffer,
     transaction: RedisTransaction,
     server_commands: ServerCommands,
     limits: ConnectionLimits,
-    /// Expires at or before the deadline of the connection, and is then extended. To change it for each command would cost
-    /// more.
+    /// Detects an idle or stalled client. It expires at or before the deadline of the connection, and is then extended.
+    /// Resetting it for each command would cost more.
     timer: Pin<Box<Sleep>>,
+    /// Signals that the server stops, and delays the shutdown until this connection has ended.
     stop: StopGuard,
 }
 
+/// The connection has ended, for whatever reason. As an error, it ends the task.
 #[derive(Debug)]
 pub(super) struct ConnectionClosed;
 
@@ -88,6 +102,7 @@ impl RedisConnection {
         }
     }
 
+    /// Executes all complete commands, and then gets more input, until the connection ends.
     async fn run(&mut self) -> Result<(), ConnectionClosed> {
         loop {
             while let Some(command) = self.next_command().transpose() {
@@ -97,29 +112,37 @@ impl RedisConnection {
             }
             self.batch_bytes = 0;
             self.check_memory().await?;
-            if !self.read_ahead.pop_into(&mut self.parser) {
+
+            // Input that was read ahead is older than that in the socket, so it comes first.
+            let has_input = self.read_ahead.pop_into(&mut self.parser);
+            if !has_input {
                 self.receive().await?;
             }
-            // A client that sends without a pause must not delay heartbeats on the same thread (fault P4).
+
+            // A client that sends without a pause must not delay the other tasks on this thread (fault P4). After a
+            // large input, yield at once. After a small one, yield only when Tokio's budget for this task is used up.
             if self.parser.unparsed_bytes() >= READ_BYTES { yield_now().await } else { consume_budget().await }
         }
     }
 
-    /// Writes replies meanwhile: a client may send a whole pipeline before it reads (fault C4).
+    /// Waits until input has arrived, or until some replies were written. It waits for both at once, because a client
+    /// may send a whole pipeline before it reads (fault C4).
+    ///
+    /// Ends the connection if the client closes it or times out, or if the server stops.
     async fn receive(&mut self) -> Result<(), ConnectionClosed> {
-        let time_max = if self.replies.unwritten().is_empty() {
-            self.limits.client_idle_max
-        } else {
-            self.limits.client_stall_max
-        };
+        let is_idle = self.replies.unwritten().is_empty();
+        let time_max = if is_idle { self.limits.client_idle_max } else { self.limits.client_stall_max };
         let now = Instant::now();
         let deadline = now.checked_add(time_max).ok_or(ConnectionClosed)?;
         if let Some(place) = &self.place {
-            place.set_idle_since(self.replies.unwritten().is_empty().then_some(now));
+            // If the port is full, an idle connection may be closed to make room for a new one.
+            place.set_idle_since(if is_idle { Some(now) } else { None });
         }
+        // The timer may expire too early, which the loop corrects, but never too late.
         if deadline < self.timer.deadline().into_std() {
             self.timer.as_mut().reset(deadline.into());
         }
+
         loop {
             let Self { socket, replies, parser, timer, place, stop, .. } = self;
             let progress = poll_fn(|context| {
@@ -146,6 +169,7 @@ impl RedisConnection {
                     if Instant::now() >= deadline {
                         return Err(ConnectionClosed);
                     }
+                    // The timer was still set for an earlier wait.
                     self.timer.as_mut().reset(deadline.into());
                 }
             }
@@ -158,17 +182,20 @@ impl RedisConnection {
         if let Poll::Ready(result) = written { result } else { Ok(()) }
     }
 
-    /// Backpressure: no command is executed while too many replies are unread.
+    /// Sends replies after a batch, and waits while too many are unsent. This is backpressure: no further command is
+    /// executed for a client that does not read.
     async fn flush(&mut self) -> Result<(), ConnectionClosed> {
         self.write_now().await?;
         self.check_memory().await?;
         self.write_until(self.limits.client_queue_bytes_max).await
     }
 
-    /// Reads ahead meanwhile (fault C4). Fails if the client neither reads nor sends (fault N5).
+    /// Writes replies until at most `bytes_max` are left. Fails if the client neither reads nor sends for too long,
+    /// because it would hold their memory forever.
     async fn write_until(&mut self, bytes_max: usize) -> Result<(), ConnectionClosed> {
         while self.replies.unwritten().len() > bytes_max {
             let progress = poll_fn(|context| match self.replies.poll_write_to(&mut self.socket, context) {
+                // The client may read only after it has sent its whole pipeline, so keep accepting input.
                 Poll::Pending => self.read_ahead.poll_read_from(&mut self.socket, context),
                 written @ Poll::Ready(_) => written,
             });
@@ -178,6 +205,7 @@ impl RedisConnection {
         Ok(())
     }
 
+    /// Returns the memory of this connection that counts towards the budget.
     fn buffered_bytes(&self) -> usize {
         self.read_ahead.len()
             + self.parser.unparsed_bytes()
@@ -187,7 +215,8 @@ impl RedisConnection {
             + self.replies.unwritten().len()
     }
 
-    /// Call this before a batch waits for the store. A refused batch frees its memory at once, so the connection can stay open.
+    /// Counts the current batch in the budget, or refuses it. Call this before a batch waits for the store. A refused
+    /// batch frees its memory at once, so the connection can stay open.
     fn reserve_batch(&mut self) -> Result<(), LocalError> {
         if self.socket.count_buffers(self.buffered_bytes()) {
             Ok(())
@@ -196,52 +225,65 @@ impl RedisConnection {
         }
     }
 
+    /// Counts the buffers in the budget. If they do not fit, sends an error and closes the connection.
     async fn check_memory(&mut self) -> Result<(), ConnectionClosed> {
         if self.socket.count_buffers(self.buffered_bytes()) {
             return Ok(());
         }
+
         self.replies
             .error("ERR the buffers of all clients exceed their limit of memory: use fewer connections, or retry");
         self.write_now().await?;
-        // Without the buffers, the connection can wait until the client has read the error.
-        (self.read_ahead, self.parser, self.replies, self.transaction) = Default::default();
+
+        // Closing waits a moment, so that the client can read the error. Free the buffers before that.
+        self.read_ahead = ReadAhead::default();
+        self.parser = RespParser::default();
+        self.replies = ReplyBuffer::default();
+        self.transaction = RedisTransaction::default();
         self.next_command = None;
         let _ = self.socket.count_buffers(0);
         self.socket.close().await;
         Err(ConnectionClosed)
     }
 
-    /// Sends the remaining replies. Always returns the error, which ends the connection.
+    /// Sends the remaining replies, and closes the socket. Always returns the error, which ends the task.
     async fn close(&mut self) -> Result<(), ConnectionClosed> {
         self.write_until(0).await?;
         self.socket.close().await;
         Err(ConnectionClosed)
     }
 
+    /// Returns the next command, or `None` if it has not arrived completely. Also estimates its memory.
     fn next_command(&mut self) -> Result<Option<RedisCommand>, ProtocolError> {
         if self.next_command.is_some() {
             return Ok(self.next_command.take());
         }
+
         self.batch_bytes += std::mem::take(&mut self.next_bytes);
+        // The parser takes an `Fn`, which can set the estimate only through a `Cell`.
         let bytes = Cell::from_mut(&mut self.next_bytes);
         self.parser.next(|words| {
-            self.server_commands.permit(match words {
+            let command = match words {
                 Ok(words) => {
                     // The parser, the operations and the encoded command each have a copy.
                     bytes.set(words.iter().map(|word| 3 * word.len() + size_of::<Operation>()).sum());
                     RedisCommand::parse(words, &self.cursors)
                 }
                 Err(skipped) => RedisCommand::skipped(skipped),
-            })
+            };
+            self.server_commands.permit(command)
         })
     }
 
-    /// Executes the batch that begins with this command.
+    /// Executes the batch that begins with this command, and appends its replies. The futures of rare commands are
+    /// boxed, so that they do not enlarge the task of every connection.
     async fn execute(&mut self, command: Result<RedisCommand, ProtocolError>) -> Result<(), ConnectionClosed> {
         let is_quit = matches!(command, Ok(RedisCommand::Server(spec, _)) if spec.is_quit());
         match command {
+            // The body of an HTTP request from a malicious web page must not be executed as commands.
             Ok(RedisCommand::Http) => return self.close().await,
             Ok(RedisCommand::Transaction(command)) => Box::pin(self.control_transaction(command)).await,
+            // Between `MULTI` and `EXEC`, commands are only queued. As in Redis, `QUIT` takes effect at once.
             Ok(command) if self.transaction.is_open() && !is_quit => self.transaction.queue(command, &mut self.replies),
             Ok(RedisCommand::Read(first)) => self.read(first).await?,
             Ok(RedisCommand::Write(first)) => self.write(first).await,
@@ -253,6 +295,7 @@ impl RedisConnection {
             }
             Ok(RedisCommand::Invalid(error)) => self.replies.error(&error),
             Ok(RedisCommand::Refused(error)) => self.replies.error(&error),
+            // After a protocol error, the start of the next command is unknown.
             Err(error) => {
                 self.replies.error(&format!("ERR {error}"));
                 return self.close().await;
@@ -261,10 +304,13 @@ impl RedisConnection {
         Ok(())
     }
 
+    /// Executes a command that concerns the server or the connection instead of keys, such as `PING` or `AUTH`.
     async fn execute_on_server(&mut self, spec: &CommandSpec, words: &[Bytes]) {
         if let Err(error) = self.log_in(spec, words).await {
             return self.replies.error(&error);
-        } else if spec.name != "info" {
+        }
+        // Apart from a login, only `INFO` needs the store.
+        if spec.name != "info" {
             return self.server_commands.execute(spec, words, &mut self.replies);
         }
         match self.store.info(self.server.open.count()).await {

@@ -1,5 +1,9 @@
-//! In Redis a `SCAN` cursor is a number, but here a scan continues after a key. The server stores that key, and returns
-//! a number for it.
+//! The cursors of `SCAN`, with which a Redis client lists the keys page by page.
+//!
+//! In Redis a cursor is a number, but here a scan continues after a key. The server stores that key in a table, and
+//! returns a number for it. A client does not announce that it abandons a scan, so the table is a queue of limited size
+//! that drops its oldest cursors. All connections of the port share it, because a client may continue a scan on another
+//! connection.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -7,7 +11,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-/// The cursors of one user. Another user could learn their keys from the pages that follow them.
+/// One user's view of the table. A cursor is valid only for the user who got it: another one could learn about its key
+/// from the page that follows it.
 ///
 /// A cursor becomes invalid when the server restarts, or after [`CURSORS_MAX`] newer ones of any user.
 #[derive(Debug)]
@@ -18,25 +23,30 @@ pub(super) struct ScanCursors {
 
 #[derive(Debug, Default)]
 struct CursorTable {
+    /// The cursor of the first item of `keys`. The others follow consecutively.
     first: u64,
-    /// Each key with its user.
+    /// The key of each cursor with its user, the oldest first.
     keys: VecDeque<(Bytes, Option<Rc<str>>)>,
+    /// The total length of these keys.
     bytes: usize,
     after_random_key: Option<Bytes>,
 }
 
 impl ScanCursors {
-    /// A random `run` separates the cursors from those of other servers and earlier runs.
+    /// Creates an empty table. A random `run` separates its cursors from those of other servers and earlier runs, so
+    /// that such a cursor is refused instead of continuing at a wrong key.
     pub(super) fn new(run: u32) -> Self {
         // Numbers stay below 10^14, because Lua writes only 14 digits. 0 is reserved for the start of a scan.
         let first = (u64::from(run) << 14).saturating_add(1);
         Self { table: Rc::new(CursorTable { first, ..CursorTable::default() }.into()), user: None }
     }
 
+    /// Returns another user's view of the same table.
     pub(super) fn of_user(&self, user: Option<&str>) -> Self {
         Self { table: self.table.clone(), user: user.map(Rc::from) }
     }
 
+    /// Stores the last key of a page, and returns the cursor for it. Drops the oldest cursors if the table is full.
     pub(super) fn insert(&self, canonical: Bytes) -> u64 {
         let CursorTable { first, keys, bytes, .. } = &mut *self.table.borrow_mut();
         *bytes = bytes.saturating_add(canonical.len());
@@ -49,13 +59,16 @@ impl ScanCursors {
         first.saturating_add(u64::try_from(keys.len().saturating_sub(1)).unwrap_or(0))
     }
 
+    /// Returns the key of a cursor, or `None` if the cursor is unknown, has expired, or belongs to another user.
     pub(super) fn get(&self, cursor: u64) -> Option<Bytes> {
         let table = self.table.borrow();
-        let (key, user) = table.keys.get(usize::try_from(cursor.checked_sub(table.first)?).ok()?)?;
-        (*user == self.user).then(|| key.clone())
+        let index = usize::try_from(cursor.checked_sub(table.first)?).ok()?;
+        let (key, user) = table.keys.get(index)?;
+        if *user == self.user { Some(key.clone()) } else { None }
     }
 
-    /// The canonical key at which the next `RANDOMKEY` begins. All users share it, because that command needs the permission for all keys.
+    /// Returns the key at which the next `RANDOMKEY` begins. All users share it, because that command needs the
+    /// permission for all keys.
     pub(super) fn after_random_key(&self) -> Option<Bytes> {
         self.table.borrow().after_random_key.clone()
     }
@@ -65,9 +78,10 @@ impl ScanCursors {
     }
 }
 
+/// Each page adds a cursor, so a scan survives a pause in which other scans read this many pages.
 const CURSORS_MAX: usize = 4096;
 
-/// This is larger than the longest key, so that the newest cursor is kept.
+/// Limits the total length of the stored keys. It is larger than the longest key, so that the newest cursor is kept.
 const BYTES_MAX: usize = 4 << 20;
 
 #[cfg(test)]

@@ -1,8 +1,14 @@
-//! Key patterns with the syntax of Redis: `*`, `?`, `[abc]`, `[^a-c]`, and `\` before a literal character.
+//! Matches the patterns of `KEYS`, `SCAN` and `CONFIG GET`. They have the syntax of Redis: `*`, `?`, `[abc]`, `[^a-c]`,
+//! and `\` before a literal character.
 //!
-//! The text is compared with all positions of the pattern at once: bit *i* of the state is set if the first *i* elements
-//! match the text so far (Baeza-Yates and Gonnet, 1992). The time depends only on the length of the text (fault P4).
+//! A matcher that backtracks can take very long for a pattern with many stars, and would delay all other clients
+//! (fault P4). This one takes a time that depends only on the length of the text.
+//!
+//! A pattern consists of stars and of *elements*, each of which matches one byte. The text is compared with all
+//! positions of the pattern at once: bit *i* of the state is set if the first *i* elements match the text so far
+//! (Baeza-Yates and Gonnet, 1992).
 
+/// A compiled pattern.
 pub(super) struct Glob {
     /// Bit *i* of `elements[b]` is set if element *i* matches byte *b*.
     elements: Vec<Bits>,
@@ -12,13 +18,14 @@ pub(super) struct Glob {
     end: usize,
 }
 
-/// One bit for each position of the longest pattern.
+/// One bit for each position of the longest pattern, including that after its last element.
 type Bits = [u64; PATTERN_BYTES_MAX / 64 + 1];
 
+/// The longest pattern. Each 64 bytes more would add a word to [`Bits`], and so a step for each byte of every text.
 pub(super) const PATTERN_BYTES_MAX: usize = 256;
 
 impl Glob {
-    /// Callers limit the length of patterns to [`PATTERN_BYTES_MAX`]. Elements without a bit match nothing.
+    /// Compiles a pattern. Callers limit its length to [`PATTERN_BYTES_MAX`]. Elements that have no bit match nothing.
     pub(super) fn new(mut pattern: &[u8]) -> Self {
         let mut glob = Self { elements: vec![Bits::default(); 256], stars: Bits::default(), end: 0 };
         while let [first, rest @ ..] = pattern {
@@ -27,6 +34,7 @@ impl Glob {
                 pattern = rest;
                 continue;
             }
+            // Try the element with each of the 256 bytes. All attempts return the same rest of the pattern.
             for (byte, elements) in (0..=u8::MAX).zip(&mut glob.elements) {
                 let (matches, tail) = match_element(*first, rest, byte);
                 if matches {
@@ -39,6 +47,7 @@ impl Glob {
         glob
     }
 
+    /// Whether the whole text matches the pattern.
     pub(super) fn matches(&self, text: &[u8]) -> bool {
         let mut state = Bits::default();
         set(&mut state, 0);
@@ -46,22 +55,28 @@ impl Glob {
             let Some(elements) = self.elements.get(usize::from(*byte)) else { return false };
             let mut carry = 0;
             for ((state, elements), stars) in state.iter_mut().zip(elements).zip(&self.stars) {
+                // A position advances if its element matches the byte. It also stays if a star can consume the byte.
+                // `carry` moves a position from one word of the state into the next.
                 let matched = *state & elements;
-                *state = *state & stars | matched << 1 | carry;
+                let stayed = *state & stars;
+                *state = stayed | (matched << 1) | carry;
                 carry = matched >> 63;
             }
         }
+
+        // The text matches if the position after the last element is reached.
         state.get(self.end / 64).is_some_and(|word| word >> (self.end % 64) & 1 == 1)
     }
 }
 
+/// Sets a bit, unless it is out of range.
 fn set(bits: &mut Bits, position: usize) {
     if let Some(word) = bits.get_mut(position / 64) {
         *word |= 1 << (position % 64);
     }
 }
 
-/// Also returns the rest of the pattern after this element.
+/// Returns whether the element that begins with `first` matches `byte`, and the rest of the pattern after it.
 fn match_element(first: u8, rest: &[u8], byte: u8) -> (bool, &[u8]) {
     match (first, rest) {
         (b'?', _) => (true, rest),
@@ -71,7 +86,8 @@ fn match_element(first: u8, rest: &[u8], byte: u8) -> (bool, &[u8]) {
     }
 }
 
-/// Without a closing `]`, the set extends to the end of the pattern.
+/// Like [`match_element`], for a set whose `[` is already consumed. Without a closing `]`, the set extends to the end
+/// of the pattern.
 fn match_set(set: &[u8], byte: u8) -> (bool, &[u8]) {
     let (is_negated, mut rest) = match set {
         [b'^', rest @ ..] => (true, rest),
@@ -83,6 +99,7 @@ fn match_set(set: &[u8], byte: u8) -> (bool, &[u8]) {
             [] => return (found != is_negated, rest),
             [b']', tail @ ..] => return (found != is_negated, tail),
             [b'\\', one, tail @ ..] => (one, one, tail),
+            // As in Redis, a range may be written backwards.
             [from, b'-', to, tail @ ..] => (from.min(to), from.max(to), tail),
             [one, tail @ ..] => (one, one, tail),
         };
@@ -91,7 +108,7 @@ fn match_set(set: &[u8], byte: u8) -> (bool, &[u8]) {
     }
 }
 
-/// The bytes that every matching text begins with.
+/// Returns the bytes that every matching text begins with. A listing needs to read only the keys with this prefix.
 pub(super) fn prefix(pattern: &[u8]) -> &[u8] {
     let end = pattern.iter().position(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'));
     pattern.get(..end.unwrap_or(pattern.len())).unwrap_or_default()

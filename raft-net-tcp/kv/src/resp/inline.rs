@@ -1,8 +1,11 @@
-//! Inline commands: lines that a person types, for instance with `telnet`.
+//! Splits an inline command into its words, with the quoting rules of Redis. An *inline command* is a line that a
+//! person types, for instance with `telnet`. Client libraries send arrays instead. `parser.rs` finds the end of the
+//! line.
 
 use bytes::Bytes;
 
-/// Returns `None` if a closing quote is missing or not followed by white space.
+/// Splits a line at white space outside of quotes. Returns `None` if a closing quote is missing or not followed by
+/// white space.
 ///
 /// Double quotes support the escapes `\n \r \t \b \a` and `\xHH`; a backslash before any other byte is dropped. Single
 /// quotes support only `\'`. Without quotes, there are no escapes.
@@ -17,22 +20,27 @@ pub(super) fn words(line: &[u8]) -> Option<Vec<Bytes>> {
     Some(words)
 }
 
+/// Returns the word at the start of `line`, and the rest of the line.
 fn word(line: &[u8]) -> Option<(Bytes, &[u8])> {
     let mut word = Vec::new();
     let mut rest = line;
     loop {
-        match rest.split_off_first().filter(|byte| !byte.is_ascii_whitespace()) {
+        let next = rest.split_off_first();
+        match next.filter(|byte| !byte.is_ascii_whitespace()) {
             None => return Some((word.into(), rest)),
+            // A quote may begin in the middle of a word, but the closing one must end the word.
             Some(quote @ (b'"' | b'\'')) => {
                 rest = quoted(*quote, rest, &mut word)?;
-                return rest.first().is_none_or(u8::is_ascii_whitespace).then(|| (word.into(), rest));
+                let ends_word = rest.first().is_none_or(u8::is_ascii_whitespace);
+                return if ends_word { Some((word.into(), rest)) } else { None };
             }
             Some(byte) => word.push(*byte),
         }
     }
 }
 
-/// Appends the bytes before the closing `quote` to `word`, and returns those after it.
+/// Appends the bytes before the closing `quote` to `word`, and returns those after it. Returns `None` if that quote is
+/// missing.
 fn quoted<'a>(quote: u8, mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
         let (byte, tail) = match (quote, rest) {
@@ -44,6 +52,7 @@ fn quoted<'a>(quote: u8, mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [
             (b'"', [b'\\', b'n', tail @ ..]) => (b'\n', tail),
             (b'"', [b'\\', b'r', tail @ ..]) => (b'\r', tail),
             (b'"', [b'\\', b't', tail @ ..]) => (b'\t', tail),
+            // Backspace and bell, for which Rust has no escapes.
             (b'"', [b'\\', b'b', tail @ ..]) => (8, tail),
             (b'"', [b'\\', b'a', tail @ ..]) => (7, tail),
             (b'"', [b'\\', byte, tail @ ..]) => (*byte, tail),

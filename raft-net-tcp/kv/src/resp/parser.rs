@@ -1,12 +1,17 @@
-//! Parses commands from a stream of bytes. A command is an array of bulk strings, or a line that a person types:
+//! Splits the input of a Redis connection into commands, and each command into its *words*: the name and the arguments.
+//! A command is an array of bulk strings, which are preceded by their length, or a line that a person types:
 //!
 //! ```text
 //! *2\r\n $3\r\nGET\r\n $1\r\nk\r\n      an array of two words (without the blanks)
 //! GET k\r\n                            the same command as a line
 //! ```
 //!
-//! Memory grows only with received bytes and not with announced lengths (fault N1), arrays cannot nest, and a command
-//! that arrives in many small reads is parsed only once. A command that exceeds a limit is skipped without being stored.
+//! The input arrives in arbitrary pieces, so the parser remembers how far it got, and parses each part only once. The
+//! client may be hostile: memory grows only with received bytes and not with announced lengths (fault N1), and arrays
+//! cannot nest.
+//!
+//! A command that exceeds a limit is *skipped*: its bytes are discarded as they arrive, and only its name is kept. The
+//! client gets an error for it, and the connection stays usable.
 
 use std::ops::Range;
 
@@ -17,19 +22,23 @@ use smallvec::SmallVec;
 
 use super::inline;
 
-/// Append received bytes to [`read_buffer`](Self::read_buffer), then call [`next`](Self::next) until it returns `None`.
+/// The parser of one connection. Append received bytes to [`read_buffer`](Self::read_buffer), then call
+/// [`next`](Self::next) until it returns `None`.
 #[derive(Debug, Default)]
 pub(crate) struct RespParser {
-    /// Begins with the next command.
+    /// The received bytes. They begin with the next command, or with the rest of a skipped one.
     bytes: BytesMut,
     /// The end of the parsed part. It never passes an error, so each later call reports the error again.
     at: usize,
     /// The number of words in the array, once its header is parsed.
     array_len: Option<usize>,
+    /// The positions in `bytes` of the array's complete words.
     words: Vec<Range<usize>>,
+    /// The command that is being skipped.
     skipping: Option<(SkippedCommand, Rest)>,
 }
 
+/// A command that was discarded because of its size.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct SkippedCommand {
     /// The start of its first word.
@@ -37,6 +46,7 @@ pub(crate) struct SkippedCommand {
     pub(super) limit: SizeLimit,
 }
 
+/// The limit that a skipped command has exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum SizeLimit {
     #[error("the line is too long: the limit is 64 KiB, send the command as an array")]
@@ -52,15 +62,13 @@ pub(super) enum SizeLimit {
 /// The part of a skipped command that is still to come.
 #[derive(Clone, Copy, Debug)]
 enum Rest {
+    /// Everything up to the next line feed.
     Line,
-    /// The bytes of the current word with its line end, and then further words.
-    Array {
-        bytes: usize,
-        words: usize,
-    },
+    /// The bytes of the current word with its line end, and then further words. If both are 0, the command has ended.
+    Array { bytes: usize, words: usize },
 }
 
-/// After an error the start of the next command is unknown, so the connection must close.
+/// Input that violates the protocol. The start of the next command is then unknown, so the connection must close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProtocolError {
     #[error("Protocol error: unbalanced quotes in request")]
@@ -75,7 +83,17 @@ pub(crate) enum ProtocolError {
     BulkEnd,
 }
 
+/// How far the parser got with the command at the start of the input.
+enum Parsed<T> {
+    /// More input is needed.
+    Incomplete,
+    /// The command exceeds a limit, and `RespParser::skipping` is set.
+    TooLarge,
+    Complete(T),
+}
+
 impl RespParser {
+    /// Returns the buffer for received bytes, with room for one read. Frees the memory that a large command has left.
     pub(crate) fn read_buffer(&mut self) -> &mut BytesMut {
         AcceptedSocket::shrink(&mut self.bytes);
         self.words.shrink_to(KEPT_WORDS_MAX);
@@ -87,79 +105,102 @@ impl RespParser {
         self.bytes.len()
     }
 
-    /// Passes the words of the next complete command, at least one, to `translate`.
+    /// Passes the next complete command to `translate`, and returns the result. `translate` gets the words, at least
+    /// one, or else the command that was skipped. Returns `None` if more input is needed.
     pub(crate) fn next<T>(
         &mut self,
         translate: impl Fn(Result<&[&[u8]], &SkippedCommand>) -> T,
     ) -> Result<Option<T>, ProtocolError> {
-        // Redis ignores empty commands, and so does this server.
-        let translate_words = |words: SmallVec<[&[u8]; 4]>| (!words.is_empty()).then(|| translate(Ok(&words)));
+        let translate_words = |words: SmallVec<[&[u8]; 4]>| {
+            // Redis ignores empty commands, and so does this server.
+            if words.is_empty() { None } else { Some(translate(Ok(&words))) }
+        };
         loop {
             if self.skipping.is_some() {
                 return Ok(self.skip()?.map(|command| translate(Err(&command))));
             }
-            let complete = if self.bytes.first() == Some(&b'*') {
-                self.parse_array()?
-                    .then(|| translate_words(self.words.drain(..).filter_map(|word| self.bytes.get(word)).collect()))
+
+            let is_array = self.bytes.first() == Some(&b'*');
+            let command = if is_array {
+                match self.parse_array()? {
+                    Parsed::Incomplete => return Ok(None),
+                    Parsed::TooLarge => None,
+                    Parsed::Complete(()) => {
+                        translate_words(self.words.drain(..).filter_map(|word| self.bytes.get(word)).collect())
+                    }
+                }
             } else {
-                self.parse_line()?.map(|words| translate_words(words.iter().map(Bytes::as_ref).collect()))
+                match self.parse_line()? {
+                    Parsed::Incomplete => return Ok(None),
+                    Parsed::TooLarge => None,
+                    Parsed::Complete(words) => translate_words(words.iter().map(Bytes::as_ref).collect()),
+                }
             };
-            if complete.is_none() && self.skipping.is_none() {
-                return Ok(None);
-            }
+
+            // Discard the parsed part. The loop continues after an empty command, and to skip one that is too large.
             self.bytes.advance(self.at);
             self.at = 0;
             self.array_len = None;
-            if let Some(Some(command)) = complete {
-                return Ok(Some(command));
+            if command.is_some() {
+                return Ok(command);
             }
         }
     }
 
-    /// Returns whether the array is complete.
-    fn parse_array(&mut self) -> Result<bool, ProtocolError> {
+    /// Continues to parse an array, and collects its words in `self.words`.
+    fn parse_array(&mut self) -> Result<Parsed<()>, ProtocolError> {
         if self.array_len.is_none() {
-            let Some((length, end)) = self.parse_length(ProtocolError::ArrayLength)? else { return Ok(false) };
+            let Some((length, end)) = self.parse_length(ProtocolError::ArrayLength)? else {
+                return Ok(Parsed::Incomplete);
+            };
+            // As in Redis, a negative length gives an empty command.
             let length = usize::try_from(length.max(0)).map_err(|_| ProtocolError::ArrayLength)?;
             self.array_len = Some(length);
             self.at = end;
         }
+
         while let Some(array_len) = self.array_len.filter(|length| *length > self.words.len()) {
-            let Some(word) = self.parse_word_header()? else { return Ok(false) };
+            let Some(word) = self.parse_word_header()? else { return Ok(Parsed::Incomplete) };
+            // The header is enough to check the limits, so a word that is too large is never stored.
             if let Some(limit) = self.exceeded_limit(array_len, &word) {
                 let rest = Rest::Array { bytes: 0, words: array_len - self.words.len() };
                 let name = self.words.drain(..).next().and_then(|name| self.bytes.get(name)).unwrap_or_default();
                 let name = name.iter().take(NAME_BYTES_MAX).copied().collect();
                 self.skipping = Some((SkippedCommand { name, limit }, rest));
-                return Ok(false);
+                return Ok(Parsed::TooLarge);
             }
             match self.bytes.get(word.end..word.end.saturating_add(2)) {
                 Some(b"\r\n") => self.at = word.end.saturating_add(2),
                 Some(_) => return Err(ProtocolError::BulkEnd),
-                None => return Ok(false),
+                None => return Ok(Parsed::Incomplete),
             }
             self.words.push(word);
         }
-        Ok(true)
+        Ok(Parsed::Complete(()))
     }
 
-    /// Returns the position of the next word, which may not have arrived yet.
+    /// Parses the line `$length`, and returns the position of the word after it, which may not have arrived yet.
+    /// Returns `None` if the line itself is incomplete.
     fn parse_word_header(&self) -> Result<Option<Range<usize>>, ProtocolError> {
         if let Some(got) = self.bytes.get(self.at).filter(|got| **got != b'$') {
             return Err(ProtocolError::NoBulk { got: *got });
         }
         let Some((length, start)) = self.parse_length(ProtocolError::BulkLength)? else { return Ok(None) };
-        Ok(Some(start..start.saturating_add(usize::try_from(length).map_err(|_| ProtocolError::BulkLength)?)))
+        let length = usize::try_from(length).map_err(|_| ProtocolError::BulkLength)?;
+        Ok(Some(start..start.saturating_add(length)))
     }
 
+    /// Returns the limit that the command would exceed with this word.
     fn exceeded_limit(&self, array_len: usize, word: &Range<usize>) -> Option<SizeLimit> {
         if word.len() > WORD_BYTES_MAX {
             Some(SizeLimit::Word)
         } else if word.end > COMMAND_BYTES_MAX {
             Some(SizeLimit::Command)
+        } else if array_len > WORDS_MAX && !self.words.is_empty() {
+            // This check waits for the name, because a refused `WATCH` must make the next `EXEC` fail (fault C7).
+            Some(SizeLimit::Words)
         } else {
-            // The name is needed first: a refused `WATCH` has an effect (fault C7).
-            (array_len > WORDS_MAX && !self.words.is_empty()).then_some(SizeLimit::Words)
+            None
         }
     }
 
@@ -169,10 +210,12 @@ impl RespParser {
             let (count, next) = match rest {
                 Rest::Array { bytes: 0, words: 0 } => break,
                 _ if self.bytes.is_empty() => return Ok(None),
+                // Between two words: the next header tells how many bytes follow.
                 Rest::Array { bytes: 0, words } => {
                     let Some(word) = self.parse_word_header()? else { return Ok(None) };
                     (word.start, Rest::Array { bytes: word.len().saturating_add(2), words: words - 1 })
                 }
+                // Inside a word, whose bytes may themselves look like line ends or headers.
                 Rest::Array { bytes, words } => {
                     let count = bytes.min(self.bytes.len());
                     (count, Rest::Array { bytes: bytes - count, words })
@@ -183,40 +226,53 @@ impl RespParser {
                 },
             };
             self.bytes.advance(count);
-            self.skipping.iter_mut().for_each(|(_, rest)| *rest = next);
+            if let Some((_, rest)) = &mut self.skipping {
+                *rest = next;
+            }
         }
         Ok(self.skipping.take().map(|(command, _)| command))
     }
 
-    /// Returns the number after `*` or `$`, and the start of the next line.
+    /// Returns the number after the `*` or `$` at `self.at`, and the start of the next line. Returns `None` if the line
+    /// is incomplete, and `error` if it is invalid.
     fn parse_length(&self, error: ProtocolError) -> Result<Option<(i64, usize)>, ProtocolError> {
         let rest = self.bytes.get(self.at.saturating_add(1)..).unwrap_or_default();
         let Some(count) = rest.iter().take(LENGTH_BYTES_MAX).position(|byte| *byte == b'\r') else {
+            // Without this limit, a line that never ends would be buffered forever.
             return if rest.len() < LENGTH_BYTES_MAX { Ok(None) } else { Err(error) };
         };
         let Some(end) = rest.get(count.saturating_add(1)) else { return Ok(None) };
+
         let digits = rest.get(..count).unwrap_or_default();
-        let number = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
-        let number = number.filter(|_| *end == b'\n' && digits.first() != Some(&b'+')).ok_or(error)?;
+        // Rust's parser accepts a plus sign, but Redis does not.
+        if *end != b'\n' || digits.first() == Some(&b'+') {
+            return Err(error);
+        }
+        let number: i64 = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok()).ok_or(error)?;
+        // Besides the digits, the line has its first byte and CRLF.
         Ok(Some((number, self.at.saturating_add(count).saturating_add(3))))
     }
 
-    fn parse_line(&mut self) -> Result<Option<Vec<Bytes>>, ProtocolError> {
+    /// Continues to search for the end of a typed line, and then splits it into words.
+    fn parse_line(&mut self) -> Result<Parsed<Vec<Bytes>>, ProtocolError> {
         self.at += self.bytes.iter().skip(self.at).take_while(|byte| **byte != b'\n').count();
         if self.at > LINE_BYTES_MAX {
             self.skip_line(SizeLimit::Line);
-            return Ok(None);
+            return Ok(Parsed::TooLarge);
         }
-        let Some(line) = self.bytes.get(..=self.at) else { return Ok(None) };
+        // `self.at` is now at the line feed, or past the input if there is none yet.
+        let Some(line) = self.bytes.get(..=self.at) else { return Ok(Parsed::Incomplete) };
+
         let words = inline::words(line).ok_or(ProtocolError::Quotes)?;
         if words.len() > WORDS_MAX {
             self.skip_line(SizeLimit::Words);
-            return Ok(None);
+            return Ok(Parsed::TooLarge);
         }
         self.at = line.len();
-        Ok(Some(words))
+        Ok(Parsed::Complete(words))
     }
 
+    /// Begins to skip the current line. Its first sequence of letters counts as the name of the command.
     fn skip_line(&mut self, limit: SizeLimit) {
         let name = self.bytes.iter().take(LINE_BYTES_MAX).copied().skip_while(|byte| !byte.is_ascii_alphabetic());
         let name = name.take_while(u8::is_ascii_alphabetic).take(NAME_BYTES_MAX).collect();
@@ -224,28 +280,33 @@ impl RespParser {
     }
 }
 
+/// Copies words out of the parser's buffer, for a command that keeps them.
 pub(crate) fn copy_words(words: &[&[u8]]) -> Vec<Bytes> {
     words.iter().copied().map(Bytes::copy_from_slice).collect()
 }
 
-/// `MSET` with the most pairs.
+/// The number of words of an `MSET` with as many pairs as a transaction can have.
 const WORDS_MAX: usize = 2 * TRANSACTION_OPERATIONS_MAX + 1;
 
+/// No word needs to be longer than the largest value.
 const WORD_BYTES_MAX: usize = TEXT_BYTES_MAX;
 
-/// Longer than the name of each command.
+/// A skipped command keeps this much of its name, which is more than any known command has.
 const NAME_BYTES_MAX: usize = 32;
 
-/// Bytes per command, including lengths and line ends.
+/// The size of a command: that of the largest transaction, and a margin for the lengths and line ends.
 const COMMAND_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + (64 << 10);
 
 /// An idle connection keeps memory for this number of words.
 const KEPT_WORDS_MAX: usize = 16;
 
+/// The length of a typed line, as in Redis.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
+/// The search for the end of a length stops after this many bytes. An `i64` needs at most 20.
 const LENGTH_BYTES_MAX: usize = 24;
 
+/// The room for one read from the socket. Larger reads need fewer system calls, but each connection has this buffer.
 pub(super) const READ_BYTES: usize = 16 << 10;
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Input that arrives while a connection waits for its client to read replies.
 //!
-//! Many clients send a whole pipeline before they read. If the server stopped reading too, both sides would wait forever
-//! (fault C4). The parser later gets this input in small parts, so that it does not delay other clients.
+//! Many clients send a whole pipeline before they read. If the server stopped reading too, both sides would wait
+//! forever (fault C4). The parser later gets this input in small parts, so that it does not delay other clients.
 
 use std::future::Future as _;
 use std::pin::pin;
@@ -14,9 +14,11 @@ use tokio::io::AsyncReadExt as _;
 use super::connection::ConnectionClosed;
 use super::parser::{READ_BYTES, RespParser};
 
+/// The input of one connection that the parser has not got yet.
 #[derive(Debug, Default)]
 pub(super) struct ReadAhead {
     bytes: BytesMut,
+    /// Whether the client has closed its sending side.
     has_ended: bool,
 }
 
@@ -25,7 +27,8 @@ impl ReadAhead {
         self.bytes.len()
     }
 
-    /// Never becomes ready if the buffer is full or the input has ended.
+    /// Reads more input from the socket. Never becomes ready if the buffer is full or the input has ended, so the
+    /// caller then waits only for its write.
     pub(super) fn poll_read_from(
         &mut self,
         socket: &mut AcceptedSocket,

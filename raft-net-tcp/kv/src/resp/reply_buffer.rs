@@ -1,7 +1,8 @@
-//! Encodes replies, and keeps them until the socket accepts them.
+//! Encodes the replies of a Redis connection, and keeps them until the socket accepts them. The first byte of a reply
+//! gives its type, such as `+` for a status, `-` for an error, and `$` for a string with a length.
 //!
-//! A connection uses version 2 of Redis's protocol until the client asks for version 3 with `HELLO 3`. They differ in how
-//! they encode missing values and maps.
+//! A connection uses version 2 of Redis's protocol until the client asks for version 3 with `HELLO 3`. They differ in
+//! how they encode missing values and maps.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -11,19 +12,22 @@ use tokio::io::AsyncWrite as _;
 
 use super::connection::ConnectionClosed;
 
+/// Encoded replies, in the order of their commands.
 #[derive(Debug, Default)]
 pub(super) struct ReplyBuffer {
     bytes: Vec<u8>,
+    /// The number of bytes at the start of `bytes` that the socket has accepted.
     written: usize,
     pub(super) is_version_3: bool,
 }
 
 impl ReplyBuffer {
+    /// Appends a status, such as `+OK`. The text must have no line break.
     pub(super) fn simple(&mut self, text: &str) {
         self.line(b'+', text);
     }
 
-    /// An error: `-ERR message`. Line breaks become blanks, because they would end the reply.
+    /// Appends an error: `-ERR message`. Line breaks become blanks, because they would end the reply.
     pub(super) fn error(&mut self, text: &str) {
         self.line(b'-', &text.replace(['\r', '\n'], " "));
     }
@@ -32,6 +36,7 @@ impl ReplyBuffer {
         self.number(b':', number);
     }
 
+    /// Appends a string that is preceded by its length, and so may contain any bytes.
     pub(super) fn bulk(&mut self, bytes: &[u8]) {
         self.number(b'$', bytes.len());
         self.bytes.extend_from_slice(bytes);
@@ -49,26 +54,30 @@ impl ReplyBuffer {
         self.bytes.extend_from_slice(if self.is_version_3 { b"_\r\n" } else { b"$-1\r\n" });
     }
 
-    /// Replaces an array that is missing.
+    /// Appends the null that stands for a missing array.
     pub(super) fn null_array(&mut self) {
         self.bytes.extend_from_slice(if self.is_version_3 { b"_\r\n" } else { b"*-1\r\n" });
     }
 
-    /// The header of an array. The caller appends `len` replies.
+    /// Appends the header of an array. The caller appends `len` replies.
     pub(super) fn array(&mut self, len: usize) {
         self.number(b'*', len);
     }
 
-    /// The header of a map. The caller appends `len` names, each followed by its value.
+    /// Appends the header of a map, which is a flat array in version 2. The caller appends `len` names, each followed
+    /// by its value.
     pub(super) fn map(&mut self, len: usize) {
         if self.is_version_3 { self.number(b'%', len) } else { self.array(len.saturating_mul(2)) }
     }
 
-    /// Keeps the larger allocation, so that a large reply is not in memory twice (fault P8).
+    /// Appends the unwritten replies of `other`. Keeps the larger allocation, so that a large reply is not in memory
+    /// twice (fault P8).
     pub(super) fn append(&mut self, mut other: Self) {
         if other.bytes.capacity() <= self.bytes.capacity() {
             return self.bytes.extend_from_slice(other.unwritten());
         }
+
+        // Put our own replies in front of those of `other`, and take over its buffer.
         other.bytes.reserve_exact(self.unwritten().len());
         other.bytes.splice(..other.written, self.unwritten().iter().copied());
         self.bytes = other.bytes;
@@ -85,11 +94,13 @@ impl ReplyBuffer {
         self.bytes.extend_from_slice(b"\r\n");
     }
 
+    /// Returns the bytes that the socket has not accepted yet.
     pub(super) fn unwritten(&self) -> &[u8] {
         self.bytes.get(self.written..).unwrap_or_default()
     }
 
-    /// Writes what the socket accepts. Returns [`Poll::Pending`] if it accepts nothing, or if there is nothing to write.
+    /// Writes what the socket accepts. Returns [`Poll::Pending`] if it accepts nothing, or if there is nothing to
+    /// write.
     pub(super) fn poll_write_to(
         &mut self,
         socket: &mut AcceptedSocket,
@@ -99,26 +110,30 @@ impl ReplyBuffer {
         while !self.unwritten().is_empty() {
             match Pin::new(&mut *socket).poll_write(context, self.unwritten()) {
                 Poll::Ready(Ok(count)) if count > 0 => self.written = self.written.saturating_add(count),
+                // An error, or a write of 0 bytes: the socket will accept no more.
                 Poll::Ready(_) => return Poll::Ready(Err(ConnectionClosed)),
                 Poll::Pending => break,
             }
         }
-        // TLS may still have the end of the last reply.
+        // The TLS layer may still buffer the end of the last reply, even if this call has written nothing.
         if let Poll::Ready(Err(_)) = Pin::new(socket).poll_flush(context) {
             return Poll::Ready(Err(ConnectionClosed));
         }
+
         let has_written = self.unwritten().len() < before;
         self.release_written();
         if has_written { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
-    /// The budget counts only the unwritten bytes, so they must not keep a much larger allocation (fault P8).
+    /// Frees the memory of the written bytes. The memory budget of the clients counts only the unwritten ones, so these
+    /// must not keep a much larger allocation.
     fn release_written(&mut self) {
         if self.unwritten().is_empty() {
             self.bytes.clear();
             self.bytes.shrink_to(AcceptedSocket::IDLE_CAPACITY_MAX);
             self.written = 0;
         } else if self.written > self.unwritten().len() {
+            // The rest is copied only once it is the smaller half, so all copies together take linear time.
             self.bytes = self.unwritten().to_vec();
             self.written = 0;
         }

@@ -1,4 +1,8 @@
-//! Commands that do not use the state machine, such as `PING` and `INFO`.
+//! The Redis commands that concern the server or the connection instead of keys, such as `PING`, `HELLO` and `INFO`.
+//!
+//! Client libraries and tools send many of them when they connect. The replies describe a standalone Redis 7.0, and
+//! cover only what these clients need. Nothing here waits for the store: the connection checks a password, or collects
+//! the data for `INFO`, before it calls this file.
 
 use bytes::Bytes;
 use raft_core::status::{Readiness, RoleName, Status};
@@ -10,21 +14,26 @@ use super::glob::Glob;
 use super::reply_buffer::ReplyBuffer;
 use super::transaction::TransactionCommand;
 
+/// The state of one connection that these commands read and change.
 pub(super) struct ServerCommands {
     connection_id: u64,
+    /// The name from `CLIENT SETNAME`. It is empty if there is none.
     client_name: Bytes,
+    /// Whether the client has logged in, or did not need to.
     pub(super) is_authenticated: bool,
 }
 
 /// The arguments of `HELLO`.
 #[derive(Default)]
 pub(super) struct Hello<'a> {
+    /// The requested version of the protocol. `None` keeps the present one.
     is_version_3: Option<bool>,
     client_name: Option<&'a Bytes>,
     /// The user and the password.
     pub(super) credentials: Option<(&'a [u8], &'a [u8])>,
 }
 
+/// The data for the reply to `INFO`.
 #[derive(Debug)]
 pub(super) struct ServerInfo {
     pub(super) status: Status,
@@ -37,12 +46,14 @@ impl ServerCommands {
         Self { connection_id, client_name: Bytes::new(), is_authenticated: false }
     }
 
-    /// Before the client has sent the password, it may only use commands that can contain it.
+    /// Returns the command, or its refusal if the client must log in first. Until then, it may only log in or quit.
     pub(super) fn permit(&self, command: RedisCommand) -> RedisCommand {
         match command {
             command if self.is_authenticated => command,
             RedisCommand::Server(spec, _) if matches!(spec.name, "auth" | "hello" | "quit") => command,
+            // This closes the connection, which a refusal would prevent.
             RedisCommand::Http => command,
+            // A plain refusal would not make a later `EXEC` fail, which would then run without the watch.
             RedisCommand::Transaction(TransactionCommand::Watch(_) | TransactionCommand::RefusedWatch(_)) => {
                 RedisCommand::Transaction(TransactionCommand::RefusedWatch(NO_AUTH.into()))
             }
@@ -50,7 +61,8 @@ impl ServerCommands {
         }
     }
 
-    /// The connection has checked the password of `AUTH` or `HELLO` before.
+    /// Executes any of these commands except `INFO`, and appends its reply. The connection has checked the password of
+    /// `AUTH` or `HELLO` before.
     pub(super) fn execute(&mut self, spec: &CommandSpec, words: &[Bytes], out: &mut ReplyBuffer) {
         let arguments = words.get(1..).unwrap_or_default();
         match (spec.name, arguments) {
@@ -67,16 +79,19 @@ impl ServerCommands {
                 out.array(2);
                 [now.as_secs(), now.subsec_micros().into()].iter().for_each(|it| out.bulk(it.to_string().as_bytes()));
             }
+            // The command table has only a minimum for the arguments of `PING` and `AUTH`.
             _ => out.error(&spec.length_error()),
         }
     }
 
+    /// Executes `CLIENT`.
     fn client(&mut self, arguments: &[Bytes], out: &mut ReplyBuffer) {
         match (&first_lowercase(arguments)[..], arguments.get(1..).unwrap_or_default()) {
             (b"id", []) => out.integer(self.connection_id),
             (b"setname", [name]) => confirm(self.set_name(name), out),
             (b"getname", []) if self.client_name.is_empty() => out.null(),
             (b"getname", []) => out.bulk(&self.client_name),
+            // Libraries report their name and version with this. The server does not keep them.
             (b"setinfo", [_, _]) => out.simple("OK"),
             _ => out.error("ERR unknown CLIENT subcommand: use ID, SETNAME, GETNAME or SETINFO"),
         }
@@ -90,13 +105,18 @@ impl ServerCommands {
         Ok(())
     }
 
+    /// Executes `HELLO`: selects the version of the protocol, and replies with a description of the server.
     fn hello(&mut self, arguments: &[Bytes], out: &mut ReplyBuffer) -> Result<(), &'static str> {
         let hello = Hello::parse(arguments)?;
         if !self.is_authenticated {
             return Err("NOAUTH Authentication required: use HELLO 3 AUTH user password");
         }
-        hello.client_name.map_or(Ok(()), |name| self.set_name(name))?;
+        if let Some(name) = hello.client_name {
+            self.set_name(name)?;
+        }
         out.is_version_3 = hello.is_version_3.unwrap_or(out.is_version_3);
+
+        // The reply already uses the new version.
         out.map(7);
         for (name, value) in [("server", "raft-kv"), ("version", REDIS_VERSION)] {
             out.bulk(name.as_bytes());
@@ -117,6 +137,7 @@ impl ServerCommands {
 }
 
 impl<'a> Hello<'a> {
+    /// Parses `[version [AUTH user password] [SETNAME name]]`.
     pub(super) fn parse(mut arguments: &'a [Bytes]) -> Result<Self, &'static str> {
         let is_version_3 = match arguments.split_off_first().map(|version| &version[..]) {
             None => None,
@@ -143,7 +164,7 @@ impl<'a> Hello<'a> {
 }
 
 impl ServerInfo {
-    /// `role` is always `master`, because clients can write to every server.
+    /// Returns the reply to `INFO`. `role` is always `master`, because clients can write to every server.
     pub(super) fn text(&self) -> String {
         let Self { status, keys, clients } = self;
         let leader = status.leader.map_or_else(|| "none".into(), |leader| leader.to_string());
@@ -181,6 +202,7 @@ impl ServerInfo {
     }
 }
 
+/// Executes `COMMAND`, which describes the supported commands.
 fn command(arguments: &[Bytes], out: &mut ReplyBuffer) {
     let rest = arguments.get(1..).unwrap_or_default();
     match &first_lowercase(arguments)[..] {
@@ -203,14 +225,17 @@ fn command(arguments: &[Bytes], out: &mut ReplyBuffer) {
     }
 }
 
+/// Executes `CONFIG GET`, which returns the fixed [`PARAMETERS`] that match a pattern.
 fn config(arguments: &[Bytes], out: &mut ReplyBuffer) {
     let patterns = arguments.get(1..).unwrap_or_default();
     if &first_lowercase(arguments)[..] != b"get" || patterns.is_empty() {
         return out.error("ERR unsupported CONFIG command: use CONFIG GET pattern");
     }
+    // Compiling a pattern is costly, so their number and their length are limited.
     if patterns.len() > PARAMETERS.len() || patterns.iter().any(|pattern| pattern.len() > NAME_BYTES_MAX) {
         return out.error("ERR the patterns are too long");
     }
+
     let patterns: Vec<Glob> = patterns.iter().map(|pattern| Glob::new(&pattern.to_ascii_lowercase())).collect();
     let matches = |name: &str| patterns.iter().any(|pattern| pattern.matches(name.as_bytes()));
     let found: Vec<_> = PARAMETERS.iter().filter(|(name, _)| matches(name)).collect();
@@ -221,6 +246,7 @@ fn config(arguments: &[Bytes], out: &mut ReplyBuffer) {
     }
 }
 
+/// Appends `OK`, or the error.
 fn confirm(result: Result<(), &str>, out: &mut ReplyBuffer) {
     match result {
         Ok(()) => out.simple("OK"),
@@ -228,18 +254,20 @@ fn confirm(result: Result<(), &str>, out: &mut ReplyBuffer) {
     }
 }
 
+/// Returns the name of a subcommand in lower case. It is empty if there is none.
 fn first_lowercase(words: &[Bytes]) -> Vec<u8> {
     words.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default()
 }
 
-/// Client libraries choose their commands by this version.
+/// The version of Redis that this server imitates. Client libraries choose their commands by it.
 const REDIS_VERSION: &str = "7.0.0";
 
 pub(super) const NO_AUTH: &str = "NOAUTH Authentication required.";
 
+/// Limits the name of a client, and a pattern of `CONFIG GET`, which a `Glob` supports up to this length.
 const NAME_BYTES_MAX: usize = 256;
 
-/// Each write is durable before the reply, and no key is ever evicted.
+/// The Redis settings that describe this server: each write is durable before the reply, and no key is ever evicted.
 const PARAMETERS: [(&str, &str); 6] = [
     ("appendfsync", "always"),
     ("appendonly", "yes"),

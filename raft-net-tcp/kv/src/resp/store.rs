@@ -1,4 +1,7 @@
-//! The requests that the connections send to the store.
+//! The requests that Redis connections send to the store, and the translation of its errors into Redis errors.
+//!
+//! A plain write needs nothing special, and uses `LocalStore::write`. A read does: it must not return a key whose
+//! expiry has passed, although the store deletes such a key only with the next log entry.
 
 use raft_core::error::Refusal;
 use raft_kv::KvMachine;
@@ -13,17 +16,19 @@ use super::transaction;
 use crate::local::{Consistency, LocalError, LocalStore, invalid, unexpected_reply};
 
 impl LocalStore {
-    /// It also describes a server whose state cannot be read. Only a caller who may read all keys gets their number.
+    /// Collects the data for `INFO`. Only a caller who may read all keys gets their number.
     pub(super) async fn info(&self, clients: usize) -> Result<ServerInfo, LocalError> {
         let count_keys = |store: &KvMachine| {
             let may_count = store.users().authorize(&self.caller, Right::Keys(&keys::all(), Access::Read)).is_ok();
             store.users().authorize(&self.caller, Right::User).map(|()| if may_count { store.status().keys } else { 0 })
         };
+        // `INFO` must also describe a server whose state cannot be read. It then shows no keys.
         let keys = self.read(Consistency::Local, count_keys).await.unwrap_or(Ok(0))?;
         Ok(ServerInfo { status: self.inbox.inspect(|server| server.status()).await?, keys, clients })
     }
 
-    /// A transaction that only reads is a query, so that it does not enter the log (fault P6).
+    /// Executes the operations of an `EXEC`. A transaction that only reads becomes a query. In the log, its reads would
+    /// cost every server time, and again at every replay (fault P6).
     pub(super) async fn execute(&self, operations: Vec<Operation>) -> Result<Outcomes, LocalError> {
         let Some(queries) = transaction::only_queries(&operations) else {
             return self.write(operations.iter().collect()).await;
@@ -32,18 +37,22 @@ impl LocalStore {
         Ok(transaction::outcome_of_reads(&operations, replies))
     }
 
-    /// Returns at least one reply, and as many more as fit into a response. All are from the same state.
+    /// Answers the queries with a linearizable read. Returns at least one reply, and as many more as fit into a
+    /// response. All are from the same state.
     ///
-    /// A key expires with the first entry after its date, which may be a tick away. If the wall clock shows that a key is overdue,
-    /// an empty write makes the leader check that at once. So the clock of this server never decides that a key has expired.
+    /// A key expires with the first entry after its date, which may be a tick away. If the wall clock shows that a key
+    /// is overdue, an empty write makes the leader check that at once. So the clock of this server never decides that a
+    /// key has expired.
     pub(super) async fn read_unexpired(&self, queries: OneOrMore<&KvQuery>) -> Result<Vec<QueryReply>, LocalError> {
         let read = |store: &KvMachine| {
             let replies = store.read(&queries);
-            (replies, store.status().next_expiry.is_some_and(is_overdue) && may_read_overdue_key(store, &queries))
+            let has_overdue_key = store.status().next_expiry.is_some_and(is_overdue);
+            (replies, has_overdue_key && may_read_overdue_key(store, &queries))
         };
         let (mut replies, may_be_overdue) = self.read_permitted(&queries, Consistency::Linearizable, read).await?;
         if may_be_overdue {
             Box::pin(self.write(InlineList::default())).await?;
+            // This server has applied the empty write, so a local read sees its effect.
             replies = self.read_permitted(&queries, Consistency::Local, |store| store.read(&queries)).await?;
         }
         match &replies[..] {
@@ -54,13 +63,15 @@ impl LocalStore {
     }
 }
 
+/// Whether the queries may read a key that is past its expiry by this server's clock. A wrong `true` only costs an
+/// empty write.
 fn may_read_overdue_key(store: &KvMachine, mut queries: &[&KvQuery]) -> bool {
     loop {
         let keys;
         (keys, queries) = match queries {
             [] => return false,
             [KvQuery::Get { key } | KvQuery::Written { key }, rest @ ..] => (KeyRange::key(key), rest),
-            // `TTL` needs only the time from the status.
+            // `TTL` reads one key, and needs only the time from the status.
             [KvQuery::Range(range), KvQuery::Status, rest @ ..] if range.keys.single().is_some() => {
                 (range.keys.clone(), rest)
             }
@@ -80,10 +91,13 @@ fn is_overdue(date: std::time::Duration) -> bool {
     date <= wall_clock()
 }
 
-/// The first word is a code that clients act on, see `docs/REDIS.md`.
+/// Returns the Redis error for a failed request. Its first word is a code that clients act on (`docs/REDIS.md`):
+/// `TRYAGAIN` means that a retry is safe, `UNKNOWN` that the write may have been applied, and `ERR` that a retry would
+/// fail too.
 pub(super) fn error_reply(error: &LocalError) -> String {
     let code = match error {
         LocalError::Server(Error::OutcomeUnknown | Error::ReplyLost) => "UNKNOWN",
+        // `KEYS` and a large `MGET` read one revision in several steps, and the store has discarded it meanwhile.
         LocalError::Store(StoreError::Compacted { .. }) => {
             return "TRYAGAIN too much was written while the keys were read: retry, or use SCAN".into();
         }
@@ -93,6 +107,7 @@ pub(super) fn error_reply(error: &LocalError) -> String {
         }
         _ if lacks_permission(error) => "NOPERM",
         _ if matches!(refusal(error), Some(Refusal::QuotaExceeded { .. })) => "OOM",
+        // A halted server refuses all requests, so a retry is useless.
         LocalError::Server(Error::Stopped(ServerError::Halted(_))) => "ERR",
         _ if is_invalid(error) => "ERR",
         _ => "TRYAGAIN",

@@ -1,4 +1,7 @@
-//! The calls that change the members or the leader.
+//! The calls that change the members or the leader: MemberAdd, MemberPromote, MemberRemove and MoveLeader.
+//!
+//! Each call checks its request as etcd does, passes it to the Raft server, and translates a refusal to the error of
+//! etcd. While users are on, `routes.rs` has already checked that the caller has the role root.
 
 use std::time::Duration;
 
@@ -16,37 +19,45 @@ use crate::etcd::{Handler, error};
 use crate::local::{Consistency, LocalError};
 
 impl Handler {
-    /// Always fails. Tools take the error of etcd to mean that the member was added before.
+    /// Always fails, because our servers need an id that this request lacks. For an existing member it returns the
+    /// error of etcd, which tools take to mean that the member was added before.
     pub(in crate::etcd) async fn member_add(&self, request: MemberAddRequest) -> Result<(), Status> {
         let members = self.member_list(()).await?.members;
         let exists = members.iter().flat_map(|member| &member.peer_urls).any(|url| request.peer_urls.contains(url));
         Err(if exists { precondition("Peer URLs already exists") } else { error::needs_our_client() })
     }
 
+    /// Makes a learner a voter, and returns the new list of members.
     pub(in crate::etcd) async fn member_promote(&self, request: MemberRef) -> Result<MemberListResponse, Status> {
         self.check_operator().await?;
         let MemberStatus { id, role, address } = self.member(request.id).await?;
         if !is_learner(role) {
             return Err(precondition("can only promote a learner member"));
         }
-        // The leader would wait for the learner, and promote it long after this call has failed.
+
+        // The learner must have caught up. Otherwise the leader would wait for it, and promote it long after this call
+        // has failed.
         let mut client = Client::new(address.iter().map(|address| (id, address)), self.server.cluster.peers.clone());
-        if !client.status(id).await.is_ok_and(|status| status.readiness == Readiness::Ready) {
+        let is_ready = client.status(id).await.is_ok_and(|status| status.readiness == Readiness::Ready);
+        if !is_ready {
             return Err(precondition("can only promote a learner member which is in sync with leader"));
         }
         self.change(ClusterRequest::Promote { id }).await?;
         self.member_list(()).await
     }
 
+    /// Removes a member, and returns the remaining ones.
     pub(in crate::etcd) async fn member_remove(&self, request: MemberRef) -> Result<MemberListResponse, Status> {
         self.check_operator().await?;
         let id = self.member(request.id).await?.id;
-        // A server that removes itself may not receive the new members.
+        // The response is built first, because a server that removes itself may not receive the new members.
         let mut response = self.member_list(()).await?;
         response.members.retain(|member| member.id != request.id);
-        self.change(ClusterRequest::Remove { id }).await.map(|()| response)
+        self.change(ClusterRequest::Remove { id }).await?;
+        Ok(response)
     }
 
+    /// Transfers the leadership to another voter. As in etcd, only the leader accepts this call.
     pub(in crate::etcd) async fn move_leader(&self, request: MoveLeaderRequest) -> Result<HeaderResponse, Status> {
         let (status, revision) = self.own_status().await?;
         if status.leader != Some(status.id) {
@@ -57,7 +68,10 @@ impl Handler {
         Ok(HeaderResponse { header: self.header(revision) })
     }
 
-    /// A cluster with TLS reserves its members for operators. No certificate on this port is one, so only the role root counts.
+    /// Fails if the cluster uses TLS and users are off.
+    ///
+    /// A cluster with TLS lets only operators change its members. No certificate on this port is that of an operator,
+    /// so the role root takes its place. While users are off, every client would pass the check for that role.
     async fn check_operator(&self) -> Result<(), Status> {
         let has_users = self.store.read(Consistency::Local, |store| store.users().is_enabled());
         if self.server.cluster.peers.tls.is_none() || has_users.await.map_err(LocalError::Server)? {
@@ -68,20 +82,24 @@ impl Handler {
         ))
     }
 
-    /// The guard of the call has made a linearizable read, so this also finds a member that was just added through another server.
+    /// Finds a member by its id. The guard of the call (`routes.rs`) has made a linearizable read, so this also finds a
+    /// member that was just added through another server.
     async fn member(&self, id: u64) -> Result<MemberStatus, Status> {
         let (status, _) = self.own_status().await?;
         status.members.into_iter().find(|member| u64::from(member.id.0) == id).ok_or_else(member_not_found)
     }
 
+    /// Submits a change of the cluster, and waits for its result.
     async fn change(&self, request: ClusterRequest) -> Result<(), Status> {
-        // The client may have held its request back until after a revocation.
+        // The guard has checked the role when the headers arrived. But the client may have held its request back until
+        // after a revocation.
         self.store.authorize(Right::Root, Consistency::Linearizable).await?;
         let refusal = match self.server.cluster.inbox.change(request, CHANGE_TIME_MAX).await {
             Err(Error::NotApplied(Rejection::Refused(refusal))) => refusal,
             result => return Ok(result.map_err(LocalError::Server)?),
         };
         Err(match refusal {
+            // The cluster is already as requested.
             Refusal::Unchanged => return Ok(()),
             Refusal::NoMember { .. } => member_not_found(),
             Refusal::NotVoter { .. } => bad_transferee(),
@@ -104,5 +122,5 @@ fn precondition(text: &str) -> Status {
     error::etcd(Code::FailedPrecondition, text)
 }
 
-/// For a client without a deadline.
+/// The longest wait for a change. It ends the call of a client that has no deadline of its own.
 const CHANGE_TIME_MAX: Duration = Duration::from_secs(60);

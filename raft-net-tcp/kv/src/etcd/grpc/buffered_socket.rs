@@ -1,6 +1,8 @@
-//! Collects the writes of `h2`, so that the responses of one poll share a system call.
+//! Collects the writes of `h2`, the HTTP/2 library, so that the responses of one poll share a system call.
 //!
-//! `h2` writes the head and the body of each response of 1 KiB or more separately, and then flushes. So `BufWriter` would not do.
+//! `h2` writes the head and the body of each response of 1 KiB or more separately, and then flushes. `BufWriter` would
+//! send at each flush. This socket ignores flushes instead, and `grpc.rs` sends the collected bytes once `h2` has
+//! nothing more to write.
 
 use std::cell::RefCell;
 use std::io;
@@ -12,14 +14,16 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::etcd::connection::{Reservation, SharedSocket};
 
-/// A socket that ignores flushes. `h2` owns a clone, and the task of the connection calls [`Self::poll_send`] after each poll of `h2`.
+/// A socket that ignores flushes. `h2` owns a clone, and the task of the connection calls [`Self::poll_send`] after
+/// each poll of `h2`.
 #[derive(Clone)]
 pub(super) struct BufferedSocket(Rc<RefCell<WriteBuffer>>);
 
+/// The socket, and the collected bytes that it has not accepted yet.
 struct WriteBuffer {
     socket: SharedSocket,
     unsent: Vec<u8>,
-    /// Invariant: the capacity of `unsent`.
+    /// Invariant: counts the capacity of `unsent`.
     memory: Reservation,
 }
 
@@ -48,6 +52,7 @@ impl AsyncWrite for BufferedSocket {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let mut buffer = self.0.borrow_mut();
         buffer.grow_for(bytes);
+        // If the buffer could not grow, the collected bytes must leave first, to make room and to keep the order.
         if !buffer.has_room_for(bytes) {
             ready!(buffer.poll_drain(context))?;
         }
@@ -55,6 +60,7 @@ impl AsyncWrite for BufferedSocket {
             buffer.unsent.extend_from_slice(bytes);
             Poll::Ready(Ok(bytes.len()))
         } else {
+            // Even the empty buffer is too small, so the bytes bypass it.
             Pin::new(&mut buffer.socket).poll_write(context, bytes)
         }
     }
@@ -77,10 +83,15 @@ impl WriteBuffer {
     /// Makes room for these bytes if the limit and the budget allow it. A refusal costs only system calls.
     fn grow_for(&mut self, bytes: &[u8]) {
         let capacity = (self.unsent.len() + bytes.len()).next_power_of_two();
-        // An idle connection has no further response to collect. A reservation for the answer to a ping would reset its idle time.
-        if self.has_room_for(bytes) || capacity > CAPACITY_MAX || self.memory.connection.is_idle() {
+        if self.has_room_for(bytes) || capacity > CAPACITY_MAX {
             return;
         }
+        // An idle connection has no further response to collect. A reservation for the answer to a ping would reset its
+        // idle time.
+        if self.memory.connection.is_idle() {
+            return;
+        }
+
         let growth = capacity - self.unsent.capacity();
         match self.memory.grow(growth) {
             Ok(()) => self.unsent.reserve_exact(capacity - self.unsent.len()),
@@ -89,6 +100,7 @@ impl WriteBuffer {
         }
     }
 
+    /// Writes all collected bytes to the socket, and keeps the capacity of the buffer.
     fn poll_drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.unsent.is_empty() {
             let count = ready!(Pin::new(&mut self.socket).poll_write(context, &self.unsent))?;
@@ -101,5 +113,6 @@ impl WriteBuffer {
     }
 }
 
-/// About 30 responses of 2 kB share a send, which `benches/sends` counts. A client that stops reading holds this much of the budget.
+/// The largest buffer. About 30 responses of 2 kB share a send, which `benches/sends` counts. A client that stops
+/// reading holds this much of the budget.
 const CAPACITY_MAX: usize = 64 << 10;

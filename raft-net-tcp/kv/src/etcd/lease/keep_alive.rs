@@ -1,9 +1,11 @@
-//! The stream on which a client renews its leases. A renewal is an entry in the log, so a deposed leader cannot renew a lease.
+//! The stream on which a client renews its leases. A renewal is an entry in the log, so a deposed leader cannot renew a
+//! lease.
 //!
-//! A client uses one stream for all its leases. So the renewals run concurrently, and their responses keep the order of the requests.
+//! A client uses one stream for all its leases. So the renewals run concurrently, and their responses keep the order of
+//! the requests.
 //!
-//! While the stream waits for a slow client, it does not poll its renewals. A read of the store that is not polled blocks the reads
-//! of other clients. So the future of a renewal must not read the store itself.
+//! While the stream waits for a slow client, it does not poll its renewals. A read of the store that is not polled
+//! blocks the reads of other clients. So the future of a renewal must not read the store itself.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +24,8 @@ use crate::etcd::{Handler, error};
 use crate::local::{Consistency, LocalError, LocalStore};
 
 impl Handler {
-    /// Serves one stream. When the client ends its requests or the server stops, the renewals in progress are still answered.
+    /// Serves one stream. When the client ends its requests or the server stops, the renewals in progress are still
+    /// answered.
     pub(in crate::etcd) async fn keep_alive(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
         output.begin_stream()?;
         input.read_ahead();
@@ -40,6 +43,7 @@ impl Handler {
                     let response = self.renewal_response(renewal?).await?;
                     output.send([response], &self.memory).await?;
                 }
+                // The error follows the last response, and makes the client continue on another server.
                 () = stop.requested(), if accepts_requests => {
                     accepts_requests = false;
                     result = Err(error::stopped());
@@ -50,6 +54,8 @@ impl Handler {
         result
     }
 
+    /// Renews one lease. Fails if this server stalls meanwhile. That ends the stream, so the client can try another
+    /// server before the lease expires.
     async fn renew(&self, id: i64) -> Result<Renewal, Status> {
         let memory = self.memory.connection.reservation();
         memory.grow(RENEWAL_BYTES)?;
@@ -65,6 +71,7 @@ impl Handler {
                 () = stalled(&store, lease_id(id)) => Err(Error::OutcomeUnknown.into()),
             }
         });
+
         let Some(Ok(written)) = task.join_next().await else { return Err(error::stopped()) };
         match written {
             Ok(outcomes) => self.lease_response(outcomes).map(Renewal::Renewed),
@@ -73,6 +80,7 @@ impl Handler {
         }
     }
 
+    /// Builds the response to a renewal. This may read the store, so it is no part of the future of the renewal.
     async fn renewal_response(&self, renewal: Renewal) -> Result<LeaseResponse, Status> {
         match renewal {
             Renewal::Renewed(response) => Ok(response),
@@ -85,8 +93,8 @@ impl Handler {
     }
 }
 
-/// Ends once this server has applied nothing for a third of the lease's TTL. A client renews after the first third, so it then has the
-/// last one to ask another server (fault K3).
+/// Ends once this server has applied nothing for a third of the lease's TTL. A client renews after the first third, so
+/// it then has the last one to ask another server (fault K3).
 async fn stalled(store: &LocalStore, id: LeaseId) {
     let last_applied = || store.inbox.status().borrow().as_ref().map(|status| status.last_applied);
     let mut applied = last_applied();
@@ -97,7 +105,8 @@ async fn stalled(store: &LocalStore, id: LeaseId) {
             applied = last_applied();
             since = Instant::now();
         } else if since.elapsed() >= TTL_MIN / 3 {
-            // Such a server may not have applied the grant. The shortest TTL is the safe guess then.
+            // The store is read only now, because no TTL is shorter than `TTL_MIN`. A stalled server may not have
+            // applied the grant. The shortest TTL is the safe guess then.
             let ttl = local_ttl(store, id).await.unwrap_or(TTL_MIN);
             if since.elapsed() >= ttl / 3 {
                 return;
@@ -106,6 +115,7 @@ async fn stalled(store: &LocalStore, id: LeaseId) {
     }
 }
 
+/// Returns the TTL of a lease in the state of this server, or `None` if it cannot be read there.
 async fn local_ttl(store: &LocalStore, id: LeaseId) -> Option<Duration> {
     match store.query(&KvQuery::Lease { id, keys_from: None }, Consistency::Local).await {
         Ok(QueryReply::Lease(page)) => Some(page.lease?.ttl),
@@ -113,6 +123,7 @@ async fn local_ttl(store: &LocalStore, id: LeaseId) -> Option<Duration> {
     }
 }
 
+/// The result of a renewal after which the stream continues.
 enum Renewal {
     Renewed(LeaseResponse),
     NotFound { id: i64 },
@@ -121,8 +132,8 @@ enum Renewal {
 /// The maximum number of renewals in progress per stream.
 const RENEWALS_MAX: usize = 256;
 
-/// The memory that the connection counts for each of them.
+/// An estimate of the memory of a renewal in progress, which counts towards the budget.
 const RENEWAL_BYTES: usize = 1 << 10;
 
-/// Small against a third of the shortest TTL.
+/// The time between two checks in `stalled`. It is small against a third of the shortest TTL.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);

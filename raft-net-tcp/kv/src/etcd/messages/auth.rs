@@ -1,4 +1,7 @@
-//! The messages of the service Auth. Calls with the same fields share a message.
+//! The messages of the service Auth, which `etcd/auth.rs` serves. Calls with the same fields share a message.
+//!
+//! The macro in `messages.rs` gives each message its encodings in protobuf and in JSON. A field is
+//! `tag name [as "name in JSON"]: type = (attribute of prost) [in enumeration]`.
 
 use super::{Bytes, Json, Names, ObjectReader, ObjectWriter, PermissionType, ResponseHeader, Value};
 

@@ -1,7 +1,8 @@
-//! Writes that depend on the current values.
+//! The writes of [`KvClient`] that depend on the current values: compare-and-swap, and transactions.
 //!
-//! The store compares bytes, but `1`, `1.0` and `True` are equal in Python. So the client compares the literals, and then sends the
-//! bytes that the store has.
+//! Values are Python literals, and these writes compare them as Python does: `1`, `1.0` and `True` are equal. But the
+//! store compares only bytes. So the client gets the stored value, compares the literals itself, and then sends the
+//! bytes that the store has. If another client writes the key in between, it begins again.
 
 use raft_kv::literal::Literal;
 use raft_kv::store::{
@@ -35,6 +36,7 @@ impl KvClient {
             let swap = Operation::CompareAndSwap { key: key.clone(), expected: expected.clone(), new: new.clone() };
             let response = self.write(swap).await?;
             match response.value {
+                // The stored value is equal in Python, but has other bytes. Retry with those.
                 OperationOutcome::NotSwapped { actual: Some(actual) }
                     if Value::same_literal(&actual.0, &expected.0) =>
                 {
@@ -48,8 +50,9 @@ impl KvClient {
 
     /// Applies `then` if all conditions hold, and else `otherwise`: atomically, and with one revision.
     ///
-    /// A condition on the [value](Field::Value) of a single key compares as Python does. Unless its constant is a str or bytes, the client
-    /// reads the key first, and begins again if it is written meanwhile. The operations compare bytes.
+    /// A condition on the [value](Field::Value) of a single key compares as Python does. Unless its constant is a str
+    /// or bytes, the client reads the key first, and begins again if it is written meanwhile. The operations compare
+    /// bytes.
     ///
     /// # Errors
     /// As for [`write`](Self::write). A compare-and-swap that does not swap [undoes](KvError::Undone) the transaction.
@@ -61,36 +64,43 @@ impl KvClient {
         otherwise: Vec<Operation>,
     ) -> Result<ClientResponse<TransactionOutcome>, KvError> {
         for _ in 0..ATTEMPTS_MAX {
-            let mut are_unchanged = Vec::new();
+            // Each guard checks that a key is still as the client has read it.
+            let mut guards = Vec::new();
             for Condition { keys, comparison, field, .. } in &mut conditions {
+                // The store can evaluate all other conditions as they are.
                 let (Some(key), Some(constant)) = (keys.single(), ambiguous_value(field)) else { continue };
                 let read = self.range(RangeQuery::new(keys.clone())).await?;
                 let record = read.value.records.first();
                 let guard = match record.filter(|record| Value::same_literal(&record.value.0, &constant.0)) {
-                    // A write of the same bytes must not cause another attempt.
+                    // The values are equal in Python, so the condition gets the stored bytes. The guard compares the
+                    // value instead of the revision, because a write of the same bytes must not cause another attempt.
                     Some(equal) => {
                         constant.clone_from(&equal.value);
                         Field::Value(equal.value.clone())
                     }
-                    // There is nothing to apply, so the read has decided the outcome.
+                    // The condition fails and there is nothing to apply, so the read has decided the outcome.
                     None if *comparison == Comparison::Equal && otherwise.is_empty() => {
                         return select(read, |page| {
                             Some(TransactionOutcome { holds: false, outcomes: Vec::new(), revision: page.revision })
                         });
                     }
+                    // The values differ, or the key is missing. Any later write might store an equal literal with other
+                    // bytes, so the key must not be written at all.
                     None => Field::ModRevision(record.map_or(0, |record| record.meta.mod_revision)),
                 };
-                are_unchanged.push(Condition::new(key, Comparison::Equal, guard));
+                guards.push(Condition::new(key, Comparison::Equal, guard));
             }
+
             let branches = Operation::branch(conditions.clone(), then.clone(), otherwise.clone());
-            if let Some(response) = self.write_guarded(are_unchanged, branches, then.len()).await? {
+            if let Some(response) = self.write_guarded(guards, branches, then.len()).await? {
                 return Ok(response);
             }
         }
         Err(KvError::Contended)
     }
 
-    /// Returns `None` if a guard does not hold. The first of the `branches` has `then_len` operations.
+    /// Applies the transaction `branches` if all `guards` hold, and otherwise returns `None`. Its first branch has
+    /// `then_len` operations.
     async fn write_guarded(
         &mut self,
         guards: Vec<Condition>,
@@ -100,14 +110,21 @@ impl KvClient {
         use OperationOutcome::{Checked, Read};
         let is_guarded = !guards.is_empty();
         let mut operations = if is_guarded { Operation::branch(guards, branches, Vec::new()) } else { branches };
+        // The status provides the revision after the transaction.
         operations.push(Operation::read(KvQuery::Status));
+
         let response = self.write_all(operations.into()).await?;
         if !response.value.is_committed() {
             return Err(KvError::Undone);
-        } else if is_guarded && response.value.first() == Some(&Checked { holds: false }) {
+        }
+        if is_guarded && response.value.first() == Some(&Checked { holds: false }) {
             return Ok(None);
         }
-        let response = select(response, |outcomes| match outcomes.get(usize::from(is_guarded)..)? {
+
+        // The outcomes are: the check of the guards if there are any, the check of the conditions, one per operation of
+        // both branches, and the status.
+        let start: usize = if is_guarded { 1 } else { 0 };
+        let response = select(response, |outcomes| match outcomes.get(start..)? {
             [Checked { holds }, branches @ .., Read { reply: QueryReply::Status(status), .. }] => {
                 let (then, otherwise) = branches.split_at_checked(then_len)?;
                 let outcomes = if *holds { then } else { otherwise }.to_vec();
@@ -119,10 +136,12 @@ impl KvClient {
     }
 }
 
-/// The constant of a field, if an equal literal may have other bytes.
+/// Returns the constant of a field, if an equal literal may have other bytes.
 fn ambiguous_value(field: &mut Field) -> Option<&mut Value> {
     let Field::Value(value) = field else { return None };
-    (!matches!(Literal::decode(&value.0), Ok(Literal::Str(_) | Literal::Bytes(_)) | Err(_))).then_some(value)
+    let has_one_encoding = matches!(Literal::decode(&value.0), Ok(Literal::Str(_) | Literal::Bytes(_)) | Err(_));
+    if has_one_encoding { None } else { Some(value) }
 }
 
+/// A key that is written all the time could fail every attempt, so the client gives up after this many.
 const ATTEMPTS_MAX: u32 = 100;

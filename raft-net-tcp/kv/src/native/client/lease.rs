@@ -1,4 +1,9 @@
-//! Leases, which delete their keys unless they are renewed in time.
+//! The methods of [`KvClient`] for leases. A *lease* is a timer in the store, which deletes the keys that are attached
+//! to it unless a client renews it within its time to live (`ttl`).
+//!
+//! A [`KeptLease`] is renewed by a background task. A client that is cut off cannot learn that its lease has expired.
+//! So the task computes from its own clock until when the lease is certainly valid, and the lease counts as lost after
+//! that.
 
 use std::time::{Duration, Instant};
 
@@ -18,6 +23,7 @@ use crate::native::error::KvError;
 #[derive(Debug)]
 pub struct KeptLease {
     id: LeaseId,
+    /// The earliest time at which the lease can expire. Dropping this receiver tells the task to revoke the lease.
     valid_until: watch::Receiver<Instant>,
     pub(super) task: AbortHandle,
 }
@@ -38,15 +44,19 @@ impl KvClient {
         self.apply(Operation::RevokeLease { id }).await
     }
 
-    /// Creates a lease, and spawns a Tokio task that renews it four times per `ttl`. It survives a failover of up to half of `ttl`.
+    /// Creates a lease, and spawns a Tokio task that renews it four times per `ttl`. It survives a failover of up to
+    /// half of `ttl`.
     pub async fn keep_lease(&mut self, ttl: Duration) -> Result<KeptLease, KvError> {
         let mut sent = Instant::now();
         let ttl = ttl.min(TTL_MAX);
         let lease = self.grant_lease(ttl).await?.value;
+        // The grant was slow, for example because of an election. The validity counts from the request, so the lease
+        // could otherwise count as lost from the start.
         if sent.elapsed() > ttl / RENEWALS_PER_TTL {
             sent = Instant::now();
             self.renew_lease(lease.id).await?;
         }
+
         let (sender, valid_until) = watch::channel(earliest_expiry(lease, sent));
         let task = tokio::spawn(self.clone().keep(lease, sent, sender)).abort_handle();
         Ok(KeptLease { id: lease.id, valid_until, task })
@@ -56,6 +66,7 @@ impl KvClient {
     pub async fn lease(&mut self, id: LeaseId) -> Result<(Lease, Vec<Bytes>), KvError> {
         let mut all: Vec<Bytes> = Vec::new();
         loop {
+            // Each page begins just after the last key of the previous one.
             let keys_from = all.last().map_or(Some(Bytes::new()), |last| KeyRange::key(last).end);
             let found = |reply| if let QueryReply::Lease(page) = reply { Some(*page) } else { None };
             let LeasePage { lease, keys, more } = self.query(&KvQuery::Lease { id, keys_from }, found).await?.value;
@@ -81,6 +92,8 @@ impl KvClient {
         }
     }
 
+    /// The background task: renews the lease until it no longer exists, or revokes it once the [`KeptLease`] is
+    /// dropped.
     async fn keep(mut self, lease: Lease, sent: Instant, valid_until: watch::Sender<Instant>) {
         // A server that hangs must not use up the time of the lease.
         self.client.set_timeouts(lease.ttl / 2, (lease.ttl / 8).min(ATTEMPT_MAX));
@@ -88,10 +101,12 @@ impl KvClient {
             () = self.renew_until_gone(lease, sent, &valid_until) => return,
             () = valid_until.closed() => {}
         }
-        // Otherwise it expires.
+        // If this fails, the lease expires by itself.
         drop(self.revoke_lease(lease.id).await);
     }
 
+    /// Renews the lease periodically, and publishes its new validity. Returns once the store no longer has the lease.
+    /// `renewed` is the time at which the last successful request was sent.
     async fn renew_until_gone(&mut self, lease: Lease, mut renewed: Instant, valid_until: &watch::Sender<Instant>) {
         loop {
             sleep_until((renewed + lease.ttl / RENEWALS_PER_TTL).into()).await;
@@ -102,8 +117,11 @@ impl KvClient {
                     valid_until.send_replace(earliest_expiry(lease, sent));
                 }
                 Err(KvError::Store(StoreError::LeaseNotFound(_))) => {
-                    return valid_until.send_modify(|until| *until = sent.min(*until));
+                    // The lease was revoked or has expired. A time in the past makes `lost` return at once.
+                    valid_until.send_modify(|until| *until = sent.min(*until));
+                    return;
                 }
+                // `renewed` has not changed, so the next attempt follows right after this pause.
                 Err(_) => sleep(RETRY_PAUSE).await,
             }
         }
@@ -127,7 +145,9 @@ impl KeptLease {
     pub async fn lost(&self) -> KvError {
         let mut renewals = self.valid_until.clone();
         while self.valid_until() > Instant::now() {
-            if let Ok(Err(_)) = timeout_at(self.valid_until().into(), renewals.changed()).await {
+            let renewal = timeout_at(self.valid_until().into(), renewals.changed()).await;
+            let has_task_ended = matches!(renewal, Ok(Err(_)));
+            if has_task_ended {
                 break;
             }
         }
@@ -139,16 +159,21 @@ fn lease_of(outcome: OperationOutcome) -> Option<Lease> {
     if let OperationOutcome::Lease { lease, .. } = outcome { Some(lease) } else { None }
 }
 
-/// The leader applies a renewal after it was sent. Its clock may run up to 5 % faster than ours.
+/// Returns the earliest time at which a lease can expire, if its grant or renewal was sent at `sent`. The leader
+/// restarts the timer only after that, but its clock may run up to 5 % faster than ours.
 fn earliest_expiry(lease: Lease, sent: Instant) -> Instant {
     sent + (lease.ttl - lease.ttl / 20)
 }
 
+/// A renewal is due after a quarter of the `ttl`. That leaves time for a failover of half of the `ttl`, and for
+/// retries.
 const RENEWALS_PER_TTL: u32 = 4;
 
-/// An `Instant` cannot represent every time.
+/// 30 years. A much longer `ttl` could overflow the `Instant` to which it is added.
 const TTL_MAX: Duration = Duration::from_hours(30 * 365 * 24);
 
+/// The longest wait for one server during a renewal, however long the `ttl` is.
 const ATTEMPT_MAX: Duration = Duration::from_secs(1);
 
+/// The pause after a failed renewal. It is short, because the lease runs out meanwhile.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);

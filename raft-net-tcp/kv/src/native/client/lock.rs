@@ -1,7 +1,9 @@
-//! Locks and elections, with the keys of etcd's recipes, so that its clients can take part.
+//! Distributed locks and elections for [`KvClient`]. They use the same keys as etcd's recipes, so that etcd clients can
+//! take part.
 //!
-//! Each contender creates the key `NAME/LEASE`, which its lease deletes. The oldest key holds the lock. Every other contender watches
-//! only the key before its own, so a release wakes one of them.
+//! A lock is a queue of keys. Each *contender*, a client that wants the lock, creates the key `NAME/LEASE`. The key is
+//! attached to the contender's lease, so it disappears if the contender crashes. The oldest key holds the lock. Every
+//! other contender watches only the key before its own, so a release wakes one of them.
 
 use std::time::Duration;
 
@@ -34,7 +36,7 @@ pub struct Lock {
     key: Key,
     token: u64,
     lease: KeptLease,
-    /// Its clones watch the key.
+    /// The client that `lost` clones to watch the key.
     template: KvClient,
 }
 
@@ -49,13 +51,16 @@ impl KvClient {
     /// Releases a lock, or resigns as the leader. This revokes the lease.
     pub async fn unlock(&mut self, lock: Lock) -> Result<(), KvError> {
         self.revoke_lease(lock.lease.id()).await?;
+        // Otherwise the task that renews the lease would revoke it a second time.
         lock.lease.task.abort();
         Ok(())
     }
 
-    /// Waits until this client leads an election. That is a [lock](Self::lock) with a value, such as the address of the leader.
+    /// Waits until this client leads an election. That is a [lock](Self::lock) with a value, such as the address of the
+    /// leader.
     pub async fn campaign(&mut self, name: &[u8], value: Value, lease: KeptLease) -> Result<Lock, KvError> {
         let key = Key::of_bytes(&[name, format!("/{:x}", lease.id().0).as_bytes()].concat());
+        // The revision that creates the key is its place in the queue, and also the fencing token.
         let token = self.put_with(key.clone(), value, Expiry::Lease(lease.id())).await?.value;
         tokio::select! {
             biased;
@@ -84,11 +89,13 @@ impl KvClient {
             if records.first() != known {
                 return Ok(records.pop());
             }
+            // Without a leader, any new contender becomes one. A leader changes only if its own key does.
             let keys = known.map_or_else(|| contenders(name).keys, |leader| KeyRange::key(&leader.key.canonical));
             self.wait_for_change(keys, revision).await;
         }
     }
 
+    /// Waits until the contender whose key was created at the revision `token` is the oldest one.
     async fn wait_until_first(&mut self, name: &[u8], token: u64) -> Result<(), KvError> {
         let own_and_previous =
             RangeQuery { create_revisions: 0..=token, is_descending: true, limit: 2, ..contenders(name) };
@@ -96,15 +103,17 @@ impl KvClient {
             let page = self.range_with_retries(&own_and_previous).await;
             match &page.records[..] {
                 [own] if own.meta.create_revision == token => return Ok(()),
+                // The previous contender may give up without ever holding the lock, so read again after its change.
                 [own, previous] if own.meta.create_revision == token => {
                     self.wait_for_change(KeyRange::key(&previous.key.canonical), page.revision).await;
                 }
+                // Our own key is gone: it was deleted, or its lease has ended.
                 _ => return Err(KvError::LockLost),
             }
         }
     }
 
-    /// The lease of the caller limits the time.
+    /// Reads a range, and retries after each error. The callers stop it once their lease is lost.
     async fn range_with_retries(&mut self, query: &RangeQuery) -> RangePage {
         loop {
             match self.range(query.clone()).await {
@@ -114,7 +123,8 @@ impl KvClient {
         }
     }
 
-    /// Also returns if the watch fails. The caller then reads the keys again.
+    /// Waits until one of `keys` changes after the revision `after`. Also returns if the watch fails, which is harmless
+    /// because the caller reads the keys again.
     async fn wait_for_change(&mut self, keys: KeyRange, after: u64) {
         let from = Some(after.saturating_add(1));
         let changed = async { self.watch(keys, from, EventDetail::Keys).await?.next().await };
@@ -125,8 +135,8 @@ impl KvClient {
 }
 
 impl Lock {
-    /// The fencing token: each later holder has a higher one. A resource that refuses tokens below the highest one it has received is
-    /// safe from a holder that was paused beyond its lease.
+    /// The fencing token: each later holder has a higher one. A resource that refuses tokens below the highest one it
+    /// has received is safe from a holder that was paused beyond its lease.
     #[must_use]
     pub const fn token(&self) -> u64 {
         self.token
@@ -154,6 +164,7 @@ impl Lock {
     pub async fn lost(&self) -> KvError {
         let mut client = self.template.clone();
         let keys = KeyRange::key(&self.key.canonical);
+        // A key that was deleted and created again has another create revision, and does not hold this lock.
         let own = RangeQuery { create_revisions: self.token..=self.token, keys_only: true, ..RangeQuery::new(keys) };
         let deleted = async {
             loop {
@@ -171,14 +182,16 @@ impl Lock {
     }
 }
 
-/// The keys of all contenders, the oldest first.
+/// Returns the query for the keys of all contenders, the oldest first.
 fn contenders(name: &[u8]) -> RangeQuery {
     let keys = KeyRange::prefix(&Key::of_bytes(&[name, b"/"].concat()).canonical);
     RangeQuery { sort_by: SortBy::CreateRevision, keys_only: true, ..RangeQuery::new(keys) }
 }
 
+/// Returns the query for the holder of the lock, with its value.
 fn oldest_contender(name: &[u8]) -> RangeQuery {
     RangeQuery { limit: 1, keys_only: false, ..contenders(name) }
 }
 
+/// The pause after a failed request. It prevents a busy loop, and adds at most this time to the handover of a lock.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);

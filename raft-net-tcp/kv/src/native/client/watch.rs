@@ -1,4 +1,8 @@
-//! Follows the changes of keys, and reads their earlier ones.
+//! The methods of [`KvClient`] that follow the changes of keys, and read their earlier ones.
+//!
+//! The store numbers its changes with *revisions*, and keeps the recent ones in its *history*. A [`KeyWatch`] is a
+//! position in that history. It asks one server for the events after that position, and the server responds once it has
+//! some (`long_poll.rs`). All servers have the same history, so after a failure the watch continues on another one.
 
 use std::time::Duration;
 
@@ -30,15 +34,18 @@ use crate::native::request::{PollRequest, PollResponse, StoreRequest};
 /// ```
 #[derive(Debug)]
 pub struct KeyWatch {
-    /// Its clones find a server, with the timeouts of the user.
+    /// A client with the timeouts of the user. Its clones search for a server.
     template: KvClient,
-    /// `None` after a failure.
+    /// The server that is polled. `None` after a failure, until another one is found.
     source: Option<Source>,
+    /// The next request, which contains the position of the watch.
     request: PollRequest,
-    /// The first events of the revision `request.from`.
+    /// The first events of the revision `request.from`, if that is too large for one page. They are held back until the
+    /// revision is complete.
     incomplete: Vec<KeyEvent>,
 }
 
+/// A server, and a client whose timeouts allow for a long poll.
 #[derive(Debug)]
 struct Source {
     server: NodeId,
@@ -55,7 +62,8 @@ pub struct KeyHistory {
 }
 
 impl KvClient {
-    /// Watches `keys` from the revision `from` on, or with `None`, from the next change. The watch uses a [clone](Clone) of this client.
+    /// Watches `keys` from the revision `from` on, or with `None`, from the next change. The watch uses a
+    /// [clone](Clone) of this client.
     pub async fn watch(&mut self, keys: KeyRange, from: Option<u64>, detail: EventDetail) -> Result<KeyWatch, KvError> {
         let ClientResponse { server, value: status, .. } = self.store_status().await?;
         let from = from.unwrap_or(status.revision.saturating_add(1));
@@ -70,12 +78,14 @@ impl KvClient {
         let current = self.range(RangeQuery::new(keys.clone())).await?.value;
         let mut watch = self.watch(keys, Some(1), EventDetail::PreviousValues).await?;
         watch.request.waits = false;
+
         let mut history = KeyHistory { events: Vec::new(), complete_since: 1 };
         let mut margin = 0_u64;
         loop {
             match watch.poll().await {
                 Ok(events) => history.events.extend(events),
-                // The history of a busy store loses revisions all the time. So each attempt begins further from its start.
+                // The history no longer has our position, so begin again at its oldest revision. A busy store loses
+                // revisions all the time, and may overtake the watch again. So each attempt skips a larger margin.
                 Err(KvError::WatchBehind { oldest, .. }) => {
                     history = KeyHistory { events: Vec::new(), complete_since: oldest.saturating_add(margin) };
                     watch.request.from = history.complete_since;
@@ -89,18 +99,26 @@ impl KvClient {
                 break;
             }
         }
+
+        // The last page may reach beyond the revision that was read at the start.
         history.events.retain(|event| event.revision <= current.revision);
-        let oldest = history.events.first().map_or(current.records.into_iter().next(), |first| first.previous.clone());
+        // Begin with the value that the key had before these events. Without any event, that is its current value.
+        let oldest = match history.events.first() {
+            Some(first) => first.previous.clone(),
+            None => current.records.into_iter().next(),
+        };
         history.events.splice(..0, oldest.map(event_of));
         Ok(history)
     }
 }
 
 impl KeyWatch {
-    /// Waits for the next changes. The result is never empty, and has only whole revisions. Dropping the future loses none.
+    /// Waits for the next changes. The result is never empty, and has only whole revisions. Dropping the future loses
+    /// none.
     ///
     /// # Errors
-    /// [`KvError::WatchBehind`] is final. After another error, such as a long time without a leader, the next call continues.
+    /// [`KvError::WatchBehind`] is final. After another error, such as a long time without a leader, the next call
+    /// continues.
     pub async fn next(&mut self) -> Result<Vec<KeyEvent>, KvError> {
         loop {
             let events = self.poll().await?;
@@ -116,7 +134,8 @@ impl KeyWatch {
         self.request.from
     }
 
-    /// Returns the revisions that the next response completes.
+    /// Gets one page and advances the position. Returns the events of the revisions that are now complete, possibly
+    /// none.
     async fn poll(&mut self) -> Result<Vec<KeyEvent>, KvError> {
         let page = self.ask().await?.map_err(|error| match error {
             StoreError::Compacted { oldest } => KvError::WatchBehind { next: self.request.from, oldest },
@@ -129,12 +148,13 @@ impl KeyWatch {
         Ok(self.incomplete.drain(..complete).collect())
     }
 
+    /// Sends the request for the next page. If the server fails, finds another one and repeats the request.
     async fn ask(&mut self) -> Result<PollResponse, KvError> {
         let request = codec::encode(&StoreRequest::Poll(self.request.clone()));
         let mut failures = 0_u32;
         loop {
             let Some(Source { server, client }) = &mut self.source else {
-                // Only a server that is in contact with the leader answers a query.
+                // Find a server with a cheap query. Only one that is in contact with the leader answers it.
                 let mut client = self.template.clone();
                 let server = client.store_status().await?.server;
                 self.template = client.clone();
@@ -145,6 +165,7 @@ impl KeyWatch {
                 Ok(response) => return Ok(codec::decode(&response).map_err(|_| ClientError::UnexpectedReply)?),
                 Err(error) => error,
             };
+
             self.source = None;
             failures += 1;
             if failures == FAILURES_MAX {
@@ -162,6 +183,7 @@ impl Source {
     }
 }
 
+/// Returns the event that wrote this record, without the previous value.
 fn event_of(record: KeyRecord) -> KeyEvent {
     KeyEvent { revision: record.meta.mod_revision, key: record.key.clone(), new: Some(record), previous: None }
 }
@@ -169,7 +191,8 @@ fn event_of(record: KeyRecord) -> KeyEvent {
 /// The time for a server to respond, beyond that for which it may wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Consecutive failures of servers that do answer queries, for example because they have too many watches.
+/// The watch returns an error after this many consecutive failures of servers that do answer queries, for example
+/// because they have too many watches. The pauses between them add up to about 4 s.
 const FAILURES_MAX: u32 = 20;
 
 /// The pause grows by this time with each of these failures.

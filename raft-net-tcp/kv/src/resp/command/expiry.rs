@@ -1,4 +1,8 @@
-//! Commands that read or change the expiry of a key.
+//! Translates the Redis commands that read or change the expiry of a key, such as `EXPIRE` and `TTL`, and converts
+//! their times.
+//!
+//! The leader's wall clock decides when a key expires. So a relative time goes to the store as it is. The clock of this
+//! server only serves to reject a time that would overflow, and to estimate the remaining time for `TTL`.
 
 use std::time::{Duration, SystemTime};
 
@@ -18,6 +22,10 @@ pub(in crate::resp) enum TimeFormat {
     UnixMillis,
 }
 
+/// `EXPIRE key time [NX | XX | GT | LT]`, and its variants for the other formats.
+///
+/// The options are conditions: the key has no expiry (`NX`), it has one (`XX`), or the new one is later (`GT`) or
+/// earlier (`LT`) than the present one.
 pub(in crate::resp) fn expire(call: &Call<'_>, format: TimeFormat) -> Translation {
     let [mut nx, mut xx, mut gt, mut lt] = [false; 4];
     for word in call.words_from(3) {
@@ -31,36 +39,45 @@ pub(in crate::resp) fn expire(call: &Call<'_>, format: TimeFormat) -> Translatio
     }
     if nx && (xx || gt || lt) {
         return Err("ERR NX and XX, GT or LT options at the same time are not compatible".into());
-    } else if gt && lt {
+    }
+    if gt && lt {
         return Err("ERR GT and LT options at the same time are not compatible".into());
     }
+
     let key = canonical(call.word(1));
+    // Unlike `SET`, this accepts a time of 0 or less, which deletes the key.
     let expiry = format.parse(call, call.word(2), i64::MIN)?;
     let present = |comparison, other| Condition::new(&key, comparison, Field::Expiry(other));
-    // No comparison of the expiry holds for a missing key.
+    // The key must exist. No comparison of the expiry holds for a missing key, so each option implies that.
+    let has_option = nx || xx || gt || lt;
     let conditions = [
-        (!(nx || xx || gt || lt)).then(|| Condition::exists(&key, true)),
-        nx.then(|| present(Comparison::Equal, Expiry::Never)),
-        xx.then(|| has_expiry(&key)),
-        gt.then(|| present(Comparison::Less, expiry)),
-        lt.then(|| present(Comparison::Greater, expiry)),
+        if has_option { None } else { Some(Condition::exists(&key, true)) },
+        if nx { Some(present(Comparison::Equal, Expiry::Never)) } else { None },
+        if xx { Some(has_expiry(&key)) } else { None },
+        if gt { Some(present(Comparison::Less, expiry)) } else { None },
+        if lt { Some(present(Comparison::Greater, expiry)) } else { None },
     ];
     write(WriteReplyForm::Flag, change_expiry(call.word(1), conditions.into_iter().flatten(), expiry))
 }
 
+/// `PERSIST key`: removes the expiry.
 pub(in crate::resp) fn persist(call: &Call<'_>) -> Translation {
     write(WriteReplyForm::Flag, change_expiry(call.word(1), [has_expiry(&canonical(call.word(1)))], Expiry::Never))
 }
 
+/// `TTL key`, and its variants for the other formats. The record of the key has the date, and the status has the
+/// leader's time.
 pub(in crate::resp) fn ttl(call: &Call<'_>, format: TimeFormat) -> Translation {
     read(ReadReplyForm::Expiry(format), [names_in(KeyRange::key(&canonical(call.word(1))), 1), KvQuery::Status])
 }
 
+/// Returns the condition that a key exists and has an expiry.
 pub(super) fn has_expiry(canonical: &[u8]) -> Condition {
     Condition::new(canonical, Comparison::NotEqual, Field::Expiry(Expiry::Never))
 }
 
-/// The conditions must imply that the key exists.
+/// Returns the operations that set the expiry of a key and keep its value, if the conditions hold. These must imply
+/// that the key exists: otherwise the write could fail, and undo the other commands of its transaction.
 pub(super) fn change_expiry(
     name: &[u8],
     conditions: impl IntoIterator<Item = Condition>,
@@ -70,20 +87,26 @@ pub(super) fn change_expiry(
 }
 
 impl TimeFormat {
-    /// The number must be at least `min`, and the date must fit in an `i64` of milliseconds.
+    /// Parses a time in this format. The number must be at least `min`. As in Redis, the resulting date must fit in an
+    /// `i64` of milliseconds.
     pub(super) fn parse(self, call: &Call<'_>, word: &[u8], min: i64) -> Result<Expiry, ErrorText> {
-        let base = if self.is_date() { 0 } else { millis(wall_clock()) };
-        let time = Some(integer(word)?).filter(|time| *time >= min).and_then(|time| time.checked_mul(self.unit_ms()));
-        let Some(time) = time.filter(|time| time.checked_add(base).is_some()) else {
-            return Err(format!("ERR invalid expire time in '{}' command", call.spec.name).into());
+        let base_ms = if self.is_date() { 0 } else { millis(wall_clock()) };
+        let number = integer(word)?;
+        let time = match number.checked_mul(self.unit_ms()) {
+            Some(time_ms) if number >= min && time_ms.checked_add(base_ms).is_some() => time_ms,
+            _ => return Err(format!("ERR invalid expire time in '{}' command", call.spec.name).into()),
         };
+
+        // A negative time has passed already, and so has 0.
         let time = Duration::from_millis(u64::try_from(time).unwrap_or(0));
         Ok(if self.is_date() { Expiry::At(time) } else { Expiry::After(time) })
     }
 
-    /// Returns -1 for a key without an expiry of its own.
+    /// Returns the expiry of a key in this format, rounded to the nearest unit. Returns -1 for a key without an expiry
+    /// of its own.
     pub(super) fn show(self, lifetime: Lifetime, status: &StoreStatus) -> i64 {
         let Lifetime::Until(date) = lifetime else { return -1 };
+        // `status.unix` is the leader's clock at the last entry. It is the better estimate if our own clock is behind.
         let time = millis(if self.is_date() { date } else { date.saturating_sub(wall_clock().max(status.unix)) });
         time.saturating_add(self.unit_ms() / 2) / self.unit_ms()
     }
@@ -97,7 +120,7 @@ impl TimeFormat {
     }
 }
 
-/// Since 1970.
+/// Returns the time since 1970, by the clock of this server.
 pub(in crate::resp) fn wall_clock() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }

@@ -1,4 +1,8 @@
-//! Commands that only read, and their replies.
+//! Redis commands that only read, and their replies.
+//!
+//! A [`ReadCommand`] has two halves: the queries that the connection sends to the store, and the *form* that turns
+//! their results into the Redis reply. Several commands need the same query, and differ only in the form: `GET` and
+//! `STRLEN`, for example. The functions in `strings.rs`, `keys.rs`, `expiry.rs` and `lcs.rs` choose both.
 
 use std::borrow::Cow;
 
@@ -11,12 +15,14 @@ use super::{ErrorText, OneOrMore, RedisCommand, Translation, UNEXPECTED_REPLY, W
 use crate::resp::cursors::ScanCursors;
 use crate::resp::reply_buffer::ReplyBuffer;
 
+/// A translated command that changes nothing.
 #[derive(Debug)]
 pub(in crate::resp) struct ReadCommand {
     pub(in crate::resp) queries: OneOrMore<KvQuery>,
     form: ReadReplyForm,
 }
 
+/// How the results of the queries become the reply.
 #[derive(Debug)]
 pub(super) enum ReadReplyForm {
     /// `GET`.
@@ -27,9 +33,11 @@ pub(super) enum ReadReplyForm {
     Length,
     /// `GETRANGE`, with the first and the last position.
     Part(i64, i64),
+    /// `LCS`.
     Lcs(LcsOptions),
     /// `EXISTS`, `TOUCH`.
     Count,
+    /// `TYPE`.
     Type,
     /// `GETEX` with an invalid time, which Redis checks only if the key exists.
     ErrorOrNull(ErrorText),
@@ -38,17 +46,17 @@ pub(super) enum ReadReplyForm {
     /// `DBSIZE`.
     Size,
     /// `SCAN`. It returns no keys if another type than strings was requested.
-    Page {
-        pattern: Option<Bytes>,
-        has_strings: bool,
-    },
+    Page { pattern: Option<Bytes>, has_strings: bool },
     /// `KEYS`, with its pattern.
     Keys(Bytes),
+    /// `RANDOMKEY`.
     RandomKey,
 }
 
+/// Returns a command with these queries, or a refusal if there are too many.
 pub(super) fn read(form: ReadReplyForm, queries: impl IntoIterator<Item = KvQuery>) -> Translation {
     let queries: OneOrMore<KvQuery> = queries.into_iter().collect();
+    // Only `MGET` can be read in several parts (`connection/batches.rs`).
     if queries.len() > QUERIES_MAX && !matches!(form, ReadReplyForm::Values) {
         return Ok(RedisCommand::Refused("ERR too many keys: a read can have at most 1024, split it".into()));
     }
@@ -56,16 +64,18 @@ pub(super) fn read(form: ReadReplyForm, queries: impl IntoIterator<Item = KvQuer
 }
 
 impl ReadCommand {
-    /// The part of [`QUERIES_MAX`] that it takes in a batch. A short cursor may stand for a key of 64 KiB (fault P6).
+    /// Returns the part of [`QUERIES_MAX`] that this command takes in a batch.
     pub(in crate::resp) fn weight(&self) -> usize {
         match self.form {
+            // These commands are short, but their query may contain a stored key of 64 KiB, at which they continue.
             ReadReplyForm::Page { .. } | ReadReplyForm::RandomKey => QUERIES_MAX / 16,
+            // It may read all keys, so it has a batch of its own.
             ReadReplyForm::Keys(_) => QUERIES_MAX,
             _ => self.queries.len(),
         }
     }
 
-    /// Whether other tasks need a time slice after the reply, which can take a few milliseconds (fault P4).
+    /// Whether forming the reply can take a few milliseconds. The connection then yields, so that other tasks can run.
     pub(in crate::resp) const fn is_slow(&self) -> bool {
         use ReadReplyForm::{Keys, Lcs, Page};
         matches!(self.form, Page { pattern: Some(_), .. } | Keys(_) | Lcs(_))
@@ -75,21 +85,24 @@ impl ReadCommand {
         matches!(self.form, ReadReplyForm::Values)
     }
 
-    /// The pattern, if this is `KEYS`.
+    /// Returns the pattern, if this is `KEYS`.
     pub(in crate::resp) const fn keys_pattern(&self) -> Option<&Bytes> {
         if let ReadReplyForm::Keys(pattern) = &self.form { Some(pattern) } else { None }
     }
 
+    /// Appends the reply to this command. `replies` has the result of each of its queries.
     pub(in crate::resp) fn reply(&self, replies: &[QueryReply], cursors: &ScanCursors, out: &mut ReplyBuffer) {
         use QueryReply::{Range, Status, Written};
         use ReadReplyForm as Form;
         if let Some(what) = replies.iter().find_map(error_in) {
             return out.error(&format!("ERR {what}"));
         }
+
         let exists = |reply: &QueryReply| matches!(reply, Written { height: Some(_), .. });
         match (&self.form, replies) {
             (Form::Value, [reply]) => value_or_null(reply, out),
             (Form::Values, _) => {
+                // As in Redis, a value of another type is null, and does not fail the whole `MGET`.
                 out.array(replies.len());
                 replies.iter().for_each(|reply| out.bulk_or_null(text(reply).ok().flatten().as_deref()));
             }
@@ -105,8 +118,10 @@ impl ReadCommand {
             (Form::ErrorOrNull(error), [reply]) if exists(reply) => out.error(error),
             (Form::ErrorOrNull(_), [_]) => out.null(),
             (Form::Expiry(format), [Range(page), Status(status)]) => {
+                // Redis reports a missing key as -2.
                 out.integer(page.records.first().map_or(-2, |record| format.show(record.meta.lifetime, status)));
             }
+            // The range is only there for its permission check.
             (Form::Size, [Range(_), Status(status)]) => out.integer(status.keys),
             (Form::Page { pattern, has_strings }, [Range(page)]) => {
                 let records = if *has_strings { &page.records[..] } else { &[] };
@@ -120,10 +135,12 @@ impl ReadCommand {
     }
 }
 
+/// Returns the reason if a query was not answered.
 fn error_in(reply: &QueryReply) -> Option<&str> {
     if let QueryReply::Malformed { what } = reply { Some(what) } else { None }
 }
 
+/// Appends the value of a key, or null if the key is missing.
 pub(super) fn value_or_null(reply: &QueryReply, out: &mut ReplyBuffer) {
     match text(reply) {
         Ok(text) => out.bulk_or_null(text.as_deref()),
@@ -131,7 +148,7 @@ pub(super) fn value_or_null(reply: &QueryReply, out: &mut ReplyBuffer) {
     }
 }
 
-/// A missing key counts as empty.
+/// Calls `then` with the value of a key, or appends an error if it has the wrong type. A missing key counts as empty.
 fn with_text(reply: &QueryReply, out: &mut ReplyBuffer, then: impl FnOnce(&[u8], &mut ReplyBuffer)) {
     match text(reply) {
         Ok(text) => then(text.as_deref().unwrap_or_default(), out),
@@ -139,13 +156,16 @@ fn with_text(reply: &QueryReply, out: &mut ReplyBuffer, then: impl FnOnce(&[u8],
     }
 }
 
+/// Returns a value as a Redis string, or `None` if the key is missing. Other clients can store values that have no such
+/// form, such as lists.
 fn text(reply: &QueryReply) -> Result<Option<Cow<'_, [u8]>>, &'static str> {
     let QueryReply::Value { value } = reply else { return Err(UNEXPECTED_REPLY) };
     value.as_ref().map(|value| Value::text(&value.0).ok_or(WRONG_TYPE)).transpose()
 }
 
-/// Negative positions count from the end.
+/// Returns the bytes from `first` to `last` inclusive, for `GETRANGE`. Negative positions count from the end.
 fn part(text: &[u8], first: i64, last: i64) -> &[u8] {
+    // Both positions may lie before the start. They would then both become 0, and select the first byte.
     if last < first && first < 0 {
         return &[];
     }

@@ -1,4 +1,8 @@
-//! Commands that read or change values.
+//! Translates the Redis commands that read or change values, such as `GET`, `SET` and `INCR`.
+//!
+//! `command_table.rs` calls the function for a command once it has checked the number of words. Word 0 is the name of
+//! the command, and word 1 usually the key. Each function returns the queries or the operations for the store, and the
+//! form of the reply. The operations of one command are applied atomically.
 
 use bytes::Bytes;
 use raft_kv::store::{Condition, Edit, Expiry, Key, KvQuery, Operation, Value};
@@ -12,17 +16,21 @@ use super::{Call, SYNTAX, Translation, canonical, integer, option};
 /// The options of `SET` and `GETEX`.
 #[derive(Default)]
 struct SetOptions<'a> {
-    /// `XX` or `NX`.
+    /// Whether the key must exist (`XX`), or must be missing (`NX`).
     exists: Option<bool>,
+    /// `GET`: the reply is the previous value.
     returns_old: bool,
-    /// With the time, if the option has one.
+    /// The option for the expiry with its argument, which is not parsed yet. It is empty if the option has none.
     expiry: Option<(ExpiryOption, &'a [u8])>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ExpiryOption {
+    /// `KEEPTTL`.
     Keep,
+    /// `PERSIST`.
     Persist,
+    /// `EX`, `PX`, `EXAT` or `PXAT`.
     Time(TimeFormat),
 }
 
@@ -38,17 +46,21 @@ pub(in crate::resp) fn strlen(call: &Call<'_>) -> Translation {
     read(ReadReplyForm::Length, [value_of(call.word(1))])
 }
 
+/// `GETRANGE key first last`.
 pub(in crate::resp) fn getrange(call: &Call<'_>) -> Translation {
     read(ReadReplyForm::Part(integer(call.word(2))?, integer(call.word(3))?), [value_of(call.word(1))])
 }
 
+/// `SET key value [NX | XX] [GET] [EX time | PX time | EXAT date | PXAT date | KEEPTTL]`.
 pub(in crate::resp) fn set(call: &Call<'_>) -> Translation {
     let name = call.word(1);
     let value = call.word(2);
     if call.words_from(3).is_empty() {
         return write(WriteReplyForm::Ok, [put(name, value)]);
     }
+
     let options = SetOptions::parse(call.words_from(3), true)?;
+    // Without an option for the expiry, `SET` removes the one that the key had.
     let put = put_until(name, value, options.expiry(call)?.unwrap_or(Expiry::Never));
     let operations = match options.exists {
         None => vec![put],
@@ -60,6 +72,7 @@ pub(in crate::resp) fn set(call: &Call<'_>) -> Translation {
     write(if options.exists.is_some() { WriteReplyForm::OkOrNull } else { WriteReplyForm::Ok }, operations)
 }
 
+/// `SETEX key time value`, and `PSETEX`.
 pub(in crate::resp) fn setex(call: &Call<'_>, format: TimeFormat) -> Translation {
     write(WriteReplyForm::Ok, [put_until(call.word(1), call.word(3), format.parse(call, call.word(2), 1)?)])
 }
@@ -72,13 +85,16 @@ pub(in crate::resp) fn getdel(call: &Call<'_>) -> Translation {
     with_old_value(call.word(1), vec![Operation::Delete { key: Key::of_bytes(call.word(1)) }])
 }
 
+/// `GETEX key [EX time | PX time | EXAT date | PXAT date | PERSIST]`: returns the value, and changes its expiry.
 pub(in crate::resp) fn getex(call: &Call<'_>) -> Translation {
     let name = call.word(1);
     let key = canonical(call.word(1));
     let (condition, expiry) = match SetOptions::parse(call.words_from(2), false)?.expiry(call) {
         Ok(None) => return get(call),
+        // A key that has no expiry is not written, so a `WATCH` of it is not disturbed.
         Ok(Some(Expiry::Never)) => (has_expiry(&key), Expiry::Never),
         Ok(Some(expiry)) => (Condition::exists(&key, true), expiry),
+        // Redis reports an invalid time only if the key exists, so that must be read first.
         Err(error) => return read(ReadReplyForm::ErrorOrNull(error), [written(name)]),
     };
     with_old_value(name, change_expiry(name, [condition], expiry))
@@ -88,18 +104,21 @@ pub(in crate::resp) fn mset(call: &Call<'_>) -> Translation {
     write(WriteReplyForm::Ok, pairs(call)?.iter().map(|[name, value]| put(name, value)))
 }
 
+/// `MSETNX key value ...`, and `SETNX`: sets all keys, but only if none of them exists.
 pub(in crate::resp) fn msetnx(call: &Call<'_>) -> Translation {
     let pairs = pairs(call)?;
     let are_missing = pairs.iter().map(|[name, _]| Condition::exists(&canonical(name), false));
     write(WriteReplyForm::Flag, only_if(are_missing, pairs.iter().map(|[name, value]| put(name, value))))
 }
 
+/// `CAS key expected new`, a compare-and-swap that Redis does not have.
 pub(in crate::resp) fn cas(call: &Call<'_>) -> Translation {
     let expected = Value::of_bytes(call.word(2));
     let new = Value::of_bytes(call.word(3));
     write(WriteReplyForm::Swap, [Operation::CompareAndSwap { key: Key::of_bytes(call.word(1)), expected, new }])
 }
 
+/// Adds to the integer in a key, for `INCR`, `DECR`, `INCRBY` and `DECRBY`.
 pub(in crate::resp) fn add(call: &Call<'_>, amount: i64) -> Translation {
     write(WriteReplyForm::Number, [Operation::Add { key: Key::of_bytes(call.word(1)), amount }])
 }
@@ -112,6 +131,7 @@ pub(in crate::resp) fn decrby(call: &Call<'_>) -> Translation {
     add(call, integer(call.word(2))?.checked_neg().ok_or("ERR decrement would overflow")?)
 }
 
+/// `INCRBYFLOAT key amount`. The outcome of an edit is only the new length, so a read fetches the sum.
 pub(in crate::resp) fn incrbyfloat(call: &Call<'_>) -> Translation {
     let add = edit(call, Edit::AddFloat(Bytes::copy_from_slice(call.word(2))));
     write(WriteReplyForm::NewValue, [add, read_value(call.word(1))])
@@ -121,8 +141,10 @@ pub(in crate::resp) fn append(call: &Call<'_>) -> Translation {
     write(WriteReplyForm::Number, [edit(call, Edit::Append(Bytes::copy_from_slice(call.word(2))))])
 }
 
+/// `SETRANGE key offset bytes`.
 pub(in crate::resp) fn setrange(call: &Call<'_>) -> Translation {
     let offset = u64::try_from(integer(call.word(2))?).map_err(|_| "ERR offset is out of range")?;
+    // Without bytes, Redis neither creates nor pads the value, and only returns its length.
     if call.word(3).is_empty() {
         return strlen(call);
     }
@@ -131,13 +153,18 @@ pub(in crate::resp) fn setrange(call: &Call<'_>) -> Translation {
 }
 
 impl<'a> SetOptions<'a> {
-    /// An option may be repeated, and then its last time counts.
+    /// Parses the options of `SET`, or those of `GETEX` if `is_set` is false. An option may be repeated, and then its
+    /// last time counts. Options that exclude each other are an error.
     fn parse(mut words: &[&'a [u8]], is_set: bool) -> Result<Self, &'static str> {
         let mut options = Self::default();
         while let Some(word) = words.split_off_first() {
             let expiry = match (&option(word)[..], is_set) {
                 (name @ (b"nx" | b"xx"), true) => {
-                    choose(&mut options.exists, name == b"xx")?;
+                    let must_exist = name == b"xx";
+                    if options.exists.is_some_and(|before| before != must_exist) {
+                        return Err(SYNTAX);
+                    }
+                    options.exists = Some(must_exist);
                     continue;
                 }
                 (b"get", true) => {
@@ -152,13 +179,20 @@ impl<'a> SetOptions<'a> {
                 (b"pxat", _) => ExpiryOption::Time(TimeFormat::UnixMillis),
                 _ => return Err(SYNTAX),
             };
-            choose(&mut options.expiry.map(|(before, _)| before), expiry)?;
+
+            let has_conflict = options.expiry.is_some_and(|(before, _)| before != expiry);
+            if has_conflict {
+                return Err(SYNTAX);
+            }
             let has_time = matches!(expiry, ExpiryOption::Time(_));
-            options.expiry = Some((expiry, if has_time { *words.split_off_first().ok_or(SYNTAX)? } else { &[] }));
+            let time: &'a [u8] = if has_time { words.split_off_first().copied().ok_or(SYNTAX)? } else { &[] };
+            options.expiry = Some((expiry, time));
         }
         Ok(options)
     }
 
+    /// Returns the expiry that the options ask for, if any. The time is parsed only here, because Redis reports a
+    /// syntax error in any option before an invalid time.
     fn expiry(&self, call: &Call<'_>) -> Result<Option<Expiry>, super::ErrorText> {
         let parse = |(option, time)| match option {
             ExpiryOption::Keep => Ok(Expiry::Keep),
@@ -169,16 +203,13 @@ impl<'a> SetOptions<'a> {
     }
 }
 
-/// Fails if another one of the alternatives was chosen before.
-fn choose<T: Copy + PartialEq>(chosen: &mut Option<T>, alternative: T) -> Result<(), &'static str> {
-    if *chosen.get_or_insert(alternative) == alternative { Ok(()) } else { Err(SYNTAX) }
-}
-
+/// Returns the arguments as pairs of a key and a value.
 fn pairs<'a>(call: &Call<'a>) -> Result<&'a [[&'a [u8]; 2]], String> {
     let (pairs, rest) = call.words_from(1).as_chunks();
     if rest.is_empty() { Ok(pairs) } else { Err(call.spec.length_error()) }
 }
 
+/// Returns a command that applies the operations, and replies with the value that the key had before.
 fn with_old_value(name: &[u8], operations: Vec<Operation>) -> Translation {
     write(WriteReplyForm::OldValue, std::iter::once(read_value(name)).chain(operations))
 }

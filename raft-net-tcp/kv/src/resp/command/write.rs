@@ -1,7 +1,11 @@
-//! Commands that may write, and their replies.
+//! Redis commands that may write, and their replies.
 //!
-//! A command that fails must not undo the others in its transaction. So each operation that needs an existing key is in a branch that
-//! checks this.
+//! A [`WriteCommand`] has two halves: the operations that the connection sends to the store, and the *form* that turns
+//! their outcomes into the Redis reply. The functions in `strings.rs`, `keys.rs` and `expiry.rs` choose both.
+//!
+//! Several commands may share one transaction of the store, in which an operation that fails undoes all others. In
+//! Redis, a command fails alone. So each operation that needs an existing key is in a *branch*: an operation that
+//! checks conditions, and skips the following ones unless they hold. Its outcome is `Checked`.
 
 use raft_kv::store::{
     Condition, EditError, Operation, OperationOutcome, QueryReply, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
@@ -12,14 +16,17 @@ use super::read::value_or_null;
 use super::{NOT_INTEGER, OneOrMore, RedisCommand, Translation, UNEXPECTED_REPLY, WRONG_TYPE};
 use crate::resp::reply_buffer::ReplyBuffer;
 
+/// A translated command that may change keys.
 #[derive(Debug)]
 pub(in crate::resp) struct WriteCommand {
     pub(in crate::resp) operations: OneOrMore<Operation>,
     form: WriteReplyForm,
 }
 
+/// How the outcomes of the operations become the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteReplyForm {
+    /// Always `OK`, as for a plain `SET`.
     Ok,
     /// `SET` with `NX` or `XX`.
     OkOrNull,
@@ -33,6 +40,7 @@ pub(super) enum WriteReplyForm {
     Number,
     /// `INCRBYFLOAT`: the value that the second operation reads.
     NewValue,
+    /// `RENAME`.
     Rename,
     /// `RENAMENX`.
     RenameIfMissing,
@@ -42,18 +50,22 @@ pub(super) enum WriteReplyForm {
     Flush,
 }
 
+/// Returns a command with these operations, or a refusal if they exceed a limit of the store.
 pub(super) fn write(form: WriteReplyForm, operations: impl IntoIterator<Item = Operation>) -> Translation {
     let write = WriteCommand { operations: operations.into_iter().collect(), form };
-    // Otherwise the machine would refuse the whole transaction, with the commands of the same batch.
+    // Check the limits here. The store would refuse the whole transaction, with the other commands of the same batch.
     let error = if write.operations.len() > TRANSACTION_OPERATIONS_MAX || write.bytes() > TRANSACTION_BYTES_MAX {
         Some("the command is too large: a write can have at most 4096 keys and 2 MiB, split it")
     } else {
         write.operations.iter().find_map(Operation::size_error)
     };
-    Ok(error.map_or(RedisCommand::Write(write), |error| RedisCommand::Refused(format!("ERR {error}"))))
+    match error {
+        Some(error) => Ok(RedisCommand::Refused(format!("ERR {error}"))),
+        None => Ok(RedisCommand::Write(write)),
+    }
 }
 
-/// Applies the operations only if all conditions hold.
+/// Returns a branch that applies the operations only if all conditions hold.
 pub(super) fn only_if(
     conditions: impl IntoIterator<Item = Condition>,
     operations: impl IntoIterator<Item = Operation>,
@@ -62,12 +74,16 @@ pub(super) fn only_if(
 }
 
 impl WriteCommand {
-    /// A `CAS` that does not swap would undo the group, and the values that a transaction returns are limited.
+    /// Whether this command may share a transaction with the pipelined writes around it.
+    ///
+    /// A `CAS` that does not swap would undo the group. The values that a transaction returns are limited in total. And
+    /// a flush can delete any number of keys only if no later operation may abort the transaction.
     pub(in crate::resp) const fn can_be_grouped(&self) -> bool {
         use WriteReplyForm::{Flush, NewValue, OldValue, Swap};
         !matches!(self.form, Swap | OldValue | NewValue | Flush)
     }
 
+    /// Whether the command may add data, so that a full store refuses it.
     pub(in crate::resp) fn may_grow(&self) -> bool {
         self.operations.iter().any(Operation::may_grow)
     }
@@ -76,6 +92,7 @@ impl WriteCommand {
         self.operations.iter().map(Operation::bytes).sum()
     }
 
+    /// Appends the reply to this command. `outcomes` has the result of each of its operations.
     pub(in crate::resp) fn reply(&self, outcomes: &[OperationOutcome], out: &mut ReplyBuffer) {
         use OperationOutcome::{Added, Checked, Deleted, Edited, NotAdded, NotEdited, NotSwapped, Read, Swapped};
         use WriteReplyForm as Form;
@@ -85,10 +102,12 @@ impl WriteCommand {
             | (Form::Rename, [Checked { holds: true }, ..]) => out.simple("OK"),
             (Form::OkOrNull, [Checked { .. }, ..]) => out.null(),
             (Form::Rename | Form::RenameIfMissing, [Checked { holds: false }, ..]) => out.error("ERR no such key"),
+            // `RENAMENX` has two branches: the outer one checks the source, and the inner one the target.
             (Form::Flag, [Checked { holds }, ..]) | (Form::RenameIfMissing, [_, Checked { holds }, ..]) => {
                 out.integer(u8::from(*holds))
             }
-            // `WRONGTYPE` would mean that nothing was changed (fault C9).
+            // Another client has stored a value that is no Redis string. The write is applied, but `WRONGTYPE` would
+            // tell the client that nothing was changed (fault C9).
             (Form::OldValue, [Read { reply: QueryReply::Value { value: Some(old) }, .. }, ..])
                 if Value::text(&old.0).is_none() =>
             {
@@ -111,6 +130,7 @@ impl WriteCommand {
     }
 }
 
+/// Returns Redis's error for a value that could not be changed in place.
 const fn edit_error(error: EditError) -> &'static str {
     match error {
         EditError::NoText => WRONG_TYPE,

@@ -1,4 +1,11 @@
-//! Executes consecutive reads as one query, and consecutive writes as one transaction.
+//! Executes the pipelined commands of a Redis connection in batches: consecutive reads as one query, and consecutive
+//! writes as one transaction.
+//!
+//! One command at a time, each write would wait for its own commit, and each read for its own confirmation by the
+//! leader. A batch pays that once. It takes only the commands that have already arrived, so it adds no delay.
+//!
+//! The client must not notice the batching. If the store refuses a batch because of one command, the batch is split, so
+//! that the others still succeed.
 
 use std::collections::VecDeque;
 
@@ -13,7 +20,10 @@ use crate::resp::reply_buffer::ReplyBuffer;
 use crate::resp::store::{error_reply, is_invalid, lacks_permission, lacks_space};
 
 impl RedisConnection {
-    /// A response of limited size may answer only the first queries, so the others are sent again.
+    /// Executes `first` and the reads that follow it, and appends their replies.
+    ///
+    /// A response of the store has a limited size, and may answer only the first queries. The others are then sent
+    /// again.
     pub(super) async fn read(&mut self, first: ReadCommand) -> Result<(), ConnectionClosed> {
         let mut reads = self.group_reads(first);
         let mut group_size = reads.len();
@@ -25,31 +35,38 @@ impl RedisConnection {
             };
             let replies = match replies {
                 Ok(replies) => replies,
-                // The store denies a group as a whole, so its commands continue one by one.
+                // The store denies a group as a whole. To find the denied commands, continue one by one.
                 Err(error) if lacks_permission(&error) => {
-                    if std::mem::replace(&mut group_size, 1) == 1 {
+                    if group_size == 1 {
                         self.replies.error(&error_reply(&error));
                         reads.pop_front();
                     }
+                    group_size = 1;
                     continue;
                 }
+                // Any other error, such as a missing leader, fails all remaining reads.
                 Err(error) => {
                     reads.iter().for_each(|_| self.replies.error(&error_reply(&error)));
                     break;
                 }
             };
+
+            // Not even the first command fits into one response, so sending it again would not help.
             if replies.len() < first.queries.len() {
                 Box::pin(self.read_in_parts(first)).await.unwrap_or_else(|error| self.replies.error(&error));
                 reads.pop_front();
                 self.flush().await?;
                 continue;
             }
+
+            // Reply to each command whose queries were all answered.
             let mut rest = &replies[..];
             while let Some(read) = reads.pop_front_if(|read| read.queries.len() <= rest.len()) {
                 let own = rest.split_off(..read.queries.len()).unwrap_or_default();
                 if let (Some(pattern), [KvQuery::Range(query)], [QueryReply::Range(slice)]) =
                     (read.keys_pattern(), &read.queries[..], own)
                 {
+                    // For `KEYS`, the response has only the first slice of the range.
                     let listed = Box::pin(self.list_keys(pattern, (**query).clone(), (**slice).clone())).await;
                     listed.unwrap_or_else(|error| self.replies.error(&error));
                 } else {
@@ -59,6 +76,9 @@ impl RedisConnection {
                     yield_now().await;
                 }
             }
+
+            // Apply backpressure before more values are read. The flush may wait for the client, so free the response
+            // first: the budget does not count it.
             if !reads.is_empty() {
                 drop(replies);
                 self.flush().await?;
@@ -67,6 +87,7 @@ impl RedisConnection {
         Ok(())
     }
 
+    /// Returns `first` and the reads that directly follow it, as many as fit into one request.
     fn group_reads(&mut self, first: ReadCommand) -> VecDeque<ReadCommand> {
         let mut count = first.weight();
         let mut reads = VecDeque::from([first]);
@@ -86,11 +107,14 @@ impl RedisConnection {
         reads
     }
 
-    /// Replies to an `MGET` that is too large for one query. It reads one revision, which is as new as the preceding attempt.
+    /// Replies to an `MGET` that is too large for one response, with one query per key. Any other such command fails.
     async fn read_in_parts(&mut self, read: &ReadCommand) -> Result<(), String> {
         if !read.is_mget() {
             return Err("ERR the values are too large for one reply: the limit is 1 MiB".into());
         }
+
+        // All keys are read at one revision, so the reply is still atomic. Local reads are enough: the preceding
+        // attempt was linearizable, and this server's state is at least as new.
         let store = &self.store;
         let revision = Some(store.status(Consistency::Local).await.map_err(|error| error_reply(&error))?.revision);
         let mut values = ReplyBuffer::default();
@@ -103,11 +127,14 @@ impl RedisConnection {
             values.bulk_or_null(page.records.first().and_then(|record| Value::text(&record.value.0)).as_deref());
             self.reserve_for(&values)?;
         }
+
+        // The values were collected separately, so that an error leaves no partial reply.
         self.replies.array(read.queries.len());
         self.replies.append(values);
         Ok(())
     }
 
+    /// Counts a reply that is still being built in the memory budget. Fails if it has grown too large.
     fn reserve_for(&mut self, reply: &ReplyBuffer) -> Result<(), &'static str> {
         let bytes = reply.unwritten().len();
         if bytes > REPLY_BYTES_MAX {
@@ -119,7 +146,9 @@ impl RedisConnection {
         }
     }
 
-    /// Replies to `KEYS`, beginning with its first slice. Keeps only the matching names, and lets other tasks run (faults N5, P4).
+    /// Replies to `KEYS`. The store returns a range in slices of limited size, and `slice` is the first one.
+    ///
+    /// The range may contain all keys. So only the matching names are kept, and other tasks run between the slices.
     async fn list_keys(&mut self, pattern: &[u8], mut query: RangeQuery, mut slice: RangePage) -> Result<(), String> {
         let glob = Glob::new(pattern);
         let mut names = ReplyBuffer::default();
@@ -138,6 +167,8 @@ impl RedisConnection {
                 return Ok(());
             }
             yield_now().await;
+
+            // `add_slice` has moved the query on. It reads the revision of the first slice, so a local read is enough.
             slice = match self.store.query(&KvQuery::Range(query.clone().into()), Consistency::Local).await {
                 Ok(QueryReply::Range(slice)) => *slice,
                 Ok(_) => return Err(UNEXPECTED_REPLY.into()),
@@ -146,13 +177,15 @@ impl RedisConnection {
         }
     }
 
+    /// Executes `first` and the writes that follow it, and appends their replies.
     pub(super) async fn write(&mut self, first: WriteCommand) {
         let writes = self.group_writes(first);
         if let Err(error) = self.apply_writes(&writes).await {
-            Box::pin(self.fail_writes(&writes, error)).await;
+            Box::pin(self.split_or_fail_writes(&writes, error)).await;
         }
     }
 
+    /// Returns `first` and the writes that directly follow it, as many as fit into one transaction.
     fn group_writes(&mut self, first: WriteCommand) -> Vec<WriteCommand> {
         let mut count = first.operations.len();
         let mut bytes = first.bytes();
@@ -178,6 +211,7 @@ impl RedisConnection {
         writes
     }
 
+    /// Applies the writes as one transaction, and appends their replies. After an error, it has appended none.
     async fn apply_writes(&mut self, writes: &[WriteCommand]) -> Result<(), LocalError> {
         self.reserve_batch()?;
         let outcomes = self.store.write(writes.iter().flat_map(|write| &write.operations).collect()).await?;
@@ -189,24 +223,30 @@ impl RedisConnection {
         Ok(())
     }
 
-    /// Repeats each half of a group that was refused for only some of its commands, or for their total work. A delete, for example,
-    /// needs no space (fault D17).
-    async fn fail_writes(&mut self, writes: &[WriteCommand], error: LocalError) {
-        let may_pass = is_invalid(&error) || lacks_space(&error) && !writes.iter().all(WriteCommand::may_grow);
-        if writes.len() > 1 && may_pass {
+    /// Handles a group of writes that has failed. If some of them may succeed without the others, retries each half of
+    /// the group. Otherwise replies to all with the error.
+    async fn split_or_fail_writes(&mut self, writes: &[WriteCommand], error: LocalError) {
+        // With these errors nothing was applied, so a retry is safe. An invalid group may be due to one command, or to
+        // the total work. And a full store must still accept the deletes in a group (fault D17).
+        let some_may_pass = is_invalid(&error) || (lacks_space(&error) && !writes.iter().all(WriteCommand::may_grow));
+        if writes.len() > 1 && some_may_pass {
             for half in writes.chunks(writes.len().div_ceil(2)) {
                 if let Err(error) = self.apply_writes(half).await {
-                    Box::pin(self.fail_writes(half, error)).await;
+                    Box::pin(self.split_or_fail_writes(half, error)).await;
                 }
             }
             return;
         }
+
         let reply = error_reply(&error);
         writes.iter().for_each(|_| self.replies.error(&reply));
     }
 }
 
+/// Limits the reply to `KEYS` or to a large `MGET`, which is built in memory as a whole. It is a quarter of the default
+/// budget of all clients.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// Applying this number of operations takes about a millisecond (fault P6).
+/// Limits a group of writes, because the store applies a transaction without a pause. This number of operations takes
+/// about a millisecond.
 const GROUPED_OPERATIONS_MAX: usize = 1024;

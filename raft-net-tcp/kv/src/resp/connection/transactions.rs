@@ -1,4 +1,10 @@
-//! Executes `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`. [`RedisTransaction`] has their state.
+//! Executes the commands with which a Redis client controls a transaction.
+//!
+//! `MULTI` begins to queue commands, `EXEC` applies them atomically, and `DISCARD` drops them. `WATCH` comes before
+//! `MULTI`, and makes `EXEC` fail if one of its keys is written meanwhile. `UNWATCH` cancels that.
+//!
+//! [`RedisTransaction`] has the state, and builds the operations. This file sends the requests to the store, and
+//! replies.
 
 use raft_kv::store::{KvQuery, OperationOutcome};
 use tokio::task::yield_now;
@@ -10,6 +16,8 @@ use crate::resp::store::error_reply;
 use crate::resp::transaction::{RedisTransaction, TransactionCommand};
 
 impl RedisConnection {
+    /// Executes one of these commands, and appends its reply. The effect depends on whether `MULTI` has opened a
+    /// transaction.
     pub(super) async fn control_transaction(&mut self, command: TransactionCommand) {
         let result = match (command, self.transaction.is_open()) {
             (TransactionCommand::Multi, false) => {
@@ -19,6 +27,7 @@ impl RedisConnection {
             (TransactionCommand::Exec, true) => {
                 return self.execute_transaction().await.unwrap_or_else(|error| self.replies.error(&error));
             }
+            // Both forget the watched keys. `DISCARD` also drops the queue.
             (TransactionCommand::Discard, true) | (TransactionCommand::Unwatch, false) => {
                 self.transaction = RedisTransaction::default();
                 Ok(())
@@ -30,6 +39,8 @@ impl RedisConnection {
             (TransactionCommand::RefusedWatch(error), _) => {
                 return self.transaction.refuse_watch(&error, &mut self.replies);
             }
+            // As in Redis, an `EXEC` that is refused itself, for example because it has arguments, ends the
+            // transaction.
             (TransactionCommand::RefusedExec(error), _) => {
                 self.transaction = RedisTransaction::default();
                 let reason = error.trim_start_matches("ERR ");
@@ -41,6 +52,7 @@ impl RedisConnection {
             (TransactionCommand::Watch(_), true) => {
                 return self.transaction.refuse_watch("ERR WATCH inside MULTI is not allowed", &mut self.replies);
             }
+            // As in Redis, it is queued like any other command, and has its own reply in that of `EXEC`.
             (command @ TransactionCommand::Unwatch, true) => {
                 return self.transaction.queue(RedisCommand::Transaction(command), &mut self.replies);
             }
@@ -51,23 +63,28 @@ impl RedisConnection {
         }
     }
 
-    /// The status may be of a later state than the replies. The watch of the missing keys then begins there, which is still before the
-    /// client receives the reply.
+    /// Executes `WATCH`: reads the last write of each key, which `EXEC` will compare.
     async fn watch(&mut self, queries: Vec<KvQuery>) -> Result<(), String> {
         self.transaction.check_room(queries.len(), 0)?;
         self.reserve_batch().map_err(|error| error_reply(&error))?;
         let replies = self.store.read_unexpired(queries.iter().collect()).await.map_err(|error| error_reply(&error))?;
+        // The status may be of a later state than the replies. The watch of the missing keys then begins there, which
+        // is still before the client receives the reply.
         let status = self.store.status(Consistency::Local).await.map_err(|error| error_reply(&error))?;
         Ok(self.transaction.watch(queries, replies, &status)?)
     }
 
+    /// Executes `EXEC`. The transaction and its watches end, whatever the result is.
     async fn execute_transaction(&mut self) -> Result<(), String> {
         let mut transaction = core::mem::take(&mut self.transaction);
-        // The operations, and the encoded command.
+        // The transaction has left the connection, but must stay in the budget. It counts twice: as operations, and as
+        // the encoded command.
         self.batch_bytes += 2 * transaction.memory_bytes();
         self.reserve_batch().map_err(|error| error_reply(&error))?;
+
         let outcome = self.store.execute(transaction.operations()?).await;
         let Some(results) = transaction.results(outcome.map_err(|error| error_reply(&error))?) else {
+            // Nothing was applied: a watched key was written, or a `CAS` did not swap.
             self.replies.null_array();
             return Ok(());
         };
@@ -78,6 +95,7 @@ impl RedisConnection {
         Ok(())
     }
 
+    /// Appends the reply to one command of a transaction that was applied.
     async fn reply_to_queued(&mut self, command: RedisCommand, outcomes: Vec<OperationOutcome>) {
         match command {
             RedisCommand::Write(write) => write.reply(&outcomes, &mut self.replies),
@@ -91,6 +109,8 @@ impl RedisConnection {
                     yield_now().await;
                 }
             }
+            // Such a command has no operations, so it runs only now. A transaction may have thousands, so other tasks
+            // run between them.
             RedisCommand::Server(spec, words) => {
                 self.execute_on_server(spec, &words).await;
                 yield_now().await;
@@ -98,6 +118,7 @@ impl RedisConnection {
             RedisCommand::Invalid(error) => self.replies.error(&error),
             // `UNWATCH`, which has no effect after the checks.
             RedisCommand::Transaction(_) => self.replies.simple("OK"),
+            // These are never queued.
             RedisCommand::Refused(_) | RedisCommand::Http => self.replies.error(UNEXPECTED_REPLY),
         }
     }
