@@ -1,4 +1,7 @@
-//! Addresses of servers.
+//! Addresses of servers, in the form `HOST:PORT`, and TCP connections to them.
+//!
+//! This file checks the form. `lookup.rs` resolves the name, and `race.rs` connects to the first of its IP addresses
+//! that responds. Servers and clients use the same code.
 
 use std::net::SocketAddr;
 
@@ -9,16 +12,23 @@ mod race;
 
 pub(crate) use race::{ATTEMPT_DELAY, connect_tcp, connect_to_first, first_success};
 
-/// Returns the port of an address `HOST:PORT`. The host is a name, an IPv4 address, or an IPv6 address in brackets. A name
-/// is resolved again for each connection, so a server may move to another machine.
+/// Returns the port of an address `HOST:PORT`. The host is a name, an IPv4 address, or an IPv6 address in brackets. A
+/// name is resolved again for each connection, so a server may move to another machine.
 ///
 /// # Errors
 /// The address has another form.
 pub fn port_of(address: &str) -> Result<u16, TcpError> {
     let is_name =
         |host: &str| !host.is_empty() && host.bytes().all(|it| it.is_ascii_alphanumeric() || b".-_".contains(&it));
-    let valid = address.rsplit_once(':').filter(|(host, _)| is_name(host) || address.parse::<SocketAddr>().is_ok());
-    valid.and_then(|(_, port)| port.parse().ok()).ok_or_else(|| TcpError::Address { address: address.into() })
+    let invalid = || TcpError::Address { address: address.into() };
+
+    let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
+    // An IPv4 address passes as a name. Only an IPv6 address needs the parser of the standard library.
+    let is_valid_host = is_name(host) || address.parse::<SocketAddr>().is_ok();
+    if !is_valid_host {
+        return Err(invalid());
+    }
+    port.parse().map_err(|_| invalid())
 }
 
 #[cfg(test)]

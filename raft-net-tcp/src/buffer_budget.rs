@@ -1,8 +1,11 @@
-//! The memory that all clients of a server share for requests and unread replies (faults N5, P8). A request counts in its decoded form,
+//! The memory that all clients of a server share for requests and unread replies.
+//!
+//! A limit per connection is not enough, because thousands of connections would multiply it (fault N5). So each
+//! connection has a `BufferShare`, and reports the size of its buffers there. A request counts in its decoded form,
 //! until it is answered or dropped.
 //!
-//! While the total is within the budget, every buffer may grow. Beyond it, a buffer may have only an equal share, so clients
-//! with small requests are still served. Connections between servers have budgets of their own.
+//! While the total is within the budget, every buffer may grow. Beyond it, a buffer may have only an equal share, so
+//! clients with small requests are still served. Connections between servers have budgets of their own.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -10,6 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::BytesMut;
 
+/// The limit and the current total of all connections.
 #[derive(Debug)]
 pub(crate) struct BufferBudget {
     bytes_max: usize,
@@ -29,6 +33,7 @@ impl BufferBudget {
         Arc::new(Self { bytes_max, bytes: AtomicUsize::new(0) })
     }
 
+    /// Returns an empty share for a new connection.
     pub(crate) fn share(self: &Arc<Self>) -> BufferShare {
         BufferShare { budget: self.clone(), bytes: 0 }
     }
@@ -39,18 +44,29 @@ impl BufferShare {
     pub(crate) fn resize(&mut self, bytes: usize) -> bool {
         let budget = &self.budget;
         let before = std::mem::replace(&mut self.bytes, bytes);
+        // A buffer that does not grow is always accepted, even above its share.
         if bytes <= before {
             budget.bytes.fetch_sub(before - bytes, Relaxed);
             return true;
         }
+
         budget.bytes.fetch_add(bytes - before, Relaxed);
         let excess = budget.bytes.load(Relaxed).saturating_sub(budget.bytes_max);
         if excess == 0 {
             return true;
         }
-        let share = budget.bytes_max / Arc::strong_count(budget);
-        // Earlier connections keep their larger shares. So full shares would add up to a multiple of the budget.
-        bytes <= share && (excess <= budget.bytes_max / 4 || bytes <= IDLE_CAPACITY_MAX.max(share / 16))
+
+        // Each share holds one reference to the budget, so that count is about the number of connections.
+        let equal_share = budget.bytes_max / Arc::strong_count(budget);
+        if bytes > equal_share {
+            return false;
+        }
+
+        // Earlier connections keep the larger shares of their time, so full shares would add up to a multiple of the
+        // budget. Once the total is a quarter above it, only small buffers may grow.
+        let is_near_budget = excess <= budget.bytes_max / 4;
+        let is_small = bytes <= IDLE_CAPACITY_MAX.max(equal_share / 16);
+        is_near_budget || is_small
     }
 }
 
@@ -62,13 +78,17 @@ impl Drop for BufferShare {
 
 /// Moves the rest of a client's input out of a much larger allocation, because the budget counts only the rest.
 pub(crate) fn shrink(input: &mut BytesMut) {
-    // Unlike `capacity`, this also finds the space before the rest.
-    if input.try_reclaim(IDLE_CAPACITY_MAX.max(3 * input.len()) + 1) {
+    let spare_bytes_max = IDLE_CAPACITY_MAX.max(3 * input.len());
+    // `try_reclaim` succeeds if the allocation has this much free space. Unlike `capacity`, it also finds the space
+    // before the rest.
+    let is_oversized = input.try_reclaim(spare_bytes_max + 1);
+    if is_oversized {
         *input = BytesMut::from(&input[..]);
     }
 }
 
-/// An empty buffer of a client keeps at most this capacity, which the budget does not count.
+/// An empty buffer of a client keeps at most this capacity, which the budget does not count. Small requests then reuse
+/// their buffer, but each open connection may hold this much.
 pub(crate) const IDLE_CAPACITY_MAX: usize = 64 << 10;
 
 #[cfg(test)]

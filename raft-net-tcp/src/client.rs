@@ -1,14 +1,22 @@
 //! Client of a cluster with any state machine.
 //!
-//! The client sends each request to the server that responded last. A follower refuses a command and names the leader,
-//! so the client sends it there at once. Otherwise the client tries the next server (`leader_search.rs`), after a pause
-//! with exponential backoff and jitter. It reaches a server through another one if necessary (`routes.rs`).
+//! A caller does not know which server leads, and the leader may change during a request. The client therefore sends
+//! each request to the server that responded last. A follower refuses a command and names the leader, so the client
+//! sends it there at once. Otherwise the client tries the next server, after a pause with exponential backoff and
+//! jitter.
+//!
+//! This file has writes, queries and statuses, and `members.rs` has the changes. A request passes through these layers:
+//!
+//! * `leader_search.rs` retries until a server has executed the request. A request for one particular server, such as
+//!   its status, skips this layer.
+//! * `attempt.rs` sends one copy of the request to one server.
+//! * `routes.rs` opens the connection, if necessary as a *tunnel*: through another server, which only copies the bytes.
 //!
 //! If the response to a command is lost, the command may have been committed:
 //!
 //! * [`Client::submit`] does not send the command again, and reports that the outcome is unknown.
-//! * [`Client::write`] retries. It numbers its commands in a session, and the state machine applies only the first copy
-//!   (fault C1).
+//! * [`Client::write`] retries. It numbers its commands in a *session*, which the state machine remembers, so that only
+//!   the first copy is applied (fault C1).
 //!
 //! A refusal means that this copy of the request will never take effect, so every request can be retried after one.
 
@@ -54,14 +62,17 @@ pub use typed::RaftClient;
 #[derive(Debug)]
 pub struct Client {
     identity: Identity,
-    /// A server without an address is only reached through tunnels.
+    /// The known servers with their addresses. A server without an address is only reached through tunnels.
     servers: BTreeMap<NodeId, Option<String>>,
     /// The addresses of [`ANY_SERVER`](Self::ANY_SERVER), which is not in `servers`.
     addresses_without_id: Vec<String>,
     options: ClientOptions,
     connect_time: ConnectTime,
+    /// The open connections. That to an address without an id has the key [`ANY_SERVER`](Self::ANY_SERVER).
     connections: BTreeMap<NodeId, CachedConnection>,
+    /// The source of new connections, once this client [shares](Self::share) them.
     pool: Option<ConnectionPool>,
+    /// Sent at the start of each connection.
     token: Option<Token>,
     /// The server for the next request.
     target: Option<NodeId>,
@@ -81,23 +92,27 @@ pub struct ClientResponse<T = Bytes> {
     pub value: T,
 }
 
-/// A secret, which `Debug` does not show.
+/// The proof of a user's login. It is a secret, so `Debug` does not show it.
 #[derive(Clone)]
 struct Token(Arc<[u8]>);
 
+/// Whether a request is sent again after a lost response. After a refusal, both kinds are retried.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Delivery {
+    /// A second copy could take effect too, so the request fails with an unknown outcome.
     AtMostOnce,
+    /// A second copy is harmless.
     AtLeastOnce,
 }
 
 impl Client {
-    /// Stands for the id of a server that is only known by its address, such as that of a load balancer. Several addresses
-    /// may have it. All requests work through such an address, and the client needs no other one.
+    /// Stands for the id of a server that is only known by its address, such as that of a load balancer. Several
+    /// addresses may have it. All requests work through such an address, and the client needs no other one.
     pub const ANY_SERVER: NodeId = NodeId(0);
 
     /// Creates a client of these servers, whose addresses are `HOST:PORT`. It learns further members from them.
     pub fn new(servers: impl IntoIterator<Item = (impl Into<NodeId>, impl ToString)>, options: ClientOptions) -> Self {
+        // With the certificate of a client, the servers accept only the id in it.
         let client = match (options.id, options.tls.as_ref().map(Tls::owner)) {
             (Some(id), _) | (None, Some(CertificateOwner::Client(id))) => id,
             _ => rand::random::<u32>().into(),
@@ -105,6 +120,7 @@ impl Client {
         let cluster = ClusterId::from_name(&options.cluster).0;
         let tls = options.tls.clone();
         let identity = Identity { cluster, group: options.group, client, role: Role::Client, tls };
+
         let (without_id, with_id): (Vec<_>, Vec<_>) = servers
             .into_iter()
             .map(|(id, address)| (id.into(), address.to_string()))
@@ -123,15 +139,16 @@ impl Client {
         }
     }
 
-    /// Returns another client that shares its connections with this one, so that concurrent requests share a system call.
-    /// Together they may have [`requests_max`](crate::ConnectionLimits::requests_max) pending requests.
+    /// Returns another client that shares its connections with this one, so that concurrent requests share a system
+    /// call. Together they may have [`requests_max`](crate::ConnectionLimits::requests_max) pending requests.
     #[must_use]
     pub fn share(&mut self) -> Self {
         self.pool.get_or_insert_default();
         self.clone()
     }
 
-    /// Returns another client, with its own connections. It identifies its user to the [extension](crate::Tcp::extend) of each server.
+    /// Returns another client, with its own connections. It presents `token` to the [extension](crate::Tcp::extend) of
+    /// each server, which identifies the user by it.
     #[must_use]
     pub fn with_token(&self, token: &[u8]) -> Self {
         Self { token: Some(Token(token.into())), ..self.unconnected() }
@@ -143,6 +160,7 @@ impl Client {
         Self { identity: Identity { role: Role::Admin, ..self.identity.clone() }, ..self.unconnected() }
     }
 
+    /// Returns a copy of this client with a new session, and without connections or a pool.
     fn unconnected(&self) -> Self {
         let options = ClientOptions { id: Some(self.identity.client), ..self.options.clone() };
         let identity = self.identity.clone();
@@ -159,8 +177,8 @@ impl Client {
         }
     }
 
-    /// Changes the [deadline](ClientOptions::deadline) of later requests, and the [limit](ClientOptions::attempt_max) of their
-    /// attempts.
+    /// Changes the [deadline](ClientOptions::deadline) of later requests, and the [limit](ClientOptions::attempt_max)
+    /// of their attempts.
     pub const fn set_timeouts(&mut self, deadline: Duration, attempt_max: Duration) {
         self.options.deadline = deadline;
         self.options.attempt_max = attempt_max;
@@ -174,11 +192,13 @@ impl Client {
     /// Applies an operation exactly once. The state machine must have [sessions](raft_typed::session).
     ///
     /// # Errors
-    /// The operation was not applied. If [`ClientError::is_unknown`] holds, it may have been, or may still be until this
-    /// client's next write.
+    /// The operation was not applied. If [`ClientError::is_unknown`] holds, it may have been, or may still be until
+    /// this client's next write.
     pub async fn write(&mut self, operation: &[u8]) -> Result<ClientResponse, ClientError> {
         let mut deadline = self.deadline();
         loop {
+            // Each iteration sends one command of the session. The operation itself may need to be preceded by a
+            // command that opens a session: at the first write, and after the session has expired.
             let is_opening = self.session.is_opening();
             let mut search = self.search(deadline);
             let command = self.session.next_command(operation);
@@ -187,11 +207,12 @@ impl Client {
                 Err(ClientError::Timeout { .. }) if is_opening => return Err(ClientError::Timeout { unknown: false }),
                 response => response?,
             };
-            if let Some(AppliedWrite { outcome, height, hash }) =
-                self.session.on_reply(response.value, search.outcome_unknown)?
-            {
+
+            let applied = self.session.on_reply(response.value, search.outcome_unknown)?;
+            if let Some(AppliedWrite { outcome, height, hash }) = applied {
                 return Ok(ClientResponse { server: response.server, index: LogIndex(height), hash, value: outcome });
             }
+            // All commands of this write share one deadline, which a long transfer may have postponed.
             deadline = search.deadline;
         }
     }
@@ -212,17 +233,19 @@ impl Client {
         self.send(RequestBody::Query(query), Delivery::AtLeastOnce, &mut self.search(self.deadline())).await
     }
 
+    /// Sends a command or a query with retries, and returns the reply of the state machine.
     async fn send(
         &mut self,
         body: RequestBody<'_>,
         delivery: Delivery,
         search: &mut LeaderSearch,
     ) -> Result<ClientResponse, ClientError> {
-        match self.send_with_retries(body, delivery, search).await.map_err(|error| search.unless_unknown(error))? {
-            (
-                server,
-                ResponseBody::Applied { index, hash, reply, .. } | ResponseBody::Answered { index, hash, reply },
-            ) => Ok(ClientResponse { server, index, hash, value: reply }),
+        let result = self.send_with_retries(body, delivery, search).await;
+        let (server, response) = result.map_err(|error| search.unless_unknown(error))?;
+        match response {
+            ResponseBody::Applied { index, hash, reply, .. } | ResponseBody::Answered { index, hash, reply } => {
+                Ok(ClientResponse { server, index, hash, value: reply })
+            }
             _ => Err(ClientError::UnexpectedReply),
         }
     }
@@ -247,7 +270,8 @@ impl Client {
     }
 
     /// Reads the entries from `first` to `last`, committed or not, as far as the server has them and they fit into one
-    /// response. Also returns the hash of the entry before them, if there is one. Requires an [`operator`](Self::operator).
+    /// response. Also returns the hash of the entry before them, if there is one. Requires an
+    /// [`operator`](Self::operator).
     pub async fn blocks(
         &mut self,
         server: NodeId,
@@ -261,36 +285,43 @@ impl Client {
         }
     }
 
-    /// Has an entry for [`ANY_SERVER`](Self::ANY_SERVER) only if no member is known.
+    /// Asks every server for its status, including the members that the responses reveal. The result has an entry for
+    /// [`ANY_SERVER`](Self::ANY_SERVER) only if no member is known.
     async fn collect_statuses(
         &mut self,
         search: &mut LeaderSearch,
     ) -> Vec<(NodeId, Result<ServerStatus, ClientError>)> {
+        // A client that has only an address must first get the list of members from it.
         if self.servers.is_empty() && self.has_address_without_id() {
             let status = self.status_before(Self::ANY_SERVER, search, search.deadline).await;
             if self.servers.is_empty() {
                 return vec![(Self::ANY_SERVER, status)];
             }
         }
+
+        // Each status may name further members, so this repeats until all known servers were asked.
         let mut found = BTreeMap::new();
         loop {
             let missing: Vec<NodeId> = self.servers().filter(|server| !found.contains_key(server)).collect();
             if missing.is_empty() {
                 return found.into_iter().collect();
             }
-            for server in missing.iter().filter(|server| !self.connections.contains_key(&self.connection_key(**server)))
-            {
-                self.start_connecting(*server, search);
+
+            // The connections are opened concurrently, so that the waits for dead servers overlap.
+            for server in &missing {
+                if !self.connections.contains_key(&self.connection_key(*server)) {
+                    self.start_connecting(*server, search);
+                }
             }
-            // The connections are opened concurrently. The last quarter of the time is left for those that are open.
+
+            // A dead server must not use up the time: the last quarter is left for the connections that are open.
             let connect_deadline = search.deadline - search.remaining() / 4;
-            for (server, left) in missing.iter().zip((1..=missing.len()).rev()) {
-                let status = match self
-                    .connect(self.connection_key(*server), Need::ThisServer, search, connect_deadline)
-                    .await
-                {
+            for (server, servers_left) in missing.iter().zip((1..=missing.len()).rev()) {
+                let key = self.connection_key(*server);
+                let status = match self.connect(key, Need::ThisServer, search, connect_deadline).await {
                     Ok(_) => {
-                        let deadline = search.share_deadline(left);
+                        // A server may also hang after it has connected, so each gets only its share of the time.
+                        let deadline = search.share_deadline(servers_left);
                         self.status_before(*server, search, deadline).await
                     }
                     Err(error) => Err(error.at(*server)),
@@ -300,6 +331,7 @@ impl Client {
         }
     }
 
+    /// Asks one server for its status until `deadline`, and adds the members in it to the known servers.
     async fn status_before(
         &mut self,
         server: NodeId,
@@ -315,12 +347,15 @@ impl Client {
         }
     }
 
-    /// For requests that can be repeated without harm.
+    /// Sends a request to one particular server, and waits until the deadline. Use it only for requests that can be
+    /// repeated without harm: an error never reports an unknown outcome.
     async fn ask_server(&mut self, server: NodeId, body: RequestBody<'_>) -> Result<ResponseBody, ClientError> {
         let deadline = self.deadline();
         self.ask_within(server, body, Duration::MAX, &mut self.search(deadline), deadline).await
     }
 
+    /// Sends a request to one particular server, without retries after a failure. Gives up after `timeout` without
+    /// progress, or at `deadline`.
     async fn ask_within(
         &mut self,
         server: NodeId,
@@ -334,13 +369,15 @@ impl Client {
             Ok((_, ResponseBody::Refused(refusal))) => Err(ClientError::Refused(refusal)),
             Ok((_, ResponseBody::Denied(reason))) => Err(ClientError::Denied { reason }),
             Ok((reached, response)) if key == server || reached == server => Ok(response),
-            // The connection was replaced by one to another server.
+            // The connection without an id was opened again, and has reached another server. The second call therefore
+            // uses a connection to `server` itself.
             Ok(_) => Box::pin(self.ask_within(server, body, timeout, search, deadline)).await,
             Err(error) => Err(error.at(server)),
         }
     }
 
-    /// The connection without an id also serves the requests for the server that it has reached.
+    /// Returns the key in `connections` for a request to `server`. If the connection without an id has reached that
+    /// server, it is used, which saves a tunnel.
     fn connection_key(&self, server: NodeId) -> NodeId {
         let reaches_it = self.connections.get(&Self::ANY_SERVER).is_some_and(|it| it.info.server == server);
         if reaches_it { Self::ANY_SERVER } else { server }
@@ -361,8 +398,8 @@ impl Client {
 }
 
 impl Clone for Client {
-    /// Returns a client with the same servers and options, and a session of its own. It opens its own connections, unless this client
-    /// [shares](Self::share) them.
+    /// Returns a client with the same servers and options, and a session of its own. It opens its own connections,
+    /// unless this client [shares](Self::share) them.
     fn clone(&self) -> Self {
         Self { pool: self.pool.clone(), ..self.unconnected() }
     }

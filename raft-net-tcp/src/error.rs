@@ -1,4 +1,7 @@
 //! Errors of the TCP side of a server.
+//!
+//! They arise before a server serves anybody: from invalid or unsafe options, from certificate files, from opening a
+//! port, and from the checks before a forced recovery or a restore. The errors of a client are in `client/error.rs`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -46,8 +49,10 @@ pub enum TcpError {
         "the authority for clients is also that of the servers, so a client with a name such as server-1 could act as a server. \
          Create another authority for the servers"
     )]
+    /// The [separate](crate::PortSecurity::Separate) authority for clients is also one of the cluster, so a certificate
+    /// for a client could pass as that of a server (fault N9).
     SharedAuthority,
-    /// The leader could append an entry that it can never send.
+    /// The options allow entries that are too large for this transport. The leader could append one, and never send it.
     #[error("max_command_bytes and max_batch_bytes must not exceed {limit} with this transport")]
     EntriesTooLarge {
         /// The limit in bytes.
@@ -89,6 +94,7 @@ pub enum TcpError {
         "server {id} responds, so the cluster is not lost: it is at {address}, which is listed, or recorded in the data. Stop \
          it only if it has lost its files, or if you give up its cluster. `raftkv chain verify` checks a backup without a restore"
     )]
+    /// Another server responds. A forced recovery and a restore are only for a cluster that is lost.
     OtherServerRuns {
         /// The other server.
         id: NodeId,
@@ -100,6 +106,7 @@ pub enum TcpError {
         "server {id} cannot be reached at {address} ({cause}), so it may still run. Make sure that it is shut down or \
          locked out, then assume that it is stopped"
     )]
+    /// Another server neither accepts nor refuses a connection, so it is unknown whether it runs.
     OtherServerMayRun {
         /// The other server.
         id: NodeId,

@@ -1,5 +1,11 @@
-//! The default storage of a server: a block log per group, which is checked in the background (`files/scrub.rs`)
-//! and repaired after damage (`files/damaged.rs`).
+//! The default storage of a server: a block log per group, in a directory.
+//!
+//! `raft-kv` has the block log itself, and `raft-runtime` decides when a storage is opened, checked, repaired and
+//! closed. [`BlockFiles`] connects the two. It has two roles. As a `HostStorage`, one value owns the directory of a
+//! *host*, a server with many groups. As an `OpenStorage`, one value per group opens that group's log.
+//!
+//! An open log is checked for damage in the background (`files/scrub.rs`), and a damaged one is repaired
+//! (`files/damaged.rs`).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -31,16 +37,20 @@ pub struct BlockFiles {
     pub log: LogOptions,
     /// Rate at which the files of all groups are checked for damage in the background; 0 disables this. Default: 4.
     pub scrub_mib_per_second: u32,
-    /// `None` without a host: the directory is then locked only while the log is open.
+    /// The locked directory of the host. It is `None` without a host: the directory is then locked only while the log
+    /// is open.
     host: Option<Arc<HostDirectory>>,
+    /// Shared by all groups of a host, so that the rate applies to all of them together.
     scrubber: Arc<Scrubber>,
     /// The group that was opened last.
     group: GroupId,
+    /// The background check of the open log. The first call of `check` begins it.
     scrub: Option<GroupScrub>,
 }
 
 impl BlockFiles {
-    /// The directory is created if it does not exist. Only the owner can read its files.
+    /// Creates the storage with the default options. The directory is created if it does not exist. Only the owner can
+    /// read its files.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
             log: LogOptions::default(),
@@ -53,34 +63,50 @@ impl BlockFiles {
         }
     }
 
+    /// Returns the directory that the host holds, or opens it if there is no host.
     pub(crate) fn host_directory(&self) -> Result<Arc<HostDirectory>, OpenError> {
-        self.host.clone().map_or_else(|| HostDirectory::open(&self.dir), Ok).map_err(OpenError::Disk)
+        match &self.host {
+            Some(host) => Ok(Arc::clone(host)),
+            None => HostDirectory::open(&self.dir).map_err(OpenError::Disk),
+        }
     }
 
     fn group_dir(&self) -> PathBuf {
         HostDirectory::group_dir(&self.dir, self.group)
     }
 
+    /// Locks the directory of the group, and opens its log, or creates an empty one.
     fn open_log(&self, context: &StorageContext) -> Result<BlockLog<FileDisk>, OpenError> {
         let dir = self.group_dir();
         let place = dir.display().to_string();
-        // The log would refuse too, but only after temporary files are deleted, or an interrupted reset is repeated.
+        // The directory has the log of another group. Opening it would fail too, but only after temporary files are
+        // deleted, or an interrupted reset is repeated.
         if let Some(found) = Inspection::genesis_of(&dir).filter(|found| found.group != self.group) {
             return Err(OpenError::OtherGroup { place, found: found.group, expected: self.group });
         }
+
         let waker = context.waker.clone();
         let disk = self.host_directory()?.disk(self.group, move || waker.wake_by_ref()).map_err(OpenError::Disk)?;
-        // Checked while the directory is locked: another process may have been resetting it until now.
+
+        // A reset replaces damaged files by an empty log. If a crash has interrupted it, `Damaged` makes the server
+        // repeat it. This is checked while the directory is locked: another process may have been resetting it until
+        // now.
         if repair::is_reset_pending(&disk) {
             return Err(StorageError::Damaged { place, what: "a reset was interrupted".into() }.into());
         }
         BlockLog::open_or_create(disk, genesis(context), context.incarnation, self.log)
     }
 
+    /// Logs what the files contain, and anything about them that an operator should know.
     fn describe(&self, log: &BlockLog<FileDisk>, context: &StorageContext) {
         let dir = log.disk().dir().display();
         let last = log.last_index();
-        if last == LogIndex(0) && may_create(context) && log.hard_state().is_ok_and(|state| state.lineage.is_known()) {
+
+        // An empty server with initial members would create a cluster. But this one has stored the lineage (the random
+        // id) of an existing cluster, and waits for that one. Without this message, it would seem to hang.
+        let waits_for_known_cluster =
+            last == LogIndex(0) && may_create(context) && log.hard_state().is_ok_and(|state| state.lineage.is_known());
+        if waits_for_known_cluster {
             info!(
                 "has reached a cluster with data before, and creates no other. If that cluster is gone for good, delete {dir}"
             );
@@ -89,6 +115,8 @@ impl BlockFiles {
             let advice = "this is normal after a crash during a write; otherwise check the disk";
             warn!("removed {bytes} invalid bytes after block {last} from the end of the log: {advice}");
         }
+
+        // A host may have very many other groups, which would flood the log.
         match self.group {
             GroupId(0) => info!("files in {dir} ({})", contents(log)),
             _ => debug!("files in {dir} ({})", contents(log)),
@@ -111,6 +139,7 @@ impl HostStorage for BlockFiles {
         for (group, error) in host.failed_deletes() {
             warn!("group {group} is deleted, but some of its files remain: {error}");
         }
+
         let stored = host.stored_groups();
         let types = stored.iter().filter_map(|group| Some((*group, host.stored_type(*group)?))).collect();
         Ok(StoredGroups { stored, deleted: host.deleted_groups()?, types })
@@ -134,15 +163,19 @@ impl OpenStorage for BlockFiles {
 
     fn open(&mut self, context: &StorageContext) -> Result<Self::Storage, Cause> {
         self.group = context.group;
-        // A server without a `Host` has no list of the deleted groups (fault M12).
+
+        // A deleted group may only be joined. Creating it again could start a second cluster beside the one with the
+        // data (fault M12). A `Host` checks that itself, but a server without one has no list of the deleted groups.
         let is_new = || Inspection::genesis_of(&self.group_dir()).is_none();
         if may_create(context) && HostDirectory::was_deleted(&self.dir, self.group) && is_new() {
             return Err(GroupError::Deleted { group: self.group }.into());
         }
+        // This server has no files yet, and is not among the initial members. The replica would refuse that too, but
+        // only after the files are created.
         if may_create(context) && !context.configuration.is_member(context.id) && !self.group_dir().exists() {
-            // The replica would refuse too, but only after the files are created.
             return Err(raft_core::error::StartError::NoMember { id: context.id }.into());
         }
+
         self.scrub = None;
         let log = self.open_log(context).map_err(cause)?;
         self.describe(&log, context);
@@ -151,8 +184,11 @@ impl OpenStorage for BlockFiles {
 
     fn close(&mut self, log: &mut Self::Storage) {
         self.scrub = None;
+
+        // Waits for the seal, which records where the durable part of the log ends. With it, the next start can tell
+        // damage in the last blocks from an interrupted write. An error ends the wait, because the disk then accepts no
+        // more writes.
         let start = Instant::now();
-        // After an error, the disk accepts no more writes.
         while !log.poll_sealed().unwrap_or(true) && start.elapsed() < SEAL_MAX {
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -165,8 +201,10 @@ impl OpenStorage for BlockFiles {
         if let Some(scrub) = &mut self.scrub {
             return scrub.poll(log);
         }
+
+        // This is the first call since the log was opened, or since `restart_check`.
         self.scrub = Some(self.scrubber.add(log.disk().dir().into(), self.scrub_mib_per_second));
-        // This replaces the result of an earlier pass, which an operator could take for the new one.
+        // This remark replaces the result of an earlier pass, which an operator could take for the new one.
         Ok(Some("scrub: running".into()))
     }
 
@@ -202,11 +240,12 @@ impl OpenStorage for BlockFiles {
     }
 }
 
-/// A server that joins has no initial members.
+/// Returns whether this server may create the group. A server that joins has no initial members, and may not.
 fn may_create(context: &StorageContext) -> bool {
     !context.configuration.voters().is_empty()
 }
 
+/// Returns the description of the group from which a new log is created, and against which an existing one is checked.
 fn genesis(context: &StorageContext) -> Genesis {
     Genesis {
         cluster: ClusterId::from_name(&context.cluster),
@@ -215,7 +254,8 @@ fn genesis(context: &StorageContext) -> Genesis {
     }
 }
 
-/// The server recognizes the errors that it can overcome by the type `StorageError`.
+/// Converts an error for `raft-runtime`. That recognizes the errors that it can overcome, such as damage or a lack of
+/// file descriptors, by the type `StorageError`. So these must not stay wrapped in an `OpenError`.
 fn cause(error: OpenError) -> Cause {
     match error {
         OpenError::Storage(error) => error.into(),
@@ -224,7 +264,7 @@ fn cause(error: OpenError) -> Cause {
     }
 }
 
-/// For example `blocks 1 to 70 in 2 segments, snapshot of block 60`.
+/// Describes a log, for example as `blocks 1 to 70 in 2 segments, snapshot of block 60`.
 fn contents(log: &BlockLog<FileDisk>) -> String {
     let first = log.first_index();
     let last = log.last_index();
@@ -239,5 +279,5 @@ fn contents(log: &BlockLog<FileDisk>) -> String {
     blocks + &snapshot
 }
 
-/// A disk that hangs must not prevent a shutdown.
+/// The longest wait for the seal when a log is closed. A disk that hangs must not prevent a shutdown.
 const SEAL_MAX: Duration = Duration::from_millis(500);

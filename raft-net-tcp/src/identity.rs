@@ -1,4 +1,7 @@
 //! The identities that a certificate can prove.
+//!
+//! A certificate names its owner in a DNS name: `server-3`, `operator` or `client-7`. `tls.rs` lists what each of them
+//! may do, and `wire/handshake.rs` enforces that.
 
 use std::fmt;
 
@@ -9,14 +12,14 @@ use raft_core::NodeId;
 pub enum CertificateOwner {
     /// A server of the cluster.
     Server(NodeId),
-    /// Somebody who may do everything that clients can do, and may change the members.
+    /// An operator, who may do everything that clients can do, and may change the members.
     Operator,
     /// The client with this id.
     Client(u64),
 }
 
 impl CertificateOwner {
-    /// Parses a DNS name such as `server-3`.
+    /// Parses a DNS name such as `server-3`. Returns `None` for any other name, such as that of a host.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         match name.split_once('-') {

@@ -1,4 +1,7 @@
 //! The wire formats, for the tests, fuzz targets and benchmarks of this repository (feature `internals`). Not an API.
+//!
+//! Besides exporting private modules, this file runs the decoders and both sides of the handshake on bytes in memory,
+//! so that a fuzz target needs neither a socket nor a runtime.
 
 use std::io::Cursor;
 use std::pin::pin;
@@ -42,7 +45,8 @@ pub fn read_body(frame: WireFrame<'_>) -> Result<WireBody<'_>, codec::CodecError
     })
 }
 
-/// Runs the acceptor's side of a handshake on these bytes.
+/// Runs the acceptor's side of a handshake, as server `this` without TLS. `sent` has the bytes of the dialer. Returns
+/// its hello if that is accepted.
 pub fn admit(sent: &[u8], cluster: [u8; 16], this: NodeId) -> Result<Hello, HandshakeError> {
     let mut socket = join(Cursor::new(sent.to_vec()), sink());
     let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
@@ -51,13 +55,14 @@ pub fn admit(sent: &[u8], cluster: [u8; 16], this: NodeId) -> Result<Hello, Hand
     Ok(hello)
 }
 
-/// Runs the dialer's side of a handshake on these bytes.
+/// Runs the dialer's side of a handshake. `sent` has the bytes of the acceptor. Returns the id in its response.
 pub fn dial(sent: &[u8], hello: &Hello) -> Result<u64, HandshakeError> {
     let mut socket = join(Cursor::new(sent.to_vec()), sink());
     let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
     run_ready(handshake::dial(&mut socket, &mut frames, hello)).map(|response| response.sender)
 }
 
+/// Runs a future without a runtime. One poll is enough, because a socket in memory never waits.
 fn run_ready<T>(future: impl Future<Output = Result<T, HandshakeError>>) -> Result<T, HandshakeError> {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(done) => done,

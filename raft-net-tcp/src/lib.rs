@@ -3,10 +3,11 @@
 //! * [`start`] replicates a Rust type, an [`Application`], within your program. Start there.
 //! * [`host`] runs many such groups with one port and one directory.
 //! * [`Tcp`] and [`BlockFiles`] are their two parts. [`Raft::builder`] combines each of them with a part of your own.
-//! * [`RaftClient`] writes and reads from another process. [`Client`] sends encoded requests, and administers a cluster.
+//! * [`RaftClient`] writes and reads from another process. [`Client`] sends encoded requests, and administers a
+//!   cluster.
 //!
-//! This crate exports all of `raft-runtime`, and [`raft_core`] as a module, so it is the only one that a program needs. To follow a
-//! request from `accept` to its reply, start with the comment at the top of `server.rs`.
+//! This crate exports all of `raft-runtime`, and [`raft_core`] as a module, so it is the only one that a program needs.
+//! To follow a request from `accept` to its reply, start with the comment at the top of `server.rs`.
 //!
 //! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
 //! explains each id.
@@ -18,7 +19,8 @@
 //!
 //! * those of [`raft_runtime`](raft_runtime#metrics), such as `raft_server_has_leader`
 //! * `raft_disk_wal_fsync_duration_seconds` and `raft_disk_snapshot_fsync_duration_seconds`: histograms
-//! * `raft_network_peer_round_trip_time_seconds` and `raft_network_peer_sent_failures_total`: a histogram and a counter per peer
+//! * `raft_network_peer_round_trip_time_seconds` and `raft_network_peer_sent_failures_total`: a histogram and a counter
+//!   per peer
 //! * `raft_network_peer_clock_offset_seconds`: a gauge per peer, which is positive if its wall clock is ahead
 //! * `raft_network_client_connections`: a gauge
 //! * `raft_tls_expiry_timestamp_seconds`: a gauge per certificate and per authority, also for clients

@@ -1,4 +1,10 @@
-//! The default wiring: a server with the block log and TCP.
+//! The default wiring: a server with the block log (`files.rs`) and TCP (`server.rs`).
+//!
+//! [`start`] and [`host`] pass these two parts to `raft-runtime`.
+//!
+//! The other operations replace a cluster that is lost: a forced recovery, a restore and an import. `raft-runtime` does
+//! that work too, but cannot reach the other servers. If those still ran, two clusters would accept writes. So each
+//! operation here first checks over TCP that they are stopped.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -30,8 +36,8 @@ pub struct Options {
     pub tcp: TcpOptions,
 }
 
-/// Starts a [`host`] with only group 0 in this process, and waits until it has restored its state. If no listed server has data, they
-/// create the group. See [`Builder::start`](crate::Builder::start).
+/// Starts a [`host`] with only group 0 in this process, and waits until it has restored its state. If no listed server
+/// has data, they create the group. See [`Builder::start`](crate::Builder::start).
 ///
 /// On several machines, the servers need [certificates](TcpOptions::tls).
 pub async fn start<A: Replicated>(options: Options, initial: A) -> Result<Raft<A>, ServerError> {
@@ -39,8 +45,8 @@ pub async fn start<A: Replicated>(options: Options, initial: A) -> Result<Raft<A
     Raft::builder(options.raft).storage(options.files).transport(move |inbox| tcp.open(inbox)).start(initial).await
 }
 
-/// Starts a server for many groups, which share its port, its directory and its threads. [`Host::create`] creates a group, and
-/// [`Host::open`] continues one.
+/// Starts a server for many groups, which share its port, its directory and its threads. [`Host::create`] creates a
+/// group, and [`Host::open`] continues one.
 ///
 /// The list of servers in `options` needs only this one.
 pub async fn host(mut options: Options) -> Result<Host<BlockFiles>, ServerError> {
@@ -52,8 +58,9 @@ pub async fn host(mut options: Options) -> Result<Host<BlockFiles>, ServerError>
 }
 
 impl Options {
-    /// Server `id`, with a [list of servers](RaftOptions::members) whose addresses are `HOST:PORT`. The servers that create a cluster need
-    /// the same ids. The directory is created if it does not exist, and only its owner can read it.
+    /// Creates the options of server `id`, with a [list of servers](RaftOptions::members) whose addresses are
+    /// `HOST:PORT`. The servers that create a cluster need the same ids. The directory is created if it does not exist,
+    /// and only its owner can read it.
     pub fn new(
         id: impl Into<NodeId>,
         members: impl IntoIterator<Item = (impl Into<NodeId>, impl ToString)>,
@@ -62,7 +69,7 @@ impl Options {
         Self { raft: RaftOptions::new(id, members), files: BlockFiles::new(data_dir), tcp: TcpOptions::default() }
     }
 
-    /// A new server at this address, which waits until a member [adds](Raft::add_member) it.
+    /// Makes this a new server at `address`, which waits until a member [adds](Raft::add_member) it.
     #[must_use]
     pub fn join(mut self, address: impl ToString) -> Self {
         self.raft.join = true;
@@ -70,9 +77,9 @@ impl Options {
         self
     }
 
-    /// Makes this server the only member, as [`Builder::force_new_cluster`](crate::Builder::force_new_cluster) does, after it
-    /// has checked that the other members are stopped. `assume_stopped` lists those that neither accept nor refuse a
-    /// connection, and that the operator has shut down or locked out for good (fault C7).
+    /// Makes this server the only member, as [`Builder::force_new_cluster`](crate::Builder::force_new_cluster) does,
+    /// after it has checked that the other members are stopped. `assume_stopped` lists those that neither accept nor
+    /// refuse a connection, and that the operator has shut down or locked out for good (fault C7).
     pub async fn force_new_cluster(self, assume_stopped: &[NodeId]) -> Result<Option<LogIndex>, ServerError> {
         self.check()?;
         let newest = self.newest_configuration().map_err(|error| ServerError::Storage(Arc::new(error)))?;
@@ -80,8 +87,8 @@ impl Options {
         Raft::<()>::builder(self.raft).storage(self.files).force_new_cluster().await
     }
 
-    /// Creates the files of this server from a backup, as [`Builder::restore`](crate::Builder::restore) does, after it has checked
-    /// that the listed servers and the members in the backup are stopped. `assume_stopped` is as for
+    /// Creates the files of this server from a backup, as [`Builder::restore`](crate::Builder::restore) does, after it
+    /// has checked that the listed servers and the members in the backup are stopped. `assume_stopped` is as for
     /// [`force_new_cluster`](Self::force_new_cluster).
     pub async fn restore<A: Replicated>(
         self,
@@ -95,7 +102,8 @@ impl Options {
         Raft::builder(self.raft).storage(self.files).restore(backup, initial).await
     }
 
-    /// Like [`restore`](Self::restore), but with the state of `machine`. See [`Builder::import`](crate::Builder::import).
+    /// Like [`restore`](Self::restore), but with the state of `machine`. See
+    /// [`Builder::import`](crate::Builder::import).
     pub async fn import(
         self,
         machine: impl StateMachine + Send + 'static,
@@ -112,7 +120,10 @@ impl Options {
     /// Another listed server has a lower id, or the directory is not empty or cannot be written.
     pub fn check_restore(&self) -> Result<(), BackupError> {
         self.check()?;
-        if let Some(first) = self.raft.members.iter().map(|(id, _)| *id).filter(|id| *id < self.raft.id).min() {
+
+        // Each restore begins a cluster of its own, so only one server may do it: that with the lowest id.
+        let lower_ids = self.raft.members.iter().map(|(id, _)| *id).filter(|id| *id < self.raft.id);
+        if let Some(first) = lower_ids.min() {
             return Err(BackupError::NotFirst { first });
         }
         let checked = BlockLog::check_restore(&self.files.dir, self.raft.group);
@@ -125,6 +136,7 @@ impl Options {
         self.tcp.listen_address(&self.raft).map(drop).map_err(transport_error)
     }
 
+    /// Reads the newest configuration from this server's files: the last one in the log, or else that of the snapshot.
     fn newest_configuration(&self) -> Result<Configuration, OpenError> {
         let disk = self.files.host_directory()?.disk(self.raft.group, || ()).map_err(OpenError::Disk)?;
         let cluster = ClusterId::from_name(&self.raft.cluster);
@@ -134,17 +146,21 @@ impl Options {
         Ok(newest.unwrap_or(log.snapshot_meta()?.configuration))
     }
 
-    /// Refuses to replace a cluster that may still run. Only a refused connection shows that a server is stopped.
+    /// Fails unless all other servers are stopped: those in the options, and the members of `newest`, the configuration
+    /// in the data.
     async fn check_stopped(&self, newest: Option<&Configuration>, assume_stopped: &[NodeId]) -> Result<(), TcpError> {
         let RaftOptions { id: this, members, .. } = &self.raft;
         let recorded =
             newest.iter().flat_map(|it| it.members().into_iter().filter_map(|id| Some((id, it.address(id)?))));
-        // Either address may be the current one.
+        // If the options and the data have different addresses for a server, either may be the current one.
         let servers: BTreeSet<_> =
             members.iter().map(|(id, address)| (*id, address.as_str())).chain(recorded).collect();
+
         for (id, address) in servers.into_iter().filter(|(id, _)| id != this) {
             match probe(address).await {
                 Ok(()) => return Err(TcpError::OtherServerRuns { id, address: address.into() }),
+                // Only a refused connection shows that a server is stopped: its machine runs, and nothing listens on
+                // the port. After any other error, it may run behind a broken network.
                 Err(cause) if cause.kind() == io::ErrorKind::ConnectionRefused || assume_stopped.contains(&id) => {}
                 Err(cause) => return Err(TcpError::OtherServerMayRun { id, address: address.into(), cause }),
             }
@@ -153,7 +169,8 @@ impl Options {
     }
 }
 
-/// Waits for the name server however slow it is, because an earlier address of the name would prove nothing.
+/// Opens and closes a TCP connection to `address`. Unlike other connections, it waits for the name server however slow
+/// that is, because an earlier address of the name would prove nothing.
 async fn probe(address: &str) -> io::Result<()> {
     let addresses = lookup_host(address).await?.collect();
     timeout(PROBE_TIMEOUT, connect_to_first(addresses)).await?.map(drop)
@@ -163,4 +180,6 @@ fn transport_error(error: TcpError) -> ServerError {
     ServerError::Transport(Arc::new(error))
 }
 
+/// The wait for a server that neither accepts nor refuses a connection. A short one is safe, because such a server does
+/// not count as stopped.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,6 +1,10 @@
-//! The TCP side of a server: a [`HostTransport`] to the other servers, and the service for remote clients. All groups share one port.
+//! The TCP side of a server: a [`HostTransport`] to the other servers, and the service for remote clients.
 //!
-//! The connections to servers run on the thread of the event loop. Those of clients move to the client thread after their handshake:
+//! A *host* runs the Raft groups of one server, and all of them share one port. This file opens that port, decides
+//! after each handshake who serves the connection, and implements the transport that the host's event loop calls.
+//!
+//! The connections to servers run on the thread of the event loop. Those of clients move to the client thread after
+//! their handshake, so that they do not delay heartbeats:
 //!
 //! ```text
 //!   listener.rs ── handshake ──┬── a server ──> peers.rs:   one task reads ──> HostInbox::receive
@@ -90,18 +94,22 @@ pub use service::{ClientService, ServiceError, ServiceFuture};
 #[derive(Clone, Debug)]
 pub struct Tcp(Arc<TcpState>);
 
+/// The state that the event loop and the client thread share.
 #[derive(Debug)]
 struct TcpState {
     options: TcpOptions,
+    /// The memory for the requests and responses of all clients.
     buffers: Arc<BufferBudget>,
+    /// The bound address, once the port is open.
     address: OnceLock<SocketAddr>,
     peers: Mutex<Peers>,
-    /// Until this is set, requests do not need the lock of `peers`, which the event loop uses.
+    /// Whether `Tcp::cut` was ever called. Until then, requests do not need the lock of `peers`, which the event loop
+    /// uses.
     has_cut_a_link: AtomicBool,
     clients: OpenConnections,
     /// Operators have a budget of their own, so that they can connect during a flood.
     admins: OpenConnections,
-    /// For the lines about closed connections of clients.
+    /// Limits the log lines about closed connections of clients.
     log_limit: Mutex<LogLimit>,
     extension: OnceLock<Extension>,
 }
@@ -123,27 +131,31 @@ struct GroupEndpoint {
     policy: HandshakePolicy,
 }
 
+/// The other side of a connection whose hello is accepted.
 enum Admitted {
     Server(NodeId, Lane),
+    /// A server that only asks which process listens here (`dialing.rs`).
     Probe,
     Client(ClientIdentity, GroupEndpoint),
 }
 
+/// The transport that the event loop owns. Dropping it closes the port and all connections.
 struct TcpTransport {
     endpoint: Endpoint,
     accepting: JoinHandle<()>,
-    /// By server and address.
+    /// The dialing tasks by server and address. Groups may have different addresses for one server.
     dialing: BTreeMap<(NodeId, String), Dialing>,
 }
 
 /// The tasks that dial one address, as long as a group uses it.
 struct Dialing {
     groups: BTreeSet<GroupId>,
+    /// One for the main connection, and one for the control connection.
     tasks: [JoinHandle<()>; 2],
 }
 
 impl Tcp {
-    /// Opens no port yet.
+    /// Creates the TCP side of a server, but opens no port yet.
     #[must_use]
     pub fn new(mut options: TcpOptions) -> Self {
         options.connections = options.connections.within_open_files(options::open_files_max());
@@ -179,6 +191,7 @@ impl Tcp {
         let cluster = ClusterId::from_name(&options.cluster).0;
         let policy = HandshakePolicy { cluster, this: options.id, process: rand::random() };
         let endpoint = Endpoint { tcp: self.0.clone(), host, policy };
+
         spawn_local(endpoint.clone().maintain_peers());
         let accepted = endpoint.clone();
         let accepting = spawn_local(listener.accept(move |socket| accepted.clone().identify(socket)));
@@ -186,26 +199,28 @@ impl Tcp {
         Ok(TcpTransport { accepting, endpoint, dialing: BTreeMap::new() })
     }
 
-    /// The address on which the server listens, once it is [open](Self::open).
+    /// Returns the address on which the server listens, once it is [open](Self::open).
     #[must_use]
     pub fn local_address(&self) -> Option<SocketAddr> {
         self.0.address.get().copied()
     }
 
-    /// The limits of connections, reduced to the open files that this process may have.
+    /// Returns the limits of connections, reduced to the open files that this process may have.
     #[must_use]
     pub fn limits(&self) -> ConnectionLimits {
         self.0.options.connections
     }
 
-    /// Opens a further port, for another protocol. It has the [protection](TcpOptions::port_security) and the budgets of this server, and
-    /// closes when the server is asked to stop. Call it in [`Builder::transport`](crate::Builder::transport).
+    /// Opens a further port, for another protocol. It has the [protection](TcpOptions::port_security) and the budgets
+    /// of this server, and closes when the server is asked to stop. Call it in
+    /// [`Builder::transport`](crate::Builder::transport).
     ///
-    /// `start` runs once, on the [client thread](Inbox::spawn). It returns a function that authenticates a connection, and then spawns
-    /// a task to serve it. Until that function returns, the connection is [anonymous](AnonymousConnections), and has the
-    /// [deadline of a handshake](ConnectionLimits::handshake_deadline).
+    /// `start` runs once, on the [client thread](Inbox::spawn). It returns a function that authenticates a connection,
+    /// and then spawns a task to serve it. Until that function returns, the connection is
+    /// [anonymous](AnonymousConnections), and has the [deadline of a handshake](ConnectionLimits::handshake_deadline).
     ///
-    /// With TLS, the port selects the first of `protocols` that the client offers (ALPN). Only some protocols need this, such as `h2`.
+    /// With TLS, the port selects the first of `protocols` that the client offers (ALPN). Only some protocols need
+    /// this, such as `h2`.
     ///
     /// # Errors
     /// The address is in use, or [exposed](TcpError::Exposed).
@@ -220,6 +235,7 @@ impl Tcp {
         let mut limits = self.limits();
         limits.handshakes_max = limits.handshakes_max.saturating_mul(options::FURTHER_PORT_SHARES);
         let listener = Listener::bind(address, limits)?;
+
         if needs_password {
             info!(
                 "{address} asks for no certificates, so it serves only users with a password, and nobody while users are off"
@@ -228,6 +244,7 @@ impl Tcp {
         if let Some(gap) = self.0.options.protection_gap(address, needs_password) {
             warn!("{gap}");
         }
+
         let tcp = self.0.clone();
         let mut stop = inbox.stop_guard();
         inbox.spawn(async move || {
@@ -254,8 +271,9 @@ impl Tcp {
     }
 
     /// Lets `create` make a service for each connection of a client, from the owner of its certificate and its
-    /// [token](crate::Client::with_token). Only the first call has an effect. Call it in [`Builder::transport`](crate::Builder::transport):
-    /// earlier connections have no service, and each response to [`ask`](crate::Client::ask) is empty there.
+    /// [token](crate::Client::with_token). Only the first call has an effect. Call it in
+    /// [`Builder::transport`](crate::Builder::transport): earlier connections have no service, and each response to
+    /// [`ask`](crate::Client::ask) is empty there.
     pub fn extend<S: ClientService + 'static>(
         &self,
         create: impl Fn(Option<CertificateOwner>, Option<&[u8]>) -> S + Send + Sync + 'static,
@@ -263,8 +281,8 @@ impl Tcp {
         self.0.extension.get_or_init(|| Extension(Box::new(move |owner, token| Box::new(create(owner, token)))));
     }
 
-    /// Cuts a link, as a network that loses all packets does. For demonstrations and tests. Returns `false` if it was cut
-    /// already.
+    /// Cuts a link, as a network that loses all packets does. For demonstrations and tests. Returns `false` if it was
+    /// cut already.
     pub fn cut(&self, link: Link) -> bool {
         self.0.has_cut_a_link.store(true, Relaxed);
         lock(&self.0.peers).cut(link)
@@ -275,7 +293,7 @@ impl Tcp {
         lock(&self.0.peers).cut_links.remove(&link)
     }
 
-    /// The status that remote clients get from the server with this inbox.
+    /// Returns the status that remote clients get from the server with this inbox.
     pub async fn status(&self, inbox: &Inbox) -> Result<ServerStatus, Error> {
         self.0.status(inbox).await
     }
@@ -289,15 +307,20 @@ impl Endpoint {
         let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
         let hello = handshake::receive_hello(&mut socket, &mut frames).await?;
         let response = hello.response(self.policy.this, self.policy.process);
+
         match self.admit(&hello, certificate) {
             Ok(Admitted::Server(server, lane)) => {
                 handshake::send(&mut socket, FrameKind::Hello, &response).await?;
+                // Only the dialer measures the round trip.
                 let round_trip = Duration::ZERO;
                 let process = hello.process;
+                // Dropping the handle lets the reading task run on its own.
                 drop(self.serve_peer(lane, ServerConnection { socket, frames, server, process, round_trip }));
             }
+            // Our hello names this process, which is all that a probe asks for.
             Ok(Admitted::Probe) => handshake::send(&mut socket, FrameKind::Hello, &response).await?,
             Ok(Admitted::Client(client, group)) => {
+                // The client cannot reach `server` itself, and asks this one to relay its bytes.
                 if let Role::Tunnel(server) = hello.role {
                     return group.open_tunnel(client, server, socket, hello).await;
                 }
@@ -313,6 +336,7 @@ impl Endpoint {
         Ok(())
     }
 
+    /// Checks the identity in a hello, and that this server has room for that server, or has the group of that client.
     fn admit(&self, hello: &Hello, certificate: Option<PeerCertificate>) -> Result<Admitted, HandshakeRefusal> {
         let has_room =
             |server, lane| lock(&self.tcp.peers).has_room_for(ProcessId { server, number: hello.process }, lane);
@@ -324,11 +348,18 @@ impl Endpoint {
         }
     }
 
+    /// Returns the endpoint of the group that a client has named, if that group can serve clients now.
     fn group(&self, group: GroupId) -> Result<GroupEndpoint, HandshakeRefusal> {
-        let inbox = self.host.group(group).ok_or_else(|| match self.host.is_stored(group) {
-            true => HandshakeRefusal::ClosedGroup { group },
-            false => HandshakeRefusal::UnknownGroup { group },
-        })?;
+        let Some(inbox) = self.host.group(group) else {
+            // A stored group may be opened soon, so the client should retry. An unknown one may be a wrong id.
+            return Err(if self.host.is_stored(group) {
+                HandshakeRefusal::ClosedGroup { group }
+            } else {
+                HandshakeRefusal::UnknownGroup { group }
+            });
+        };
+
+        // A group has no status while it opens or repairs its storage.
         let status = inbox.status();
         if status.borrow().is_none() {
             return Err(HandshakeRefusal::Repairing);
@@ -336,7 +367,8 @@ impl Endpoint {
         Ok(GroupEndpoint { tcp: self.tcp.clone(), inbox, status, policy: self.policy })
     }
 
-    /// Continues to send when a full socket accepts more bytes or a delayed message is due, and checks the timeouts.
+    /// Does the work on the connections to servers that the event loop does not trigger. It continues to send when a
+    /// full socket accepts more bytes or a delayed message is due, and it sends pings and checks the timeouts.
     async fn maintain_peers(self) {
         let mut timer = pin!(sleep(Duration::ZERO));
         let mut next_check = Instant::now();
@@ -349,8 +381,11 @@ impl Endpoint {
                     peers.keep_alive(now);
                     next_check = now + CHECK_INTERVAL;
                 }
+
                 let due = self.flush_peers(&mut peers, now);
-                timer.as_mut().reset(due.map_or(next_check, |due| due.min(next_check)).into());
+                let wake_at = due.map_or(next_check, |due| due.min(next_check));
+                timer.as_mut().reset(wake_at.into());
+                // A timer that has expired already will not wake this task, so the loop continues in that case.
                 if timer.as_mut().poll(context).is_pending() {
                     return Poll::Pending;
                 }
@@ -359,11 +394,15 @@ impl Endpoint {
         .await
     }
 
-    /// Returns the time at which a delayed message is due.
+    /// Writes to the sockets of all servers, and reports lost messages to their groups. Returns the time at which a
+    /// delayed message is due.
     fn flush_peers(&self, peers: &mut Peers, now: Instant) -> Option<Instant> {
+        // A full socket must wake `maintain_peers`, whoever calls this. Its waker is moved out meanwhile, because
+        // `flush` borrows all of `peers`.
         let waker = std::mem::replace(&mut peers.waker, Waker::noop().clone());
         let due = peers.flush(&mut Context::from_waker(&waker), now);
         peers.waker = waker;
+
         while let Some((peer, loss)) = peers.next_lost() {
             match loss {
                 Loss::Group(group) => self.host.unreachable(group, peer),
@@ -381,7 +420,9 @@ impl HostTransport for TcpTransport {
 
     fn flush(&mut self) {
         let mut peers = lock(&self.endpoint.tcp.peers);
-        if self.endpoint.flush_peers(&mut peers, Instant::now()).is_some() {
+        let due = self.endpoint.flush_peers(&mut peers, Instant::now());
+        // `maintain_peers` must set its timer for the delayed message.
+        if due.is_some() {
             peers.waker.wake_by_ref();
         }
     }
@@ -391,21 +432,26 @@ impl HostTransport for TcpTransport {
     }
 
     fn set_peers(&mut self, group: GroupId, peers: &BTreeMap<NodeId, PeerAddress>) {
+        // Move the group from its old addresses to the new ones. The tasks for an address that stays keep running.
         for dialing in self.dialing.values_mut() {
             dialing.groups.remove(&group);
         }
         for (peer, address) in peers {
             let dial = |lane| spawn_local(self.endpoint.clone().dial(*peer, lane, address.clone()));
             let begin = || Dialing { groups: BTreeSet::new(), tasks: [Lane::Main, Lane::Control].map(dial) };
-            self.dialing.entry((*peer, address.address.clone())).or_insert_with(begin).groups.insert(group);
+            let dialing = self.dialing.entry((*peer, address.address.clone())).or_insert_with(begin);
+            dialing.groups.insert(group);
         }
+        // Dropping an entry aborts its tasks.
         self.dialing.retain(|_, dialing| !dialing.groups.is_empty());
+
         let mut connections = lock(&self.endpoint.tcp.peers);
         connections.set_addresses(group, peers);
         connections.set_wanted(self.dialing.keys().map(|(peer, _)| *peer).collect());
     }
 
-    /// Replaces port 0 by the actual one.
+    /// Returns the address of this server if the configuration does not have it: the configured one with port 0
+    /// replaced by the actual port, or the bound one if none is configured.
     fn address(&self) -> Option<String> {
         let bound = self.endpoint.tcp.address.get()?;
         match self.endpoint.host.options().own_address() {
@@ -419,12 +465,14 @@ impl Drop for TcpTransport {
     fn drop(&mut self) {
         self.accepting.abort();
         self.dialing.clear();
-        // The client thread first receives the last replies.
+
+        // Close the connections of clients in a task of the client thread, which first receives the last replies.
         let tcp = self.endpoint.tcp.clone();
         let stop = self.endpoint.host.stop_guard();
-        self.endpoint
-            .host
-            .spawn(async move || [&tcp.clients, &tcp.admins].into_iter().for_each(|open| open.close_all(&stop)));
+        self.endpoint.host.spawn(async move || {
+            tcp.clients.close_all(&stop);
+            tcp.admins.close_all(&stop);
+        });
         lock(&self.endpoint.tcp.peers).close(&CloseReason::ShuttingDown);
         self.flush();
     }
@@ -436,7 +484,7 @@ impl Drop for Dialing {
     }
 }
 
-/// Waits for the groups that start with the host, so that a start that fails logs only its error.
+/// Logs the address once the groups that start with the host are running. A start that fails thus logs only its error.
 async fn log_address(address: SocketAddr, groups: Vec<Inbox>) {
     for group in groups {
         if group.status().wait_for(Option::is_some).await.is_err() {
@@ -450,6 +498,9 @@ fn malformed(error: impl std::fmt::Display) -> CloseReason {
     CloseReason::Malformed { what: error.to_string() }
 }
 
+/// The time between two calls of `Peers::keep_alive`, and so the precision of the timeouts between servers.
+/// `BUSY_CHECKS` in `peers.rs` counts these intervals.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The metric that counts the connections of clients and operators together.
 const CLIENTS_GAUGE: &str = "raft_network_client_connections";

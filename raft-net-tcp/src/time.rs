@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 /// same time.
 #[derive(Debug)]
 pub(crate) struct Backoff {
+    /// The next pause, before it is shortened.
     next: Duration,
     min: Duration,
     max: Duration,
@@ -16,10 +17,12 @@ impl Backoff {
         Self { next: min, min, max }
     }
 
+    /// Returns to the shortest pause, after a success.
     pub(crate) const fn reset(&mut self) {
         self.next = self.min;
     }
 
+    /// Returns the time to wait before the next attempt, and doubles the following one up to the maximum.
     pub(crate) fn pause(&mut self) -> Duration {
         let pause = self.next.mul_f64(rand::random_range(0.5..=1.0));
         self.next = self.next.saturating_mul(2).min(self.max);
@@ -27,7 +30,8 @@ impl Backoff {
     }
 }
 
-/// The time after this duration. It is at most 30 years from now, because an `Instant` cannot represent every time.
+/// Returns the time `duration` from now, but at most 30 years, because an `Instant` cannot represent every time. So
+/// callers may pass `Duration::MAX` for "never".
 pub(crate) fn deadline_after(duration: Duration) -> Instant {
     let now = Instant::now();
     now.checked_add(duration.min(Duration::from_hours(30 * 365 * 24))).unwrap_or(now)

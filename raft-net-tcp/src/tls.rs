@@ -1,4 +1,8 @@
-//! Connections with TLS 1.3, with a certificate on both sides, or without it.
+//! Secures connections with TLS 1.3 and a certificate on both sides, or leaves them plain if no certificate is set.
+//!
+//! Servers and clients pass each new TCP connection to `accept` or `connect`, and use the resulting `Socket` in the
+//! same way in both cases. Without the feature `tls`, the types of certificates have no values, so the callers need no
+//! `cfg`.
 //!
 //! A certificate states in a DNS name who its owner is, and so what the owner may do:
 //!
@@ -8,12 +12,13 @@
 //! | `operator` | any client or operator |
 //! | `client-7` | client 7 |
 //!
-//! The dialer of server 3 requires a certificate for `server-3`, wherever the server runs. A client that has no id accepts
-//! every server, because a load balancer may choose any of them. Other names in a certificate are for Redis and etcd clients.
+//! The side that connects to server 3 requires a certificate for `server-3`, wherever the server runs. A client that
+//! has no id for an address accepts every server, because a load balancer may choose any of them. Other names in a
+//! certificate are for Redis and etcd clients.
 //!
 //! One authority signs all certificates of a cluster. It must sign none for another cluster.
 //!
-//! Further ports have other rules: see [`PortSecurity`].
+//! *Further ports*, such as those for Redis and etcd clients, have other rules: see [`PortSecurity`].
 //!
 //! The cryptography is from `ring`. `aws-lc-rs` has a post-quantum key exchange, but its C code makes the first build
 //! much longer.
@@ -54,8 +59,8 @@ pub enum Tls {}
 #[derive(Clone, Debug)]
 pub enum PortTls {}
 
-/// The protection of [further ports](crate::Tcp::listen). With TLS, they accept versions 1.2 and 1.3, and every certificate of their
-/// authority.
+/// The protection of [further ports](crate::Tcp::listen). With TLS, they accept versions 1.2 and 1.3, and every
+/// certificate of their authority.
 #[derive(Clone, Debug, Default)]
 pub enum PortSecurity {
     /// The certificate and the authority of [the server](crate::TcpOptions::tls), if it has them.
@@ -67,11 +72,13 @@ pub enum PortSecurity {
     Plain,
 }
 
+/// A connection with or without TLS, which may run inside a tunnel.
 pub(crate) type Socket = Box<dyn Stream>;
 
 /// A socket, and the common name in the verified certificate of the other side.
 type NamedSocket = (Socket, Option<String>);
 
+/// The abilities of a [`Socket`]. `Any` lets [`move_to_this_thread`] find the TCP connection in it.
 pub(crate) trait Stream: Any + AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin {}
 
 impl<T: Any + AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin> Stream for T {}
@@ -80,11 +87,13 @@ impl<T: Any + AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin> Stream 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PeerCertificate {
     pub(crate) owner: CertificateOwner,
-    /// A prefix of its SHA-256. It may be short, because each attempt at a collision needs a signature of the authority.
+    /// Tells two certificates of the same owner apart. It is a prefix of the certificate's SHA-256, and may be short,
+    /// because each attempt at a collision needs a signature of the authority.
     pub(crate) fingerprint: u32,
 }
 
-/// With TLS, also returns the other side's certificate.
+/// Runs the server's side of TLS on a connection to its own port, if `tls` is set. With TLS, also returns the other
+/// side's certificate.
 pub(crate) async fn accept(tls: Option<&Tls>, socket: TcpStream) -> io::Result<(Socket, Option<PeerCertificate>)> {
     match tls {
         None => Ok((Box::new(socket), None)),
@@ -92,6 +101,8 @@ pub(crate) async fn accept(tls: Option<&Tls>, socket: TcpStream) -> io::Result<(
     }
 }
 
+/// Runs the server's side of TLS on a connection to a further port, as `security` demands. `inherited` is the
+/// certificate of the server's own port, and `protocols` are the names to offer by ALPN.
 pub(crate) async fn accept_on_port(
     security: &PortSecurity,
     inherited: Option<&Tls>,
@@ -105,8 +116,11 @@ pub(crate) async fn accept_on_port(
     }
 }
 
-/// Lets the runtime of this thread wait for a socket that another thread has opened. If the process has no file descriptor left for that,
-/// the other thread continues to report when the socket is ready.
+/// Registers a socket that another thread has opened with the runtime of this thread. Otherwise each event of the
+/// socket would first wake that other thread.
+///
+/// The socket is replaced by a duplicate. If the process has no file descriptor left for that, the other thread
+/// continues to report when the socket is ready.
 pub(crate) fn move_to_this_thread(socket: &mut Socket) {
     let Some(stream) = tcp_stream(&mut **socket) else { return };
     if let Ok(moved) = stream.as_fd().try_clone_to_owned().and_then(|copy| TcpStream::from_std(copy.into())) {
@@ -114,6 +128,7 @@ pub(crate) fn move_to_this_thread(socket: &mut Socket) {
     }
 }
 
+/// Returns the TCP connection in a plain socket, or in one that was accepted with TLS.
 fn tcp_stream(socket: &mut dyn Any) -> Option<&mut TcpStream> {
     #[cfg(feature = "tls")]
     if !socket.is::<TcpStream>() {
@@ -122,6 +137,8 @@ fn tcp_stream(socket: &mut dyn Any) -> Option<&mut TcpStream> {
     socket.downcast_mut()
 }
 
+/// Runs the client's side of TLS on an open connection or tunnel, if `tls` is set. The other side must then have the
+/// certificate of `server`, or that of any server for `None`.
 pub(crate) async fn connect(
     tls: Option<&Tls>,
     socket: impl Stream + 'static,
@@ -133,6 +150,9 @@ pub(crate) async fn connect(
         Some(tls) => tls.connect(socket, address, server).await,
     }
 }
+
+// Without the feature, the two types have no values. These methods can never be called, and only let the callers
+// compile.
 
 #[cfg(not(feature = "tls"))]
 impl PortTls {

@@ -1,4 +1,8 @@
-//! The formats on a connection: a handshake, and then frames with Raft messages or with requests and responses.
+//! The formats on a connection, which servers and clients share.
+//!
+//! A connection is a stream of frames (`frame.rs`), and begins with a handshake (`handshake.rs`). After that, servers
+//! exchange Raft messages (`message.rs`), and a client exchanges requests and responses with a server (`protocol.rs`,
+//! `status.rs`).
 
 pub mod frame;
 pub mod handshake;

@@ -1,7 +1,8 @@
-//! Name lookups that may be slow (fault N13).
+//! Resolves host names for `race.rs`, so that a slow or failing name server does not prevent connections (fault N13).
 //!
-//! The resolver of the system blocks, and cannot be cancelled. Each lookup therefore has a thread of its own, for which no
-//! runtime waits at its end. All callers in the process share one lookup per name.
+//! The resolver of the system blocks, and cannot be cancelled. Each lookup therefore has a thread of its own; a Tokio
+//! runtime would wait for its blocking threads when it shuts down. All callers in the process share one lookup per
+//! name, so retries do not pile up threads, and a lookup that outlasts one caller still serves the next.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -14,18 +15,22 @@ use tokio::time::timeout;
 
 use crate::sync::lock;
 
+/// The state of the lookups of one name.
 #[derive(Debug, Default)]
 struct Lookup {
+    /// Whether a thread is resolving the name now.
     is_running: bool,
     /// The result of the last successful lookup.
     addresses: Vec<SocketAddr>,
+    /// The error of the last failed lookup. It is reported only while there are no addresses.
     error: Option<Arc<io::Error>>,
 }
 
+/// The lookups by `HOST:PORT`. Callers wait on the channel for the end of a lookup.
 static LOOKUPS: Mutex<BTreeMap<String, watch::Sender<Lookup>>> = Mutex::new(BTreeMap::new());
 
-/// Resolves `HOST:PORT`. If the name server is slow or fails, returns the previous addresses. They may be outdated, but the
-/// handshake detects a wrong server.
+/// Resolves `HOST:PORT`. If the name server is slow or fails, returns the previous addresses. They may be outdated, but
+/// the handshake detects a wrong server.
 pub(super) async fn lookup(address: &str) -> io::Result<Vec<SocketAddr>> {
     match address.parse() {
         Ok(address) => Ok(vec![address]),
@@ -33,26 +38,36 @@ pub(super) async fn lookup(address: &str) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
+/// Like [`lookup`] for a name, with `resolve` as the blocking resolver.
 async fn lookup_with(
     address: &str,
     resolve: impl FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static,
 ) -> io::Result<Vec<SocketAddr>> {
     let shared = {
         let mut lookups = lock(&LOOKUPS);
+        // Limits the memory. Running lookups stay, so that no name gets a second thread.
         if lookups.len() >= NAMES_MAX {
             lookups.retain(|_, lookup| lookup.borrow().is_running);
         }
         lookups.entry(address.into()).or_default().clone()
     };
-    if shared.send_if_modified(|lookup| !std::mem::replace(&mut lookup.is_running, true)) {
+
+    // The test and the change are atomic, so only one of several concurrent callers starts a thread.
+    let starts_lookup = shared.send_if_modified(|lookup| {
+        let was_idle = !lookup.is_running;
+        lookup.is_running = true;
+        was_idle
+    });
+    if starts_lookup {
         let address = address.to_owned();
         let running = shared.clone();
-        if let Err(error) =
-            thread::Builder::new().name("lookup".into()).spawn(move || finish(&running, resolve(&address)))
-        {
+        let spawned = thread::Builder::new().name("lookup".into()).spawn(move || finish(&running, resolve(&address)));
+        if let Err(error) = spawned {
             finish(&shared, Err(error));
         }
     }
+
+    // Without previous addresses, there is nothing to fall back on, so only the caller's own deadline ends the wait.
     let time_max = if shared.borrow().addresses.is_empty() { Duration::MAX } else { REFRESH_TIME_MAX };
     drop(timeout(time_max, shared.subscribe().wait_for(|lookup| !lookup.is_running)).await);
     match &*shared.borrow() {
@@ -61,6 +76,7 @@ async fn lookup_with(
     }
 }
 
+/// Stores the result of a lookup, and wakes the callers. A failure keeps the previous addresses.
 fn finish(shared: &watch::Sender<Lookup>, result: io::Result<Vec<SocketAddr>>) {
     shared.send_modify(|lookup| {
         lookup.is_running = false;
@@ -71,9 +87,11 @@ fn finish(shared: &watch::Sender<Lookup>, result: io::Result<Vec<SocketAddr>>) {
     });
 }
 
-/// A caller that has the previous addresses waits this long for new ones.
+/// A caller that has the previous addresses waits this long for new ones. It is enough for a nearby name server, and is
+/// the delay of each connection while that server hangs.
 const REFRESH_TIME_MAX: Duration = Duration::from_millis(50);
 
+/// At this number of names, the stored results are discarded. That is far more than the servers of a cluster.
 const NAMES_MAX: usize = 1024;
 
 #[cfg(test)]

@@ -1,5 +1,9 @@
 //! Connects to a name with several addresses, of which some may be dead (Happy Eyeballs, RFC 8305).
 //!
+//! A dead address often does not respond at all, so trying one address after another would cost a whole timeout for
+//! each. Instead, the attempts begin a short time apart and run concurrently, and the first success wins. A client
+//! races its routes to a server in the same way, with [`first_success`].
+//!
 //! The connector of `hyper-util` would try the addresses of one family in sequence, and add an HTTP stack to the
 //! library.
 
@@ -16,14 +20,15 @@ use super::lookup::lookup;
 
 /// Opens a TCP connection to `HOST:PORT`, but not to the `excluded` addresses of the host. Returns the address too.
 ///
-/// While no address responds, each second begins another round with a new lookup, because the server may have moved. Earlier
-/// rounds continue, because the round trip may be long.
+/// While no address responds, each second begins another round with a new lookup, because the server may have moved.
+/// Earlier rounds continue, because the round trip may be long.
 pub(crate) async fn connect_tcp(address: &str, excluded: &[SocketAddr]) -> io::Result<(TcpStream, SocketAddr)> {
     let mut rounds = FuturesUnordered::new();
     for _ in 0..ROUNDS_MAX {
         let mut addresses = lookup(address).await?;
         addresses.retain(|address| !excluded.contains(address));
         rounds.push(connect_to_first(addresses));
+        // The first round that ends decides, also with an error. Only silence leads to another round.
         if let Ok(Some(result)) = timeout(ROUND_INTERVAL, rounds.next()).await {
             return result;
         }
@@ -31,7 +36,9 @@ pub(crate) async fn connect_tcp(address: &str, excluded: &[SocketAddr]) -> io::R
     Err(io::ErrorKind::TimedOut.into())
 }
 
-/// A refused connection takes precedence over other errors, because it shows that the machine runs.
+/// Connects to the first of `addresses` that accepts, and returns the socket and that address.
+///
+/// If all fail, a refused connection takes precedence over other errors, because it shows that the machine runs.
 pub(crate) async fn connect_to_first(addresses: Vec<SocketAddr>) -> io::Result<(TcpStream, SocketAddr)> {
     let connect = |address: SocketAddr| async move {
         let socket = TcpStream::connect(address).await?;
@@ -39,12 +46,15 @@ pub(crate) async fn connect_to_first(addresses: Vec<SocketAddr>) -> io::Result<(
     };
     let attempts: Vec<_> = addresses.into_iter().map(connect).collect();
     first_success(attempts, ATTEMPT_DELAY).await.map_err(|errors| {
+        // `false` sorts first, so this finds a refusal if there is one, and otherwise the first error.
         let error = errors.into_iter().min_by_key(|error| error.kind() != io::ErrorKind::ConnectionRefused);
         error.unwrap_or_else(|| io::Error::other("the name has no address"))
     })
 }
 
-/// Begins the attempts in order: each one after `delay`, or as soon as an earlier one fails. The first success cancels the others.
+/// Returns the result of the first attempt that succeeds, and cancels the others. If all fail, returns their errors.
+///
+/// The attempts begin in order: each one after `delay`, or as soon as an earlier one fails.
 pub(crate) async fn first_success<T, E>(
     attempts: Vec<impl Future<Output = Result<T, E>>>,
     delay: Duration,
@@ -54,20 +64,26 @@ pub(crate) async fn first_success<T, E>(
     let mut errors = Vec::new();
     loop {
         running.extend(waiting.next());
-        match timeout(if waiting.len() > 0 { delay } else { Duration::MAX }, running.next()).await {
+        let until_next_attempt = if waiting.len() > 0 { delay } else { Duration::MAX };
+        match timeout(until_next_attempt, running.next()).await {
             Ok(Some(Ok(success))) => return Ok(success),
             Ok(Some(Err(error))) => errors.push(error),
+            // No attempt runs, and none was left to begin.
             Ok(None) => return Err(errors),
+            // The delay has passed, so the next attempt joins the running ones.
             Err(_) => {}
         }
     }
 }
 
-/// The value that RFC 8305 recommends.
+/// The time between the starts of two attempts. RFC 8305 recommends this value.
 pub(crate) const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
+/// The time after which a silent name is looked up again. It is also the initial retransmission timeout of TCP (RFC
+/// 6298).
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Limits the wait for a silent host to 5 s, plus the time of the lookups.
 const ROUNDS_MAX: u32 = 5;
 
 #[cfg(test)]

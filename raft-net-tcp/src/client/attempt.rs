@@ -1,4 +1,7 @@
-//! One attempt of a request: the connection to one server, and its response.
+//! One attempt of a request: connects to one server if necessary, sends the request, and waits for the response.
+//!
+//! `leader_search.rs` calls this for each server that it tries, and `client.rs` for a request to one particular server.
+//! An error tells them whether the request may have been sent, because only then can it have taken effect.
 
 use std::time::{Duration, Instant};
 
@@ -10,13 +13,19 @@ use super::{Client, ClientError, Token};
 use crate::wire::handshake::{HandshakeError, HandshakeRefusal};
 use crate::wire::protocol::{RequestBody, ResponseBody};
 
+/// Why an attempt has no response.
 pub(super) enum AttemptError {
+    /// There was no connection, so the request has had no effect.
     NotSent(HandshakeError),
+    /// The connection broke, or the time ran out. The request may have taken effect.
     NoResponse,
 }
 
 impl Client {
-    /// Returns the server that has responded, and its response. A long transfer postpones `deadline`.
+    /// Sends `body` to `server` once, and returns the id of the server that has responded, and its response. That id
+    /// differs from `server` only for [`ANY_SERVER`](Self::ANY_SERVER).
+    ///
+    /// Gives up after `timeout` without progress, or at `deadline`. A long transfer postpones `deadline`.
     pub(super) async fn attempt(
         &mut self,
         server: NodeId,
@@ -27,25 +36,30 @@ impl Client {
         deadline: &mut Instant,
     ) -> Result<(NodeId, ResponseBody), AttemptError> {
         let now = self.connect(server, need, search, *deadline).await?;
+
         let mut response_deadline;
         let deadline = if let RequestBody::Change { timeout, .. } = &mut body {
-            // The server gives up at the deadline, and its response gives the reason.
+            // Only the server can tell why a change of the cluster is not complete. So the server gives up at the
+            // deadline, and the client waits a little longer for the response with that reason.
             *timeout = deadline.saturating_duration_since(now).min(*timeout);
             response_deadline = deadline.checked_add(self.options.attempt_max / 2).unwrap_or(*deadline);
             &mut response_deadline
         } else {
             deadline
         };
+
         let connection = self.connections.get_mut(&server).ok_or(AttemptError::NoResponse)?;
         let reached = connection.info.server;
         let response = connection.request(body, now, timeout, deadline).await;
+        // The connection is broken or hangs, so the next attempt opens a new one.
         if response.is_none() {
             self.connections.remove(&server);
         }
         Ok((reached, response.ok_or(AttemptError::NoResponse)?))
     }
 
-    /// Makes sure that there is an open connection. Returns the current time.
+    /// Makes sure that there is an open connection to `server`. Returns the current time, so that the caller need not
+    /// read the clock again.
     pub(super) async fn connect(
         &mut self,
         server: NodeId,
@@ -59,10 +73,13 @@ impl Client {
         {
             return Ok(now);
         }
+
         self.connections.remove(&server);
+        // This case is rare and its future is large. The box keeps it out of the future of every request.
         Box::pin(self.reconnect(server, need, search, deadline)).await.map(|()| Instant::now())
     }
 
+    /// Opens a connection to `server`, sends the requests that set it up, and stores it in `connections`.
     async fn reconnect(
         &mut self,
         server: NodeId,
@@ -71,32 +88,46 @@ impl Client {
         mut deadline: Instant,
     ) -> Result<(), AttemptError> {
         let mut connection = self.open(server, need, search, deadline).await.map_err(AttemptError::NotSent)?;
+
+        // The caller's request has not been sent during the setup, so a failure here is `NotSent`. The server may just
+        // be slow, so the next setup gets twice the time.
         let timeout = search.setup_timeout;
         let mut no_response = || {
             search.setup_timeout = timeout.saturating_mul(2);
             AttemptError::NotSent(HandshakeError::Deadline)
         };
+
+        // A server keeps a token only for the connection on which it has arrived.
         if let Some(Token(token)) = &self.token {
             let response = connection.request(RequestBody::Token(token), Instant::now(), timeout, &mut deadline).await;
-            response.filter(|response| *response == ResponseBody::Done).ok_or_else(&mut no_response)?;
+            if response != Some(ResponseBody::Done) {
+                return Err(no_response());
+            }
         }
+
+        // This address may be all that the client has. It needs the members to follow a hint, and to continue if this
+        // server fails.
         if server == Self::ANY_SERVER {
             let response = connection.request(RequestBody::Status, Instant::now(), timeout, &mut deadline).await;
             if let ResponseBody::Status(status) = response.ok_or_else(&mut no_response)? {
                 self.discover_from(&status);
             }
         }
+
         self.connections.insert(server, connection);
         Ok(())
     }
 }
 
 impl AttemptError {
+    /// Converts this into the error of a request that was meant only for `server`.
     pub(super) fn at(self, server: NodeId) -> ClientError {
         match self {
+            // This refusal comes from the server that should have opened the tunnel, not from `server`.
             Self::NotSent(HandshakeError::Refused(refusal @ HandshakeRefusal::NoTunnel { .. })) => {
                 ClientError::Unreachable { reason: refusal.to_string() }
             }
+            // The server runs, but refuses this client, or the versions differ, whichever side has noticed that.
             Self::NotSent(
                 HandshakeError::Refused(refusal)
                 | HandshakeError::Refusing(refusal @ HandshakeRefusal::WrongVersion { .. }),

@@ -1,4 +1,8 @@
-//! The backup of a remote cluster. `raft-runtime` has the copy loop and the file format.
+//! The backup of a remote cluster.
+//!
+//! `raft-runtime` has the copy loop and the file format. It copies a snapshot and the entries after it from a
+//! [`BackupSource`], and this file implements that trait with the requests of a [`Client`]. Each attempt first chooses
+//! a server and the last entry to copy, and then reads everything from that server.
 
 use std::path::Path;
 
@@ -10,15 +14,17 @@ use super::{Client, ClientError, ClientResponse};
 use crate::wire::protocol::{RequestBody, ResponseBody};
 use crate::wire::status::ServerStatus;
 
+/// A remote cluster as the source of a backup.
 struct RemoteSource {
+    /// Has the role of an operator.
     client: Client,
-    /// The server that has answered the read of this attempt.
+    /// The server from which this attempt reads. It has no meaning until an attempt has begun.
     server: NodeId,
 }
 
 impl Client {
-    /// Saves the state of the cluster in a new file. It contains all writes that were acknowledged before. Needs the rights of an
-    /// [`operator`](Self::operator).
+    /// Saves the state of the cluster in a new file. It contains all writes that were acknowledged before. Needs the
+    /// rights of an [`operator`](Self::operator).
     ///
     /// If no leader is found until the deadline, the [newest server](Self::newest_without_leader) gives a backup that
     /// [may be old](BackupInfo::may_be_old).
@@ -29,15 +35,17 @@ impl Client {
         RemoteSource { client: self.operator(), server: NodeId(0) }.save(path).await
     }
 
-    /// The status of the server that has applied the most, and has not halted. `None` if any server has a leader, if none has data, or
-    /// if they belong to different lineages.
+    /// Returns the status of the server that has applied the most, and has not halted. Returns `None` if any server has
+    /// a leader, if none has data, or if they belong to different lineages.
     pub async fn newest_without_leader(&mut self) -> Option<ServerStatus> {
         let statuses = self.statuses().await.into_iter().filter_map(|(_, status)| status.ok());
         let running: Vec<ServerStatus> = statuses.filter(|status| status.fault.is_none()).collect();
         let with_data = || running.iter().filter(|status| status.last_applied > LogIndex(0));
         let newest = with_data().max_by_key(|status| status.last_applied)?;
+
         let has_leader = running.iter().any(|status| status.leader.is_some());
-        // After a restore, a server of the old cluster may have the longer log.
+        // A restore begins a new lineage. A server of the old cluster may have the longer log, so the indexes of two
+        // lineages do not show which state is newer.
         let is_split = with_data().any(|status| status.lineage != newest.lineage);
         if has_leader || is_split { None } else { Some(newest.clone()) }
     }
@@ -49,7 +57,8 @@ impl BackupSource for RemoteSource {
     }
 
     async fn begin(&mut self) -> Result<(LogIndex, Option<Digest>), BackupError> {
-        // The answer does not matter. The server that gives it has applied all acknowledged writes.
+        // The query is linearizable, so the server that answers it has applied all acknowledged writes. The answer
+        // itself does not matter.
         let ClientResponse { server, index, hash, .. } = self.client.query(&[]).await.map_err(failed)?;
         self.server = server;
         Ok((index, hash))
@@ -58,7 +67,9 @@ impl BackupSource for RemoteSource {
     async fn begin_without_leader(&mut self) -> Option<(LogIndex, Option<Digest>)> {
         let ServerStatus { id, last_applied, .. } = self.client.newest_without_leader().await?;
         self.server = id;
-        // The response has the hash of the entry before the requested one. If the request is denied, the copy reports that.
+
+        // The response has the hash of the entry before the requested one. If the request is denied, the copy reports
+        // that.
         let after = self.client.blocks(id, last_applied.next(), last_applied.next()).await;
         Some((last_applied, after.ok().and_then(|(previous, _)| previous)))
     }
@@ -76,8 +87,10 @@ impl BackupSource for RemoteSource {
     }
 }
 
+/// Converts the error of a request into that of a backup.
 fn failed(error: ClientError) -> BackupError {
     match error {
+        // The server has replaced the entries by a newer snapshot during the copy.
         ClientError::Compacted { .. } => BackupError::Interrupted,
         ClientError::Unreadable { server } => BackupError::Unreadable { server },
         error => BackupError::Request(error.into()),

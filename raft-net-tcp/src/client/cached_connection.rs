@@ -1,4 +1,11 @@
-//! A connection that a client keeps from one request to the next.
+//! A connection that a client keeps from one request to the next, and the time limits of a request on it.
+//!
+//! The connection belongs to this client alone, or is shared with others (`pool.rs`). `attempt.rs` uses both in the
+//! same way.
+//!
+//! A fixed timeout would make a large request on a narrow link fail each time (fault N12). So the timeout measures the
+//! time without *progress*: a ping of the server about the request, or a part of a response. `connection.rs` notes when
+//! that last happened.
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -13,10 +20,12 @@ use crate::client::pool::SharedConnection;
 use crate::sync::lock;
 use crate::wire::protocol::{RequestBody, ResponseBody};
 
+/// An open connection of one client, for one request at a time.
 #[derive(Debug)]
 pub(super) struct CachedConnection {
     kind: ConnectionKind,
     timer: ReusableTimer,
+    /// When this client last got a response here, or else when it got the connection.
     last_response: Instant,
     pub(super) info: Arc<ConnectionInfo>,
 }
@@ -27,7 +36,8 @@ enum ConnectionKind {
     Shared(SharedConnection),
 }
 
-/// Moving a deadline back is cheap, because Tokio reschedules a timer only when the old deadline expires.
+/// One timer for all requests of a connection. That is cheaper than a new timer per request: if a deadline is
+/// postponed, Tokio reschedules the timer only when the old deadline expires.
 #[derive(Debug)]
 struct ReusableTimer(Pin<Box<Sleep>>);
 
@@ -44,6 +54,8 @@ impl CachedConnection {
         Self { kind, timer: ReusableTimer(Box::pin(sleep(Duration::ZERO))), last_response: Instant::now(), info }
     }
 
+    /// Returns whether the connection seems to be open. If a command were sent on a connection that the server has
+    /// closed meanwhile, its outcome would be unknown for no reason.
     pub(super) async fn is_open(&mut self, now: Instant) -> bool {
         match &mut self.kind {
             ConnectionKind::Exclusive(connection) => {
@@ -53,8 +65,8 @@ impl CachedConnection {
         }
     }
 
-    /// Waits while the request makes progress at least once per `timeout`, but not beyond `deadline`. The time in which bytes
-    /// are transferred postpones the deadline (fault N12).
+    /// Sends a request at the time `now`, and returns its response. Waits while the request makes progress at least
+    /// once per `timeout`, but not beyond `deadline`. The time in which bytes are transferred postpones the deadline.
     ///
     /// After `None`, do not use the connection again: it is broken or hangs.
     pub(super) async fn request(
@@ -66,14 +78,18 @@ impl CachedConnection {
     ) -> Option<ResponseBody> {
         let info = &self.info;
         let first_deadline = *deadline;
+        // No response can arrive before a round trip has passed, however long that is.
         let timeout = timeout.saturating_add(info.round_trip);
         let limit =
             |since: Instant, deadline: Instant| since.checked_add(timeout).map_or(deadline, |it| it.min(deadline));
         let until = limit(now, first_deadline);
+        // Called whenever the timer expires. Progress from before this request does not count.
         let postponed = || {
             let activity = *lock(&info.activity);
-            *deadline = first_deadline + activity.last_transfer.saturating_duration_since(now);
-            limit(now.max(activity.last_sign), *deadline)
+            let transfer_time = activity.last_transfer.saturating_duration_since(now);
+            *deadline = first_deadline + transfer_time;
+            let last_progress = now.max(activity.last_sign);
+            limit(last_progress, *deadline)
         };
         let response = match &mut self.kind {
             ConnectionKind::Exclusive(connection) => {
@@ -82,6 +98,7 @@ impl CachedConnection {
             }
             ConnectionKind::Shared(connection) => {
                 let response = self.timer.wait_until(until, postponed, connection.request(body)).await;
+                // The caller drops only its own handle, so the pool must decide whether the connection hangs.
                 if response.is_none() {
                     connection.report_timeout(now);
                 }
@@ -95,6 +112,8 @@ impl CachedConnection {
     }
 }
 
+/// Sends the enqueued request `number`, and waits for its response. Skips the responses to earlier requests, whose
+/// callers have cancelled them.
 async fn exchange(connection: &mut ClientConnection, number: u64) -> Result<ResponseBody, ConnectionError> {
     loop {
         let response = connection.receive().await?;
@@ -105,7 +124,8 @@ async fn exchange(connection: &mut ClientConnection, number: u64) -> Result<Resp
 }
 
 impl ReusableTimer {
-    /// When the deadline expires, `postponed` may return a later one.
+    /// Returns the output of `future`, or `None` if `deadline` comes first. Whenever the deadline expires, `postponed`
+    /// may return a later one.
     async fn wait_until<F: Future>(
         &mut self,
         deadline: Instant,
@@ -118,6 +138,8 @@ impl ReusableTimer {
             if let Poll::Ready(output) = future.as_mut().poll(context) {
                 return Poll::Ready(Some(output));
             }
+
+            // After a reset, the timer must be polled again, so that it wakes this task.
             while self.0.as_mut().poll(context).is_ready() {
                 let later = postponed().into();
                 if later <= self.0.deadline() {
@@ -131,7 +153,8 @@ impl ReusableTimer {
     }
 }
 
-/// For this long after a response, a connection counts as open, because a check is slow.
+/// For this long after a response, a connection counts as open without a check. The check yields to the runtime, which
+/// would slow down a client that sends one request after another.
 const OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
-//! A connection to one server.
+//! A client's connection to one server: writes requests as frames, and reads the frames of the responses.
+//!
+//! Each request gets a number, which its response repeats. This file has no retries, and no time limits for requests:
+//! `cached_connection.rs` adds the limits, and `pool.rs` shares a connection between clients. For them, it notes the
+//! signs that a slow request still makes progress.
 
 use std::future::{Future as _, poll_fn};
 use std::io;
@@ -28,6 +32,7 @@ pub struct ClientConnection {
     socket: Socket,
     frames: FrameReader,
     requests: RequestBuffer,
+    /// The number of bytes at the start of `requests.unsent` that the socket has already accepted.
     sent: usize,
     pub(super) info: Arc<ConnectionInfo>,
 }
@@ -35,20 +40,26 @@ pub struct ClientConnection {
 /// The part of a connection that all its users see.
 #[derive(Debug)]
 pub(super) struct ConnectionInfo {
+    /// The id that the server has given in the handshake.
     pub(super) server: NodeId,
+    /// Measured once, during the handshake.
     pub(super) round_trip: Duration,
+    /// Whether the connection leads through another server.
     pub(super) is_tunnel: bool,
     pub(super) activity: Mutex<Activity>,
 }
 
-/// Signs of progress other than responses (fault N12).
+/// Signs of progress other than complete responses. They keep a client from timing out while a large or slow request is
+/// under way (fault N12).
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Activity {
+    /// When a ping of the server or a part of a response last arrived.
     pub(super) last_sign: Instant,
-    /// When a part of a request or of a response last arrived.
+    /// When a part of a request last reached the server, according to its ping, or a part of a response arrived here.
     pub(super) last_transfer: Instant,
 }
 
+/// Numbers requests, and collects their frames for one write.
 #[derive(Debug, Default)]
 pub(crate) struct RequestBuffer {
     last_number: u64,
@@ -99,7 +110,11 @@ impl ClientConnection {
         Ok(Self::new(timeout(deadline, connecting).await.unwrap_or(Err(HandshakeError::Deadline))?, false))
     }
 
-    /// Connects to `server` through a tunnel of the server at `address`. Calls `on_tunnel` as soon as the tunnel is open.
+    /// Connects to `server` through a tunnel of the server at `address`, whose id is `gateway` if that is known. Calls
+    /// `on_tunnel` as soon as the tunnel is open.
+    ///
+    /// There are two handshakes: the first asks the gateway for the tunnel, and the second runs inside it with
+    /// `server`.
     pub(super) async fn connect_through(
         address: &str,
         gateway: Option<NodeId>,
@@ -113,14 +128,22 @@ impl ClientConnection {
         loop {
             let tunnel = handshake::connect(address, gateway, tls, hello).await?.socket;
             on_tunnel();
-            match handshake::establish(tunnel, address, Some(server), tls, inner).await {
-                Err(error) if inner.downgrade(&error) => {}
-                result => return Ok(Self::new(result?, true)),
+            let error = match handshake::establish(tunnel, address, Some(server), tls, inner).await {
+                Ok(connection) => return Ok(Self::new(connection, true)),
+                Err(error) => error,
+            };
+
+            // A server with an older protocol version is dialed again with that version. Its refusal has ended the
+            // connection, so that needs a new tunnel.
+            let is_downgraded = inner.downgrade(&error);
+            if !is_downgraded {
+                return Err(error);
             }
         }
     }
 
     fn new(ServerConnection { socket, mut frames, server, round_trip, .. }: ServerConnection, is_tunnel: bool) -> Self {
+        // The handshake has allowed only small frames.
         frames.set_length_max(CLIENT_FRAME_BYTES_MAX);
         let now = Instant::now();
         let activity = Mutex::new(Activity { last_sign: now, last_transfer: now });
@@ -133,13 +156,19 @@ impl ClientConnection {
         self.requests.add(body)
     }
 
+    /// Moves all frames of `requests` to the next flush.
+    ///
     /// Do not combine this with [`enqueue`](Self::enqueue): both would use the same numbers.
     pub(crate) fn enqueue_all(&mut self, requests: &mut RequestBuffer) {
         if self.requests.unsent.is_empty() {
+            // Swapping the buffers saves a copy.
             std::mem::swap(&mut self.requests.unsent, &mut requests.unsent);
         } else {
+            // Under steady traffic, a flush may never reach the end and clear the buffer. So the sent bytes are removed
+            // here, but only once they are the larger part, because that moves the rest.
             if self.sent > self.requests.unsent.len() / 2 {
-                self.requests.unsent.drain(..std::mem::take(&mut self.sent));
+                self.requests.unsent.drain(..self.sent);
+                self.sent = 0;
             }
             self.requests.unsent.append(&mut requests.unsent);
         }
@@ -154,6 +183,7 @@ impl ClientConnection {
         Ok(poll_fn(|context| self.poll_flush(context)).await?)
     }
 
+    /// Writes the enqueued bytes, as far as the socket accepts them. Clears the buffer once all of them are flushed.
     fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while let Some(left) = self.requests.unsent.get(self.sent..).filter(|left| !left.is_empty()) {
             let count = ready!(Pin::new(&mut self.socket).poll_write(context, left))?;
@@ -172,10 +202,14 @@ impl ClientConnection {
             if let Some(response) = self.received()? {
                 return Ok(response);
             }
+            // Bytes have arrived, but their frame is incomplete: a large response is being transferred.
             if has_read && self.frames.unread_bytes() > 0 {
                 self.info.record(RequestProgress::Receiving);
             }
+
             let reading = poll_fn(|context| {
+                // A write that blocks must not keep us from reading: the responses to earlier requests and the pings of
+                // the server arrive meanwhile.
                 if !self.requests.unsent.is_empty() {
                     let _ = self.poll_flush(context)?;
                 }
@@ -195,20 +229,23 @@ impl ClientConnection {
                 FrameKind::Response => return Ok(Some(codec::decode(frame.body)?)),
                 FrameKind::Goodbye => return Err(ConnectionError::Closed(codec::decode(frame.body)?)),
                 FrameKind::Ping => self.info.record(codec::decode(frame.body)?),
+                // A server sends none of these to a client after the handshake.
                 FrameKind::Hello | FrameKind::Refusal | FrameKind::Message | FrameKind::Request => {}
             }
         }
         Ok(None)
     }
 
-    /// Whether the connection seems to be open.
+    /// Returns whether the connection seems to be open, without waiting for the server.
     pub async fn is_open(&mut self) -> bool {
-        // Tokio polls its sockets only between tasks.
+        // Tokio polls its sockets only between tasks. Without this, it may not have noticed that the server has closed
+        // the connection.
         yield_now().await;
         loop {
             let mut read = pin!(self.socket.read_buf(self.frames.read_buffer()));
             match poll_fn(|context| Poll::Ready(read.as_mut().poll(context))).await {
                 Poll::Ready(Ok(0) | Err(_)) => return false,
+                // The end of the stream may follow these bytes. They stay in the buffer for `receive`.
                 Poll::Ready(Ok(_)) => {}
                 Poll::Pending => return true,
             }
@@ -217,6 +254,7 @@ impl ClientConnection {
 }
 
 impl ConnectionInfo {
+    /// Notes a sign of progress at the current time.
     fn record(&self, progress: RequestProgress) {
         let mut activity = lock(&self.activity);
         let now = Instant::now();
@@ -228,6 +266,7 @@ impl ConnectionInfo {
 }
 
 impl Identity {
+    /// Returns the first frame of a handshake with `server`, or with any server.
     fn hello(&self, server: Option<NodeId>) -> Hello {
         let receiver = server.map(|id| u64::from(id.0));
         let Self { cluster, group, client, role, .. } = *self;
@@ -236,10 +275,12 @@ impl Identity {
 }
 
 impl RequestBuffer {
+    /// Appends the frame of a request, and returns its number. Returns `None`, and adds nothing, if it is too large.
     pub(crate) fn add(&mut self, body: RequestBody<'_>) -> Option<u64> {
         let number = self.last_number.wrapping_add(1);
         let request = ClientRequest { number, body };
-        if !frame::encode_into(FrameKind::Request, &request, CLIENT_FRAME_BYTES_MAX, &mut self.unsent) {
+        let fits = frame::encode_into(FrameKind::Request, &request, CLIENT_FRAME_BYTES_MAX, &mut self.unsent);
+        if !fits {
             return None;
         }
         self.last_number = number;
@@ -247,6 +288,8 @@ impl RequestBuffer {
     }
 }
 
+/// Returns the refusal of a request that does not fit into a frame. The client creates it itself, because a server
+/// would close the connection, and the outcome would seem unknown.
 pub(crate) fn too_large_response() -> ResponseBody {
     let limit = u64::try_from(CLIENT_FRAME_BYTES_MAX).unwrap_or(u64::MAX);
     ResponseBody::Refused(Refusal::TooLarge { limit })

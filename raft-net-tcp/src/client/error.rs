@@ -1,4 +1,7 @@
 //! Errors of a client.
+//!
+//! The main question after a failed write is whether it may have been applied, and [`ClientError::is_unknown`] answers
+//! it. The messages are written for an operator, so most of them also say what to do next.
 
 use raft_core::error::{Obstacle, Refusal};
 use raft_core::{LogIndex, NodeId};
@@ -7,8 +10,8 @@ use raft_typed::session::SessionError;
 use super::Client;
 use crate::wire::handshake::HandshakeRefusal;
 
-/// Why a request failed. A write had no effect, unless [`is_unknown`](Self::is_unknown) holds. After a change of the members
-/// or the leader that was not finished, check the members: its first steps may remain.
+/// Why a request failed. A write had no effect, unless [`is_unknown`](Self::is_unknown) holds. After a change of the
+/// members or the leader that was not finished, check the members: its first steps may remain.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
@@ -148,6 +151,7 @@ impl From<SessionError> for ClientError {
     }
 }
 
+/// Formats a problem with the id of its server, unless that server is only known by its address.
 pub(super) fn about(server: NodeId, problem: impl std::fmt::Display) -> String {
     if server == Client::ANY_SERVER { problem.to_string() } else { format!("server {server}: {problem}") }
 }

@@ -1,6 +1,10 @@
-//! Lists and changes the members of the cluster.
+//! Lists and changes the members of the cluster, and sends the other requests of an operator.
 //!
-//! The client sends a change to the leader, which executes it like one of its own [`Raft`](crate::Raft) handle, and responds at its end.
+//! The client sends a change to the leader. The leader executes it like a request of its own [`Raft`](crate::Raft)
+//! handle, and responds when it is complete. If that response is lost, the client sends the change again, and takes the
+//! refusal "nothing to change" for success.
+//!
+//! This file also adds the members in a response to the servers that the client may use (`discover_from`).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -21,10 +25,11 @@ use crate::wire::protocol::{RequestBody, ResponseBody};
 use crate::wire::status::ServerStatus;
 
 impl Client {
-    /// Returns the status of the leader, which lists the members. If no leader responds, returns that of the server with
-    /// the newest log; its list also shows the lost disks that the others report.
+    /// Returns the status of the leader, which lists the members. If no leader responds, returns that of the server
+    /// with the newest log; its list also shows the lost disks that the others report.
     pub async fn members(&mut self) -> Result<ServerStatus, ClientError> {
         let mut search = self.search(self.deadline());
+        // An election may be under way, so the servers are asked repeatedly, but only for the time of two attempts.
         let last_poll = deadline_after(self.options.attempt_max.saturating_mul(2)).min(search.deadline);
         let mut responses: BTreeMap<NodeId, ServerStatus> = BTreeMap::new();
         loop {
@@ -32,6 +37,7 @@ impl Client {
             if let Some(leader) = newest_leader(&statuses) {
                 return Ok(leader.clone());
             }
+
             responses.extend(statuses.into_iter().map(|status| (status.id, status)));
             if Instant::now() >= last_poll {
                 // Servers that wait to be added have no list, and an empty one would look like success to a script.
@@ -51,12 +57,14 @@ impl Client {
     pub async fn add_member(&mut self, id: NodeId, address: &str) -> Result<Vec<MemberStatus>, ClientError> {
         let deadline = self.deadline();
         let ServerStatus { members, id: server, leader, configuration_index, .. } = self.members().await?;
-        let is_address_change = match members.iter().find(|member| member.id == id) {
+
+        // A wrong address would cut an existing member off, so a change of its address is checked first.
+        let may_change_address = match members.iter().find(|member| member.id == id) {
             Some(member) => member.address.as_deref() != Some(address),
-            // The list of a follower may lack a member (fault C7).
+            // Only the leader's list proves that the server is new. That of a follower may be outdated.
             None => leader != Some(server),
         };
-        if is_address_change {
+        if may_change_address {
             self.check_new_address(id, address, server).await?;
         }
         let request = ClusterRequest::AddVoter { id, address: address.into() };
@@ -66,7 +74,10 @@ impl Client {
                 Err(ClientError::Timeout { unknown: true }) if Instant::now() < deadline => search.pause().await,
                 result => return result,
             }
-            // The response is lost. Catching up may take hours, and another copy must not undo a removal in that time.
+
+            // The response is lost. Catching up may take hours, and an operator may have removed the server in that
+            // time. Another copy of the request would undo that, so it is not sent if the configuration has changed and
+            // lacks the server.
             let status = self.members().await.map_err(|error| search.unless_unknown(error))?;
             if status.configuration_index > configuration_index && status.member_role(id).is_none() {
                 return Err(ClientError::ChangeInterrupted);
@@ -75,11 +86,13 @@ impl Client {
         }
     }
 
-    /// Adds the server at `address`, which then receives the log but does not vote. A voter becomes such a server. Requires
-    /// an [`operator`](Self::operator).
+    /// Adds the server at `address`, which then receives the log but does not vote. A voter becomes such a server.
+    /// Requires an [`operator`](Self::operator).
     pub async fn add_learner(&mut self, id: NodeId, address: &str) -> Result<Vec<MemberStatus>, ClientError> {
         let ServerStatus { members, id: server, .. } = self.members().await?;
-        if !members.iter().any(|member| member.id == id && member.address.as_deref() == Some(address)) {
+        let has_this_address =
+            members.iter().any(|member| member.id == id && member.address.as_deref() == Some(address));
+        if !has_this_address {
             self.check_new_address(id, address, server).await?;
         }
         self.request(ClusterRequest::AddLearner { id, address: address.into() }).await
@@ -90,8 +103,8 @@ impl Client {
         self.request(ClusterRequest::TransferLeadership { target: Some(target) }).await.map(drop)
     }
 
-    /// Activates a version of the state machine after all members were upgraded, and waits until it is active. Requires an
-    /// [`operator`](Self::operator).
+    /// Activates a version of the state machine after all members were upgraded, and waits until it is active. Requires
+    /// an [`operator`](Self::operator).
     ///
     /// # Errors
     /// A member does not support the version, or does not respond. The error names it.
@@ -104,17 +117,19 @@ impl Client {
         self.decide(ClusterRequest::Skip(step)).await
     }
 
-    /// See [`Raft::resume_timers`](crate::Raft::resume_timers). Requires an [`operator`](Self::operator).
+    /// Lets the timers fire again after a skip: see [`Raft::resume_timers`](crate::Raft::resume_timers). Requires an
+    /// [`operator`](Self::operator).
     pub async fn resume_timers(&mut self) -> Result<(), ClientError> {
         self.request(ClusterRequest::ResumeTimers).await.map(drop)
     }
 
-    /// Sends a request for which the leader needs the reports of the members.
+    /// Sends a request for which the leader needs the reports of the members, and waits until it is complete.
     async fn decide(&mut self, request: ClusterRequest) -> Result<(), ClientError> {
         let mut search = self.search(self.deadline());
         loop {
             match self.send_change(&request, Delivery::AtLeastOnce, &mut search).await {
-                // The change has begun, but its commit takes longer than `OLD_REPORT_TIME_MAX`.
+                // The change has begun, but its commit takes longer than `OLD_REPORT_TIME_MAX`. It is sent again, and
+                // `outcome_unknown` makes the refusal `Unchanged` count as success.
                 Err(ClientError::Timeout { unknown: true }) if Instant::now() < search.deadline => {
                     search.outcome_unknown = true
                 }
@@ -123,8 +138,8 @@ impl Client {
         }
     }
 
-    /// Checks that a server may be stopped now: see [`Raft::check_stoppable`](crate::Raft::check_stoppable). Any server can
-    /// respond. Requires an [`operator`](Self::operator).
+    /// Checks that a server may be stopped now: see [`Raft::check_stoppable`](crate::Raft::check_stoppable). Any server
+    /// can respond. Requires an [`operator`](Self::operator).
     pub async fn check_stoppable(&mut self, id: NodeId) -> Result<(), ClientError> {
         let mut search = self.search(self.deadline());
         self.send_with_retries(RequestBody::CheckStoppable { id }, Delivery::AtLeastOnce, &mut search).await.map(drop)
@@ -141,17 +156,24 @@ impl Client {
         self.ask_server(server, RequestBody::Scrub).await.map(drop)
     }
 
-    /// The other members could not reach a server whose new address is wrong (fault M11). The address may belong to a network
-    /// that this client cannot reach, so `member` checks it too.
+    /// Checks that server `id` responds at `address`. After a change to a wrong address, the other members could not
+    /// reach it (fault M11).
+    ///
+    /// The address may belong to a network that this client cannot reach, so `member` checks it too. One success is
+    /// enough.
     async fn check_new_address(&mut self, id: NodeId, address: &str, member: NodeId) -> Result<(), ClientError> {
         let failed = |reason: String| ClientError::WrongAddress { id, address: address.into(), reason };
         port_of(address).map_err(|error| failed(error.to_string()))?;
+
         let identity = self.identity.clone();
         let deadline = self.options.deadline;
         let own = ClientConnection::connect(address, Some(id), &identity, deadline);
         let own = own.map(|connected| connected.map(drop).map_err(|error| Some(error.to_string())));
+
+        // The member gives no reason for a failure, so the error has only that of our own attempt.
         let asked = self.ask_server(member, RequestBody::CheckAddress { id, address });
         let asked = asked.map(|response| if response == Ok(ResponseBody::Done) { Ok(()) } else { Err(None) });
+
         let checked = first_success(vec![own.left_future(), asked.right_future()], ATTEMPT_DELAY).await;
         checked.map_err(|reasons| failed(reasons.into_iter().flatten().collect()))
     }
@@ -161,21 +183,24 @@ impl Client {
         self.request(ClusterRequest::Remove { id }).await
     }
 
-    /// Returns the members after the change.
+    /// Sends a change that may be repeated, and returns the members after it.
     async fn request(&mut self, request: ClusterRequest) -> Result<Vec<MemberStatus>, ClientError> {
         let mut search = self.search(self.deadline());
         self.send_change(&request, Delivery::AtLeastOnce, &mut search).await
     }
 
+    /// Sends a change to the leader, waits until it is complete, and returns the members after it.
     async fn send_change(
         &mut self,
         request: &ClusterRequest,
         delivery: Delivery,
         search: &mut LeaderSearch,
     ) -> Result<Vec<MemberStatus>, ClientError> {
+        // `attempt` shortens this timeout to the time that remains until the deadline.
         let needs_reports = matches!(request, ClusterRequest::Activate { .. } | ClusterRequest::Skip(_));
         let timeout = if needs_reports { OLD_REPORT_TIME_MAX } else { Duration::MAX };
         let body = RequestBody::Change { request: request.clone().into(), timeout };
+
         match self.send_with_retries(body, delivery, search).await {
             Ok((_, ResponseBody::Changed(members))) => {
                 self.discover_servers(&members);
@@ -190,6 +215,7 @@ impl Client {
         }
     }
 
+    /// Returns the statuses of the servers that respond. Also sets the error of `search`, in case no list is found.
     async fn poll_statuses(&mut self, search: &mut LeaderSearch) -> Vec<ServerStatus> {
         let mut statuses = Vec::new();
         for (_, status) in self.collect_statuses(search).await {
@@ -198,6 +224,7 @@ impl Client {
                     search.last_error = ClientError::NoLeader;
                     statuses.push(status);
                 }
+                // An error replaces only "unreachable", which says the least.
                 Err(error) if matches!(search.last_error, ClientError::Unreachable { .. }) => search.last_error = error,
                 Err(_) => {}
             }
@@ -205,10 +232,11 @@ impl Client {
         statuses
     }
 
-    /// A refused member may belong to another cluster with the same name, which this client must not use.
+    /// Adds the members in `status` to the known servers. Leaves out a new member that the leader may have refused: it
+    /// may belong to another cluster with the same name, which this client must not use.
     pub(super) fn discover_from(&mut self, status: &ServerStatus) {
         let mut members = status.members.clone();
-        // Only the leader talks to a new member, and knows whether it is refused.
+        // Only the leader exchanges messages with a new member, so only its status shows whether that one is refused.
         let is_trusted = |member: &MemberStatus| match member.role {
             MemberRole::Voter => true,
             _ => status.role == RoleName::Leader && status.refused.iter().all(|(id, _)| *id != member.id),
@@ -217,36 +245,46 @@ impl Client {
         self.discover_servers(&members);
     }
 
-    /// Behind a load balancer or a forwarded port, the client may be in another network. The addresses of the members could lead to
-    /// another cluster there.
+    /// Adds `members` to the known servers. The address of a known server does not change.
     fn discover_servers(&mut self, members: &[MemberStatus]) {
         let stored = || members.iter().filter_map(|member| Some((member.id, member.address.as_ref()?)));
+
+        // Behind a load balancer or a forwarded port, the client may be in another network, where the addresses of the
+        // members could lead to another cluster. So a client with an address without an id uses them only if that
+        // address is one of them. Otherwise it reaches the members through tunnels.
         let is_inside =
             !self.has_address_without_id() || stored().any(|(_, address)| self.addresses_without_id.contains(address));
         for (id, address) in stored() {
-            self.servers.entry(id).or_insert_with(|| is_inside.then(|| address.clone()));
+            self.servers.entry(id).or_insert_with(|| if is_inside { Some(address.clone()) } else { None });
         }
     }
 }
 
+/// Returns the status of the leader with the highest term. A deposed leader may not have noticed its successor yet.
 fn newest_leader(statuses: &[ServerStatus]) -> Option<&ServerStatus> {
     statuses.iter().filter(|status| status.role == RoleName::Leader).max_by_key(|status| status.term)
 }
 
+/// Builds a list of members from servers of which none leads. It is that of the server with the newest log, with a mark
+/// on each member whose own response shows a lost disk.
 fn members_without_leader(responses: &BTreeMap<NodeId, ServerStatus>) -> Option<ServerStatus> {
-    // A member that was started to join has an empty list.
+    // A member that was started to join, and so has no data, has an empty list.
     let is_lost = |its: &ServerStatus| its.members.is_empty() || its.member_role(its.id) == Some(MemberRole::Replaced);
     let has_lost_disk = |id| responses.get(&id).is_some_and(is_lost);
+
     let source =
         responses.values().max_by_key(|status| (status.commit_index, status.last_index, !has_lost_disk(status.id)))?;
     let merged = |member: &MemberStatus| {
-        let standing = if has_lost_disk(member.id) { MemberRole::Replaced } else { member.role };
-        MemberStatus { role: standing, ..member.clone() }
+        let role = if has_lost_disk(member.id) { MemberRole::Replaced } else { member.role };
+        MemberStatus { role, ..member.clone() }
     };
+    // If the named leader has responded, it does not lead any more. Otherwise only this client may be unable to reach
+    // it.
     let leader = source.leader.filter(|leader| !responses.contains_key(leader));
     Some(ServerStatus { members: source.members.iter().map(merged).collect(), leader, ..source.clone() })
 }
 
+/// Converts the response to a change that has begun, but is not complete, into the most specific error.
 fn unfinished_error(request: &ClusterRequest, response: &ResponseBody) -> ClientError {
     let timeout = ClientError::Timeout { unknown: true };
     match (response, request) {
@@ -265,16 +303,19 @@ fn unfinished_error(request: &ClusterRequest, response: &ResponseBody) -> Client
     }
 }
 
+/// Returns the error `Waiting` if the leader's status shows that server `id` is still catching up.
 fn waiting_error(leader: &ServerStatus, id: NodeId) -> Option<ClientError> {
-    (leader.member_role(id) == Some(MemberRole::CatchingUp)).then_some(ClientError::Waiting { id })
+    if leader.member_role(id) == Some(MemberRole::CatchingUp) { Some(ClientError::Waiting { id }) } else { None }
 }
 
+/// Returns whether `error` is the refusal that `request` gets if its change has already been made.
 fn is_already_done(request: &ClusterRequest, error: &ClientError) -> bool {
     let unchanged =
         if let ClusterRequest::Remove { id } = *request { Refusal::NoMember { id } } else { Refusal::Unchanged };
     *error == ClientError::Refused(unchanged)
 }
 
-/// The leader asks for the versions of the members once per election timeout. [`Raft::activate`](crate::Raft::activate) waits
-/// equally long.
+/// How long the leader may wait for new reports of the members before it refuses an activation or a skip. It asks for
+/// their versions once per election timeout, so a report may be from just before an upgrade.
+/// [`Raft::activate`](crate::Raft::activate) waits equally long.
 const OLD_REPORT_TIME_MAX: Duration = Duration::from_secs(3);

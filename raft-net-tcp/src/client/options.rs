@@ -13,19 +13,20 @@ use crate::tls::Tls;
 pub struct ClientOptions {
     /// The [name of the cluster](crate::RaftOptions::cluster).
     pub cluster: String,
-    /// The [group](crate::Group) of all requests. They fail with [`UnknownGroup`](crate::HandshakeRefusal::UnknownGroup) as soon as
-    /// all servers have denied it. A client with an address without an id tries until its deadline.
-    /// Default: 0, the group of [`start`](crate::start).
+    /// The [group](crate::Group) of all requests. They fail with
+    /// [`UnknownGroup`](crate::HandshakeRefusal::UnknownGroup) as soon as all servers have denied it. A client with an
+    /// address without an id tries until its deadline. Default: 0, the group of [`start`](crate::start).
     pub group: GroupId,
     /// The id of the client. Several clients may have the same one. Default: that in the certificate, or a random one.
     pub id: Option<u64>,
     /// Encrypts and authenticates the connections.
     pub tls: Option<Tls>,
-    /// Time limit of a request, including all retries. The time in which a large request or response is transferred does not
-    /// count. A change of the cluster waits up to half of `attempt_max` longer for the reason of its timeout. Default: 5 s.
+    /// Time limit of a request, including all retries. The time in which a large request or response is transferred
+    /// does not count. A change of the cluster waits up to half of `attempt_max` longer for the reason of its timeout.
+    /// Default: 5 s.
     pub deadline: Duration,
-    /// The client switches to another server after this time without progress, or after half of it while a connection is being
-    /// opened. The limit doubles after each attempt without a response. Default: 1 s.
+    /// The client switches to another server after this time without progress, or after half of it while a connection
+    /// is being opened. The limit doubles after each attempt without a response. Default: 1 s.
     pub attempt_max: Duration,
 }
 

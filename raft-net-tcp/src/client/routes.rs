@@ -1,14 +1,19 @@
 //! Opens the connections of a client, over the first route that works.
 //!
+//! A client may be unable to reach a server directly, for example from behind a load balancer. It can then ask another
+//! server for a *tunnel*, in which that server only copies the bytes (`server/tunnel.rs`). A *route* is an address,
+//! with or without such a tunnel.
+//!
 //! | the client has | routes to server N, in this order |
 //! |---|---|
 //! | addresses with ids | its address; a tunnel through each other server |
 //! | an address without an id | a tunnel through that address; its own address, if the first one is that of a member |
 //!
-//! So one reachable server is enough for every request (fault C8). `server/tunnel.rs` has the other side of a tunnel.
+//! So one reachable server is enough for every request (fault C8).
 //!
-//! A connection is opened in the background, until the request ends. The client can therefore switch to another server soon,
-//! and still use a slow one later (fault N13).
+//! `attempt.rs` calls `Client::open`. That starts a background task, the `Connector`, which tries the routes until the
+//! request ends. The request waits for the task only for a limited time, its *patience*. It can therefore switch to
+//! another server soon, and still use a slow one later (fault N13).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -36,44 +41,54 @@ pub(super) struct PendingConnections {
     tunnels_tried: BTreeMap<NodeId, Instant>,
 }
 
+/// The request's side of one running [`Connector`].
 struct PendingConnection {
     started: Instant,
     /// Ends when all routes have failed.
     events: UnboundedReceiver<Event>,
+    /// Whether [`Event::Alive`] has arrived.
     is_alive: bool,
     /// Dropping this aborts the task.
     _task: JoinSet<()>,
 }
 
+/// A report of a [`Connector`] to the request that waits for it.
 enum Event {
+    /// The preferred route has failed. Other routes may still work, and their errors are not reported.
     FirstRouteFailed(HandshakeError),
-    /// Another server has reached the server.
+    /// A tunnel is open, so the server runs. The handshake with it is still to come.
     Alive,
     Connected(Box<CachedConnection>),
 }
 
-/// The longest time that a first handshake on a route has taken. `None` before the first one.
+/// The longest time that the first handshake on a route has taken: that with the server, or with the one that opens the
+/// tunnel. It shows how slow the network is, and is `None` before the first success. Clones of a client share it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ConnectTime(Arc<Mutex<Option<Duration>>>);
 
-/// Determines how long a request waits for a connection.
+/// Which server a request needs. This determines how long it waits for a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
     /// The request continues with another server, and returns to this one in the next round.
     AnyServer,
+    /// The request concerns this server, so it has no alternative and waits longer.
     ThisServer,
 }
 
-/// The server at `address`, which may have to open a tunnel.
+/// One way to reach a server. It is also the key of a shared connection in the pool.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Route {
+    /// The address to dial.
     address: String,
+    /// The server that must respond at `address`, or `None` for any.
     id: Option<NodeId>,
+    /// The server to which that one must open a tunnel, or `None` for a direct connection.
     tunnel_to: Option<NodeId>,
-    /// Distinguishes the repetitions of an address.
+    /// Distinguishes the repetitions of an address, which would otherwise wait for the same connection in the pool.
     number: usize,
 }
 
+/// The background task that tries the routes to one server.
 struct Connector {
     identity: Identity,
     pool: Option<ConnectionPool>,
@@ -82,7 +97,8 @@ struct Connector {
 }
 
 impl Client {
-    /// Waits for a new connection. It is still being opened after [`HandshakeError::Deadline`].
+    /// Begins to open a connection to `server`, unless that is under way, and waits for it. After an error, the routes
+    /// that have not failed are still being tried, and a later call with the same `search` can get their connection.
     pub(super) async fn open(
         &self,
         server: NodeId,
@@ -93,46 +109,58 @@ impl Client {
         let mut error = None;
         loop {
             let pending = self.start_opening(server, &mut search.connections);
-            let limit = pending.started.checked_add(self.patience(need, pending.is_alive));
-            let limit = limit.map_or(deadline, |limit| limit.min(deadline));
-            match timeout_at(limit.min(Instant::now() + CHECK_INTERVAL).into(), pending.events.recv()).await {
+            let patience_end = pending.started.checked_add(self.patience(need, pending.is_alive));
+            let limit = patience_end.map_or(deadline, |end| end.min(deadline));
+            let next_check = limit.min(Instant::now() + CHECK_INTERVAL);
+
+            match timeout_at(next_check.into(), pending.events.recv()).await {
                 Ok(Some(Event::Connected(connection))) => {
                     search.connections.pending.remove(&server);
                     search.connections.tunnels_tried.remove(&server);
                     return Ok(*connection);
                 }
                 Ok(Some(Event::Alive)) => pending.is_alive = true,
+                // Wait for the other routes: the request has no other server, or they are further attempts to reach any
+                // server through the addresses without an id.
                 Ok(Some(Event::FirstRouteFailed(first))) if need == Need::ThisServer || server == Self::ANY_SERVER => {
                     error = Some(first);
                 }
+                // The server is probably down, so the request tries the next one at once.
                 Ok(Some(Event::FirstRouteFailed(first))) => return Err(first),
+                // The task has ended without a connection.
                 Ok(None) => {
                     search.connections.pending.remove(&server);
-                    // Otherwise an earlier call has returned the error, so this one tries again.
+                    // Without an error, the task was left over from an earlier call, which has returned that error.
+                    // This call then starts a new task, if time remains.
                     if error.is_some() || Instant::now() >= deadline {
                         return Err(error.unwrap_or(HandshakeError::Deadline));
                     }
                 }
                 Err(_) if Instant::now() >= limit => return Err(error.unwrap_or(HandshakeError::Deadline)),
+                // Only `CHECK_INTERVAL` has passed.
                 Err(_) => search.log_long_wait(),
             }
         }
     }
 
-    /// Does nothing if the connection is already being opened.
+    /// Begins to open a connection in the background. Does nothing if that is already under way.
     pub(super) fn start_connecting(&self, server: NodeId, search: &mut LeaderSearch) {
         self.start_opening(server, &mut search.connections);
     }
 
+    /// Returns the pending connection to `server`. If there is none, starts its [`Connector`].
     fn start_opening<'a>(&self, server: NodeId, all: &'a mut PendingConnections) -> &'a mut PendingConnection {
         all.pending.entry(server).or_insert_with(|| {
             let started = Instant::now();
             let (events, received) = unbounded_channel();
-            // During a failover, all clients try the dead leader in each round. Their tunnels must not slow the election.
+
+            // During a failover, all clients try the dead leader in each round. Their tunnels must not slow the
+            // election.
             let tries_tunnels = all.tunnels_tried.get(&server).is_none_or(|tried| tried.elapsed() >= TUNNEL_INTERVAL);
             if tries_tunnels {
                 all.tunnels_tried.insert(server, started);
             }
+
             let identity = self.identity.clone();
             let pool = self.pool.clone();
             let connect_time = self.connect_time.clone();
@@ -142,16 +170,22 @@ impl Client {
         })
     }
 
+    /// Returns the routes to `server` in the order of the table at the top of this file.
     fn routes(&self, server: NodeId, tries_tunnels: bool) -> Vec<Route> {
         let route = |address: &String, id, tunnel_to, number| Route { address: address.clone(), id, tunnel_to, number };
-        let tunnel_to = Some(server).filter(|server| *server != Self::ANY_SERVER);
-        let without_id = self.addresses_without_id.iter().cycle();
-        let without_id = without_id.take(self.addresses_without_id.len().max(LOAD_BALANCER_ATTEMPTS)).enumerate();
+        let tunnel_to = if server == Self::ANY_SERVER { None } else { Some(server) };
+
+        // The addresses without an id. If they are few, they are repeated, because they may be load balancers.
+        let count = self.addresses_without_id.len().max(LOAD_BALANCER_ATTEMPTS);
+        let without_id = self.addresses_without_id.iter().cycle().take(count).enumerate();
         let mut routes: Vec<Route> =
             without_id.map(|(number, address)| route(address, None, tunnel_to, number)).collect();
-        routes.extend(
-            self.servers.get(&server).and_then(Option::as_ref).map(|address| route(address, Some(server), None, 0)),
-        );
+
+        if let Some(Some(address)) = self.servers.get(&server) {
+            routes.push(route(address, Some(server), None, 0));
+        }
+
+        // Tunnels through the other servers. If there is no route so far, the id is unknown, and the request fails.
         if tries_tunnels && self.addresses_without_id.is_empty() && !routes.is_empty() {
             let others = self.servers.iter().filter(|(id, _)| **id != server);
             routes.extend(others.filter_map(|(id, address)| Some(route(address.as_ref()?, Some(*id), tunnel_to, 0))));
@@ -159,41 +193,54 @@ impl Client {
         routes
     }
 
-    /// A server that does not respond only counts as dead in comparison with others that do.
+    /// Returns how long a request waits for a connection, counted from the start of its [`Connector`].
     fn patience(&self, need: Need, is_alive: bool) -> Duration {
         let attempt_max = self.options.attempt_max;
         match (need, self.connect_time.get()) {
+            // Giving up costs little, because the task continues while the request tries other servers.
             (Need::AnyServer, _) => attempt_max / 2,
+            // A server that does not respond only counts as dead in comparison with others that do. None has responded
+            // yet, so the network may just be slow.
             (Need::ThisServer, None) => Duration::MAX,
             (Need::ThisServer, Some(time)) => {
+                // A server that a tunnel has reached runs, so it gets more time for its handshake.
                 let least = if is_alive { attempt_max.saturating_mul(3) } else { attempt_max / 2 };
                 // The only route that works may be the last one.
-                let routes = ATTEMPT_DELAY.saturating_mul(u32::try_from(self.servers.len()).unwrap_or(u32::MAX));
-                least.max(routes).max(time.saturating_mul(3).saturating_add(ATTEMPT_DELAY))
+                let for_all_routes =
+                    ATTEMPT_DELAY.saturating_mul(u32::try_from(self.servers.len()).unwrap_or(u32::MAX));
+                // On a slow network, the limit grows with the time that other connections have needed.
+                let for_slow_network = time.saturating_mul(3).saturating_add(ATTEMPT_DELAY);
+                least.max(for_all_routes).max(for_slow_network)
             }
         }
     }
 }
 
 impl Connector {
+    /// Tries the routes, each a little later than the one before, and reports the first connection.
     async fn run(self, routes: Vec<Route>) {
         if routes.is_empty() {
             self.report(Event::FirstRouteFailed(std::io::Error::other("the server has no known address").into()));
         }
+
         let attempts: Vec<_> = routes.iter().enumerate().map(|(at, route)| self.attempt(route, at == 0)).collect();
+        // A route gets the time that a handshake usually needs here, before the next one competes with it.
         let delay = self.connect_time.get().map_or(ATTEMPT_DELAY, |time| time.clamp(ATTEMPT_DELAY, ROUTE_DELAY_MAX));
         if let Ok(Some(connection)) = first_success(attempts, delay).await {
             self.report(Event::Connected(connection.into()));
         }
     }
 
-    /// `None` ends all attempts: a server that refuses the client would also refuse it through a tunnel.
+    /// Tries one route. `Err` lets the other routes continue. `Ok(None)` ends them without a connection: a server that
+    /// refuses the client would also refuse it through a tunnel.
     async fn attempt(&self, route: &Route, is_first: bool) -> Result<Option<CachedConnection>, ()> {
         match self.connect(route).await {
             Ok(connection) => Ok(Some(connection)),
             Err(error) if is_first => {
                 let is_final = match error {
+                    // Another server has this address now. A tunnel may still reach the right one.
                     HandshakeError::Refused(HandshakeRefusal::NotForMe { .. }) => false,
+                    // Behind an address without an id, the next connection may reach another server.
                     HandshakeError::Refused(_) => route.id.is_some(),
                     _ => false,
                 };
@@ -204,6 +251,7 @@ impl Connector {
         }
     }
 
+    /// Opens a connection over `route`, or takes the one that the pool has for it.
     async fn connect(&self, route: &Route) -> Result<CachedConnection, HandshakeError> {
         let started = Instant::now();
         let Route { address, id, tunnel_to, .. } = route;
@@ -219,6 +267,7 @@ impl Connector {
             };
             ClientConnection::connect_through(address, *id, server, &self.identity, on_tunnel).await
         };
+
         match &self.pool {
             None => connecting.await.map(CachedConnection::exclusive),
             Some(pool) => pool.get_or_connect(route, connecting).await.map(CachedConnection::shared),
@@ -242,12 +291,17 @@ impl ConnectTime {
     }
 }
 
-/// Each connection to a load balancer may reach another server, and some of them may have failed.
+/// The least number of routes over the addresses without an id. Each connection to a load balancer may reach another
+/// server, and some of them may have failed.
 const LOAD_BALANCER_ATTEMPTS: usize = 4;
 
+/// The least time between two attempts of one request to reach a server through the other servers. Each such attempt
+/// costs all of them a handshake.
 const TUNNEL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The longest delay before the next route begins. `ConnectTime` never decreases, so without this limit one very slow
+/// handshake would delay all later tunnels.
 const ROUTE_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// The connections to other servers change the patience, so a wait computes it again after this time.
+/// A wait computes its patience again after this time, because a connection to another server may have changed it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

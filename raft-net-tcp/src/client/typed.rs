@@ -1,4 +1,7 @@
 //! The client of an application with Rust types.
+//!
+//! [`RaftClient`] only encodes commands and queries, and decodes the replies. The [`Client`] inside it finds the
+//! leader, and retries.
 
 use std::marker::PhantomData;
 
@@ -26,6 +29,7 @@ use super::{Client, ClientError, ClientOptions};
 #[derive(Debug)]
 pub struct RaftClient<A> {
     client: Client,
+    /// The client contains no `A`. With `fn() -> A`, it is `Send` and `Sync` even if `A` is not.
     application: PhantomData<fn() -> A>,
 }
 
@@ -43,11 +47,12 @@ impl<A: Replicated<Command: Serialize + DeserializeOwned, Reply: DeserializeOwne
     pub async fn write(&mut self, command: &A::Command) -> Result<A::Reply, ClientError> {
         let command = raft_typed::encode_command(command).map_err(malformed)?;
         let reply = self.client.write(&command).await?.value;
+        // The command was applied, so this error must not be `Malformed`, which would invite a retry.
         raft_typed::decode(&reply).map_err(|error| ClientError::ReplyLost { what: error.to_string() })
     }
 
-    /// Answers a query from a state that has every write which was complete when the read began. It fails unless `Q` is the type in
-    /// [`Application::QUERIES`](crate::Application::QUERIES).
+    /// Answers a query from a state that has every write which was complete when the read began. It fails unless `Q` is
+    /// the type in [`Application::QUERIES`](crate::Application::QUERIES).
     pub async fn read<Q: Query<A::State>>(&mut self, query: &Q) -> Result<Q::Answer, ClientError> {
         let answer = self.client.query(&A::encode_query(query).map_err(malformed)?).await?;
         raft_typed::decode(&answer.value).map_err(malformed)

@@ -1,4 +1,11 @@
-//! Connects [`raft_kv::log::repair`] to a [`Recovery`](raft_core::recovery::Recovery).
+//! The files of a group whose log is damaged, while the server repairs or replaces them.
+//!
+//! [`Recovery`](raft_core::recovery::Recovery) makes the decisions for any storage, and [`raft_kv::log::repair`]
+//! changes the files of a block log. This file only connects the two. There are two remedies:
+//!
+//! * A *repair* fetches the damaged entries from other servers. It is possible if the files still prove the server's
+//!   vote and the last entry that it has acknowledged.
+//! * Otherwise a *reset* moves the files aside, and the server rejoins its cluster with an empty log.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,23 +19,30 @@ use raft_kv::log::inspect::Inspection;
 use raft_kv::log::repair::{self, AddBlocksError, Diagnosis, Repair};
 use raft_kv::log::{FileDisk, Genesis, HostDirectory, LogOptions, OpenError, read_address_book};
 
-/// Either `disk` or `repair` has the open directory of the group. After an error, it is opened again.
+/// The locked directory of a damaged log.
+///
+/// At most one of `disk` and `repair` has the open directory. After an error neither has it, and the next step opens it
+/// again.
 pub(super) struct DamagedFiles {
     host: Arc<HostDirectory>,
     dir: PathBuf,
     genesis: Genesis,
-    /// For the log after a reset.
+    /// The identifier of the new disk after a reset.
     incarnation: Incarnation,
     options: LogOptions,
+    /// The role and the lineage of this server before an earlier reset, if it has not rejoined since.
     former: Option<FormerMembership>,
+    /// The stored addresses of the other servers.
     address_book: Bytes,
     disk: Option<FileDisk>,
+    /// The repair in progress, after `diagnose` has found that one is possible.
     repair: Option<Box<Repair>>,
-    /// Read at the first request of another damaged server.
+    /// The blocks that are still readable. They are read at the first request of another damaged server.
     intact: Option<Inspection>,
 }
 
 impl DamagedFiles {
+    /// Locks the directory of the group in `genesis`.
     pub(super) fn lock(
         host: Arc<HostDirectory>,
         genesis: Genesis,
@@ -53,12 +67,19 @@ impl DamagedFiles {
         })
     }
 
+    /// Takes the open directory from wherever it is, which abandons a repair in progress.
     fn take_disk(&mut self) -> Result<FileDisk, StorageError> {
-        let locked = self.disk.take().or_else(|| Some(self.repair.take()?.into_disk()));
-        Ok(locked.map_or_else(|| self.host.disk(self.genesis.group, || ()), Ok)?)
+        if let Some(disk) = self.disk.take() {
+            return Ok(disk);
+        }
+        if let Some(repair) = self.repair.take() {
+            return Ok(repair.into_disk());
+        }
+        // An earlier step has failed, and has closed the directory.
+        Ok(self.host.disk(self.genesis.group, || ())?)
     }
 
-    /// A disk accepts no more writes after an error, so the repair is abandoned.
+    /// Abandons the repair, because a disk accepts no more writes after an error. Returns the converted error.
     fn failed(&mut self, error: OpenError) -> StorageError {
         self.repair = None;
         storage_error(error)
@@ -71,7 +92,7 @@ impl DamagedStorage for DamagedFiles {
     }
 
     fn reset(&mut self, former: FormerMembership) -> Result<String, StorageError> {
-        // The server joins its cluster again, and must never create one.
+        // The new log has no initial members: the server joins its cluster again, and must never create one.
         let genesis = Genesis { configuration: Configuration::new([]), ..self.genesis.clone() };
         let old_files = repair::reset(self.take_disk()?, &genesis, self.incarnation, self.options, former);
         Ok(old_files.map_err(storage_error)?.display().to_string())
@@ -99,11 +120,14 @@ impl DamagedStorage for DamagedFiles {
 
     fn diagnose(&mut self) -> Result<Damage, StorageError> {
         let disk = self.take_disk()?;
+        // A crash has interrupted a reset, so the files may be incomplete. They are not examined, but reset again.
         if repair::is_reset_pending(&disk) {
             let former = repair::former_membership(&disk);
             self.disk = Some(disk);
-            return Ok(former
-                .map_or(Damage::Unrepairable { what: "a reset was interrupted".into() }, Damage::ResetInterrupted));
+            return Ok(match former {
+                Some(former) => Damage::ResetInterrupted(former),
+                None => Damage::Unrepairable { what: "a reset was interrupted".into() },
+            });
         }
         match Diagnosis::of(disk, &self.genesis).map_err(storage_error)? {
             Diagnosis::Repairable(repair) => {
@@ -124,6 +148,8 @@ impl DamagedStorage for DamagedFiles {
     fn add_entries(&mut self, entries: &[Entry]) -> Result<GapState, StorageError> {
         let Some(repair) = &mut self.repair else { return Ok(GapState::Mismatch) };
         match repair.add_blocks(entries) {
+            // Entries from another server may be wrong. They are verified once the hash chain links them to the next
+            // intact block of our own.
             Ok(()) if repair.is_anchored() => Ok(GapState::Filled),
             Ok(()) => Ok(GapState::Open),
             Err(AddBlocksError::ChainMismatch(_)) => Ok(GapState::Mismatch),
@@ -132,11 +158,15 @@ impl DamagedStorage for DamagedFiles {
     }
 
     fn discard_entries(&mut self) -> Result<(), StorageError> {
-        self.repair.as_mut().map_or(Ok(()), |repair| repair.discard_blocks()).map_err(|error| self.failed(error))
+        let Some(repair) = &mut self.repair else { return Ok(()) };
+        let result = repair.discard_blocks();
+        result.map_err(|error| self.failed(error))
     }
 
     fn finish(&mut self) -> Result<(), StorageError> {
-        self.repair.as_mut().map_or(Ok(()), |repair| repair.finish()).map_err(|error| self.failed(error))
+        let Some(repair) = &mut self.repair else { return Ok(()) };
+        let result = repair.finish();
+        result.map_err(|error| self.failed(error))
     }
 
     fn intact_entry(&mut self, index: LogIndex) -> Result<Option<Entry>, StorageError> {
@@ -146,18 +176,21 @@ impl DamagedStorage for DamagedFiles {
         };
         match intact.block(index) {
             Ok(block) => Ok(block.and_then(|block| block.entry())),
+            // Damage is expected in these files. It only means that we have no copy of this entry.
             Err(StorageError::Damaged { .. }) => Ok(None),
             Err(error) => Err(error),
         }
     }
 }
 
-/// If the clock was set back, an earlier reset can have a time in the future. It then counts as a reset that happens now
-/// (fault P3).
+/// Returns the time since each reset, by which the server delays repeated resets. If the clock was set back, an earlier
+/// reset can have a time in the future. It then counts as a reset that happens now, so the delay does not grow by the
+/// jump of the clock (fault P3).
 fn ages(now: SystemTime, resets: &[SystemTime]) -> Vec<Duration> {
     resets.iter().map(|then| now.duration_since(*then).unwrap_or_default()).collect()
 }
 
+/// Converts an error, and keeps its kind where `StorageError` has one.
 fn storage_error(error: OpenError) -> StorageError {
     match error {
         OpenError::Storage(error) => error,

@@ -1,7 +1,11 @@
 //! Checks the files of a host in the background: one thread reads the groups round-robin, at a limited rate.
 //!
-//! A *pass* reads all files of a group from the device: when the group opens, on an operator's request, and then every few hours.
-//! Deleted and truncated files can be noticed without reading, so the event loop looks for them every few seconds.
+//! A running server rarely reads its old blocks and its snapshot. Without this *scrub*, it would notice damage only
+//! when it needs them, and the other servers might have lost their copies by then.
+//!
+//! A *pass* reads all files of a group from the device: when the group opens, on an operator's request, and then every
+//! few hours. The event loop collects the result through `BlockFiles::check`, and damage starts a repair. Deleted and
+//! truncated files can be noticed without reading, so the event loop also looks for them every few seconds.
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
@@ -17,10 +21,11 @@ use tracing::{error, warn};
 
 use crate::sync::lock;
 
-/// Its thread runs while any group is open.
+/// Schedules and runs the passes of all groups of a host. Its thread runs while any group is open.
 #[derive(Debug, Default)]
 pub(super) struct Scrubber {
     schedule: Mutex<Schedule>,
+    /// Wakes the thread when a group is added or closed.
     changed: Condvar,
 }
 
@@ -28,19 +33,23 @@ pub(super) struct Scrubber {
 struct Schedule {
     /// Each directory with the earliest time of its next pass, except for the one that is being checked.
     waiting: Vec<(Instant, Arc<ScrubbedDirectory>)>,
+    /// Whether the thread runs. The thread clears this under the lock before it ends, so `add` cannot miss its end.
     has_thread: bool,
 }
 
+/// The state of one group that the thread and the event loop share.
 #[derive(Debug, Default)]
 struct ScrubbedDirectory {
     path: PathBuf,
+    /// The result of the last pass, until the event loop takes it.
     outcome: Mutex<Option<Result<ScrubOutcome, DiskError>>>,
-    /// Saves the event loop the lock.
+    /// Whether `outcome` has a new result. The event loop asks in each iteration, and this saves it the lock.
     has_outcome: AtomicBool,
+    /// Set when the [`GroupScrub`] is dropped. It ends a running pass, and removes the directory from the schedule.
     is_closed: AtomicBool,
 }
 
-/// The files of a group are checked while this value exists.
+/// The event loop's handle for the scrub of one group. The files are checked while this value exists.
 #[derive(Debug)]
 pub(super) struct GroupScrub {
     scrubber: Arc<Scrubber>,
@@ -52,36 +61,42 @@ pub(super) struct GroupScrub {
 }
 
 impl Scrubber {
-    /// The first pass is due at once, because a start has verified only the newest hashes.
+    /// Schedules the passes over the directory `path`, and starts the thread if it does not run. The first pass is due
+    /// at once, because a start has verified only the newest hashes.
     pub(super) fn add(self: &Arc<Self>, path: PathBuf, mib_per_second: u32) -> GroupScrub {
         let directory = Arc::new(ScrubbedDirectory { path, ..ScrubbedDirectory::default() });
         let mut schedule = lock(&self.schedule);
         schedule.waiting.push((Instant::now(), Arc::clone(&directory)));
+
         if !schedule.has_thread {
             let this = Arc::clone(self);
             let spawned = thread::Builder::new().name("raft-scrub".into()).spawn(move || this.run(mib_per_second));
-            schedule.has_thread =
-                spawned.inspect_err(|error| warn!("scrub: the files are not checked in this run: {error}")).is_ok();
+            if let Err(error) = &spawned {
+                warn!("scrub: the files are not checked in this run: {error}");
+            }
+            schedule.has_thread = spawned.is_ok();
         }
         self.changed.notify_one();
         GroupScrub { scrubber: Arc::clone(self), directory, unreadable: None, listed_at: Instant::now() }
     }
 
+    /// The thread: runs one pass after another as they become due, until no group is open.
     fn run(&self, mib_per_second: u32) {
         let bytes_per_second = f64::from(mib_per_second) * f64::from(1 << 20);
-        // Time to sleep for the bytes read so far.
+        // The time that the thread still has to sleep for the bytes read so far, to keep to the rate.
         let mut debt = Duration::ZERO;
         while let Some(directory) = self.next_directory() {
             let is_open = || !directory.is_closed.load(SeqCst);
             let outcome = scrub(&directory.path, |bytes| {
                 debt += Duration::from_secs_f64(bytes as f64 / bytes_per_second);
                 if debt > PAUSE_MIN {
-                    drop(
-                        self.changed.wait_timeout_while(lock(&self.schedule), std::mem::take(&mut debt), |_| is_open()),
-                    );
+                    // Unlike a plain sleep, this ends as soon as the group is closed.
+                    let pause = std::mem::take(&mut debt);
+                    drop(self.changed.wait_timeout_while(lock(&self.schedule), pause, |_| is_open()));
                 }
                 is_open()
             });
+
             // A file that could not be read must not wait hours for its second attempt.
             let pause = if matches!(outcome, Ok(ScrubOutcome::Intact(_))) { PASS_INTERVAL } else { RETRY_INTERVAL };
             *lock(&directory.outcome) = Some(outcome);
@@ -90,13 +105,15 @@ impl Scrubber {
         }
     }
 
-    /// Returns `None` if no group is open.
+    /// Waits until a pass is due, and takes its directory from the schedule. Returns `None` if no group is open; the
+    /// thread must then end.
     fn next_directory(&self) -> Option<Arc<ScrubbedDirectory>> {
         let mut schedule = lock(&self.schedule);
         loop {
             schedule.waiting.retain(|(_, directory)| !directory.is_closed.load(SeqCst));
             schedule.has_thread = !schedule.waiting.is_empty();
             let (position, (due, _)) = schedule.waiting.iter().enumerate().min_by_key(|(_, (due, _))| *due)?;
+
             let pause = due.saturating_duration_since(Instant::now());
             if pause.is_zero() {
                 return Some(schedule.waiting.swap_remove(position).1);
@@ -107,19 +124,25 @@ impl Scrubber {
 }
 
 impl GroupScrub {
-    /// The result of the next complete pass, or an error as soon as a file is missing. Only the open log can tell which files it needs.
+    /// Returns a remark for the status if a pass has ended since the last call. Returns an error if that pass has found
+    /// damage, or if a file is missing or too short. The thread cannot check the latter, because only the open log can
+    /// tell which files it needs.
     pub(super) fn poll(&mut self, log: &BlockLog<FileDisk>) -> Result<Option<String>, StorageError> {
-        if !self.directory.has_outcome.load(SeqCst) && self.listed_at.elapsed() < LIST_INTERVAL {
+        let is_due = self.directory.has_outcome.load(SeqCst) || self.listed_at.elapsed() >= LIST_INTERVAL;
+        if !is_due {
             return Ok(None);
         }
         self.listed_at = Instant::now();
         self.directory.has_outcome.store(false, SeqCst);
+
         let outcome = match (log.check_files(), lock(&self.directory.outcome).take()) {
+            // A missing or truncated file is damage, even if the pass has found the remaining ones intact.
             (Err(error @ (DiskError::NoFile { .. } | DiskError::PastEnd { .. })), _) => Err(error),
             // Any other error is no sign of damage, and must not hide the result of a pass.
             (_, Some(outcome)) => outcome,
             (_, None) => return Ok(None),
         };
+
         let (result, is_damage) = evaluate(outcome, &mut self.unreadable);
         let remark = format!("scrub: {result}, at {}", humantime::format_rfc3339_seconds(SystemTime::now()));
         if is_damage {
@@ -139,8 +162,10 @@ impl Drop for GroupScrub {
     }
 }
 
-/// A file that cannot be read in two consecutive passes counts as damaged; `unreadable` is the file of the previous
-/// pass.
+/// Returns a text for the outcome of a pass, and whether it shows damage.
+///
+/// One read error may be transient, so a file counts as damaged only if it cannot be read in two consecutive passes.
+/// `unreadable` is the file that the previous pass could not read, and is updated here.
 fn evaluate(outcome: Result<ScrubOutcome, DiskError>, unreadable: &mut Option<String>) -> (String, bool) {
     match outcome {
         Ok(ScrubOutcome::Intact(bytes)) => {
@@ -162,19 +187,22 @@ fn evaluate(outcome: Result<ScrubOutcome, DiskError>, unreadable: &mut Option<St
         Err(error @ (DiskError::NoFile { .. } | DiskError::PastEnd { .. })) => {
             (format!("{error}: somebody has deleted, replaced or truncated it"), true)
         }
+        // The directory could not be listed, which shows nothing about its files.
         Err(error) => (error.to_string(), false),
     }
 }
 
-/// A disk rarely damages data at rest, and each pass costs its bandwidth and the cached pages.
+/// The pause after a pass without findings. It is long, because a disk rarely damages data at rest, and each pass costs
+/// its bandwidth and the cached pages.
 const PASS_INTERVAL: Duration = Duration::from_hours(6);
 
+/// The pause after any other pass. It gives a transient error time to end.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Costs one system call per file.
+/// The time between two checks for missing files. Each costs the event loop one system call per file.
 const LIST_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Shorter pauses are combined.
+/// Shorter pauses are combined, so that the thread does not sleep after each small read.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 
 #[cfg(test)]

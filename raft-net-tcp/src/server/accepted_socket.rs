@@ -1,4 +1,8 @@
-//! A connection on a further port of a server.
+//! A connection on a *further port*: one that an application opens with `Tcp::listen` for another protocol, such as
+//! that of Redis.
+//!
+//! The application reads and writes it like any socket, with or without TLS. It also gets the identity of the client,
+//! and a share of the memory budget of all clients (`buffer_budget.rs`).
 
 use std::io;
 use std::net::IpAddr;
@@ -27,7 +31,7 @@ impl AcceptedSocket {
     /// An empty buffer may keep this capacity without [counting](Self::count_buffers) it.
     pub const IDLE_CAPACITY_MAX: usize = buffer_budget::IDLE_CAPACITY_MAX;
 
-    /// The address of the client, or its /64 network in IPv6. Use it to share a resource between hosts.
+    /// Returns the address of the client, or its /64 network in IPv6. Use it to share a resource between hosts.
     #[must_use]
     pub const fn host(&self) -> IpAddr {
         self.host
@@ -39,15 +43,15 @@ impl AcceptedSocket {
         self.name.as_deref()
     }
 
-    /// Whether your protocol must authenticate the client: other machines can reach the port, it asks for no certificate, and the
-    /// server is not [insecure](crate::TcpOptions::insecure).
+    /// Whether your protocol must authenticate the client: other machines can reach the port, it asks for no
+    /// certificate, and the server is not [insecure](crate::TcpOptions::insecure).
     #[must_use]
     pub const fn needs_password(&self) -> bool {
         self.needs_password
     }
 
-    /// Records the size of this connection's buffers in [the budget](crate::ConnectionLimits::client_buffers_bytes_max) of
-    /// all clients. Returns `false` if they have grown too large: close the connection then.
+    /// Records the size of this connection's buffers in [the budget](crate::ConnectionLimits::client_buffers_bytes_max)
+    /// of all clients. Returns `false` if they have grown too large: close the connection then.
     #[must_use]
     pub fn count_buffers(&mut self, bytes: usize) -> bool {
         self.buffers.resize(bytes)
@@ -61,6 +65,7 @@ impl AcceptedSocket {
     /// Ends the output, and waits a short time for the other side to receive it.
     pub async fn close(&mut self) {
         drop(timeout(LINGER, self.socket.shutdown()).await);
+        // Unread input would reset the connection, and the client could lose the last output.
         discard(&mut self.socket).await;
     }
 }

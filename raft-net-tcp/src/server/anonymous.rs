@@ -1,15 +1,18 @@
-//! The budget of a port for connections that are not authenticated yet (fault N14).
+//! The budget of a port for connections that are not authenticated yet.
+//!
+//! Anybody can open such connections, and each holds a file descriptor. Refusing new ones at a limit would let an
+//! attacker lock out everybody, so old ones are closed instead (fault N14).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 
 use tokio::task::AbortHandle;
 
-/// Limits the number of tasks that serve connections of unknown clients. The ports of a server use it, and so can a port of
-/// your own.
+/// Limits the number of tasks that serve connections of unknown clients. The ports of a server use it, and so can a
+/// port of your own.
 ///
-/// A new connection is always accepted. At the limit, the remote host with the most connections loses its oldest one. So idle
-/// connections lock out nobody, and a flood from one host does not affect other hosts.
+/// A new connection is always accepted. At the limit, the remote host with the most connections loses its oldest one.
+/// So idle connections lock out nobody, and a flood from one host does not affect other hosts.
 #[derive(Debug)]
 pub struct AnonymousConnections {
     max: usize,
@@ -24,23 +27,33 @@ impl AnonymousConnections {
         Self { max, tasks: VecDeque::new() }
     }
 
-    /// Counts a task until it ends, and aborts another one if necessary. Returns `true` if more than half of the budget is
-    /// used: yield then, so that the tasks can finish before new ones displace them.
+    /// Counts a task until it ends, and aborts another one if necessary. Returns `true` if more than half of the budget
+    /// is used: yield then, so that the tasks can finish before new ones displace them.
     pub fn insert(&mut self, from: IpAddr, task: AbortHandle) -> bool {
         self.tasks.retain(|(_, task)| !task.is_finished());
         if self.tasks.len() >= self.max {
-            let mut counts = BTreeMap::<IpAddr, usize>::new();
-            self.tasks.iter().for_each(|(host, _)| *counts.entry(*host).or_default() += 1);
-            let most = counts.values().max();
-            let oldest = self.tasks.iter().position(|(host, _)| counts.get(host) == most);
-            oldest.and_then(|oldest| self.tasks.remove(oldest)).inspect(|(_, task)| task.abort());
+            self.evict_one();
         }
         self.tasks.push_back((host(from), task));
         self.tasks.len() > self.max / 2
     }
+
+    /// Aborts the oldest task of the hosts with the most tasks.
+    fn evict_one(&mut self) {
+        let mut counts = BTreeMap::<IpAddr, usize>::new();
+        for (host, _) in &self.tasks {
+            *counts.entry(*host).or_default() += 1;
+        }
+        let most = counts.values().max();
+        let Some(oldest) = self.tasks.iter().position(|(host, _)| counts.get(host) == most) else { return };
+        if let Some((_, task)) = self.tasks.remove(oldest) {
+            task.abort();
+        }
+    }
 }
 
-/// One IPv6 host can use all addresses of a /64 network.
+/// Returns the address that identifies a remote host. In IPv6 that is its /64 network, because one host can use all
+/// addresses of it.
 pub(super) fn host(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),

@@ -1,7 +1,14 @@
-//! Connections of clients. One task per connection reads its requests, waits for all of them, and sends the responses.
+//! Serves the connections of clients after their handshake, on the client thread.
 //!
-//! With a task per connection, TLS and backpressure are sequential code. A follower redirects a write unless the client
-//! asks it to forward the write, because the client then saves a round trip for each later one.
+//! One task per connection reads requests, starts them (`requests.rs`), waits for all of them at once, and sends each
+//! response when it is ready. With a task per connection, TLS and backpressure are sequential code. `ClientTask::poll`
+//! is one pass through these steps.
+//!
+//! No client may harm the others. So the task stops reading while its pending requests are too large, counts its memory
+//! in a budget of all clients (`buffer_budget.rs`), and yields after a limited amount of responses.
+//!
+//! A client that receives nothing for a while sends its request again elsewhere. So the task sends pings while a
+//! request is slow but makes progress.
 
 use std::future::{Future as _, Ready, poll_fn, ready};
 use std::net::IpAddr;
@@ -35,19 +42,22 @@ use crate::wire::frame::{CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
 use crate::wire::handshake::{ClientIdentity, HandshakeRefusal};
 use crate::wire::protocol::{ClientRequest, CloseReason, RequestBody, RequestProgress, Response, ResponseBody};
 
+/// The state of the task that serves one connection.
 struct ClientTask {
     endpoint: GroupEndpoint,
     requester: Requester,
+    /// Counts this connection in the limit of open ones. Orders to close it arrive here.
     place: ConnectionPlace,
     last_received: Instant,
     input: ReadHalf<Socket>,
     frames: FrameReader,
     output: OpenConnection,
-    /// Each with the memory of its request.
+    /// The requests that have no response yet, each with its memory in bytes.
     pending: FuturesUnordered<Join<PendingResponse, Ready<usize>>>,
     /// Invariant: the sum of that memory.
     pending_bytes: usize,
-    /// The incomplete and the pending requests, and the responses that the socket has not accepted.
+    /// Counts the memory of the incomplete and the pending requests, and of the responses that the socket has not
+    /// accepted.
     buffers: BufferShare,
     /// Since this time, the client has received nothing about its incomplete or slow request.
     silent_since: Option<Instant>,
@@ -61,19 +71,32 @@ struct ClientTask {
     timer: Pin<Box<Sleep>>,
 }
 
+/// Why the task of a connection ends.
+enum Ending {
+    /// There is nothing to log: the client has left, a new connection has taken the place, or `close` has handled the
+    /// reason already.
+    Quiet,
+    /// The server drops the connection at once, and logs this reason.
+    Dropped(CloseReason),
+}
+
 impl TcpState {
+    /// Counts a new connection in the budget of its role. At the limit, this may evict another connection.
     pub(super) fn admit_client(&self, client: ClientIdentity) -> Result<ConnectionPlace, HandshakeRefusal> {
         let limits = &self.options.connections;
         let (open, max) =
             if client.is_admin { (&self.admins, limits.admins_max) } else { (&self.clients, limits.clients_max) };
+        // A limit of 0 turns the role off, so a retry would not help.
         if max == 0 {
             return Err(HandshakeRefusal::RoleNotAllowed);
         }
-        open.admit(client.id, true).ok_or(HandshakeRefusal::TooManyConnections)
+        let is_authenticated = true;
+        open.admit(client.id, is_authenticated).ok_or(HandshakeRefusal::TooManyConnections)
     }
 }
 
 impl GroupEndpoint {
+    /// Moves a connection to the client thread, and starts its task there.
     pub(super) fn serve_client(
         &self,
         client: ClientIdentity,
@@ -83,6 +106,7 @@ impl GroupEndpoint {
         mut frames: FrameReader,
     ) {
         let now = Instant::now();
+        // A remote client can try another server, so its requests fail instead of waiting for a leader.
         let endpoint = Self { inbox: self.inbox.failing_without_leader().for_client(), ..self.clone() };
         frames.set_length_max(CLIENT_FRAME_BYTES_MAX);
         self.inbox.spawn(move || {
@@ -112,6 +136,7 @@ impl GroupEndpoint {
         });
     }
 
+    /// Logs why a connection was closed, unless too many such lines were logged recently.
     fn log_closed(&self, client: ClientIdentity, reason: &CloseReason) {
         let line = format_args!("closed the connection of client {}: {reason}", client.id);
         if let Some(line) = lock(&self.tcp.log_limit).admit(line) {
@@ -121,86 +146,125 @@ impl GroupEndpoint {
 }
 
 impl ClientTask {
+    /// Serves the connection until it ends.
     async fn run(mut self) {
-        // In this task, the wait would cost a lock per request. Dropping the set ends it.
+        // A second task waits for the group to close, because here that wait would cost a lock per request. Dropping
+        // the set aborts it.
         let mut waiting = JoinSet::new();
         waiting.spawn_local(close_with_group(self.endpoint.inbox.clone(), self.place.closer()));
+
         // The handshake may have read more than the hello.
         self.start_requests();
-        let ended = poll_fn(|context| self.poll(context).map_or_else(Poll::Ready, |()| Poll::Pending)).await;
+        let ending = poll_fn(|context| match self.poll(context) {
+            Ok(()) => Poll::Pending,
+            Err(ending) => Poll::Ready(ending),
+        })
+        .await;
+
+        // The braces drop the other fields now. The requests, the buffers and the stop guard must not outlast the
+        // connection by the wait below.
         let Self { endpoint, input, requester: Requester { client, .. }, is_closing, place, .. } = { self };
-        if let Some(reason) = ended {
-            endpoint.log_closed(client, &reason);
-        } else if is_closing {
-            discard(input).await;
+        match ending {
+            Ending::Dropped(reason) => endpoint.log_closed(client, &reason),
+            // Unread input would reset the connection before the client has received the reason for closing it.
+            Ending::Quiet if is_closing => discard(input).await,
+            Ending::Quiet => {}
         }
         drop(place);
     }
 
-    /// The error ends the connection. It has a reason if that is not logged yet.
-    fn poll(&mut self, context: &mut Context<'_>) -> Result<(), Option<CloseReason>> {
+    /// Does one time slice of work: reads requests, collects responses, and sends them. On `Ok`, the task is woken when
+    /// there is more to do.
+    fn poll(&mut self, context: &mut Context<'_>) -> Result<(), Ending> {
         let now = Instant::now();
-        // Backpressure: further requests stay in the socket.
+
+        // Backpressure: while the pending requests are too large, further ones stay in the socket.
         let is_full = self.pending_bytes > self.endpoint.tcp.options.connections.client_queue_bytes_max;
-        let has_received = !self.is_closing && !is_full && self.receive(context)?;
+        let has_received = if self.is_closing || is_full { false } else { self.receive(context)? };
         let is_cut = self.is_cut();
-        let start = self.output.queued_bytes();
-        let mut has_more = has_received;
-        // Tokio's budget would postpone ready responses again and again. The bytes per time slice limit the work instead.
+
+        // The socket wakes this task only after a read that has found nothing. So a successful read needs another poll.
+        let mut must_poll_again = has_received;
+        let slice_end = self.output.queued_bytes().saturating_add(RESPONSE_BYTES_PER_TIME_SLICE);
+        // Tokio's budget would postpone ready responses again and again. `slice_end` limits the work instead.
         while let Poll::Ready(Some((response, bytes))) = unconstrained(self.pending.next()).poll_unpin(context) {
             self.pending_bytes = self.pending_bytes.saturating_sub(bytes);
-            has_more |= is_full;
-            self.respond(response).map_err(Some)?;
-            if self.output.queued_bytes() > start.saturating_add(RESPONSE_BYTES_PER_TIME_SLICE) {
-                has_more = true;
+            // The read was skipped above, and there may be room for it now.
+            must_poll_again |= is_full;
+            self.respond(response).map_err(Ending::Dropped)?;
+            if self.output.queued_bytes() > slice_end {
+                must_poll_again = true;
                 break;
             }
         }
+
         self.report_progress(now, has_received);
+        // A cut link (`link.rs`) loses all output. A connection that is closing still sends its reason.
         if is_cut && !self.is_closing {
             self.output.discard_unsent(|_| true);
         }
-        if has_more {
+
+        if must_poll_again {
             context.waker().wake_by_ref();
         } else if self.stop.is_some() {
+            // The server or the group has stopped, and all responses that are ready have been queued.
             self.close(&CloseReason::ShuttingDown);
         }
-        self.update_usage(context, has_received.then_some(now))?;
+
+        if has_received {
+            self.last_received = now;
+        }
+        self.update_idle_time();
+        self.follow_order(context)?;
         self.flush(context, now)
     }
 
+    /// Sends a ping if the client has waited in silence for a request that is still arriving, or that may be slow.
     fn report_progress(&mut self, now: Instant, has_received: bool) {
-        self.has_slow_request &= !self.pending.is_empty();
-        let is_incomplete = self.frames.unread_bytes() > 0;
-        if !(is_incomplete || self.has_slow_request) || self.output.queued_bytes() > 0 {
+        if self.pending.is_empty() {
+            self.has_slow_request = false;
+        }
+        let has_incomplete_request = self.frames.unread_bytes() > 0;
+        let client_waits = has_incomplete_request || self.has_slow_request;
+        // Queued output is a sign of life too, and a ping would only wait behind it.
+        if !client_waits || self.output.queued_bytes() > 0 {
             self.silent_since = None;
             return;
         }
-        let silence = now.saturating_duration_since(*self.silent_since.get_or_insert(now));
-        let progress = match () {
-            () if has_received && silence >= PROGRESS_INTERVAL / 2 => RequestProgress::Receiving,
-            () if self.has_slow_request && silence >= PROGRESS_INTERVAL => RequestProgress::Executing,
-            () => return,
+
+        let silent_since = *self.silent_since.get_or_insert(now);
+        let silence = now.saturating_duration_since(silent_since);
+        // `Receiving` is due earlier, so it takes precedence while bytes arrive.
+        let progress = if has_received && silence >= PROGRESS_INTERVAL / 2 {
+            RequestProgress::Receiving
+        } else if self.has_slow_request && silence >= PROGRESS_INTERVAL {
+            RequestProgress::Executing
+        } else {
+            return;
         };
         self.output.push(FrameKind::Ping, &progress);
         self.silent_since = Some(now);
     }
 
-    /// Returns whether bytes have arrived.
-    fn receive(&mut self, context: &mut Context<'_>) -> Result<bool, Option<CloseReason>> {
+    /// Reads from the socket once, and starts the requests that are complete. Returns whether bytes have arrived.
+    fn receive(&mut self, context: &mut Context<'_>) -> Result<bool, Ending> {
         match pin!(self.input.read_buf(self.frames.read_buffer())).poll(context) {
             Poll::Pending => return Ok(false),
-            Poll::Ready(Ok(0) | Err(_)) => return Err(None),
+            Poll::Ready(Ok(0) | Err(_)) => return Err(Ending::Quiet),
             Poll::Ready(Ok(_)) => {}
         }
         self.start_requests();
-        let bytes = self.frames.read_buffer().len().saturating_add(self.output.queued_bytes());
-        if !self.buffers.resize(bytes.saturating_add(self.pending_bytes)) {
+
+        // `read_buffer` also releases the memory of the frames that were just decoded.
+        let buffered_bytes = self.frames.read_buffer().len().saturating_add(self.output.queued_bytes());
+        let fits_budget = self.buffers.resize(buffered_bytes.saturating_add(self.pending_bytes));
+        if !fits_budget {
             self.close(&CloseReason::Closed { what: "the server has no memory for this request: retry later".into() });
         }
         Ok(true)
     }
 
+    /// Starts all complete requests in the input. Closes the connection if one is invalid or not allowed.
     fn start_requests(&mut self) {
         if let Err(reason) = self.try_start_requests() {
             self.close(&reason);
@@ -213,18 +277,21 @@ impl ClientTask {
             self.has_slow_request |= frame.body.len() >= LARGE_REQUEST_BYTES;
             let ClientRequest { number, body } = match frame.kind {
                 FrameKind::Request if !is_cut => codec::decode(frame.body).map_err(malformed)?,
+                // A cut link loses the request. A ping only keeps the connection from becoming idle.
                 FrameKind::Request | FrameKind::Ping => continue,
+                // The client closes the connection, and the body is its reason.
                 FrameKind::Goodbye => return Err(codec::decode(frame.body).map_err(malformed)?),
                 _ => return Err(CloseReason::NotAllowed),
             };
             self.has_slow_request |= matches!(body, RequestBody::Change { .. });
+
             if self.pending.len() < self.endpoint.tcp.options.connections.requests_max {
                 let overhead =
                     if matches!(body, RequestBody::Extension(_)) { EXTENSION_REQUEST_BYTES } else { REQUEST_BYTES };
                 let bytes = frame.body.len().saturating_add(overhead);
                 self.pending_bytes = self.pending_bytes.saturating_add(bytes);
-                let response = self.endpoint.start_request(&mut self.requester, number, body);
-                self.pending.push(join(response.ok_or(CloseReason::NotAllowed)?, ready(bytes)));
+                let response = self.endpoint.start_request(&mut self.requester, number, body)?;
+                self.pending.push(join(response, ready(bytes)));
             } else {
                 self.respond(Response { number, body: ResponseBody::Refused(Refusal::Overloaded) })?;
             }
@@ -232,35 +299,53 @@ impl ClientTask {
         Ok(())
     }
 
-    /// A query whose response does not fit is refused, because the client can repeat it.
+    /// Queues a response. Fails if the send queue has no room, because the client does not read fast enough.
     fn respond(&mut self, response: Response) -> Result<(), CloseReason> {
-        let overloaded = Response { number: response.number, body: ResponseBody::Refused(Refusal::Overloaded) };
-        let is_query = matches!(response.body, ResponseBody::Answered { .. } | ResponseBody::Extension(_));
-        let is_done = self.is_closing
-            || self.output.push(FrameKind::Response, &response)
-            || is_query && self.output.push(FrameKind::Response, &overloaded);
-        if is_done { Ok(()) } else { Err(CloseReason::TooSlow) }
+        // Nothing may follow the reason for closing.
+        if self.is_closing {
+            return Ok(());
+        }
+        let mut is_queued = self.output.push(FrameKind::Response, &response);
+
+        // A query has no effect, so a short refusal can replace its response. A write may have been applied, so it must
+        // not be reported as refused.
+        if !is_queued && matches!(response.body, ResponseBody::Answered { .. } | ResponseBody::Extension(_)) {
+            let overloaded = Response { number: response.number, body: ResponseBody::Refused(Refusal::Overloaded) };
+            is_queued = self.output.push(FrameKind::Response, &overloaded);
+        }
+        if is_queued { Ok(()) } else { Err(CloseReason::TooSlow) }
     }
 
+    /// Begins an orderly close: drops the input, and queues the reason. The task ends once the output is sent.
     fn close(&mut self, reason: &CloseReason) {
-        if !std::mem::replace(&mut self.is_closing, true) && *reason != CloseReason::ShuttingDown {
+        let is_first_reason = !self.is_closing;
+        self.is_closing = true;
+        // A shutdown would log one line per client.
+        if is_first_reason && *reason != CloseReason::ShuttingDown {
             self.endpoint.log_closed(self.requester.client, reason);
         }
         self.frames = FrameReader::new(0);
         self.output.close(reason);
     }
 
+    /// Returns whether a simulated network failure affects this client (`link.rs`).
     fn is_cut(&self) -> bool {
         let tcp = &self.endpoint.tcp;
         tcp.has_cut_a_link.load(Relaxed) && lock(&tcp.peers).cut_links.contains(&Link::Client(self.requester.client.id))
     }
 
-    fn update_usage(&mut self, context: &Context<'_>, received: Option<Instant>) -> Result<(), Option<CloseReason>> {
-        self.last_received = received.unwrap_or(self.last_received);
+    /// Records how long the connection has been idle, for its timeout and for the choice of a connection to evict.
+    fn update_idle_time(&mut self) {
         self.output.mark_received(self.last_received);
-        self.place.set_idle_since(self.pending.is_empty().then_some(self.last_received));
+        let idle_since = if self.pending.is_empty() { Some(self.last_received) } else { None };
+        self.place.set_idle_since(idle_since);
+    }
+
+    /// Handles an order of another task to close this connection.
+    fn follow_order(&mut self, context: &Context<'_>) -> Result<(), Ending> {
         match self.place.poll_order(context) {
-            Poll::Ready(Order::MakeRoom) => return Err(None),
+            Poll::Ready(Order::MakeRoom) => return Err(Ending::Quiet),
+            // The next poll collects the last responses, and then closes the connection.
             Poll::Ready(Order::ShutDown(stop)) => {
                 self.stop = Some(stop);
                 context.waker().wake_by_ref();
@@ -270,25 +355,34 @@ impl ClientTask {
         Ok(())
     }
 
-    fn flush(&mut self, context: &mut Context<'_>, now: Instant) -> Result<(), Option<CloseReason>> {
+    /// Sends the queued output, checks the memory budget and the timeouts, and sets the timer for the next check.
+    fn flush(&mut self, context: &mut Context<'_>, now: Instant) -> Result<(), Ending> {
         let limits = &self.endpoint.tcp.options.connections;
-        let due = match self.output.flush(context, now) {
+        let next_check = match self.output.flush(context, now) {
             AfterFlush::Done if self.has_slow_request => now + PROGRESS_INTERVAL,
             AfterFlush::Done => now + limits.client_idle_max.min(IDLE_CHECK_INTERVAL),
+            // The socket is full. If the client never reads again, only the timer wakes this task.
             AfterFlush::Continue(_) => now + STALL_CHECK_INTERVAL,
-            AfterFlush::Remove(_) => return Err(None),
+            AfterFlush::Remove(_) => return Err(Ending::Quiet),
         };
-        let bytes = self.frames.unread_bytes().saturating_add(self.output.queued_bytes());
-        if !self.buffers.resize(bytes.saturating_add(self.pending_bytes)) && !self.is_closing {
-            return Err(Some(CloseReason::TooSlow));
+
+        // Responses that the socket has not accepted count as memory. A connection that is closing queues no more, and
+        // may still send its reason.
+        let buffered_bytes = self.frames.unread_bytes().saturating_add(self.output.queued_bytes());
+        let fits_budget = self.buffers.resize(buffered_bytes.saturating_add(self.pending_bytes));
+        if !fits_budget && !self.is_closing {
+            return Err(Ending::Dropped(CloseReason::TooSlow));
         }
+
         // A client that still receives responses is not idle.
         let idle_max = if self.output.queued_bytes() > 0 { Duration::MAX } else { limits.client_idle_max };
         if let Some(reason) = self.output.timed_out(now, idle_max, limits.client_stall_max) {
-            return Err(Some(reason));
+            return Err(Ending::Dropped(reason));
         }
-        if self.timer.is_elapsed() || due < self.timer.deadline().into_std() {
-            self.timer.as_mut().reset(due.into());
+
+        // A timer that expires too early only causes a spare poll, which is cheaper than a reset per request.
+        if self.timer.is_elapsed() || next_check < self.timer.deadline().into_std() {
+            self.timer.as_mut().reset(next_check.into());
         }
         if self.timer.as_mut().poll(context).is_ready() {
             context.waker().wake_by_ref();
@@ -297,15 +391,16 @@ impl ClientTask {
     }
 }
 
-/// The group may be opened again, and only a new connection reaches it then.
+/// Calls `close` once the group has closed. The group may be opened again, but then has a new inbox, which only a new
+/// connection reaches.
 async fn close_with_group(inbox: Inbox, close: impl FnOnce(StopGuard) + Send + 'static) {
     inbox.closed().await;
     let stop = inbox.stop_guard();
-    // The client thread first receives the last replies.
+    // In a new task, `close` runs after the client thread has received the last replies.
     inbox.host().spawn(async move || close(stop));
 }
 
-/// More responses wait for the next time slice of the task, so that they do not delay other clients.
+/// The responses that one poll encodes. More wait for the next poll, so that they do not delay other clients.
 const RESPONSE_BYTES_PER_TIME_SLICE: usize = 256 << 10;
 
 /// The memory of a pending request besides its bytes: its future, and its place in the inbox.
@@ -314,12 +409,16 @@ const REQUEST_BYTES: usize = 1 << 10;
 /// The same for a request to the extension, which has a future of its own. In the store, it may also hold a watcher.
 const EXTENSION_REQUEST_BYTES: usize = 2 << 10;
 
-/// The replication of such a request may take long. For a smaller one, the client tries another server instead of waiting.
+/// A request of this size counts as slow, because its replication may take long. A smaller one gets no pings during its
+/// execution, so the client tries another server instead of waiting.
 const LARGE_REQUEST_BYTES: usize = 32 << 10;
 
-/// Well below the default of [`ClientOptions::attempt_max`](crate::ClientOptions::attempt_max).
+/// The time between pings about a slow request. It is well below the default of
+/// [`ClientOptions::attempt_max`](crate::ClientOptions::attempt_max).
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
+/// How often a quiet connection checks its idle timeout. That is minutes by default, so rare checks are precise enough.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
+/// How often a connection with a full socket checks its stall timeout, which is 30 s by default.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);

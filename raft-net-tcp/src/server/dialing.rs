@@ -1,17 +1,22 @@
-//! Dials the other servers, and reads their messages.
+//! Opens the connections to the other servers, and reads the messages that arrive on them. `peers.rs` does the sending.
 //!
-//! Two servers share their connections (`peers.rs`). The server with the higher id dials. The other one dials only if that takes too
-//! long, because the first may not know its address yet.
+//! Two servers share two connections, called *lanes*: a main one, and a control one on which small messages overtake
+//! data. The transport (`server.rs`) runs one `dial` task per address and lane. Each connection, dialed or accepted,
+//! then gets a `read` task.
 //!
-//! A connection that the other side has dialed may come from an old machine with the same id. So the receiver *probes* the address: it
-//! makes a handshake only to learn which process is there. If that is another one, it connects to it too (fault M10).
+//! Both servers may dial, but one connection per lane is enough. So the server with the higher id dials first. The
+//! other one dials only if that takes too long, because the first may not know its address yet.
+//!
+//! An id does not identify a process: after a server is replaced, its old machine may still run and dial with the same
+//! id. So a server that has only accepted a connection *probes* the address of that id: it makes a handshake only to
+//! learn which process is there. If that is another process, it connects to that one too (fault M10).
 
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 use raft_core::config::PeerAddress;
 use raft_core::message::Body;
-use raft_core::{GroupId, NodeId};
+use raft_core::{GroupId, Message, NodeId};
 use raft_runtime::Inbox;
 use raft_typed::codec;
 use tokio::io::{AsyncReadExt, ReadHalf, split};
@@ -35,83 +40,141 @@ use crate::wire::handshake::{
 use crate::wire::message;
 use crate::wire::protocol::CloseReason;
 
+/// The connection that one `dial` task maintains.
+struct Target {
+    peer: NodeId,
+    lane: Lane,
+    address: PeerAddress,
+}
+
 impl Endpoint {
-    /// Keeps a connection to the process at one address.
+    /// Keeps one lane connected to the process at `address`. Runs until the transport aborts it.
     pub(super) async fn dial(self, peer: NodeId, lane: Lane, address: PeerAddress) {
-        let HandshakePolicy { cluster, this, process } = self.policy;
-        let needed_role = || lock(&self.tcp.peers).role_to_dial(peer, &address.address, lane);
+        let target = Target { peer, lane, address };
         let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
-        let mut reported = None;
+        let mut logged_reason = None;
         loop {
-            if peer > this && needed_role().is_some_and(|role| role != Role::Probe) {
-                sleep(REDIAL_MAX.saturating_mul(2)).await;
-            }
-            let Some(role) = needed_role() else {
-                sleep(REDIAL_MAX).await;
-                continue;
+            let role = self.wait_until_needed(&target).await;
+            let attempt = tokio::select! {
+                attempt = self.connect_as(&target, role) => attempt,
+                () = self.wait_until_superseded(&target, role) => continue,
             };
-            let sender = u64::from(this.0);
-            let receiver = Some(u64::from(peer.0));
-            let hello =
-                Hello { version: PROTOCOL_VERSION, cluster, sender, receiver, role, group: GroupId(0), process };
-            let connecting = handshake::connect(&address.address, Some(peer), self.tcp.options.tls.as_ref(), hello);
-            // If both servers completed slow handshakes, each could keep the connection that the other one closes (fault N13).
-            let superseded = async {
-                while peer < this || needed_role() == Some(role) {
-                    sleep(REDIAL_MIN).await;
-                }
-            };
-            match tokio::select! { connected = connecting => connected, () = superseded => continue } {
+
+            match attempt {
                 Ok(connection) => {
-                    reported = None;
+                    logged_reason = None;
                     backoff.reset();
-                    let found = ProcessId { server: peer, number: connection.process };
-                    lock(&self.tcp.peers).set_process_at(&address.address, found);
-                    if role != Role::Probe {
-                        drop(self.serve_peer(lane, connection).await);
-                    }
+                    self.use_until_closed(&target, role, connection).await;
                 }
-                // The main connection reports the reason, and carries all messages meanwhile.
+                // The task of the main lane reports why the server is unreachable. That lane can carry all messages.
                 Err(_) if lane == Lane::Control => {}
-                Err(error) => {
-                    let reason = error.to_string();
-                    if reported.replace(reason.clone()) != Some(reason) {
-                        info!("cannot connect to server {peer} at {address}: {error}");
-                    }
-                    if matches!(error, HandshakeError::Refused(HandshakeRefusal::WrongVersion { .. })) {
-                        self.host.groups().iter().for_each(Inbox::peer_cannot_greet);
-                    }
-                }
+                Err(error) => self.report_failure(&target, &error, &mut logged_reason),
             }
             sleep(backoff.pause()).await;
         }
     }
 
-    /// Returns the task that reads from the connection.
+    /// Waits until this server should dial, and returns the role for its hello.
+    async fn wait_until_needed(&self, target: &Target) -> Role {
+        loop {
+            // Let the other server dial first. A probe need not wait, because it replaces no connection.
+            if self.peer_dials_first(target) && self.needed_role(target).is_some_and(|role| role != Role::Probe) {
+                sleep(HEAD_START).await;
+            }
+            // Check again: the other server may have connected during the pause.
+            match self.needed_role(target) {
+                Some(role) => return role,
+                None => sleep(REDIAL_MAX).await,
+            }
+        }
+    }
+
+    /// Completes when an attempt in this role should be abandoned, usually because the other server has connected.
+    ///
+    /// On a slow link, both servers may be in a handshake at once. A new connection replaces the old one, so if both
+    /// completed, each server could keep the connection that the other one closes (fault N13). Therefore the server
+    /// with the lower id gives up. On the other server, this function never completes.
+    async fn wait_until_superseded(&self, target: &Target, role: Role) {
+        let never_gives_up = target.peer < self.policy.this;
+        while never_gives_up || self.needed_role(target) == Some(role) {
+            sleep(REDIAL_MIN).await;
+        }
+    }
+
+    fn peer_dials_first(&self, target: &Target) -> bool {
+        target.peer > self.policy.this
+    }
+
+    /// Returns the role in which to dial now, or `None` if there is nothing to dial.
+    fn needed_role(&self, target: &Target) -> Option<Role> {
+        lock(&self.tcp.peers).role_to_dial(target.peer, &target.address.address, target.lane)
+    }
+
+    /// Opens a connection, and runs the handshake in this role.
+    async fn connect_as(&self, target: &Target, role: Role) -> Result<ServerConnection, HandshakeError> {
+        let HandshakePolicy { cluster, this, process } = self.policy;
+        let sender = u64::from(this.0);
+        let receiver = Some(u64::from(target.peer.0));
+        let hello = Hello { version: PROTOCOL_VERSION, cluster, sender, receiver, role, group: GroupId(0), process };
+        handshake::connect(&target.address.address, Some(target.peer), self.tcp.options.tls.as_ref(), hello).await
+    }
+
+    /// Records which process has responded at the address, and serves the connection until it ends.
+    async fn use_until_closed(&self, target: &Target, role: Role, connection: ServerConnection) {
+        let found = ProcessId { server: target.peer, number: connection.process };
+        lock(&self.tcp.peers).set_process_at(&target.address.address, found);
+
+        // A probe is complete with its handshake.
+        if role != Role::Probe {
+            let reader = self.serve_peer(target.lane, connection);
+            // The task is aborted if its connection is replaced or times out, so an error is normal here.
+            drop(reader.await);
+        }
+    }
+
+    /// Reports a failed attempt. `logged_reason` is the last reason that was logged since the last success.
+    fn report_failure(&self, target: &Target, error: &HandshakeError, logged_reason: &mut Option<String>) {
+        // A server that is down fails several attempts per second, so only a new reason is logged.
+        let reason = error.to_string();
+        if logged_reason.as_ref() != Some(&reason) {
+            info!("cannot connect to server {} at {}: {error}", target.peer, target.address);
+            *logged_reason = Some(reason);
+        }
+
+        // A server of another release may have data, but cannot report that. An empty server must not take it for
+        // absent and create a new cluster (fault M12).
+        if matches!(error, HandshakeError::Refused(HandshakeRefusal::WrongVersion { .. })) {
+            self.host.groups().iter().for_each(Inbox::peer_cannot_greet);
+        }
+    }
+
+    /// Starts to use a dialed or accepted connection after its handshake: gives its sending half to `Peers`, and spawns
+    /// a task that reads from it. Returns that task.
     pub(super) fn serve_peer(&self, lane: Lane, connection: ServerConnection) -> JoinHandle<()> {
         let ServerConnection { socket, mut frames, server, process, .. } = connection;
         let peer = ProcessId { server, number: process };
         frames.set_length_max(PEER_FRAME_BYTES_MAX);
         let (reading, writing) = split(socket);
-        let options = &self.tcp.options;
-        let queue = SendQueue::new(options.delay, PEER_FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX);
         let reader = spawn_local(self.clone().read(peer, lane, reading, frames));
-        let open = OpenConnection::new(writing, queue, Instant::now());
-        let backlog = Backlog::new(2 * PEER_QUEUE_BYTES_MAX);
-        lock(&self.tcp.peers).connect(
-            peer,
-            lane,
-            PeerConnection { open, backlog, reader: Some(reader.abort_handle()) },
-        );
+
+        let queue = SendQueue::new(self.tcp.options.delay, PEER_FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX);
+        let sending = PeerConnection {
+            open: OpenConnection::new(writing, queue, Instant::now()),
+            backlog: Backlog::new(2 * PEER_QUEUE_BYTES_MAX),
+            reader: Some(reader.abort_handle()),
+        };
+        lock(&self.tcp.peers).connect(peer, lane, sending);
         reader
     }
 
-    /// A new connection to the same process aborts this task.
+    /// Receives frames until the connection ends. `Peers` aborts this task when it drops the connection, for example
+    /// for a new one to the same process.
     async fn read(self, peer: ProcessId, lane: Lane, mut socket: ReadHalf<Socket>, mut frames: FrameReader) {
         let what = loop {
             // Handle frames before the first read: the handshake may have read more than the hello.
             if let Err(reason) = self.receive_frames(peer, lane, &mut frames) {
                 lock(&self.tcp.peers).close_one(peer, lane, &reason);
+                // Unread input would reset the connection before the other side has received the reason.
                 return discard(socket).await;
             }
             match socket.read_buf(frames.read_buffer()).await {
@@ -125,43 +188,63 @@ impl Endpoint {
         lock(&self.tcp.peers).disconnect(peer, lane, &CloseReason::Closed { what });
     }
 
+    /// Handles all complete frames in `frames`. An error is the reason to close the connection.
     fn receive_frames(&self, peer: ProcessId, lane: Lane, frames: &mut FrameReader) -> Result<(), CloseReason> {
+        // A *cut* link simulates a network failure (`link.rs`): it drops messages, but the connection stays alive.
         let is_cut = {
             let mut peers = lock(&self.tcp.peers);
             peers.mark_received(peer, lane, Instant::now());
             peers.cut_links.contains(&Link::Server(peer.server))
         };
+
         while let Some(frame) = frames.next_frame().map_err(malformed)? {
             match frame.kind {
-                FrameKind::Message if !is_cut => {
+                FrameKind::Message if is_cut => {}
+                FrameKind::Message => {
                     let group = frame.group;
-                    let mut message = message::read(frame).map_err(malformed)?;
-                    // The sender is the server that the handshake has identified, whatever the message contains.
-                    message.from = peer.server;
-                    if matches!(message.body, Body::Receiving) {
-                        lock(&self.tcp.peers).mark_arriving(peer, Instant::now());
-                    }
-                    self.host.receive(group, message);
+                    let message = message::read(frame).map_err(malformed)?;
+                    self.deliver(peer, group, message);
                 }
-                FrameKind::Message => {}
                 FrameKind::Ping => {
                     lock(&self.tcp.peers).receive_ping(peer, lane, codec::decode(frame.body).map_err(malformed)?)
                 }
+                // The other side closes the connection, and the body is its reason.
                 FrameKind::Goodbye => return Err(codec::decode(frame.body).map_err(malformed)?),
+                // The remaining kinds belong to the handshake or to clients.
                 _ => return Err(CloseReason::NotAllowed),
             }
         }
+
+        // On a narrow link, one large message may take longer than an election timeout. Report that a part of it has
+        // arrived, so that its group does not take the sender for failed (fault N12).
         if !is_cut && let Some(group) = frames.arriving_data() {
             self.host.receiving(group, peer.server);
         }
         Ok(())
     }
+
+    /// Passes a received message to its group.
+    fn deliver(&self, peer: ProcessId, group: GroupId, mut message: Message) {
+        // Use the id that the handshake has checked, so that no server can send in the name of another one.
+        message.from = peer.server;
+        // The peer reports that our data is still arriving there, so our connection is slow but not stalled.
+        if matches!(message.body, Body::Receiving) {
+            lock(&self.tcp.peers).mark_arriving(peer, Instant::now());
+        }
+        self.host.receive(group, message);
+    }
 }
 
-/// The budget of one group on a connection, and half of that of all groups. Messages that do not fit are dropped; Raft sends them again.
+/// The bytes that one group may queue on a connection; all groups together get twice as much. This is four of the
+/// largest frames. Messages that do not fit are dropped, and Raft sends them again.
 const PEER_QUEUE_BYTES_MAX: usize = 32 << 20;
 
+/// The first pause after a failure, and the interval at which a running attempt is checked. One tick by default.
 const REDIAL_MIN: Duration = Duration::from_millis(20);
 
-/// Below half an election timeout, so that a restarted server receives heartbeats before it starts an election.
+/// The longest pause between attempts. It is half of the default election timeout, so that a restarted server receives
+/// heartbeats before it starts an election.
 const REDIAL_MAX: Duration = Duration::from_millis(150);
+
+/// The server with the lower id waits this long before it dials. The other one has time for two attempts meanwhile.
+const HEAD_START: Duration = REDIAL_MAX.saturating_mul(2);

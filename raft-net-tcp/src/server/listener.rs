@@ -1,4 +1,7 @@
-//! Accepts connections, within a budget for handshakes and for the log.
+//! Listens on a port, and runs the handshake of each new connection in a task of its own.
+//!
+//! The server's own port and the further ports of `Tcp::listen` both use this. Anybody can connect, so the number of
+//! handshakes (`anonymous.rs`), their duration and their log lines (`log_limit.rs`) are limited.
 
 use std::cell::RefCell;
 use std::io;
@@ -19,20 +22,24 @@ use super::{AnonymousConnections, ConnectionLimits};
 use crate::error::TcpError;
 use crate::wire::handshake::HandshakeError;
 
+/// A bound port that does not accept connections yet.
 #[derive(Debug)]
 pub(super) struct Listener {
     pub(super) address: SocketAddr,
-    /// The thread that accepts registers it with its own runtime.
+    /// A socket of `std`, because the thread that accepts must register it with its own runtime.
     socket: std::net::TcpListener,
     limits: ConnectionLimits,
 }
 
 impl Listener {
+    /// Opens the port. Connections wait in the operating system until `accept` runs.
     pub(super) fn bind(address: SocketAddr, limits: ConnectionLimits) -> Result<Self, TcpError> {
         let bind = || {
             let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+            // A restarted server must get its port while the connections of its last run are still in `TIME_WAIT`.
             socket.set_reuseaddr(true)?;
-            // Accepted sockets inherit this. It ends the connections of vanished clients that only wait, such as watchers.
+            // Accepted sockets inherit this. It ends the connections of vanished clients that only wait, such as
+            // watchers.
             SockRef::from(&socket)
                 .set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))?;
             socket.bind(address)?;
@@ -57,7 +64,9 @@ impl Listener {
             Err(source) => return warn!("{}", TcpError::Listen { address, source }),
         };
         let ConnectionLimits { handshakes_max, handshake_deadline, .. } = limits;
+        // All handshake tasks share the function and the limit for log lines.
         let shared = Rc::new((handshake, RefCell::new(LogLimit::default())));
+        let (_, log_limit) = &*shared;
         let mut handshakes = AnonymousConnections::new(handshakes_max);
         loop {
             let (socket, from) = match listener.accept().await {
@@ -65,11 +74,12 @@ impl Listener {
                 Err(error) => {
                     // Usually the process has too many open files. Pause instead of using a whole CPU.
                     let advice = "If this persists, raise the limit of open files";
-                    log(&shared.1, format_args!("cannot accept connections, will retry: {error}. {advice}"));
+                    log(log_limit, format_args!("cannot accept connections, will retry: {error}. {advice}"));
                     sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
             };
+
             let shared = shared.clone();
             let task = spawn_local(async move {
                 let (handshake, log_limit) = &*shared;
@@ -79,13 +89,17 @@ impl Listener {
                 });
                 match identified.await.unwrap_or(Err(HandshakeError::Deadline)) {
                     Ok(()) => {}
-                    // The health check of a load balancer, or a client that has found a faster route.
+                    // The other side has hung up, which is not worth a line. This is the health check of a load
+                    // balancer, or a client that has found a faster route.
                     Err(HandshakeError::Io(error))
                         if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) => {}
                     Err(error) => log(log_limit, format_args!("refused a connection from {from}: {error}")),
                 }
             });
-            if handshakes.insert(from.ip(), task.abort_handle()) {
+
+            // In a burst, let the handshakes run before further connections displace them.
+            let is_crowded = handshakes.insert(from.ip(), task.abort_handle());
+            if is_crowded {
                 yield_now().await;
             }
         }
@@ -98,18 +112,24 @@ fn log(limit: &RefCell<LogLimit>, line: std::fmt::Arguments<'_>) {
     }
 }
 
+/// Reads and drops input until the other side closes, for at most `LINGER`.
+///
 /// If a socket is closed with unread input, the operating system resets the connection, and the other side may not
 /// receive our last message.
 pub(super) async fn discard(mut socket: impl AsyncRead + Unpin) {
     let mut scratch = vec![0; 4096];
-    drop(timeout(LINGER, async { while socket.read(&mut scratch).await.is_ok_and(|count| count > 0) {} }).await);
+    let read_to_end = async { while socket.read(&mut scratch).await.is_ok_and(|count| count > 0) {} };
+    drop(timeout(LINGER, read_to_end).await);
 }
 
-/// As in etcd. The default of two hours is longer than routers keep a quiet connection (fault N16).
+/// The silence before a TCP keepalive probe, and between probes, as in etcd. The default of two hours is longer than
+/// routers keep a quiet connection (fault N16).
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
+/// The pause after a failed `accept`: long enough to save the CPU, and short compared to the deadline of a handshake.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
+/// How long a closing connection waits for the other side. It covers a slow round trip, but holds a socket meanwhile.
 pub(super) const LINGER: Duration = Duration::from_secs(1);
 
 /// Connections that wait to be accepted. Clients beyond this number retry after a second, and the default is only 128.

@@ -1,4 +1,6 @@
-//! Limits the lines that connections can cause in the log (faults N7, N14).
+//! Limits the log lines about refused and closed connections.
+//!
+//! Anybody who reaches a port can cause such lines. Without a limit, a flood of connections would fill the log.
 
 use std::fmt::Arguments;
 use std::time::{Duration, Instant};
@@ -17,10 +19,15 @@ impl LogLimit {
     /// The length of a period.
     pub const PERIOD: Duration = Duration::from_secs(10);
 
-    /// Returns the line if it may be logged. It may contain text from the other side, so it is shortened and has no line breaks.
+    /// Returns the line if it may be logged. It may contain text from the other side, so it is shortened and has no
+    /// line breaks.
     pub fn admit(&mut self, line: Arguments<'_>) -> Option<String> {
         self.flush();
-        self.allows_one().then(|| line.to_string().chars().filter(|it| !it.is_control()).take(LINE_CHARS_MAX).collect())
+        let is_allowed = self.allows_one();
+        if !is_allowed {
+            return None;
+        }
+        Some(line.to_string().chars().filter(|it| !it.is_control()).take(LINE_CHARS_MAX).collect())
     }
 
     /// Logs the number of suppressed lines, if their period has ended.
@@ -30,6 +37,7 @@ impl LogLimit {
         }
     }
 
+    /// Begins a new period if the current one has ended. Returns the number of its suppressed lines, if there were any.
     fn suppressed_before(&mut self, now: Instant) -> Option<u64> {
         let start = *self.period_start.get_or_insert(now);
         if now.saturating_duration_since(start) < Self::PERIOD {
@@ -37,17 +45,20 @@ impl LogLimit {
         }
         let suppressed = self.count.saturating_sub(LINES_MAX);
         *self = Self { period_start: Some(now), ..Self::default() };
-        (suppressed > 0).then_some(suppressed)
+        if suppressed > 0 { Some(suppressed) } else { None }
     }
 
+    /// Counts a line, and returns whether it is within the limit of this period.
     const fn allows_one(&mut self) -> bool {
         self.count = self.count.saturating_add(1);
         self.count <= LINES_MAX
     }
 }
 
+/// The lines per period: a few examples are enough to show the cause of a flood.
 const LINES_MAX: u64 = 5;
 
+/// A line is cut after this length, because a client can send a reason of megabytes.
 const LINE_CHARS_MAX: usize = 400;
 
 #[cfg(test)]

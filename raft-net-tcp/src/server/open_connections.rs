@@ -1,4 +1,9 @@
-//! Counts the connections of clients, and chooses the one that is closed if there are too many (faults N7, N14).
+//! Counts the connections of clients, and chooses the one that is closed if there are too many.
+//!
+//! File descriptors are limited, but refusing all new connections at the limit would let one client lock out the others
+//! (faults N7, N14). So the task of each connection holds a *place* in a shared table, and records there whether it is
+//! idle. To evict a connection, the table leaves an *order* in its place and wakes its task, which then closes the
+//! socket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -16,10 +21,11 @@ use crate::sync::lock;
 /// If it is used up, a new connection takes the place of the first of these:
 ///
 /// 1. the oldest connection that is not authenticated;
-/// 2. a connection of the client with the most, if that one is idle or the client has at least two more than the new one. Among equals,
-///    the one that has been idle for longest is closed.
+/// 2. a connection of the client with the most, if that one is idle or the client has at least two more than the new
+///    one. Among equals, the one that has been idle for longest is closed.
 ///
-/// Otherwise the new connection is refused. So no client locks out the others, and two clients never displace each other repeatedly.
+/// Otherwise the new connection is refused. So no client locks out the others, and two clients never displace each
+/// other repeatedly.
 #[derive(Clone, Debug)]
 pub struct OpenConnections(Arc<Mutex<Table>>);
 
@@ -31,9 +37,11 @@ pub struct ConnectionPlace {
     usage: Arc<Mutex<Usage>>,
 }
 
+/// The connections of one budget.
 #[derive(Debug)]
 struct Table {
     max: usize,
+    /// The name of the metric that counts the connections.
     gauge: &'static str,
     /// The client and the usage of each connection, by a number that grows with each new one.
     connections: BTreeMap<u64, (u64, Arc<Mutex<Usage>>)>,
@@ -45,8 +53,10 @@ struct Table {
 /// The part of a connection that other tasks see.
 #[derive(Debug)]
 struct Usage {
+    /// `None` while the connection is busy.
     idle_since: Option<Instant>,
     order: Option<Order>,
+    /// Wakes the task of the connection when it gets an order.
     waker: Waker,
 }
 
@@ -68,15 +78,17 @@ impl OpenConnections {
         Self(Arc::new(Mutex::new(table)))
     }
 
-    /// Counts a new connection of this client, which is idle so far. Returns `None` if it is refused. If your protocol does not identify
-    /// its clients, give each connection another number.
+    /// Counts a new connection of this client, which is idle so far. Returns `None` if it is refused. If your protocol
+    /// does not identify its clients, give each connection another number.
     #[must_use]
     pub fn admit(&self, client: u64, is_authenticated: bool) -> Option<ConnectionPlace> {
         let now = Instant::now();
         let mut table = lock(&self.0);
         if table.connections.len() >= table.max {
             let evicted = table.choose_evicted(client, now)?;
-            table.remove(evicted).inspect(|usage| lock(usage).give(Order::MakeRoom));
+            if let Some(usage) = table.remove(evicted) {
+                lock(&usage).give(Order::MakeRoom);
+            }
         }
         let usage = Arc::new(Mutex::new(Usage { idle_since: Some(now), order: None, waker: Waker::noop().clone() }));
         table.last_number += 1;
@@ -95,28 +107,33 @@ impl OpenConnections {
         lock(&self.0).connections.len()
     }
 
+    /// Orders all connections to close after their last responses. The server waits for them through `stop`.
     pub(super) fn close_all(&self, stop: &StopGuard) {
         lock(&self.0).connections.values().for_each(|(_, usage)| lock(usage).give(Order::ShutDown(stop.clone())));
     }
 }
 
 impl ConnectionPlace {
-    /// Records since when the connection has waited for input. `None` means that it has a request or an unsent response.
+    /// Records since when the connection has waited for input. `None` means that it has a request or an unsent
+    /// response.
     pub fn set_idle_since(&self, since: Option<Instant>) {
         lock(&self.usage).idle_since = since;
     }
 
-    /// Records that a user has used the connection.
+    /// Records that the client has authenticated itself. Its connection is then no longer among the first to be
+    /// evicted.
     pub fn authenticate(&self) {
         lock(&self.table.0).unauthenticated.remove(&self.number);
     }
 
-    /// Completes once a new connection has taken this place. Close the connection then. Only one task may wait for this.
+    /// Completes once a new connection has taken this place. Close the connection then. Only one task may wait for
+    /// this.
     pub fn evicted(&self) -> impl Future<Output = ()> + use<> {
         let usage = self.usage.clone();
         poll_fn(move |context| lock(&usage).poll_order(context).map(drop))
     }
 
+    /// Takes the order for this connection. If there is none, the next one wakes `context`.
     pub(super) fn poll_order(&self, context: &Context<'_>) -> Poll<Order> {
         lock(&self.usage).poll_order(context)
     }
@@ -135,27 +152,36 @@ impl Drop for ConnectionPlace {
 }
 
 impl Table {
-    /// The number of the connection that makes room for one of `new_client`.
+    /// Returns the number of the connection that makes room for one of `new_client`, or `None` if the new one must be
+    /// refused. [`OpenConnections`] describes the rules.
     fn choose_evicted(&self, new_client: u64, now: Instant) -> Option<u64> {
         if let Some(oldest) = self.unauthenticated.first() {
             return Some(*oldest);
         }
+
+        // In a large table, compare only evenly spaced connections, from a random start.
         let stride = self.connections.len().div_ceil(SAMPLE_MAX).max(1);
         let sample: Vec<_> = self.connections.iter().skip(rand::random_range(0..stride)).step_by(stride).collect();
         let mut counts = BTreeMap::<u64, usize>::new();
-        sample.iter().for_each(|(_, (client, _))| *counts.entry(*client).or_default() += 1);
+        for (_, (client, _)) in &sample {
+            *counts.entry(*client).or_default() += 1;
+        }
         let count = |client: u64| counts.get(&client).copied().unwrap_or(0);
-        let of_new = count(new_client);
+
+        let new_client_count = count(new_client);
         let closable = sample.iter().filter_map(|(number, (client, usage))| {
             let idle_for = lock(usage).idle_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
-            let of_owner = count(*client);
-            // A busy connection is closed only if its client then still has as many as the new one.
-            let needed = if idle_for >= IDLE_MIN { of_new } else { of_new + 2 };
-            (of_owner >= needed).then_some((of_owner, idle_for, **number))
+            let owner_count = count(*client);
+            // A busy connection is closed only if its client then still has as many as the new one. Otherwise the two
+            // clients would evict each other again and again.
+            let needed = if idle_for >= IDLE_MIN { new_client_count } else { new_client_count + 2 };
+            if owner_count >= needed { Some((owner_count, idle_for, **number)) } else { None }
         });
+        // The tuples compare by the connections of the client first, and then by the idle time.
         closable.max().map(|(.., number)| number)
     }
 
+    /// Stops counting a connection. Returns `None` if it was evicted before.
     fn remove(&mut self, number: u64) -> Option<Arc<Mutex<Usage>>> {
         let (_, usage) = self.connections.remove(&number)?;
         self.unauthenticated.remove(&number);
@@ -176,8 +202,8 @@ impl Usage {
     }
 }
 
-/// Only this number of connections is compared for a new one, so that many handshakes do not block the loop (fault P4). With the default
-/// limits, these are all.
+/// Only this number of connections is compared for a new one, so that many handshakes do not block the event loop
+/// (fault P4). With the default limits, these are all connections of a further port.
 const SAMPLE_MAX: usize = 512;
 
 /// A connection that is used more often than this does not count as idle.

@@ -1,4 +1,8 @@
-//! Options of the TCP side of a server.
+//! The options of the TCP side of a server, and their checks.
+//!
+//! The checks keep a server from opening a port that other machines can use without authentication, unless the options
+//! allow that. A *further port* is one from `Tcp::listen`, for another protocol. This file also reduces the limits of
+//! connections to the number of files that the process may open.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -17,20 +21,21 @@ use crate::wire::frame::PEER_FRAME_BYTES_MAX;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct TcpOptions {
-    /// The address to listen on. Default: the address of this server; all IPv4 addresses of the machine if that has a host name
-    /// other than `localhost`. Other than a loopback address, it needs [`tls`](Self::tls) or [`insecure`](Self::insecure).
+    /// The address to listen on. Default: the address of this server; all IPv4 addresses of the machine if that has a
+    /// host name other than `localhost`. Any address but a loopback address needs [`tls`](Self::tls) or
+    /// [`insecure`](Self::insecure).
     pub listen: Option<SocketAddr>,
     /// Encrypts and authenticates all connections. The certificate must belong to this server.
     pub tls: Option<Tls>,
-    /// The certificates of [further ports](crate::Tcp::listen). Other than on a loopback address, these ports need client
-    /// certificates, or TLS and
-    /// [passwords](crate::AcceptedSocket::needs_password), or [`insecure`](Self::insecure).
+    /// The certificates of [further ports](crate::Tcp::listen). Unless such a port has a loopback address, it needs
+    /// client certificates, or TLS and [passwords](crate::AcceptedSocket::needs_password), or
+    /// [`insecure`](Self::insecure).
     pub port_security: PortSecurity,
-    /// Accept connections from other machines without [`tls`](Self::tls). Everybody who reaches the port can then read and
-    /// erase all data.
+    /// Accept connections from other machines without [`tls`](Self::tls). Everybody who reaches the port can then read
+    /// and erase all data.
     pub insecure: bool,
-    /// With [`tls`](Self::tls), decides whether a client may submit a command, and may add the fingerprint of its certificate to it. The
-    /// default is [`claim_session`]: replace it if the state machine has no sessions.
+    /// With [`tls`](Self::tls), decides whether a client may submit a command, and may add the fingerprint of its
+    /// certificate to it. The default is [`claim_session`]: replace it if the state machine has no sessions.
     pub claim_command: fn(command: &mut [u8], client: u64, fingerprint: u32) -> bool,
     /// Artificial latency of each message to another server. Responses to clients have none.
     pub delay: Duration,
@@ -45,20 +50,22 @@ pub struct TcpOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConnectionLimits {
-    /// [Connections that are not authenticated yet](crate::AnonymousConnections). A further port has four times as many. Open
-    /// files are left for twice this number on ports of your own.
+    /// The limit of [connections that are not authenticated yet](crate::AnonymousConnections). A further port has four
+    /// times as many. Open files are left for twice this number on ports of your own.
     pub handshakes_max: usize,
-    /// Connections of clients; 0 refuses all. A client needs one per group. Beyond this number, the client with the most connections
-    /// loses an idle one.
+    /// Connections of clients; 0 refuses all. A client needs one per group. Beyond this number, the client with the
+    /// most connections loses an idle one.
     pub clients_max: usize,
-    /// Connections on a [further port](crate::Tcp::listen), such as that for Redis clients. Its server enforces this, with [`OpenConnections`](crate::OpenConnections).
+    /// Connections on a [further port](crate::Tcp::listen), such as that for Redis clients. Its server enforces this,
+    /// with [`OpenConnections`](crate::OpenConnections).
     pub port_clients_max: usize,
     /// Connections of operators' tools; 0 refuses all.
     pub admins_max: usize,
     /// Pending requests per connection.
     pub requests_max: usize,
     /// Size of the send queue per client, in bytes. A query whose response does not fit is refused. For other
-    /// responses, the connection is closed (fault N5). It also reads no further requests while the pending ones have this size.
+    /// responses, the connection is closed (fault N5). It also reads no further requests while the pending ones have
+    /// this size.
     pub client_queue_bytes_max: usize,
     /// Memory of the requests and the unread responses of all clients together, in bytes. Beyond it, a connection that
     /// grows above an equal share is closed.
@@ -71,36 +78,44 @@ pub struct ConnectionLimits {
     pub client_idle_max: Duration,
     /// The connection to a server is closed after its socket has refused waiting bytes for this long.
     pub stall_max: Duration,
-    /// The same for a client. A full socket accepts bytes again only after it has sent about a megabyte, which takes long on
-    /// a slow link.
+    /// The same for a client. A full socket accepts bytes again only after it has sent about a megabyte, which takes
+    /// long on a slow link.
     pub client_stall_max: Duration,
 }
 
 impl TcpOptions {
-    /// Returns the address on which a server with these options listens. A server does this before it touches a file or a port.
+    /// Checks the options, and returns the address on which a server with them listens. A server calls this before it
+    /// touches a file or a port.
     ///
     /// # Errors
     /// The options are invalid or unsafe (fault N11).
     pub fn listen_address(&self, raft: &RaftOptions) -> Result<SocketAddr, TcpError> {
         let id = raft.id;
+        // The other servers would refuse a certificate that does not name this server.
         if let Some(owner) = self.tls.as_ref().map(Tls::owner).filter(|owner| *owner != CertificateOwner::Server(id)) {
             return Err(TcpError::OtherCertificate { owner, id });
         }
+        // An entry that fits into no frame could never be replicated.
         if raft.limits.max_command_bytes.max(raft.limits.max_batch_bytes) > ENTRY_BYTES_MAX {
             return Err(TcpError::EntriesTooLarge { limit: ENTRY_BYTES_MAX });
         }
+        // Each address needs a valid port.
         for address in raft.members.iter().map(|(_, address)| address).chain(&raft.address) {
             port_of(address)?;
         }
+
         let address = match (self.listen, raft.own_address()) {
             (Some(address), _) => address,
             (None, Some(own)) => {
+                // `own` is used as it is if it has an IP address. A host name is not looked up.
                 let is_local = own.to_ascii_lowercase().starts_with("localhost:");
                 let ip = if is_local { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
                 own.parse().unwrap_or((ip, port_of(own)?).into())
             }
             (None, None) => return Err(TcpError::NoAddress { id }),
         };
+
+        // With a shared authority, a certificate for a further port would also be valid on the server's own port.
         if let (PortSecurity::Separate(ports), Some(tls)) = (&self.port_security, &self.tls)
             && ports.shares_authority(tls)
         {
@@ -123,7 +138,8 @@ impl TcpOptions {
         matches!((&self.port_security, &self.tls), (PortSecurity::Separate(_), _) | (PortSecurity::Inherited, Some(_)))
     }
 
-    /// Fails if even passwords cannot protect a further port on this address.
+    /// Returns whether a further port on this address depends on passwords: other machines can reach it, and it asks
+    /// for no certificate. Fails if it has no TLS either, because even passwords cannot protect it then.
     pub(super) fn port_needs_password(&self, address: SocketAddr) -> Result<bool, TcpError> {
         if !self.needs_protection(address) {
             Ok(false)
@@ -134,7 +150,8 @@ impl TcpOptions {
         }
     }
 
-    /// A warning if only one of two ports is protected: the server's own one, and a further port on this address.
+    /// Returns a warning if only one of two ports is protected: the server's own one, and a further port on this
+    /// address.
     pub(super) fn protection_gap(&self, address: SocketAddr, needs_password: bool) -> Option<String> {
         let needs_certificate = match &self.port_security {
             PortSecurity::Separate(tls) => tls.needs_certificates(),
@@ -154,6 +171,7 @@ impl TcpOptions {
         }
     }
 
+    /// Returns whether other machines can reach this address, and the options do not allow an open port there.
     const fn needs_protection(&self, address: SocketAddr) -> bool {
         !address.ip().to_canonical().is_loopback() && !self.insecure
     }
@@ -174,12 +192,18 @@ impl Default for TcpOptions {
 }
 
 impl ConnectionLimits {
-    /// Leaves file descriptors for the log and the other servers. Beyond a minimum for our clients, a further port gets the spare
-    /// ones first, because each Redis client needs a connection of its own.
+    /// Reduces the numbers of connections, so that they leave file descriptors for the log and the other servers.
+    /// `files_max` is the process's limit of open files.
     pub(crate) fn within_open_files(self, files_max: usize) -> Self {
+        // Even under a very low limit, connections get a quarter of it.
         let spare = files_max.saturating_sub(OTHER_FILES_MAX).max(files_max / 4);
+
+        // Unauthenticated connections get 7 shares of a sixteenth each, and so less than half.
         let handshakes_max = self.handshakes_max.min(spare / 16).max(1);
         let spare = spare.saturating_sub(handshakes_max * ANONYMOUS_SHARES);
+
+        // Beyond a minimum for our own clients, a further port is served first, because each Redis client needs a
+        // connection of its own.
         let reserved = self.clients_max.min(CLIENTS_RESERVED).min(spare / 2);
         let port_clients_max = self.port_clients_max.min(spare - reserved);
         let clients_max = self.clients_max.min(spare - port_clients_max);
@@ -206,22 +230,27 @@ impl Default for ConnectionLimits {
     }
 }
 
+/// Returns the number of files that this process may have open.
 pub(super) fn open_files_max() -> usize {
     getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
-/// The rest of a frame is for the entries that precede the largest one in its message.
+/// The limit for a command or a batch. The rest of a frame is for the entries that precede the largest one in its
+/// message.
 const ENTRY_BYTES_MAX: usize = PEER_FRAME_BYTES_MAX - (2 << 20);
 
-/// Files of the log, and connections of servers and operators.
+/// The file descriptors that are left for the log, and for the connections of servers and operators.
 const OTHER_FILES_MAX: usize = 192;
 
-/// The clients of other protocols often reconnect all at once.
+/// A further port allows this multiple of `handshakes_max`, because the clients of other protocols often reconnect all
+/// at once.
 pub(super) const FURTHER_PORT_SHARES: usize = 4;
 
-/// Multiples of `handshakes_max`: for the server's port, a further port, and the ports of the application.
+/// The unauthenticated connections of all ports, in multiples of `handshakes_max`: for the server's port, a further
+/// port, and the ports of the application.
 const ANONYMOUS_SHARES: usize = 1 + FURTHER_PORT_SHARES + 2;
 
+/// The connections that our own clients keep if file descriptors are scarce, before a further port gets any.
 const CLIENTS_RESERVED: usize = 256;
 
 #[cfg(test)]

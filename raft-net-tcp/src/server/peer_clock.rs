@@ -1,7 +1,7 @@
 //! Compares the wall clock of another server with this one's, by the responses to pings (fault K4).
 //!
-//! Keys expire by the clock of the leader, so a server whose clock is ahead deletes them early once it leads. Two servers cannot tell
-//! which of them is right, so both report the difference.
+//! Keys expire by the clock of the leader, so a server whose clock is ahead deletes them early once it leads. Two
+//! servers cannot tell which of them is right, so both report the difference.
 
 use std::time::{Duration, Instant};
 
@@ -9,6 +9,7 @@ use metrics::gauge;
 use raft_core::NodeId;
 use tracing::warn;
 
+/// The last measured offset of another server's wall clock.
 #[derive(Debug, Default)]
 pub(super) struct PeerClock {
     /// In seconds; positive if the other clock is ahead.
@@ -42,16 +43,21 @@ impl PeerClock {
     }
 }
 
-/// The smallest offset that explains a response, in seconds. Both times are Unix times. The other server has read its clock at any
-/// moment of the round trip, so a slow network or a pause causes no false warning.
+/// Returns the offset closest to zero that explains the response to a ping, in seconds.
+///
+/// `theirs` is the Unix time in the response, and `received` is ours at its arrival. The other server may have read its
+/// clock at any moment of the round trip, so a slow network or a pause causes no false warning.
 pub(super) fn least_offset(theirs: Duration, received: Duration, round_trip: Duration) -> f64 {
+    // The offset is lowest if they read their clock at the end of the round trip, and highest at its beginning.
     let lowest = theirs.as_secs_f64() - received.as_secs_f64();
-    0_f64.clamp(lowest, lowest + round_trip.as_secs_f64())
+    let highest = lowest + round_trip.as_secs_f64();
+    0_f64.clamp(lowest, highest)
 }
 
-/// As in etcd. Synchronized clocks differ by milliseconds.
+/// An offset of this size is reported, as in etcd. Synchronized clocks differ by milliseconds.
 const OFFSET_SECONDS_MAX: f64 = 1.0;
 
+/// The time between two warnings about one server. Each ping measures the offset again, twice per second.
 const WARNING_INTERVAL: Duration = Duration::from_mins(10);
 
 #[cfg(test)]

@@ -1,21 +1,31 @@
-//! The connections to the other servers. All groups share them, and send round-robin (`backlog.rs`).
+//! The table of the connections to other servers, and the sending side of each.
 //!
-//! Two servers have a *main* connection for all messages. While it may have a backlog, heartbeats, votes and responses use a
-//! *control* connection instead, so that they do not wait behind data (fault N12). At other times they share their system
-//! calls with the entries.
+//! The event loop calls `send` and `flush`. The tasks in `dialing.rs` add connections and report what arrives, and a
+//! timer calls `keep_alive`. All groups share the connections, and send round-robin (`backlog.rs`).
 //!
-//! A priority queue on one connection would not do, because it cannot reorder the bytes in the operating system.
+//! # Two lanes
 //!
-//! Connections belong to a *process*, because the old machine of a replaced server may run beside the new one. Which of them is the member
-//! differs from group to group, so each process gets all messages for its id, and the replicas ignore what is not theirs. The exception is
-//! a message that [introduces a member](Message::introduces_member): it goes to the process at the member's address (fault M10).
+//! Two servers have a *main* connection for all messages. While it may have a backlog, heartbeats, votes and responses
+//! use a *control* connection instead, so that they do not wait behind data (fault N12). At other times they share
+//! their system calls with the entries. A priority queue on one connection would not do, because it cannot reorder the
+//! bytes in the operating system.
 //!
-//! A new connection replaces the old one of its process: if that still worked, the process would not have dialed. A few servers
-//! that are not members may connect too, because this server's configuration may be outdated. The replica decides what
-//! their messages may cause (fault N6).
+//! # Several processes per id
 //!
-//! Messages that exceed the byte budget of a connection, or have no connection, are dropped and reported to their
-//! group (fault N5).
+//! Connections belong to a *process*, because the old machine of a replaced server may run beside the new one. Which of
+//! them is the member differs from group to group, so each process gets all messages for its id, and the replicas
+//! ignore those for another disk. The exception is a message that [introduces a member](Message::introduces_member): it
+//! goes to the process at the member's address (fault M10).
+//!
+//! A new connection replaces the old one of its process: if that still worked, the process would not have dialed.
+//!
+//! # Other rules
+//!
+//! A server is *wanted* if an open group lists it as a peer. A few other servers may connect too, because this server's
+//! configuration may be outdated. The replica decides what their messages may cause (fault N6).
+//!
+//! Messages that exceed the byte budget of a connection, or have no connection, are dropped. The loss is reported to
+//! their group, which then sends them again sooner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Context, Waker};
@@ -38,8 +48,10 @@ use crate::wire::frame::FrameKind;
 use crate::wire::handshake::{Lane, Role};
 use crate::wire::protocol::CloseReason;
 
+/// The connections of this server to all others.
 #[derive(Debug)]
 pub(super) struct Peers {
+    /// The links with a simulated failure (`link.rs`).
     pub(super) cut_links: BTreeSet<Link>,
     /// Wakes the task that continues a flush.
     pub(super) waker: Waker,
@@ -49,16 +61,19 @@ pub(super) struct Peers {
     /// Where each open group expects its peers.
     addresses: BTreeMap<GroupId, BTreeMap<NodeId, PeerAddress>>,
     limits: ConnectionLimits,
+    /// The times in our pings count from here.
     start: Instant,
+    /// The last call of `keep_alive`.
     last_check: Instant,
     last_ping: Instant,
 }
 
-/// The response repeats the time of the request, which counts from the start of its sender.
+/// The body of a ping between servers. It keeps a connection alive, and measures the round trip and the other clock.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Ping {
+    /// The time since the start of the sender.
     Request(Duration),
-    /// Also has the Unix time of its sender.
+    /// The time from the request, and the Unix time of the responding server.
     Response(Duration, Duration),
 }
 
@@ -70,24 +85,28 @@ pub(super) struct ProcessId {
     pub(super) number: u64,
 }
 
+/// The state for one server id.
 #[derive(Debug, Default)]
 struct Peer {
     /// The connected processes with this id, the oldest first. There is usually one.
     processes: Vec<Process>,
     /// The process that the last handshake has found at each address, until it disconnects.
     process_at: BTreeMap<String, u64>,
+    /// The losses that are not reported to the groups yet.
     lost: BTreeSet<Loss>,
+    /// The number of messages for this server, including the lost ones.
     sent: BTreeMap<MessageKind, u64>,
     clock: PeerClock,
 }
 
+/// The connections to one process. The control connection exists only beside a main one.
 #[derive(Debug)]
 struct Process {
     number: u64,
     main: PeerConnection,
     control: Option<PeerConnection>,
-    /// The main connection may have a backlog for this number of calls to `keep_alive`. Most of a backlog is in the operating
-    /// system and in the network, where it cannot be seen.
+    /// The main connection may have a backlog for this number of calls to `keep_alive`. Most of a backlog is in the
+    /// operating system and in the network, where it cannot be seen.
     busy_checks: u8,
 }
 
@@ -98,6 +117,7 @@ pub(super) enum Loss {
     Group(GroupId),
 }
 
+/// The sending side of one connection to a process.
 #[derive(Debug)]
 pub(super) struct PeerConnection {
     pub(super) open: OpenConnection,
@@ -122,15 +142,25 @@ impl Peers {
         }
     }
 
+    /// Queues a message for the next flush. If that fails, the loss is recorded for `next_lost`.
     pub(super) fn send(&mut self, group: GroupId, message: Message) {
         let to = message.to;
+        // The receiver is neither wanted nor connected, so there is nowhere to record a loss.
         let Some(peer) = self.peers.get_mut(&to) else { return };
         let sent = peer.sent.entry(message.body.kind()).or_default();
         *sent = sent.saturating_add(1);
+
+        // A cut link reports no loss, like a network that drops packets.
         if self.cut_links.contains(&Link::Server(to)) {
             return;
         }
-        let address = message.introduces_member().then(|| self.addresses.get(&group)?.get(&to)).flatten();
+
+        // The first process that responds to an introduction becomes the member, so not every process may get it.
+        let address = if message.introduces_member() {
+            self.addresses.get(&group).and_then(|addresses| addresses.get(&to))
+        } else {
+            None
+        };
         let is_queued = match address {
             Some(address) => peer.send_to_address(address, group, message),
             None => peer.send_to_all(group, message),
@@ -141,6 +171,7 @@ impl Peers {
         }
     }
 
+    /// Records where a group expects its peers. A group that closes has none.
     pub(super) fn set_addresses(&mut self, group: GroupId, addresses: &BTreeMap<NodeId, PeerAddress>) {
         if addresses.is_empty() {
             self.addresses.remove(&group);
@@ -149,35 +180,45 @@ impl Peers {
         }
     }
 
+    /// Replaces the set of wanted servers. `keep_alive` removes the former ones once they are disconnected.
     pub(super) fn set_wanted(&mut self, wanted: BTreeSet<NodeId>) {
         for id in wanted.difference(&self.wanted) {
             self.peers.entry(*id).or_default();
+            // This registers the counter, so that it appears in the metrics before the first failure.
             sent_failures(*id).increment(0);
         }
         self.wanted = wanted;
     }
 
+    /// Returns whether a connection that this process has dialed may be accepted.
     pub(super) fn has_room_for(&mut self, id: ProcessId, lane: Lane) -> bool {
+        // A control connection needs the main connection of its process.
         if lane == Lane::Control {
             return self.process(id).is_some();
         }
-        self.wanted.contains(&id.server)
-            || self.connected().filter(|id| !self.wanted.contains(id)).count() < NON_MEMBERS_MAX
+        if self.wanted.contains(&id.server) {
+            return true;
+        }
+        let non_members = self.connected().filter(|id| !self.wanted.contains(id)).count();
+        non_members < NON_MEMBERS_MAX
     }
 
     pub(super) fn connected(&self) -> impl Iterator<Item = NodeId> {
         self.peers.iter().filter(|(_, peer)| !peer.processes.is_empty()).map(|(id, _)| *id)
     }
 
-    /// The role in which this address should be dialed now; `None` if the lane needs no connection.
+    /// Returns the role in which this address should be dialed now, or `None` if there is nothing to dial on this lane.
     pub(super) fn role_to_dial(&self, server: NodeId, address: &str, lane: Lane) -> Option<Role> {
         let peer = self.peers.get(&server)?;
         let found = peer.process_at.get(address);
         let connected = peer.processes.iter().find(|process| Some(&process.number) == found);
         match (lane, connected) {
-            (Lane::Control, connected) => connected?.control.is_none().then_some(Role::Control),
+            // The control connection follows the main one.
+            (Lane::Control, Some(process)) if process.control.is_none() => Some(Role::Control),
+            (Lane::Control, _) => None,
             (Lane::Main, Some(_)) => None,
-            // The process there may be the one that has dialed this server. A second connection would replace the first.
+            // A process with this id is connected, and may be the one at the address. A second connection would then
+            // replace the first, so only ask which process is there.
             (Lane::Main, None) if found.is_none() && !peer.processes.is_empty() => Some(Role::Probe),
             (Lane::Main, None) => Some(Role::Server),
         }
@@ -188,10 +229,12 @@ impl Peers {
         self.peers.entry(id.server).or_default().process_at.insert(address.into(), id.number);
     }
 
+    /// Returns the number of messages so far, by receiver and kind.
     pub(super) fn sent(&self) -> impl Iterator<Item = ((NodeId, MessageKind), u64)> {
         self.peers.iter().flat_map(|(id, peer)| peer.sent.iter().map(|(kind, count)| ((*id, *kind), *count)))
     }
 
+    /// Adds a connection after its handshake. A control connection is dropped if the main one has ended meanwhile.
     pub(super) fn connect(&mut self, id: ProcessId, lane: Lane, connection: PeerConnection) {
         if lane == Lane::Main {
             let peer = self.peers.entry(id.server).or_default();
@@ -205,33 +248,46 @@ impl Peers {
         }
     }
 
+    /// Drops a connection. The end of a main connection also drops the control connection of its process.
     pub(super) fn disconnect(&mut self, id: ProcessId, lane: Lane, reason: &CloseReason) {
         if lane == Lane::Control {
-            // Raft repeats the messages of a control connection by itself.
-            self.process(id).and_then(|process| process.control.take());
-        } else if let Some(peer) = self.peers.get_mut(&id.server)
-            && peer.remove(id.number)
-        {
-            peer.process_at.retain(|_, number| *number != id.number);
-            if peer.processes.is_empty() && peer.clock.remark(id.server).is_some() {
-                // Otherwise the alert would outlast a server that was removed for its clock.
-                peer.clock.record(id.server, 0.0);
+            // No loss is recorded, because Raft repeats the messages of a control connection by itself.
+            if let Some(process) = self.process(id) {
+                process.control = None;
             }
-            match reason {
-                _ if !peer.processes.is_empty() => info!("one of the processes with id {} is disconnected", id.server),
-                CloseReason::ShuttingDown => info!("server {} is disconnected: one side shuts down", id.server),
-                reason => info!("server {} is disconnected: {reason}", id.server),
-            }
+            return;
+        }
+
+        let Some(peer) = self.peers.get_mut(&id.server) else { return };
+        let was_connected = peer.remove(id.number);
+        if !was_connected {
+            return;
+        }
+        // After a restart, another process is at its address.
+        peer.process_at.retain(|_, number| *number != id.number);
+        // Reset the offset of a wrong clock. Otherwise the alert would outlast a server that was removed for its clock.
+        if peer.processes.is_empty() && peer.clock.remark(id.server).is_some() {
+            peer.clock.record(id.server, 0.0);
+        }
+
+        if !peer.processes.is_empty() {
+            info!("one of the processes with id {} is disconnected", id.server);
+        } else if *reason == CloseReason::ShuttingDown {
+            info!("server {} is disconnected: one side shuts down", id.server);
+        } else {
+            info!("server {} is disconnected: {reason}", id.server);
         }
     }
 
+    /// Restarts the idle timeout of a connection on which bytes have arrived.
     pub(super) fn mark_received(&mut self, id: ProcessId, lane: Lane, now: Instant) {
         if let Some(connection) = self.connection(id, lane) {
             connection.open.mark_received(now);
         }
     }
 
-    /// The server has reported that it receives parts of a message.
+    /// Handles the report of a process that parts of a large message are arriving there. The main connection is then
+    /// not stalled, but still has a backlog.
     pub(super) fn mark_arriving(&mut self, id: ProcessId, now: Instant) {
         if let Some(process) = self.process(id) {
             process.main.open.mark_arriving(now);
@@ -239,6 +295,7 @@ impl Peers {
         }
     }
 
+    /// Responds to a ping, or records the round trip and the clock offset from a response.
     pub(super) fn receive_ping(&mut self, id: ProcessId, lane: Lane, ping: Ping) {
         let Some(connection) = self.connection(id, lane) else { return };
         match ping {
@@ -246,13 +303,16 @@ impl Peers {
                 connection.open.push(FrameKind::Ping, &Ping::Response(sent, unix_time()));
                 self.waker.wake_by_ref();
             }
-            // On the main connection, the time would include the backlog.
+            // Only the control connection is measured, because on the main one the time would include the backlog.
+            // Servers that are not wanted get no metrics.
             Ping::Response(sent, their_time) if lane == Lane::Control && self.wanted.contains(&id.server) => {
                 let round_trip = self.start.elapsed().saturating_sub(sent);
                 let peer = id.server.to_string();
                 histogram!("raft_network_peer_round_trip_time_seconds", "peer" => peer).record(round_trip);
                 // An old machine with this id must not change what is reported about the member.
-                if let Some(peer) = self.peers.get_mut(&id.server).filter(|peer| peer.processes.len() == 1) {
+                if let Some(peer) = self.peers.get_mut(&id.server)
+                    && peer.processes.len() == 1
+                {
                     peer.clock.record(id.server, least_offset(their_time, unix_time(), round_trip));
                 }
             }
@@ -260,16 +320,17 @@ impl Peers {
         }
     }
 
-    /// A line for each server whose wall clock differs much from this one's.
+    /// Returns a line for each server whose wall clock differs much from this one's.
     pub(super) fn clock_remarks(&self) -> impl Iterator<Item = String> {
         self.peers.iter().filter_map(|(id, peer)| peer.clock.remark(*id))
     }
 
+    /// Removes and returns a loss that must be reported to its groups.
     pub(super) fn next_lost(&mut self) -> Option<(NodeId, Loss)> {
         self.peers.iter_mut().find_map(|(id, peer)| Some((*id, peer.lost.pop_first()?)))
     }
 
-    /// Also drops the messages that are queued for the link.
+    /// Cuts a link, and drops the messages that are queued for it. Returns `false` if it was cut already.
     pub(super) fn cut(&mut self, link: Link) -> bool {
         if let Link::Server(id) = link
             && let Some(peer) = self.peers.get_mut(&id)
@@ -279,14 +340,21 @@ impl Peers {
         self.cut_links.insert(link)
     }
 
-    /// Only while the control connection is in use does the main one have no other recent messages.
+    /// Drops the queued data of a group that this server no longer leads. While that data arrives, the followers elect
+    /// no new leader.
     pub(super) fn discard_data(&mut self, group: GroupId) {
-        let processes = self.peers.values_mut().flat_map(|peer| &mut peer.processes);
-        let busy = processes.filter(|process| process.busy_checks > 0 && process.control.is_some());
-        busy.for_each(|process| process.main.discard(|its| its == group));
+        for process in self.peers.values_mut().flat_map(|peer| &mut peer.processes) {
+            // `discard` drops all kinds of messages. Recent votes and responses must survive, and they are off the main
+            // connection only while the control connection is in use.
+            let uses_control = process.busy_checks > 0 && process.control.is_some();
+            if uses_control {
+                process.main.discard(|queued| queued == group);
+            }
+        }
     }
 
-    /// Returns the time at which a delayed message is due.
+    /// Writes to all sockets, and drops the connections that have failed or finished closing. Returns the earliest time
+    /// at which a message with an artificial delay is due.
     pub(super) fn flush(&mut self, context: &mut Context<'_>, now: Instant) -> Option<Instant> {
         let mut due = None;
         self.poll_connections(|connection, lost| match connection.flush(lost, context, now) {
@@ -300,14 +368,18 @@ impl Peers {
         due
     }
 
+    /// Drops the connections that have timed out, and queues pings on the others. A timer calls this every 100 ms.
     pub(super) fn keep_alive(&mut self, now: Instant) {
-        // If this process was stopped, messages of the peers may be waiting in the sockets.
-        let was_stopped = now.saturating_duration_since(std::mem::replace(&mut self.last_check, now)) > PING_INTERVAL;
+        // A long gap between two calls means that this process was paused. The messages of the peers may then be
+        // waiting in the sockets, so their silence is no reason to disconnect them.
+        let was_stopped = now.saturating_duration_since(self.last_check) > PING_INTERVAL;
+        self.last_check = now;
         let is_ping_due = now.saturating_duration_since(self.last_ping) >= PING_INTERVAL;
         if is_ping_due {
             self.last_ping = now;
         }
         let ping = Ping::Request(now.saturating_duration_since(self.start));
+
         let ConnectionLimits { peer_idle_max, stall_max, .. } = self.limits;
         self.poll_connections(|PeerConnection { open, .. }, _| {
             if was_stopped {
@@ -325,20 +397,22 @@ impl Peers {
         self.peers.retain(|id, peer| self.wanted.contains(id) || !peer.processes.is_empty());
     }
 
-    /// The reading task calls this, and then continues until the other side has received the reason.
+    /// Begins to close a connection, with a reason for the other side. Its reading task calls this.
     pub(super) fn close_one(&mut self, id: ProcessId, lane: Lane, reason: &CloseReason) {
         if let Some(connection) = self.connection(id, lane) {
             connection.open.close(reason);
+            // That task must outlive the connection: it drains the input until the other side has received the reason.
             connection.reader = None;
             self.waker.wake_by_ref();
         }
     }
 
+    /// Begins to close all connections. The next flush sends the reason.
     pub(super) fn close(&mut self, reason: &CloseReason) {
         self.peers.values_mut().flat_map(Peer::connections).for_each(|connection| connection.open.close(reason));
     }
 
-    /// Disconnects each connection for which `poll` returns a reason. It also gets the losses of that server.
+    /// Calls `poll` with each connection and the losses of its server. Disconnects those for which it returns a reason.
     fn poll_connections(
         &mut self,
         mut poll: impl FnMut(&mut PeerConnection, &mut BTreeSet<Loss>) -> Option<CloseReason>,
@@ -368,44 +442,55 @@ impl Peers {
 }
 
 impl Peer {
-    /// Returns `false` if the message is lost.
+    /// Queues a message for each process with this id. Returns `false` if none has taken it.
     fn send_to_all(&mut self, group: GroupId, message: Message) -> bool {
+        // The last process gets the original, so the usual case of one process needs no clone.
         let Some((newest, others)) = self.processes.split_last_mut() else { return false };
         let mut is_queued = false;
         for process in others {
             is_queued |= process.send(group, message.clone());
         }
-        newest.send(group, message) || is_queued
+        is_queued |= newest.send(group, message);
+        is_queued
     }
 
+    /// Queues a message for the process at `address`. Returns `false` if the message is lost.
     fn send_to_address(&mut self, address: &PeerAddress, group: GroupId, message: Message) -> bool {
         let found = self.process_at.get(&address.address);
         match self.processes.iter_mut().find(|process| Some(&process.number) == found) {
             Some(process) => process.send(group, message),
-            // An operator has named the machine. No other one may become the member, even while that one is down.
+            // The address is from the log, so an operator has named this machine in an `add`. No other one may become
+            // the member, even while that one is down.
             None if matches!(address.source, AddressSource::Log(_)) => false,
-            // A cluster can begin even if only one of two servers can dial the other.
+            // The address is only from this server's list. Any process will do, so that a cluster can begin even if
+            // only one of two servers can dial the other.
             None => self.send_to_all(group, message),
         }
     }
 
+    /// Adds a process with its main connection. This replaces the earlier connections of that process.
     fn connect(&mut self, number: u64, main: PeerConnection) {
         self.remove(number);
         if self.processes.len() >= PROCESSES_MAX {
-            // The process at a known address is the most likely member.
+            // Evict the oldest process that is not at a known address, because one that is there is the most likely
+            // member. `false` sorts first, and `min_by_key` returns the first of equals.
             let is_at_address = |number: &u64| self.process_at.values().any(|found| found == number);
             let evicted = self.processes.iter().map(|process| process.number).min_by_key(is_at_address);
-            evicted.inspect(|evicted| self.processes.retain(|process| process.number != *evicted));
+            if let Some(evicted) = evicted {
+                self.processes.retain(|process| process.number != evicted);
+            }
         }
         self.processes.push(Process { number, main, control: None, busy_checks: 0 });
     }
 
-    /// Returns whether the process was connected.
+    /// Drops the connections of a process, and records the loss of their messages. Returns whether it was connected.
     fn remove(&mut self, number: u64) -> bool {
         let was_connected = self.processes.extract_if(.., |process| process.number == number).count() > 0;
         // An old machine that comes and goes must not make the member look unreachable.
         let may_be_member = self.processes.is_empty() || self.process_at.values().any(|found| *found == number);
-        self.lost.extend((was_connected && may_be_member).then_some(Loss::AllGroups));
+        if was_connected && may_be_member {
+            self.lost.insert(Loss::AllGroups);
+        }
         was_connected
     }
 
@@ -415,20 +500,22 @@ impl Peer {
 }
 
 impl Process {
-    /// Returns `false` if the message is lost.
+    /// Chooses the lane for a message, and queues it there. Returns `false` if the message is lost.
     fn send(&mut self, group: GroupId, message: Message) -> bool {
         let carries_data = message.body.carries_data();
-        match &mut self.control {
-            Some(control) if self.busy_checks > 0 && !carries_data => control.push(group, message),
-            _ => {
-                let is_queued = self.main.push(group, message);
-                // The heartbeats of many groups alone are no backlog, so they share one write.
-                if (carries_data || self.main.open.is_stalled()) && self.main.open.queued_bytes() > BUSY_BYTES_MIN {
-                    self.busy_checks = BUSY_CHECKS;
-                }
-                is_queued
-            }
+        // Data must keep its order, so only the other messages may overtake a backlog.
+        let should_overtake = self.busy_checks > 0 && !carries_data;
+        if should_overtake && let Some(control) = &mut self.control {
+            return control.push(group, message);
         }
+
+        let is_queued = self.main.push(group, message);
+        // The heartbeats of many groups alone are no backlog while the socket accepts them, so they share one write.
+        let may_cause_backlog = carries_data || self.main.open.is_stalled();
+        if may_cause_backlog && self.main.open.queued_bytes() > BUSY_BYTES_MIN {
+            self.busy_checks = BUSY_CHECKS;
+        }
+        is_queued
     }
 
     const fn connection(&mut self, lane: Lane) -> Option<&mut PeerConnection> {
@@ -440,7 +527,10 @@ impl Process {
 }
 
 impl PeerConnection {
+    /// Queues a message. Returns `false` if it is dropped.
     fn push(&mut self, group: GroupId, message: Message) -> bool {
+        // The send queue has a fixed order, so it takes only about one quantum. Further messages wait in the backlog,
+        // where the groups are served round-robin. No message may overtake those.
         if self.backlog.is_empty() && self.open.ready_bytes() < QUANTUM_BYTES {
             self.open.push_message(group, &message)
         } else {
@@ -456,10 +546,13 @@ impl PeerConnection {
             if backlog.is_empty() || open.is_stalled() || matches!(after, AfterFlush::Remove(_)) {
                 return after;
             }
+
+            // The socket has accepted all that was ready, so refill the send queue.
             while open.ready_bytes() < QUANTUM_BYTES
                 && let Some((group, message)) = backlog.pop()
             {
-                if !open.push_message(group, &message) {
+                let is_queued = open.push_message(group, &message);
+                if !is_queued {
                     lost.insert(Loss::Group(group));
                     sent_failures(message.to).increment(1);
                 }
@@ -467,6 +560,7 @@ impl PeerConnection {
         }
     }
 
+    /// Drops the unsent messages of the groups that `is_discarded` selects.
     fn discard(&mut self, is_discarded: impl Fn(GroupId) -> bool) {
         self.open.discard_unsent(&is_discarded);
         self.backlog.discard(is_discarded);
@@ -475,7 +569,9 @@ impl PeerConnection {
 
 impl Drop for PeerConnection {
     fn drop(&mut self) {
-        self.reader.as_ref().inspect(|reader| reader.abort());
+        if let Some(reader) = &self.reader {
+            reader.abort();
+        }
     }
 }
 
@@ -490,17 +586,20 @@ fn sent_failures(peer: NodeId) -> Counter {
 /// The control connection is first, because its messages are urgent.
 const LANES: [Lane; 2] = [Lane::Control, Lane::Main];
 
-/// Sending this number of bytes at once may cause a backlog.
+/// More queued bytes than this may cause a backlog. A lower value protects heartbeats on narrower links, but they then
+/// need a write of their own more often.
 const BUSY_BYTES_MIN: usize = 4 << 10;
 
-/// About a second. The reports of the receiver prolong it.
+/// The calls of `keep_alive` for which a backlog is assumed: about a second. The reports of the receiver prolong it.
 const BUSY_CHECKS: u8 = 10;
 
+/// A sixth of the default `peer_idle_max`, so that a few late pings do not end a connection.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The limit of connected servers that are not wanted. It bounds their sockets and queues.
 const NON_MEMBERS_MAX: usize = 16;
 
-/// Per id: the member, its last run before the connection times out, and old machines.
+/// The limit of processes per id: the member, its last run before that connection times out, and old machines.
 const PROCESSES_MAX: usize = 4;
 
 #[cfg(test)]

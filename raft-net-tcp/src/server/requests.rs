@@ -1,7 +1,18 @@
-//! Translates the requests of clients for the inbox.
+//! Executes the requests of remote clients.
+//!
+//! `clients.rs` decodes a request and calls `start_request`. That checks the client's rights, turns the request into a
+//! call of the group's `Inbox` (the queues into the event loop), and returns a future of the response. Every client may
+//! write, query and ask for the status. The other requests need an *operator*: a client in the role `Admin`.
+//!
+//! The application may give each connection a *service* (`service.rs`), which can add the user to commands and queries,
+//! and deny requests of operators.
+//!
+//! A response that is no success tells the client what to do next. After `Refused`, the request has had no effect.
+//! After `Unknown`, it may have had one, and the client continues with another server.
 
 use std::future::ready;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
@@ -16,23 +27,35 @@ use super::{GroupEndpoint, TcpState};
 use crate::client::connection::{ClientConnection, Identity};
 use crate::sync::lock;
 use crate::wire::handshake::{ClientIdentity, Role};
-use crate::wire::protocol::{RequestBody, Response, ResponseBody};
+use crate::wire::protocol::{CloseReason, RequestBody, Response, ResponseBody};
 use crate::wire::status::ServerStatus;
 
+/// The response to a request that has been started.
 pub(super) type PendingResponse = LocalBoxFuture<'static, Response>;
 
 /// The sender of the requests on one connection.
 pub(super) struct Requester {
     pub(super) client: ClientIdentity,
-    /// The client of [`Inbox::write_for`]. Without a certificate, a connection may claim any id.
+    /// Under overload, writes are served round-robin by this number (see [`Inbox::write_for`]). It is the fingerprint
+    /// of the certificate, or else random: without a certificate, a connection may claim any client id.
     writer: u64,
-    /// A random number.
+    /// A random number by which the service tells connections apart.
     connection: u64,
     host: IpAddr,
     service: Box<dyn ClientService>,
 }
 
+/// What a follower does with a request that only the leader can execute.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnFollower {
+    /// Refuse it, and name the leader. A client that can reach the leader saves a round trip per request there.
+    Redirect,
+    /// Pass it to the leader, for a client that cannot reach the leader itself.
+    Forward,
+}
+
 impl GroupEndpoint {
+    /// Creates the state for the requests of a new connection.
     pub(super) fn requester(&self, client: ClientIdentity, host: IpAddr) -> Requester {
         Requester {
             client,
@@ -43,55 +66,65 @@ impl GroupEndpoint {
         }
     }
 
-    /// Returns `None` if the role of the client does not allow this request.
+    /// Starts a request, and returns its future response. Fails if the role or the certificate of the client does not
+    /// allow the request; the caller then closes the connection.
     pub(super) fn start_request(
         &self,
         from: &mut Requester,
         number: u64,
         body: RequestBody<'_>,
-    ) -> Option<PendingResponse> {
+    ) -> Result<PendingResponse, CloseReason> {
         if body.is_for_clients() {
             return self.execute(from, number, body);
-        } else if !from.client.is_admin {
-            return None;
         }
+        if !from.client.is_admin {
+            return Err(CloseReason::NotAllowed);
+        }
+
+        // The role is not enough: the service may also require a certain user. `response` is not polled before that
+        // check has passed, so a denied request has no effect.
         let admitted = from.service.admit_operator(body.reads_data());
         let response = self.execute(from, number, body)?;
-        Some(Box::pin(async move {
+        Ok(Box::pin(async move {
             match admitted.await {
                 Ok(()) => response.await,
-                Err(error) => Response { number, body: not_served(error) },
+                Err(error) => Response { number, body: service_error_response(error) },
             }
         }))
     }
 
-    /// The request of an operator does nothing until its future is polled.
-    fn execute(&self, from: &mut Requester, number: u64, body: RequestBody<'_>) -> Option<PendingResponse> {
-        Some(match body {
-            RequestBody::Submit(command) | RequestBody::Forward(command) => match self.redirection(&body) {
-                Some(refusal) => pending(number, ready(Ok(ResponseBody::Refused(refusal)))),
-                None => pending(number, self.write(from.writer, self.claim(from, command)?)),
-            },
-            RequestBody::Query(query) => {
-                let inbox = self.inbox.clone();
-                let query = from.service.query(query);
-                let answered = |(index, hash, reply)| ResponseBody::Answered { index, hash, reply };
-                pending(number, async move { inbox.query(&query).await.map(answered) })
-            }
+    /// Returns the future that executes a request.
+    ///
+    /// A write is queued and a token is set in this call, and so in the order of their arrival. The request of an
+    /// operator must do nothing until its future is polled, because `start_request` has yet to admit it.
+    fn execute(
+        &self,
+        from: &mut Requester,
+        number: u64,
+        body: RequestBody<'_>,
+    ) -> Result<PendingResponse, CloseReason> {
+        let response = match body {
+            // The requests of all clients.
+            RequestBody::Submit(command) => self.start_write(from, number, command, OnFollower::Redirect)?,
+            RequestBody::Forward(command) => self.start_write(from, number, command, OnFollower::Forward)?,
+            RequestBody::Query(query) => pending(number, answer_query(self.inbox.clone(), from.service.query(query))),
             RequestBody::Token(token) => {
+                // A service is created for one token, so later requests need a new service.
                 from.service = self.service(from.client, Some(token));
-                pending(number, ready(Ok(ResponseBody::Done)))
+                immediate(number, ResponseBody::Done)
             }
-            RequestBody::Status => {
-                let Self { tcp, inbox, .. } = self.clone();
-                pending(number, async move { Ok(ResponseBody::Status(tcp.status(&inbox).await?.into())) })
-            }
+            RequestBody::Status => pending(number, report_status(self.tcp.clone(), self.inbox.clone())),
             RequestBody::Extension(request) => {
-                let response = from.service.respond(request, from.connection, from.host);
-                pending(number, async {
-                    Ok(response.await.map_or_else(not_served, |it| ResponseBody::Extension(it.into())))
+                let reply = from.service.respond(request, from.connection, from.host);
+                pending(number, async move {
+                    match reply.await {
+                        Ok(reply) => Ok(ResponseBody::Extension(reply.into())),
+                        Err(error) => Ok(service_error_response(error)),
+                    }
                 })
             }
+
+            // The requests of operators.
             RequestBody::Blocks { first, last } => self.inspect(number, move |server| read_blocks(server, first, last)),
             RequestBody::SnapshotChunk { offset } => self.inspect(number, move |server| read_snapshot(server, offset)),
             RequestBody::CreateSnapshot => self.inspect(number, |server| {
@@ -99,18 +132,17 @@ impl GroupEndpoint {
                 ResponseBody::Done
             }),
             RequestBody::Scrub => pending(number, scrub(self.inbox.clone())),
-            RequestBody::Change { ref request, timeout } => match self.redirection(&body) {
-                Some(refusal) => pending(number, ready(Ok(ResponseBody::Refused(refusal)))),
-                None => pending(number, self.clone().change(ClusterRequest::clone(request), timeout)),
+            RequestBody::Change { request, timeout } => match self.redirection(OnFollower::Redirect) {
+                Some(refusal) => immediate(number, ResponseBody::Refused(refusal)),
+                None => pending(number, self.clone().change(*request, timeout)),
             },
             RequestBody::CheckAddress { id, address } => pending(number, self.check_address(id, address.into())),
-            RequestBody::CheckStoppable { id } => {
-                let inbox = self.inbox.clone();
-                pending(number, async move { inbox.check_stoppable(id).await.map(|()| ResponseBody::Done) })
-            }
-        })
+            RequestBody::CheckStoppable { id } => pending(number, check_stoppable(self.inbox.clone(), id)),
+        };
+        Ok(response)
     }
 
+    /// Creates the service of a connection: that of the application if it has one, or else one that changes nothing.
     fn service(&self, client: ClientIdentity, token: Option<&[u8]>) -> Box<dyn ClientService> {
         match self.tcp.extension.get() {
             Some(extension) => extension.0(client.owner, token),
@@ -118,20 +150,49 @@ impl GroupEndpoint {
         }
     }
 
-    fn claim(&self, Requester { client, service, .. }: &Requester, command: &[u8]) -> Option<Vec<u8>> {
+    /// Puts a command into the inbox, unless the client should send it to another server.
+    fn start_write(
+        &self,
+        from: &Requester,
+        number: u64,
+        command: &[u8],
+        on_follower: OnFollower,
+    ) -> Result<PendingResponse, CloseReason> {
+        if let Some(refusal) = self.redirection(on_follower) {
+            return Ok(immediate(number, ResponseBody::Refused(refusal)));
+        }
+
+        // A command names the session of a client. Bind it to the certificate, so that no client can write in the
+        // session of another one. Without TLS, there is no identity to check.
         let mut command = command.to_vec();
-        let claim = |fingerprint| (self.tcp.options.claim_command)(&mut command, client.id, fingerprint);
-        client.fingerprint.is_none_or(claim).then(|| service.command(command))
+        if let Some(fingerprint) = from.client.fingerprint {
+            let is_own_command = (self.tcp.options.claim_command)(&mut command, from.client.id, fingerprint);
+            if !is_own_command {
+                return Err(CloseReason::NotAllowed);
+            }
+        }
+
+        let command = from.service.command(command);
+        Ok(pending(number, self.write(from.writer, command)))
     }
 
-    /// A client that can reach the leader saves a round trip there.
-    fn redirection(&self, body: &RequestBody<'_>) -> Option<Refusal> {
-        let status = self.status.borrow();
-        let leader = status.as_ref().filter(|status| status.fault.is_none())?.leader;
-        let accepts = leader.is_some_and(|id| id == self.policy.this || matches!(body, RequestBody::Forward(_)));
-        (!accepts).then_some(Refusal::NotLeader { leader })
+    /// Returns the refusal that sends the client to another server, or `None` if the request should go to the inbox.
+    fn redirection(&self, on_follower: OnFollower) -> Option<Refusal> {
+        // A server that is not running or has halted has no useful leader to name. Its inbox reports the real cause.
+        let published = self.status.borrow();
+        let status = published.as_ref()?;
+        if status.fault.is_some() {
+            return None;
+        }
+
+        match status.leader {
+            Some(leader) if leader == self.policy.this => None,
+            Some(_) if on_follower == OnFollower::Forward => None,
+            leader => Some(Refusal::NotLeader { leader }),
+        }
     }
 
+    /// Queues a write at once. The future completes when it is applied.
     fn write(&self, writer: u64, command: Vec<u8>) -> impl Future<Output = Result<ResponseBody, Error>> + use<> {
         self.inbox.write_for(writer, command).map(|applied| {
             let (at, reply) = applied?;
@@ -139,43 +200,63 @@ impl GroupEndpoint {
         })
     }
 
+    /// Changes the members, the leader or the version, and waits for at most `timeout` until that is complete.
     async fn change(self, request: ClusterRequest, timeout: Duration) -> Result<ResponseBody, Error> {
         let start = Instant::now();
         let this = self.policy.this;
-        let names_this =
+        let is_about_this_server =
             matches!(request, ClusterRequest::Remove { id } | ClusterRequest::Promote { id } if id == this);
+
         let result = tokio::select! {
             result = self.inbox.change(request, timeout) => result,
+            // A change keeps waiting during elections, and `timeout` may be long. This server may be cut off from a
+            // majority that has a leader, so let the client try another one.
             () = self.leader_lost() => return Ok(ResponseBody::Unknown),
         };
-        let is_complete = match result {
-            // This server was removed while the request waited, so the client continues with another one.
-            Err(Error::NotApplied(Rejection::Refused(Refusal::NoMember { id }))) if id == this && !names_this => {
-                return Ok(ResponseBody::Refused(Refusal::NotLeader { leader: None }));
-            }
-            Ok(()) => true,
-            Err(Error::OutcomeUnknown) => false,
-            Err(error) => return Err(error),
-        };
-        Ok(match self.tcp.status(&self.inbox).await {
-            Ok(status) if is_complete => ResponseBody::Changed(status.members),
-            Ok(status) if start.elapsed() >= timeout => ResponseBody::ChangeTimedOut(status.into()),
-            Ok(status) if status.fault.is_none() => ResponseBody::ChangeInterrupted,
-            // This server stops, so the client continues with another one.
-            _ => ResponseBody::Unknown,
-        })
-    }
 
-    /// Ends once this server has had no leader for longer than an election takes. It may be cut off from a majority that has one.
-    async fn leader_lost(&self) {
-        let mut leaderless = 0;
-        while leaderless < LEADERLESS_TIMEOUTS_MAX {
-            tokio::time::sleep(self.inbox.options().election_timeout).await;
-            let has_leader = self.inbox.status().borrow().as_ref().is_some_and(|status| status.leader.is_some());
-            leaderless = if has_leader { 0 } else { leaderless + 1 };
+        match result {
+            Ok(()) => match self.tcp.status(&self.inbox).await {
+                Ok(status) => Ok(ResponseBody::Changed(status.members)),
+                // This server has stopped, so the client must get the new members from another one.
+                Err(_) => Ok(ResponseBody::Unknown),
+            },
+            Err(Error::OutcomeUnknown) => Ok(self.explain_unfinished_change(start, timeout).await),
+            // This server was removed while the request waited, so the client continues with another one. If the
+            // request is about this server, "not a member" is its real result.
+            Err(Error::NotApplied(Rejection::Refused(Refusal::NoMember { id })))
+                if id == this && !is_about_this_server =>
+            {
+                Ok(ResponseBody::Refused(Refusal::NotLeader { leader: None }))
+            }
+            Err(error) => Err(error),
         }
     }
 
+    /// Returns the response to a change that may have begun, but is not complete. The inbox reports only that the
+    /// outcome is unknown, so the cause is derived from the time and the status.
+    async fn explain_unfinished_change(&self, start: Instant, timeout: Duration) -> ResponseBody {
+        match self.tcp.status(&self.inbox).await {
+            // The status shows the client what the change still waits for.
+            Ok(status) if start.elapsed() >= timeout => ResponseBody::ChangeTimedOut(status.into()),
+            // It has ended early on a healthy server: another change or an election has interrupted it.
+            Ok(status) if status.fault.is_none() => ResponseBody::ChangeInterrupted,
+            // This server has halted or stopped, so the client continues with another one.
+            _ => ResponseBody::Unknown,
+        }
+    }
+
+    /// Completes once this server has had no leader for longer than an election takes.
+    async fn leader_lost(&self) {
+        let mut leaderless_timeouts = 0;
+        while leaderless_timeouts < LEADERLESS_TIMEOUTS_MAX {
+            tokio::time::sleep(self.inbox.options().election_timeout).await;
+            let has_leader = self.inbox.status().borrow().as_ref().is_some_and(|status| status.leader.is_some());
+            leaderless_timeouts = if has_leader { 0 } else { leaderless_timeouts + 1 };
+        }
+    }
+
+    /// Checks that server `id` responds at `address`, by connecting to it as an operator. A client asks for this before
+    /// it adds a server, because it may be unable to reach that address itself.
     fn check_address(&self, id: NodeId, address: String) -> impl Future<Output = Result<ResponseBody, Error>> + use<> {
         let client = self.policy.this.0.into();
         let tls = self.tcp.options.tls.clone();
@@ -187,6 +268,7 @@ impl GroupEndpoint {
         }
     }
 
+    /// Responds with the result of `look`, which runs on the event loop and so must be fast.
     fn inspect(
         &self,
         number: u64,
@@ -198,6 +280,7 @@ impl GroupEndpoint {
 }
 
 impl TcpState {
+    /// Collects the status of a group on this server, from the event loop and from the connections.
     pub(super) async fn status(&self, inbox: &Inbox) -> Result<ServerStatus, Error> {
         let timeout = inbox.options().election_timeout;
         let look = move |server: &mut dyn ServerView| {
@@ -206,7 +289,8 @@ impl TcpState {
             (status, last_terms, server.election(timeout), server.applied_commands())
         };
         let (status, last_terms, (silence, election_timeout, votes), applied_commands) = inbox.inspect(look).await?;
-        let skipped = (!status.skipped.steps.is_empty()).then(|| status.skipped.to_string());
+
+        let skipped = if status.skipped.steps.is_empty() { None } else { Some(status.skipped.to_string()) };
         let peers = lock(&self.peers);
         Ok(ServerStatus {
             id: status.id,
@@ -253,60 +337,103 @@ fn last_terms(server: &dyn ServerView, first: LogIndex, last: LogIndex) -> Vec<T
     terms
 }
 
+/// Wraps the future result of request `number` as its response. An error becomes a response too.
 fn pending(number: u64, result: impl Future<Output = Result<ResponseBody, Error>> + 'static) -> PendingResponse {
-    Box::pin(result.map(move |result| Response { number, body: result.unwrap_or_else(failure) }))
+    Box::pin(result.map(move |result| Response { number, body: result.unwrap_or_else(error_response) }))
 }
 
-fn not_served(error: ServiceError) -> ResponseBody {
+/// Wraps a response that is ready now.
+fn immediate(number: u64, body: ResponseBody) -> PendingResponse {
+    pending(number, ready(Ok(body)))
+}
+
+fn service_error_response(error: ServiceError) -> ResponseBody {
     match error {
-        ServiceError::Server(error) => failure(error),
+        ServiceError::Server(error) => error_response(error),
         ServiceError::Denied(reason) => ResponseBody::Denied(reason),
     }
 }
 
-fn failure(error: Error) -> ResponseBody {
-    ResponseBody::Refused(match error {
-        // The session of a client has the lost reply, so a retry gets it.
-        Error::OutcomeUnknown | Error::ReplyLost => return ResponseBody::Unknown,
-        Error::Blocked(obstacle) => return ResponseBody::Blocked(obstacle),
-        Error::NotApplied(Rejection::Panicked { message }) => return ResponseBody::Panicked(message),
-        Error::NotApplied(Rejection::Refused(refusal)) => refusal,
-        Error::NotApplied(Rejection::Timeout) => Refusal::NotLeader { leader: None },
-        Error::NotApplied(_) => Refusal::Halted,
-        Error::Stopped(cause) => cause.panicked_step().map_or(Refusal::Halted, |step| Refusal::Panicked { step }),
-    })
-}
-
-async fn scrub(inbox: Inbox) -> Result<ResponseBody, Error> {
-    match inbox.check_storage().await {
-        Err(Error::NotApplied(Rejection::Invalid { what })) => Ok(ResponseBody::Denied(what)),
-        result => result.map(|()| ResponseBody::Done),
+/// Translates an error of the inbox into the response that makes the client take the right next step.
+fn error_response(error: Error) -> ResponseBody {
+    match error {
+        // `Unknown` makes the client retry. That also recovers a lost reply, because the client's session has it.
+        Error::OutcomeUnknown | Error::ReplyLost => ResponseBody::Unknown,
+        Error::Blocked(obstacle) => ResponseBody::Blocked(obstacle),
+        Error::NotApplied(Rejection::Panicked { message }) => ResponseBody::Panicked(message),
+        Error::NotApplied(Rejection::Refused(refusal)) => ResponseBody::Refused(refusal),
+        // This server has reached no leader in time, but another one may.
+        Error::NotApplied(Rejection::Timeout) => ResponseBody::Refused(Refusal::NotLeader { leader: None }),
+        // The other rejections, such as a running repair, have no refusal of their own.
+        Error::NotApplied(_) => ResponseBody::Refused(Refusal::Halted),
+        Error::Stopped(cause) => match cause.panicked_step() {
+            // The server waits for an operator to skip this step.
+            Some(step) => ResponseBody::Refused(Refusal::Panicked { step }),
+            None => ResponseBody::Refused(Refusal::Halted),
+        },
     }
 }
 
-/// Blocks may be uncommitted, because the requester checks them by hash.
+async fn answer_query(inbox: Inbox, query: Vec<u8>) -> Result<ResponseBody, Error> {
+    let (index, hash, reply) = inbox.query(&query).await?;
+    Ok(ResponseBody::Answered { index, hash, reply })
+}
+
+async fn report_status(tcp: Arc<TcpState>, inbox: Inbox) -> Result<ResponseBody, Error> {
+    let status = tcp.status(&inbox).await?;
+    Ok(ResponseBody::Status(status.into()))
+}
+
+async fn check_stoppable(inbox: Inbox, id: NodeId) -> Result<ResponseBody, Error> {
+    inbox.check_stoppable(id).await?;
+    Ok(ResponseBody::Done)
+}
+
+/// Begins a check of this server's files, without waiting for its result.
+async fn scrub(inbox: Inbox) -> Result<ResponseBody, Error> {
+    match inbox.check_storage().await {
+        Ok(()) => Ok(ResponseBody::Done),
+        // The storage has no check. `error_response` would drop that reason, and report a halted server.
+        Err(Error::NotApplied(Rejection::Invalid { what })) => Ok(ResponseBody::Denied(what)),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns as many of the log entries from `first` to `last` as exist and fit into a response, with the hash of the
+/// entry before them. They may be uncommitted, because the requester checks them by hash.
 fn read_blocks(server: &dyn ServerView, first: LogIndex, last: LogIndex) -> ResponseBody {
-    let end = server.storage().last_index();
-    match server.storage().entries(first, last.min(end), RESPONSE_BYTES) {
-        _ if server.status().fault.is_some() => ResponseBody::Unreadable,
-        _ if first > end => ResponseBody::Blocks(server.digest(first.prev()), Vec::new()),
+    let log_end = server.storage().last_index();
+    let entries = server.storage().entries(first, last.min(log_end), RESPONSE_BYTES);
+    // The log of a halted server may be damaged, even if this read has succeeded.
+    if server.status().fault.is_some() {
+        return ResponseBody::Unreadable;
+    }
+    // A range after the end of the log is empty, whatever the storage returns for it.
+    if first > log_end {
+        return ResponseBody::Blocks(server.digest(first.prev()), Vec::new());
+    }
+
+    match entries {
         Ok(entries) => ResponseBody::Blocks(server.digest(first.prev()), entries),
-        Err(StorageError::Compacted { first, .. }) => ResponseBody::Compacted(first),
+        Err(StorageError::Compacted { first: first_in_log, .. }) => ResponseBody::Compacted(first_in_log),
         Err(_) => ResponseBody::Unreadable,
     }
 }
 
+/// Returns the part of the newest snapshot that begins at byte `offset`.
 fn read_snapshot(server: &mut dyn ServerView, offset: u64) -> ResponseBody {
-    server
-        .snapshot_chunk(offset)
-        .map_or(ResponseBody::Unreadable, |chunk| ResponseBody::SnapshotChunk(chunk.map(Box::new)))
+    match server.snapshot_chunk(offset) {
+        Ok(chunk) => ResponseBody::SnapshotChunk(chunk.map(Box::new)),
+        Err(_) => ResponseBody::Unreadable,
+    }
 }
 
-/// Enough to show where the logs of two servers differ, in one row of a page.
+/// The number of terms in a status: enough to show where the logs of two servers differ, in one row of a page.
 const LAST_TERMS_MAX: usize = 16;
 
-/// The last block may exceed this size, but the response still fits into a frame.
+/// The size of the entries in one response. The last entry may exceed it, but the response still fits into a frame.
 const RESPONSE_BYTES: usize = 512 << 10;
 
-/// A change waits for a leader on one server for this number of election timeouts.
+/// A change waits for a leader on one server for this number of election timeouts. An election begins after one to two
+/// of them, so this leaves time for a second one.
 const LEADERLESS_TIMEOUTS_MAX: u32 = 4;

@@ -1,4 +1,8 @@
-//! The part of a server's port that depends on its state machine.
+//! The hook through which an application takes part in serving the clients of a server's port.
+//!
+//! The TCP side treats commands and queries as bytes, and has no users. An application that needs more, such as the
+//! logins and watches of the key-value store, registers a [`ClientService`] with `Tcp::extend`. Each connection gets
+//! one, and `requests.rs` calls it.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -8,24 +12,27 @@ use raft_runtime::Error;
 
 use crate::identity::CertificateOwner;
 
-/// Serves one connection of a client, on the [client thread](crate::Inbox::spawn). See [`Tcp::extend`](crate::Tcp::extend).
+/// Serves one connection of a client, on the [client thread](crate::Inbox::spawn). See
+/// [`Tcp::extend`](crate::Tcp::extend).
 pub trait ClientService {
     /// Answers a [request to this one server](crate::Client::ask), which any client may send. It must change nothing.
     ///
-    /// Clients can be served round-robin by `connection`, which a new token does not change, and by their [`host`](crate::AcceptedSocket::host).
+    /// Clients can be served round-robin by `connection`, which a new token does not change, and by their
+    /// [`host`](crate::AcceptedSocket::host).
     fn respond(&self, request: &[u8], connection: u64, host: IpAddr) -> ServiceFuture<Vec<u8>>;
 
-    /// Returns the command that enters the log for that of the client. It may add the client's user.
+    /// Turns a command of the client into the command that enters the log. It may add the client's user.
     fn command(&self, command: Vec<u8>) -> Vec<u8> {
         command
     }
 
-    /// The same for a query.
+    /// Turns a query of the client into the query that the state machine answers. It may add the client's user.
     fn query(&self, query: &[u8]) -> Vec<u8> {
         query.to_vec()
     }
 
-    /// Admits a request of an [operator](crate::Client::operator). It `reads_data` if it returns entries or a snapshot.
+    /// Decides whether a request of an [operator](crate::Client::operator) may run. `reads_data` is `true` if the
+    /// request returns entries or a snapshot. By default, all may run.
     fn admit_operator(&self, reads_data: bool) -> ServiceFuture<()> {
         let _ = reads_data;
         Box::pin(async { Ok(()) })
@@ -46,6 +53,8 @@ pub enum ServiceError {
     Denied(String),
 }
 
+/// The application's function that creates the service of a connection, from the owner of its certificate and its
+/// token.
 pub(super) struct Extension(pub(super) Box<CreateService>);
 
 type CreateService = dyn Fn(Option<CertificateOwner>, Option<&[u8]>) -> Box<dyn ClientService> + Send + Sync;

@@ -1,7 +1,8 @@
-//! Connects a client to a member that it cannot reach itself (fault C8).
+//! Connects a client to a member that it cannot reach itself, for example from behind a load balancer (fault C8).
 //!
-//! This server only copies bytes. The client runs TLS and the handshake with the member inside the tunnel, so the member
-//! checks its rights as usual.
+//! The client asks for such a *tunnel* in its hello. This server then connects to the member, and only copies bytes
+//! between the *near* socket (the client) and the *far* one (the member). The client runs TLS and the handshake with
+//! the member inside the tunnel, so the member checks its rights as usual.
 //!
 //! Forwarding each request would not do: statuses, snapshots and backups concern one particular server.
 
@@ -39,12 +40,14 @@ impl GroupEndpoint {
             drop(handshake::refuse::<()>(&mut socket, unreachable).await);
             return Ok(());
         };
+
         // A tunnel has two sockets, so it counts as two connections.
         let admit = || self.tcp.admit_client(client);
         let places = match admit().and_then(|first| Ok([first, admit()?])) {
             Ok(places) => places,
             Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
         };
+
         let Ok((far, _)) = connect_tcp(&address, &[]).await else {
             return handshake::refuse(&mut socket, unreachable).await;
         };
@@ -54,18 +57,28 @@ impl GroupEndpoint {
         Ok(())
     }
 
-    /// Tunnels lead only to members that are connected to this server, and to this server itself.
+    /// Returns the address of `server` if a tunnel may lead there. Tunnels lead only to members that are connected to
+    /// this server, and to this server itself.
     fn tunnel_address(&self, client: ClientIdentity, server: NodeId) -> Option<String> {
         if server == self.policy.this {
             return self.tcp.address.get().map(ToString::to_string);
         }
-        let address = self.status.borrow().as_ref()?.members.iter().find(|member| member.id == server)?.address.clone();
+        let address = self.member_address(server)?;
         let peers = lock(&self.tcp.peers);
+        let is_connected = peers.connected().any(|id| id == server);
+        // A tunnel must not bypass a simulated network failure (`link.rs`).
         let is_cut = [Link::Client(client.id), Link::Server(server)].iter().any(|link| peers.cut_links.contains(link));
-        address.filter(|_| peers.connected().any(|id| id == server) && !is_cut)
+        if is_connected && !is_cut { Some(address) } else { None }
     }
 
-    /// Ends when one side closes, when the tunnel is idle for too long, or when it must make room.
+    fn member_address(&self, server: NodeId) -> Option<String> {
+        let status = self.status.borrow();
+        let member = status.as_ref()?.members.iter().find(|member| member.id == server)?;
+        member.address.clone()
+    }
+
+    /// Copies bytes until one side closes, the tunnel is idle for too long, or one of its places gets an order to
+    /// close.
     async fn copy_both_ways(&self, mut near: Socket, mut far: Socket, places: &[ConnectionPlace]) {
         move_to_this_thread(&mut near);
         move_to_this_thread(&mut far);
@@ -77,13 +90,14 @@ impl GroupEndpoint {
                 _ = copy(&mut far_input, &mut near_output) => {}
             }
         });
+
         let idle_max = self.tcp.options.connections.client_idle_max;
         let mut timer = pin!(sleep(idle_max));
         poll_fn(|context| {
-            // Apart from the timer and an order, only traffic wakes this task.
             if timer.is_elapsed() || places.iter().any(|place| place.poll_order(context).is_ready()) {
                 return Poll::Ready(());
             }
+            // Apart from the timer and an order, only traffic wakes this task. So the idle time begins again.
             places.iter().for_each(|place| place.set_idle_since(Some(Instant::now())));
             timer.as_mut().reset(deadline_after(idle_max).into());
             if timer.as_mut().poll(context).is_ready() { Poll::Ready(()) } else { copying.as_mut().poll(context) }

@@ -1,7 +1,11 @@
-//! The files of a certificate, which are read again when they change (fault N15).
+//! The files of a certificate, which are read again when they change.
 //!
-//! A thread compares their contents twice per second. Unlike notifications of the file system, this also works if a symbolic
-//! link is replaced, as in Kubernetes, and on network file systems.
+//! Certificates expire, and are renewed on disk while the process runs. New connections must use the new files without
+//! a restart (fault N15). A renewal replaces up to three files, one after another, so the previous version stays in use
+//! until the new files fit together. `Tls` and `PortTls` are both built on this.
+//!
+//! A thread compares the contents twice per second. Unlike notifications of the file system, this also works if a
+//! symbolic link is replaced, as in Kubernetes, and on network file systems.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, Weak};
@@ -17,24 +21,29 @@ use super::pem::{KeyMaterial, PemFiles, invalid};
 use crate::error::TcpError;
 use crate::sync::lock;
 
+/// The current version of a certificate, its key and its authority, and the [`Credentials`] made from them.
 pub(super) struct WatchedFiles<C> {
-    /// The contents from which `credentials` were made. Locked during a reload, which must not block connections.
+    /// The contents from which `credentials` were made. They have a lock of their own, because a reload holds it while
+    /// it reads the files, and must not block new connections.
     contents: Mutex<(PemFiles, KeyMaterial)>,
     credentials: Mutex<Arc<C>>,
 }
 
 /// The configuration of TLS for one version of the files.
 pub(super) trait Credentials: Sized + Send + Sync + 'static {
+    /// Builds the configuration from the decoded files.
     fn new(material: &KeyMaterial) -> Result<Self, Cause>;
 
-    /// A renewal must not change it.
+    /// Describes the owner of the certificate. A renewal must not change it.
     fn owner(&self) -> String;
 
-    /// Why the other side would not accept the certificate, at the time when it was read.
+    /// Returns why the other side would not accept the certificate, as of the time when it was read.
     fn rejection(&self) -> Option<&str>;
 }
 
 impl<C: Credentials> WatchedFiles<C> {
+    /// Reads the files, and starts the thread that watches them. By default, the key is beside the certificate, with
+    /// the extension `.key`.
     pub(super) fn open(
         certificate: &Path,
         key: Option<&Path>,
@@ -43,23 +52,32 @@ impl<C: Credentials> WatchedFiles<C> {
         let contents = PemFiles::read(certificate, key.unwrap_or(&certificate.with_extension("key")), authority)?;
         let material = contents.parse()?;
         let credentials = Arc::new(C::new(&material).map_err(invalid(certificate))?);
+        // This is no error: there are no previous files to use instead, and a renewal may still correct it.
         if let Some(rejection) = credentials.rejection() {
             warn!("{}: {rejection}", certificate.display());
         }
         let files = Arc::new(Self { contents: (contents, material).into(), credentials: credentials.into() });
+
+        // The thread has only a weak reference, so it ends after the last user of the files.
         let watched = Arc::downgrade(&files);
         let subscriber = dispatcher::get_default(Dispatch::clone);
         let watching = thread::Builder::new().name("certificates".into()).spawn(move || {
-            let _subscriber = (!subscriber.is::<NoSubscriber>()).then(|| dispatcher::set_default(&subscriber));
+            // The thread logs where its creator does. If that has no subscriber yet, setting the empty one would hide a
+            // global subscriber that is installed later.
+            let _subscriber =
+                if subscriber.is::<NoSubscriber>() { None } else { Some(dispatcher::set_default(&subscriber)) };
             Self::watch(&watched);
         });
         watching.map(|_| files).map_err(invalid(certificate))
     }
 
+    /// Returns the current version, for a new connection.
     pub(super) fn credentials(&self) -> Arc<C> {
         lock(&self.credentials).clone()
     }
 
+    /// Reads the files now, and uses them if they have changed and are valid. Also updates the metrics of the expiry,
+    /// even after an error: they show the files that are in use.
     pub(super) fn reload(&self) -> Result<(), TcpError> {
         let result = self.replace_if_changed();
         let (_, material) = &*lock(&self.contents);
@@ -72,36 +90,45 @@ impl<C: Credentials> WatchedFiles<C> {
         result
     }
 
+    /// Replaces the credentials if the files have changed. After an error nothing has changed, so the next call tries
+    /// the same files again.
     fn replace_if_changed(&self) -> Result<(), TcpError> {
         let mut current = lock(&self.contents);
         let contents = current.0.read_again()?;
         if contents == current.0 {
             return Ok(());
         }
+
         let path = contents.certificate_path();
         let material = contents.parse()?;
         let old = self.credentials();
         let new = C::new(&material).map_err(invalid(path))?;
+        // A server or a client keeps its id while it runs, and the certificate must match that id.
         if new.owner() != old.owner() {
             return Err(invalid(path)(format!("the certificate belongs to {}, not to {}", new.owner(), old.owner())));
         }
-        // The file of the authority may be the next one to change, or the certificate may become valid later.
+        // A certificate that works is not replaced by one that the other side would reject. That may be temporary: the
+        // file of the authority may be the next one to change, or the certificate may become valid later.
         if let (Some(rejection), None) = (new.rejection(), old.rejection()) {
             return Err(invalid(path)(rejection));
         }
+
         *lock(&self.credentials) = new.into();
         info!("{}: loaded the new certificate files", path.display());
         *current = (contents, material);
         Ok(())
     }
 
-    /// Ends when the files are dropped.
+    /// The thread: reloads the files regularly, until they are dropped.
     fn watch(files: &Weak<Self>) {
         let mut failures = 0_u32;
         while let Some(result) = files.upgrade().map(|files| files.reload()) {
             failures = if result.is_ok() { 0 } else { failures.saturating_add(1) };
-            // The first failure may have met a renewal between two of its files.
-            if let (Err(error), 2) = (result, failures) {
+            // Only the second failure in a row is logged. The first may have read the files in the middle of a renewal,
+            // and later ones would repeat the warning twice per second.
+            if let Err(error) = result
+                && failures == 2
+            {
                 warn!("the previous certificate files stay in use: {error}");
             }
             thread::sleep(CHECK_INTERVAL);
@@ -115,4 +142,5 @@ impl<C: Credentials> fmt::Debug for WatchedFiles<C> {
     }
 }
 
+/// The time between two comparisons. `Tls` promises that new files are used within a second.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

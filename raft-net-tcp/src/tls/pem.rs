@@ -1,4 +1,8 @@
 //! One version of a certificate, its key and its authority.
+//!
+//! [`PemFiles`] has the bytes of the files, which `files.rs` compares to notice a renewal. [`KeyMaterial`] is their
+//! decoded form, from which `certificate.rs` and `port.rs` build the configurations of `rustls`. An *authority* is a
+//! certificate authority whose signature we accept on the certificate of the other side.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,6 +20,7 @@ use webpki::{EndEntityCert, KeyUsage};
 use super::version_one::VersionOneVerifier;
 use crate::error::TcpError;
 
+/// The paths and the contents of the files, not yet decoded.
 #[derive(PartialEq, Eq)]
 pub(super) struct PemFiles {
     certificate: PemFile,
@@ -31,14 +36,17 @@ struct PemFile {
 
 /// The decoded files.
 pub(super) struct KeyMaterial {
+    /// Our own certificate, followed by the intermediate ones. It is never empty.
     pub(super) chain: Vec<CertificateDer<'static>>,
     pub(super) key: PrivateKeyDer<'static>,
+    /// The authorities. Empty if there is no file for them.
     pub(super) roots: Arc<RootCertStore>,
-    /// Without an authority, it asks for no certificate.
+    /// Verifies the certificate of the side that connects. Without an authority, it asks for no certificate.
     pub(super) clients: Arc<dyn ClientCertVerifier>,
-    /// The first expiry in the chain, in seconds since 1970.
+    /// The earliest expiry in the chain, in seconds since 1970.
     pub(super) expiry: Option<u64>,
-    /// The last expiry of an authority, because the file may still contain a replaced one.
+    /// The latest expiry among the authorities, in seconds since 1970. An earlier one does not count, because the file
+    /// may still contain a replaced authority.
     pub(super) authority_expiry: Option<u64>,
 }
 
@@ -59,6 +67,7 @@ impl PemFiles {
         &self.certificate.path
     }
 
+    /// Decodes the files. An error names the file that is invalid.
     pub(super) fn parse(&self) -> Result<KeyMaterial, TcpError> {
         let chain = self.certificate.certificates()?;
         let mut material = KeyMaterial {
@@ -81,6 +90,7 @@ impl PemFile {
         Ok(Self { path: path.into(), bytes: std::fs::read(path).map_err(invalid(path))? })
     }
 
+    /// Decodes all certificates in this file. Fails if there is none.
     fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TcpError> {
         let all: Vec<_> =
             CertificateDer::pem_slice_iter(&self.bytes).collect::<Result<_, _>>().map_err(invalid(&self.path))?;
@@ -89,18 +99,20 @@ impl PemFile {
 }
 
 impl KeyMaterial {
+    /// Builds the configuration for accepting connections with these versions of TLS.
     pub(super) fn server_config(&self, versions: &[&'static SupportedProtocolVersion]) -> Result<ServerConfig, Cause> {
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(versions)?
             .with_client_cert_verifier(self.clients.clone())
             .with_single_cert(self.chain.clone(), self.key.clone_key())
             .map_err(|error| format!("the key file does not belong to this certificate, or is unusable ({error})"))?;
-        // A resumed session is not verified again, so it would outlive its certificate.
+        // Sessions cannot be resumed. A resumed session is not verified again, so it would outlive its certificate.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(config)
     }
 
+    /// Makes every client need a certificate of one of these authorities.
     fn add_authorities(&mut self, authorities: Vec<CertificateDer<'static>>) -> Result<(), Cause> {
         self.authority_expiry = authorities.iter().filter_map(expiry).max();
         authorities.into_iter().try_for_each(|root| Arc::make_mut(&mut self.roots).add(root))?;
@@ -113,23 +125,29 @@ impl KeyMaterial {
     }
 }
 
+/// Returns the cryptography for all connections.
 #[allow(deprecated, reason = "`ring` has no post-quantum key exchange: see docs/SECURITY.md")]
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
+/// Returns a function for `map_err` that blames an error on the file at `path`.
 pub(super) fn invalid<E: Into<Cause>>(path: &Path) -> impl FnOnce(E) -> TcpError {
     move |source| TcpError::Certificate { path: path.into(), source: source.into() }
 }
 
-/// Returns an error only if `time` is outside the period of validity. `webpki` checks that first, so it needs no authority.
+/// Returns an error only if `time` is outside the certificate's period of validity.
 pub(super) fn validity_error(certificate: &CertificateDer<'_>, time: UnixTime) -> Option<webpki::Error> {
     let certificate = EndEntityCert::try_from(certificate).ok()?;
+    // Without an authority, this always fails. But `webpki` checks the dates first, so the kind of the error tells.
     let error = certificate.verify_for_usage(&[], &[], &[], time, KeyUsage::client_auth(), None, None).err();
     error.filter(|error| matches!(error, webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. }))
 }
 
-/// `webpki` reveals this time only in an error. That saves a second parser of certificates.
+/// Returns the end of the certificate's validity, in seconds since 1970.
+///
+/// `webpki` reveals this time only in an error, so the certificate is verified for the last possible time. That saves a
+/// second parser of certificates.
 fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
     match validity_error(certificate, UnixTime::since_unix_epoch(Duration::MAX))? {
         webpki::Error::CertExpired { not_after, .. } => Some(not_after.as_secs()),
@@ -137,5 +155,6 @@ fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
     }
 }
 
-/// Encrypted data that the socket does not accept. The budgets of connections do not include it.
+/// The limit for encrypted data that `rustls` buffers while the socket accepts no more. The budgets of connections do
+/// not include this memory, so it is only the size of one full TLS record.
 pub(super) const BUFFER_BYTES_MAX: Option<usize> = Some(16 << 10);

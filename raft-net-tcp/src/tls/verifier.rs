@@ -1,4 +1,8 @@
 //! Verifies the certificate of a server by its id instead of its host.
+//!
+//! TLS normally checks that a certificate names the host that was dialed. But our servers may move, and a client behind
+//! a load balancer cannot know which server it will reach. So this verifier takes the name `server-N` from the
+//! certificate itself, and lets the standard verifier check everything else. `Tls::connect` then compares the id.
 
 use std::sync::Arc;
 
@@ -10,7 +14,7 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use super::certificate::owner;
 use crate::identity::CertificateOwner;
 
-/// Accepts every server that the authority has certified. The dialer then compares its id, if it expects one.
+/// Accepts every server that the authority has certified.
 #[derive(Debug)]
 pub(super) struct AnyServerVerifier(pub(super) Arc<WebPkiServerVerifier>);
 
@@ -23,6 +27,7 @@ impl ServerCertVerifier for AnyServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        // The same authority certifies clients and operators, which must not pass as servers.
         let name = match owner(certificate) {
             Some(CertificateOwner::Server(id)) => ServerName::try_from(format!("server-{id}")).ok(),
             _ => None,

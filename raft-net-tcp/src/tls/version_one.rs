@@ -1,7 +1,12 @@
-//! Verifies client certificates of X.509 version 1, which `openssl x509 -req` creates by default. `webpki` parses only version 3.
+//! Verifies client certificates of X.509 version 1, which `openssl x509 -req` creates by default. `webpki` parses only
+//! version 3.
 //!
-//! Version 1 has no extensions, so only the issuer, the signature and the dates need a check (RFC 5280, §6.1.3). The issuer must be
-//! one of the authorities, without name constraints: no chain is built. `webpki` verifies all signatures.
+//! `pem.rs` puts this verifier in front of the standard one. Each method first tries to parse the certificate as
+//! version 1, and passes it on if that fails.
+//!
+//! Version 1 has no extensions, so only the issuer, the signature and the dates need a check (RFC 5280, §6.1.3). The
+//! issuer must be one of the authorities, without name constraints: no chain is built. `webpki` verifies all
+//! signatures.
 
 use std::sync::Arc;
 
@@ -15,7 +20,7 @@ use yasna::models::TaggedDerValue;
 use yasna::tags::TAG_UTCTIME;
 use yasna::{ASN1Error, ASN1ErrorKind, ASN1Result, BERReader, parse_der};
 
-/// Passes the certificates of other versions to `others`.
+/// Verifies client certificates of version 1, and passes those of other versions to `others`.
 #[derive(Debug)]
 pub(super) struct VersionOneVerifier {
     pub(super) others: Arc<dyn ClientCertVerifier>,
@@ -25,11 +30,15 @@ pub(super) struct VersionOneVerifier {
 
 /// The encoded fields of a certificate (RFC 5280, §4.1).
 struct VersionOne {
+    /// The part that the issuer has signed (`tbsCertificate`). All fields except `signature` are taken from it.
     signed: Vec<u8>,
     signature: Vec<u8>,
+    /// The algorithm of `signature`.
     algorithm: TaggedDerValue,
     issuer: TaggedDerValue,
+    /// A sequence of two dates: the first and the last valid time.
     validity: Vec<u8>,
+    /// The public key of the client.
     key: SubjectPublicKeyInfoDer<'static>,
 }
 
@@ -48,12 +57,18 @@ impl ClientCertVerifier for VersionOneVerifier {
         else {
             return self.others.verify_client_cert(certificate, intermediates, now);
         };
+
+        // Several authorities may have the same name, so each is tried. One with name constraints is left out, because
+        // they are not checked here.
         let algorithms = || self.algorithms.all.iter().filter(|it| *it.signature_alg_id() == *algorithm.value());
         let mut issuers =
             self.roots.roots.iter().filter(|root| *root.subject == *issuer.value() && root.name_constraints.is_none());
-        if !issuers.any(|root| has_signed(&spki_for_anchor(root), algorithms(), &signed, &signature)) {
+        let is_signed = issuers.any(|root| has_signed(&spki_for_anchor(root), algorithms(), &signed, &signature));
+        if !is_signed {
             return Err(CertificateError::UnknownIssuer.into());
         }
+
+        // The dates are decoded only now that an authority is known to have signed them.
         match parse_der(&validity, |dates| dates.collect_sequence_of(read_seconds)).as_deref() {
             Ok(&[first, _]) if now.as_secs() < first => Err(CertificateError::NotValidYet.into()),
             Ok(&[_, last]) if now.as_secs() > last => Err(CertificateError::Expired.into()),
@@ -71,10 +86,16 @@ impl ClientCertVerifier for VersionOneVerifier {
         let Ok(VersionOne { key, .. }) = VersionOne::parse(certificate) else {
             return self.others.verify_tls12_signature(message, certificate, signature);
         };
+
+        // `rustls` verifies a signature with a bare key only for TLS 1.3. In TLS 1.2, a scheme may stand for several
+        // algorithms, and any of them may match.
         let of_scheme = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signature.scheme);
-        has_signed(&key, of_scheme.flat_map(|(_, algorithms)| *algorithms), message, signature.signature())
-            .then(HandshakeSignatureValid::assertion)
-            .ok_or(CertificateError::BadSignature.into())
+        let algorithms = of_scheme.flat_map(|(_, algorithms)| *algorithms);
+        if has_signed(&key, algorithms, message, signature.signature()) {
+            Ok(HandshakeSignatureValid::assertion())
+        } else {
+            Err(CertificateError::BadSignature.into())
+        }
     }
 
     fn verify_tls13_signature(
@@ -95,15 +116,20 @@ impl ClientCertVerifier for VersionOneVerifier {
 }
 
 impl VersionOne {
-    /// Fails for other versions, which have more fields. The certificate is still unverified, so no field is decoded.
+    /// Splits a certificate of version 1 into its fields. Fails for other versions, which have more fields. The
+    /// certificate is still unverified, so no field is decoded.
     fn parse(certificate: &CertificateDer<'_>) -> ASN1Result<Self> {
-        // This checks the lengths of all fields. `yasna` panics if one is near 2^64 (fault N1).
+        // Despite its name, this call only parses. It checks the lengths of all fields, which is necessary because
+        // `yasna` panics if one is near 2^64 (fault N1).
         anchor_from_trusted_cert(certificate).map_err(|_| ASN1Error::new(ASN1ErrorKind::Invalid))?;
+
         let (signed, _algorithm, bits) = parse_der(certificate, |outer| {
             outer.read_sequence(|it| Ok((it.next().read_der()?, it.next().read_der()?, it.next().read_tagged_der()?)))
         })?;
-        // The first byte is the number of unused bits.
+        // The first byte of a bit string is the number of unused bits. If that is not 0, the signature stays empty, and
+        // fails its verification.
         let signature = bits.value().strip_prefix(&[0]).unwrap_or_default().to_vec();
+
         parse_der(&signed, |inner| {
             inner.read_sequence(|fields| {
                 let _serial_number = fields.next().read_der()?;
@@ -118,6 +144,7 @@ impl VersionOne {
     }
 }
 
+/// Returns whether `signature` is that of `key` for `message`, with any of the `algorithms`.
 fn has_signed(
     key: &SubjectPublicKeyInfoDer<'_>,
     mut algorithms: impl Iterator<Item = &'static &'static dyn SignatureVerificationAlgorithm>,
@@ -128,8 +155,9 @@ fn has_signed(
         .is_ok_and(|key| algorithms.any(|it| key.verify_signature(*it, message, signature).is_ok()))
 }
 
-/// Since 1970.
+/// Reads a date as seconds since 1970. An earlier date counts as 0.
 fn read_seconds(date: BERReader<'_, '_>) -> ASN1Result<u64> {
+    // Dates until 2049 have one encoding, and later ones another (RFC 5280, §4.1.2.5).
     let time = if date.lookahead_tag()? == TAG_UTCTIME {
         *date.read_utctime()?.datetime()
     } else {

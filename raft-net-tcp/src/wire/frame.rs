@@ -8,8 +8,8 @@
 //!    little-endian; `length` counts, and `crc32c` covers, everything from `group` on
 //! ```
 //!
-//! `length` and `crc32c` are the *prefix*, and the rest is the *content*. A *length* is always that of the content, and a *size* is that of
-//! the whole frame. `group` is the group of a Raft message, and 0 in all other frames.
+//! `length` and `crc32c` are the *prefix*, and the rest is the *content*. A *length* is always that of the content, and
+//! a *size* is that of the whole frame. `group` is the group of a Raft message, and 0 in all other frames.
 //!
 //! This file has the format. `frame/reader.rs` has the buffers of a receiver.
 
@@ -88,7 +88,8 @@ pub fn encode_message_into(group: GroupId, message: &Message, length_max: usize,
     frame_into(group, FrameKind::Message, length_max, buffer, |buffer| message::write(message, buffer))
 }
 
-/// `encode` appends the body. The prefix depends on it, and so is filled in last.
+/// Appends a frame whose body `encode` writes. Returns `false`, without any effect, if that fails or the frame is too
+/// long.
 fn frame_into(
     group: GroupId,
     kind: FrameKind,
@@ -97,10 +98,13 @@ fn frame_into(
     encode: impl FnOnce(&mut Vec<u8>) -> bool,
 ) -> bool {
     let start = buffer.len();
+    // The prefix depends on the body, so it is filled in last.
     buffer.extend_from_slice(&[0; PREFIX_BYTES]);
     buffer.extend_from_slice(&group.0.to_le_bytes());
     buffer.push(kind as u8);
-    let is_complete = encode(buffer) && buffer.get_mut(start..).is_some_and(|frame| fill_prefix(frame, length_max));
+
+    let is_encoded = encode(buffer);
+    let is_complete = is_encoded && buffer.get_mut(start..).is_some_and(|frame| fill_prefix(frame, length_max));
     if !is_complete {
         buffer.truncate(start);
     }
@@ -121,7 +125,8 @@ fn fill_prefix(frame: &mut [u8], length_max: usize) -> bool {
     true
 }
 
-/// Checks the first frame of `stream`. Returns `None` while it is incomplete. A wrong length is refused without waiting for the content.
+/// Checks the first frame of `stream`. Returns `None` while it is incomplete. A wrong length is refused without waiting
+/// for the content.
 #[inline]
 fn check_first(stream: &[u8], length_max: usize) -> Result<Option<Header>, FrameError> {
     let Some((&length_field, rest)) = stream.split_first_chunk() else { return Ok(None) };
@@ -133,6 +138,7 @@ fn check_first(stream: &[u8], length_max: usize) -> Result<Option<Header>, Frame
     if length < GROUP_AND_KIND_BYTES {
         return Err(FrameError::TooShort { length });
     }
+
     let Some(&[group @ .., kind]) = rest.first_chunk::<GROUP_AND_KIND_BYTES>() else { return Ok(None) };
     let Some(content) = rest.get(..length) else { return Ok(None) };
     if checksum(content) != u32::from_le_bytes(checksum_field) {
@@ -148,13 +154,13 @@ fn checksum(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
 }
 
-/// The size that the first frame of `stream` announces. Nothing is checked.
+/// Returns the size that the first frame of `stream` announces. Nothing is checked.
 pub(crate) fn peek_size(stream: &[u8]) -> Option<usize> {
     let (&length, _) = stream.split_first_chunk::<4>()?;
     usize::try_from(u32::from_le_bytes(length)).ok()?.checked_add(PREFIX_BYTES)
 }
 
-/// The group that the first frame of `stream` announces. Nothing is checked.
+/// Returns the group that the first frame of `stream` announces. Nothing is checked.
 pub(crate) fn peek_group(stream: &[u8]) -> Option<GroupId> {
     Some(GroupId(u64::from_le_bytes(*stream.get(PREFIX_BYTES..)?.first_chunk()?)))
 }
@@ -175,9 +181,11 @@ pub const PEER_FRAME_BYTES_MAX: usize = 8 << 20;
 /// of 1.5 MiB.
 pub const CLIENT_FRAME_BYTES_MAX: usize = 4 << 20;
 
-/// Limit for frames of the handshake.
+/// Limit for frames of the handshake. It is small, because the other side is not identified yet.
 pub const HANDSHAKE_FRAME_BYTES_MAX: usize = 512;
 
+/// The fields `length` and `crc32c`.
 const PREFIX_BYTES: usize = 8;
 
+/// The fields `group` and `kind`, and so the smallest valid length.
 const GROUP_AND_KIND_BYTES: usize = 9;

@@ -1,4 +1,8 @@
-//! The handshake identifies both sides of a connection. No other frame is accepted before it succeeds (faults N3, N6).
+//! The handshake, which identifies both sides of a connection. It follows TLS, if that is on.
+//!
+//! No other frame is accepted before it succeeds. So a wrong address cannot join two clusters (fault N3), and a client
+//! cannot send Raft messages (fault N6). The *dialer*, a server or a client, calls `connect`. The *acceptor* is always
+//! a server, and checks the hello with `HandshakePolicy::admit`.
 //!
 //! ```text
 //!   dialer                         acceptor
@@ -7,7 +11,8 @@
 //!     |   checks it, and may send a refusal
 //! ```
 //!
-//! Each step has a deadline of its own (fault N13). Servers compare their lineages and settings afterwards, with Raft messages.
+//! Each step has a deadline of its own, because one deadline for all would fail on a link with a long round trip (fault
+//! N13). Servers compare their lineages and settings afterwards, with Raft messages.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -26,8 +31,8 @@ use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, Fr
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
 pub const PROTOCOL_VERSION: u32 = 25;
 
-/// The oldest version that this program speaks too, so that a cluster can be upgraded server by server. A connection has the
-/// version of its dialer, which dials again with that of an older acceptor.
+/// The oldest version that this program speaks too, so that a cluster can be upgraded server by server. A connection
+/// has the version of its dialer, which dials again with that of an older acceptor.
 pub const OLDEST_PROTOCOL_VERSION: u32 = 25;
 
 /// The first frame in each direction.
@@ -151,6 +156,7 @@ pub enum HandshakeError {
     Io(#[from] io::Error),
 }
 
+/// Describes an I/O error during a handshake by its likely cause.
 fn io_message(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "connection refused: is the server running?".into(),
@@ -165,6 +171,7 @@ fn io_message(error: &io::Error) -> String {
     }
 }
 
+/// The identity of this server, against which it checks the hellos of others.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HandshakePolicy {
     pub(crate) cluster: [u8; 16],
@@ -173,6 +180,7 @@ pub(crate) struct HandshakePolicy {
     pub(crate) process: u64,
 }
 
+/// The dialer of a connection, according to its checked hello.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PeerIdentity {
     Server(NodeId, Lane),
@@ -183,20 +191,26 @@ pub(crate) enum PeerIdentity {
 /// One of the two connections between two servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
+    /// Carries the data, and all other messages while it has no backlog.
     Main,
+    /// Carries small messages, such as heartbeats, past a backlog of the main connection.
     Control,
 }
 
+/// A client, according to its hello and its certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClientIdentity {
     pub(crate) id: u64,
     pub(crate) is_admin: bool,
+    /// The owner of its certificate. `None` without TLS.
     pub(crate) owner: Option<CertificateOwner>,
-    /// That of its certificate, to which its sessions belong.
+    /// The fingerprint of its certificate, to which its sessions belong. `None` without TLS.
     pub(crate) fingerprint: Option<u32>,
 }
 
 impl HandshakePolicy {
+    /// Checks the hello of a dialer, and returns its identity. Without TLS there is no certificate, and the id and the
+    /// role in the hello are accepted as they are.
     pub(crate) fn admit(
         self,
         hello: &Hello,
@@ -209,6 +223,9 @@ impl HandshakePolicy {
         if hello.cluster != self.cluster {
             return Err(HandshakeRefusal::WrongCluster);
         }
+
+        // A server always dials one particular server. A client may have only an address, such as that of a load
+        // balancer.
         let is_receiver = match hello.role {
             Role::Server | Role::Control | Role::Probe => hello.receiver == Some(this),
             Role::Client | Role::Admin | Role::Tunnel(_) => hello.receiver.is_none_or(|receiver| receiver == this),
@@ -224,14 +241,14 @@ impl HandshakePolicy {
                 fingerprint: certificate.map(|it| it.fingerprint),
             })),
             Role::Probe => Ok(PeerIdentity::Probe),
-            Role::Server | Role::Control => u32::try_from(hello.sender)
-                .ok()
-                .map(NodeId)
-                .filter(|id| *id != self.this)
-                .map(|id| {
-                    PeerIdentity::Server(id, if hello.role == Role::Control { Lane::Control } else { Lane::Main })
-                })
-                .ok_or(HandshakeRefusal::UnknownServer { id: hello.sender }),
+            Role::Server | Role::Control => {
+                let lane = if hello.role == Role::Control { Lane::Control } else { Lane::Main };
+                // Any other server id is accepted, member or not, because our configuration may be outdated.
+                match u32::try_from(hello.sender).map(NodeId) {
+                    Ok(id) if id != self.this => Ok(PeerIdentity::Server(id, lane)),
+                    _ => Err(HandshakeRefusal::UnknownServer { id: hello.sender }),
+                }
+            }
         }
     }
 }
@@ -242,6 +259,7 @@ impl CertificateOwner {
         match (self, hello.role) {
             (Self::Server(id), Role::Server | Role::Control | Role::Probe) => hello.sender == u64::from(id.0),
             (Self::Client(id), Role::Client | Role::Tunnel(_)) => hello.sender == id,
+            // Servers and operators may act as any client.
             (Self::Server(_) | Self::Operator, Role::Client | Role::Admin | Role::Tunnel(_)) => true,
             (Self::Operator | Self::Client(_), _) => false,
         }
@@ -249,6 +267,7 @@ impl CertificateOwner {
 }
 
 impl Hello {
+    /// Returns the hello with which server `this` accepts this one. It repeats the version, the cluster and the group.
     pub(crate) fn response(&self, this: NodeId, process: u64) -> Self {
         Self { sender: u64::from(this.0), receiver: Some(self.sender), role: Role::Server, process, ..*self }
     }
@@ -266,6 +285,7 @@ impl Hello {
         }
     }
 
+    /// Checks that the response to this hello comes from the intended server, and is meant for this dialer.
     fn check(&self, response: &Self) -> Result<(), HandshakeRefusal> {
         if response.cluster != self.cluster {
             return Err(HandshakeRefusal::WrongCluster);
@@ -296,7 +316,8 @@ pub(crate) struct ServerConnection {
     pub(crate) round_trip: Duration,
 }
 
-/// Connects to a server. If the handshake fails at one address of the host, it continues with the others.
+/// Connects to a server. Its host name may have several IP addresses: if the handshake fails at one, the others are
+/// tried. If all fail, the first error is returned.
 pub(crate) async fn connect(
     address: &str,
     server: Option<NodeId>,
@@ -308,14 +329,20 @@ pub(crate) async fn connect(
     loop {
         let (socket, reached) = match connect_tcp(address, &failed).await {
             Ok(connected) => connected,
+            // No address is left that accepts a connection. An earlier handshake has the more specific error.
             Err(error) => return Err(first_error.unwrap_or(error.into())),
         };
-        match establish(socket, address, server, tls, hello).await {
+        let error = match establish(socket, address, server, tls, hello).await {
             Ok(connection) => return Ok(connection),
-            Err(error) if hello.downgrade(&error) => continue,
-            Err(error) => first_error = first_error.or(Some(error)),
+            Err(error) => error,
+        };
+
+        // An acceptor with an older version is dialed again with that version, so its address has not failed.
+        let is_downgraded = hello.downgrade(&error);
+        if !is_downgraded {
+            first_error = first_error.or(Some(error));
+            failed.push(reached);
         }
-        failed.push(reached);
     }
 }
 
@@ -329,6 +356,7 @@ pub(crate) async fn establish(
 ) -> Result<ServerConnection, HandshakeError> {
     let secured = timeout(STEP_TIME_MAX, tls::connect(tls, socket, address, server)).await;
     let mut socket = secured.map_err(|_| HandshakeError::Deadline)??;
+
     let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
     let sent = Instant::now();
     let response = timeout(STEP_TIME_MAX, dial(&mut socket, &mut frames, &hello)).await;
@@ -337,6 +365,7 @@ pub(crate) async fn establish(
     Ok(ServerConnection { socket, frames, server: NodeId(server), process, round_trip: sent.elapsed() })
 }
 
+/// Exchanges the hellos as the dialer. Returns the acceptor's hello, or refuses it if it is not the expected one.
 pub(crate) async fn dial(
     socket: &mut impl Stream,
     frames: &mut FrameReader,
@@ -350,6 +379,7 @@ pub(crate) async fn dial(
     }
 }
 
+/// Sends a refusal, and ends the output. Always returns an error, so that a caller can return the result.
 pub(crate) async fn refuse<R>(socket: &mut impl Stream, refusal: HandshakeRefusal) -> Result<R, HandshakeError> {
     send(socket, FrameKind::Refusal, &refusal).await?;
     socket.shutdown().await?;
@@ -370,6 +400,7 @@ pub(crate) async fn send(socket: &mut impl Stream, kind: FrameKind, value: &impl
 pub(crate) async fn receive_hello(socket: &mut impl Stream, frames: &mut FrameReader) -> Result<Hello, HandshakeError> {
     loop {
         if let Some(frame) = frames.next_frame()? {
+            // A refusal that cannot be decoded is treated below like any other frame that is no hello.
             if frame.kind == FrameKind::Refusal
                 && let Ok(refusal) = codec::decode(frame.body)
             {
@@ -381,9 +412,11 @@ pub(crate) async fn receive_hello(socket: &mut impl Stream, frames: &mut FrameRe
                 Err(refusal) => refuse(socket, refusal).await,
             };
         }
+
         if socket.read_buf(frames.read_buffer()).await? == 0 {
             return Err(HandshakeError::Io(io::ErrorKind::UnexpectedEof.into()));
         }
+        // Name the real cause. Read as a frame, these bytes would only give an error about its length.
         if frames.read_buffer().starts_with(TLS_HANDSHAKE) {
             return Err(HandshakeError::Io(io::Error::new(io::ErrorKind::InvalidData, "the other side uses TLS")));
         }
@@ -393,10 +426,10 @@ pub(crate) async fn receive_hello(socket: &mut impl Stream, frames: &mut FrameRe
 /// The dialer's limit for each step, which takes one round trip.
 const STEP_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// The first bytes of a connection with TLS.
+/// The first bytes of a connection with TLS: the record type of a handshake, and the major version.
 const TLS_HANDSHAKE: &[u8] = &[22, 3];
 
-/// Decodes the version first, because other versions may have other fields after it.
+/// Decodes a hello. The version is checked first, because other versions may have other fields after it.
 fn parse(body: &[u8]) -> Result<Hello, HandshakeRefusal> {
     match codec::decode_next::<u32>(&mut &*body) {
         Ok(OLDEST_PROTOCOL_VERSION..=PROTOCOL_VERSION) => codec::decode(body).map_err(|_| HandshakeRefusal::NoHello),

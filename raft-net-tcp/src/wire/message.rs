@@ -1,7 +1,7 @@
 //! Encodes and decodes the body of a frame that carries a [`Message`] between servers.
 //!
-//! The bytes are those of `raft_typed::codec`. `AppendEntries` and its acceptance, the most frequent messages, are encoded
-//! field by field. These are the instructions to encode and decode one frame, counted with callgrind:
+//! The bytes are those of `raft_typed::codec`. `AppendEntries` and its acceptance, the most frequent messages, are
+//! encoded field by field. These are the instructions to encode and decode one frame, counted with callgrind:
 //!
 //! | message | this file | serde |
 //! |---|---|---|
@@ -9,7 +9,8 @@
 //! | an entry of 16 KiB | 46,419 | 81,838 |
 //! | an acceptance | 636 | 900 |
 //!
-//! With serde, a single short write on three servers would need about 7 % more than the sum of its paths in `benches/instructions`.
+//! With serde, a single short write on three servers would need about 7 % more than the sum of its paths in
+//! `benches/instructions`.
 //!
 //! ```text
 //!   every message    from u32 | to u32 | term u64 | lineage u64 | settings u64
@@ -36,7 +37,7 @@ use raft_typed::codec::{self, CodecError};
 
 use crate::wire::frame::{BufferUse, WireFrame};
 
-/// Returns `false` if the message has no encoding.
+/// Appends the encoding of a message. Returns `false` if it has none.
 pub(crate) fn write(message: &Message, buffer: &mut Vec<u8>) -> bool {
     match &message.body {
         Body::AppendEntries(request) => {
@@ -53,6 +54,7 @@ pub(crate) fn write(message: &Message, buffer: &mut Vec<u8>) -> bool {
     true
 }
 
+/// Decodes the message in a frame. The payloads of its entries are kept in the frame's `memory`.
 pub(crate) fn read(mut frame: WireFrame<'_>) -> Result<Message, CodecError> {
     let mut rest = frame.body;
     let from = NodeId(rest.try_get_u32_le()?);
@@ -63,6 +65,8 @@ pub(crate) fn read(mut frame: WireFrame<'_>) -> Result<Message, CodecError> {
     let from_incarnation = Incarnation(rest.try_get_u64_le()?);
     let to_incarnation = Incarnation(rest.try_get_u64_le()?);
     let message_type = rest.try_get_u32_le()?;
+
+    // Only the two frequent messages are decoded here. For all others, serde starts again at the beginning of the body.
     let body = match message_type {
         APPEND_ENTRIES => Body::AppendEntries(read_append(&mut rest, &mut frame.memory)?),
         APPEND_ENTRIES_RESPONSE => {
@@ -80,6 +84,7 @@ pub(crate) fn read(mut frame: WireFrame<'_>) -> Result<Message, CodecError> {
     }
 }
 
+/// Appends the fields that every message begins with.
 fn write_head(message: &Message, message_type: u32, buffer: &mut Vec<u8>) {
     buffer.extend_from_slice(&message.from.0.to_le_bytes());
     buffer.extend_from_slice(&message.to.0.to_le_bytes());
@@ -116,6 +121,7 @@ fn write_append(request: &AppendEntries, buffer: &mut Vec<u8>) {
     }
 }
 
+/// Decodes an `AppendEntries` from the front of `rest`, and advances `rest` past it.
 fn read_append(rest: &mut &[u8], memory: &mut BufferUse<'_>) -> Result<AppendEntries, CodecError> {
     let prev_log_index = LogIndex(rest.try_get_u64_le()?);
     let prev_log_term = Term(rest.try_get_u64_le()?);
@@ -129,28 +135,35 @@ fn read_append(rest: &mut &[u8], memory: &mut BufferUse<'_>) -> Result<AppendEnt
         _ => return Err(malformed("prev_log_hash is neither present nor absent")),
     };
     let leader_commit = LogIndex(rest.try_get_u64_le()?);
+
     let count = rest.try_get_u64_le()?;
-    // The claimed number is checked against the bytes before memory is allocated for it (fault N1).
+    // Check the claimed number against the bytes, or a short message could allocate any amount of memory (fault N1).
     let count = usize::try_from(count).ok().filter(|count| count.saturating_mul(ENTRY_BYTES_MIN) <= rest.len());
     let count = count.ok_or_else(|| malformed("more entries than bytes"))?;
+
     let entries = if count > 1 {
+        // Keep the bytes of all entries in one step, with at most one copy. Each payload is a slice of them.
         let all = memory.keep(rest);
         let mut stored = &all[..];
         let entries = read_entries(&mut stored, count, |bytes| all.slice_ref(bytes));
+        // The entries were read from `stored`, so skip the same bytes in `rest`.
         rest.advance(rest.len().saturating_sub(stored.len()));
         entries
     } else {
+        // Of a single entry, only the payload is kept.
         read_entries(rest, count, |bytes| memory.keep(bytes))
     }?;
     Ok(AppendEntries { prev_log_index, prev_log_term, prev_log_hash, leader_commit, entries })
 }
 
-/// A malformed entry is reported afterwards, because a single allocation requires an iterator of known length.
+/// Decodes `count` entries. `store` moves a payload into memory that outlives the frame.
 fn read_entries<'a>(
     rest: &mut &'a [u8],
     count: usize,
     mut store: impl FnMut(&'a [u8]) -> Bytes,
 ) -> Result<Entries, CodecError> {
+    // A single allocation requires an iterator of known length, which cannot stop early. So a malformed entry becomes a
+    // placeholder, and its error is returned afterwards.
     let mut failed = None;
     let entries = (0..count).map(|_| {
         read_entry(rest, &mut store).unwrap_or_else(|error| {
@@ -159,7 +172,10 @@ fn read_entries<'a>(
         })
     });
     let entries = entries.collect();
-    failed.map_or(Ok(entries), Err)
+    match failed {
+        Some(error) => Err(error),
+        None => Ok(entries),
+    }
 }
 
 fn read_entry<'a>(rest: &mut &'a [u8], store: impl FnOnce(&'a [u8]) -> Bytes) -> Result<Entry, CodecError> {
@@ -175,6 +191,7 @@ fn read_entry<'a>(rest: &mut &'a [u8], store: impl FnOnce(&'a [u8]) -> Bytes) ->
     Ok(Entry { index, term, payload })
 }
 
+/// Decodes a length, and returns that number of the following bytes.
 fn read_bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], CodecError> {
     let length = usize::try_from(rest.try_get_u64_le()?).unwrap_or(usize::MAX);
     rest.split_off(..length).ok_or_else(|| malformed("a payload ends early"))
@@ -185,10 +202,12 @@ fn malformed(what: &str) -> CodecError {
     CodecError::Malformed { what: what.into() }
 }
 
+// The numbers that serde gives these variants of `Body` and `AppendEntriesResponse`. A test compares both encodings.
 const APPEND_ENTRIES: u32 = 4;
 const APPEND_ENTRIES_RESPONSE: u32 = 5;
 const ACCEPTED: u32 = 0;
 
+/// The size of a no-op: index (8), term (8) and kind (4).
 const ENTRY_BYTES_MIN: usize = 20;
 
 #[cfg(test)]

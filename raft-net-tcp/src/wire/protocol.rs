@@ -41,7 +41,8 @@ pub enum RequestBody<'a> {
         /// The last height.
         last: LogIndex,
     },
-    /// Change the members, the leader or the version: [`ResponseBody::Changed`]. A follower refuses it, and names the leader.
+    /// Change the members, the leader or the version: [`ResponseBody::Changed`]. A follower refuses it, and names the
+    /// leader.
     Change {
         /// The change.
         #[serde(serialize_with = "rare")]
@@ -79,7 +80,7 @@ pub enum RequestBody<'a> {
 }
 
 impl RequestBody<'_> {
-    /// Whether this request is allowed without [`Role::Admin`](crate::wire::handshake::Role::Admin).
+    /// Returns whether this request is allowed without [`Role::Admin`](crate::wire::handshake::Role::Admin).
     pub(crate) const fn is_for_clients(&self) -> bool {
         matches!(
             self,
@@ -87,7 +88,8 @@ impl RequestBody<'_> {
         )
     }
 
-    /// Whether the response to this request of an operator may contain commands or a state.
+    /// Returns whether the response to this request of an operator may contain commands or a state. The exceptions are
+    /// listed, so that a new kind of request counts as reading data.
     pub(crate) const fn reads_data(&self) -> bool {
         !matches!(
             self,
@@ -177,8 +179,8 @@ fn rare<S: serde::Serializer>(value: &impl Serialize, serializer: S) -> Result<S
     value.serialize(serializer)
 }
 
-/// The body of a ping to a client. It shows that a slow request makes progress, so that the client does not send it again
-/// (fault N12). The client cannot see this itself, because its system buffers megabytes.
+/// The body of a ping to a client. It shows that a slow request makes progress, so that the client does not send it
+/// again (fault N12). The client cannot see this itself, because its system buffers megabytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RequestProgress {
     /// More bytes of an incomplete request have arrived.

@@ -1,4 +1,7 @@
-//! The status that a server reports to clients.
+//! The status that a server reports to remote clients.
+//!
+//! It combines the state of one group's replica with that of the server's connections. `server/requests.rs` collects
+//! it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,8 +28,7 @@ pub struct ServerStatus {
     pub leader: Option<NodeId>,
     /// The current members.
     pub members: Vec<MemberStatus>,
-    /// Whether a membership change is in progress. Only the leader knows whether it still waits for new voters to catch
-    /// up.
+    /// Whether a membership change is in progress. Only the leader's status covers the wait for new voters to catch up.
     pub is_changing: bool,
     /// The entry that contains these members.
     pub configuration_index: LogIndex,
@@ -72,7 +74,7 @@ pub struct ServerStatus {
     pub fault: Option<Fault>,
     /// Time since the server last received a message from a leader, granted a vote or asked for votes.
     pub silence: Duration,
-    /// It asks for votes after this time.
+    /// The server asks for votes when `silence` reaches this time.
     pub election_timeout: Duration,
     /// The number of votes that a candidate has, or of pre-votes.
     pub votes: usize,
@@ -83,7 +85,7 @@ pub struct ServerStatus {
 }
 
 impl ServerStatus {
-    /// Returns `None` if the server is not a member.
+    /// Returns the role of server `id`, or `None` if it is not a member.
     #[must_use]
     pub fn member_role(&self, id: NodeId) -> Option<MemberRole> {
         self.members.iter().find(|member| member.id == id).map(|member| member.role)

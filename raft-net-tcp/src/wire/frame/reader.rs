@@ -1,15 +1,19 @@
 //! Collects received bytes until they form a frame.
 //!
+//! The owner of a socket reads into `read_buffer`, and then calls `next_frame` until that returns `None`.
+//!
 //! ```text
 //!             0                 consumed                    len            capacity
 //!   buffer    | returned frames | unread frames, or a part  | free space   |
 //! ```
 //!
-//! The buffer grows with the bytes received, not with the length that a frame announces (fault N1). Only a peer, after its
-//! handshake, gets a limited amount of memory in advance.
+//! The buffer grows with the bytes received, not with the length that a frame announces: otherwise a few bytes could
+//! allocate megabytes (fault N1). Only a *peer* (another server, after its handshake) gets a limited amount of memory
+//! in advance.
 //!
-//! The entries in a Raft message outlive its frame, because the log caches them. A large message therefore takes its memory out of the
-//! buffer, without a copy. The entries of a small one are copied: they would otherwise keep the whole buffer alive.
+//! The entries in a Raft message outlive its frame, because the log caches them. A large message therefore takes its
+//! memory out of the buffer, without a copy. The entries of a small one are copied: they would otherwise keep the whole
+//! buffer alive.
 
 use bytes::{Buf, Bytes, BytesMut};
 use raft_core::GroupId;
@@ -71,17 +75,20 @@ impl FrameReader {
     pub fn read_buffer(&mut self) -> &mut BytesMut {
         self.discard_consumed();
         self.release_spare_memory();
-        let missing = match peek_size(&self.buffer) {
-            Some(size @ ..=PEER_RESERVED_MAX) if self.is_for_peer() => {
+
+        let free_space = match peek_size(&self.buffer) {
+            // Make room for the rest of a peer's frame and the next read at once, which saves copies.
+            Some(size) if size <= PEER_RESERVED_MAX && self.is_for_peer() => {
                 size.saturating_add(READ_BYTES_MIN).saturating_sub(self.buffer.len())
             }
+            // Ignore the announced size, and make room for as many bytes as have arrived.
             _ => self.buffer.len(),
         };
-        self.buffer.reserve(READ_BYTES_MIN.max(missing));
+        self.buffer.reserve(READ_BYTES_MIN.max(free_space));
         &mut self.buffer
     }
 
-    /// Returns the next complete frame.
+    /// Returns the next frame, or `None` until it is complete. After an error, the connection must close.
     pub fn next_frame(&mut self) -> Result<Option<WireFrame<'_>>, FrameError> {
         let Some(Header { group, kind, length }) = check_first(self.unread(), self.length_max)? else {
             return Ok(None);
@@ -89,6 +96,9 @@ impl FrameReader {
         let content_start = self.consumed.saturating_add(PREFIX_BYTES);
         let body_start = content_start.saturating_add(GROUP_AND_KIND_BYTES);
         let end = content_start.saturating_add(length);
+
+        // A message that shares the buffer keeps all of it alive, so it must fill at least half. Only Raft messages
+        // have parts that outlive their frame.
         let is_large = length >= SHARED_BODY_MIN && length >= self.buffer.capacity() / 2;
         if kind == FrameKind::Message && is_large {
             let taken = self.buffer.split_to(end).freeze();
@@ -107,14 +117,17 @@ impl FrameReader {
         self.unread().len()
     }
 
-    /// The group of the incomplete frame, if that is large enough to carry entries or a snapshot. The checksum has not confirmed it yet.
+    /// Returns the group of the incomplete frame, if that is large enough to carry entries or a snapshot. The checksum
+    /// has not confirmed the group yet.
     ///
-    /// A read often ends within the heartbeats of many groups. That is no sign of a slow link (fault N12).
+    /// Small frames do not count: a read often ends within the heartbeats of many groups, which is no sign of a slow
+    /// link (fault N12).
     pub(crate) fn arriving_data(&self) -> Option<GroupId> {
         let frame = self.unread();
         if peek_size(frame)? >= DATA_BYTES_MIN { peek_group(frame) } else { None }
     }
 
+    /// Returns whether the other side is a server. Only those may send frames above the limit of clients.
     fn is_for_peer(&self) -> bool {
         self.length_max > CLIENT_FRAME_BYTES_MAX
     }
@@ -123,6 +136,7 @@ impl FrameReader {
         self.buffer.get(self.consumed..).unwrap_or_default()
     }
 
+    /// Removes the frames that were returned from the buffer.
     fn discard_consumed(&mut self) {
         self.shared_body = None;
         if self.consumed < self.buffer.len() {
@@ -134,7 +148,8 @@ impl FrameReader {
         self.consumed = 0;
     }
 
-    /// A server has many clients but few peers, so the reader for a peer may keep more.
+    /// Frees a buffer that is much larger than its content. A server has many clients but few peers, so the reader for
+    /// a peer may keep more.
     fn release_spare_memory(&mut self) {
         if !self.is_for_peer() {
             shrink(&mut self.buffer);
@@ -152,6 +167,7 @@ impl BufferUse<'_> {
             // Otherwise later small copies would keep a large block of memory alive.
             Self::Pool(_) if bytes.len() > POOL_BYTES => Bytes::copy_from_slice(bytes),
             Self::Pool(pool) => {
+                // Earlier copies are split off the pool, so its capacity is the unused rest.
                 if pool.capacity() < bytes.len() {
                     pool.reserve(POOL_BYTES);
                 }
@@ -162,22 +178,23 @@ impl BufferUse<'_> {
     }
 }
 
-/// Heartbeats and their responses have smaller frames.
+/// A frame of this size counts as data. Heartbeats and their responses have smaller frames.
 const DATA_BYTES_MIN: usize = 128;
 
 /// Shorter messages are copied, so that the read buffer can be reused.
 const SHARED_BODY_MIN: usize = 8 << 10;
 
-/// The size of one allocation of the pool.
+/// The size of one allocation of the pool. A larger one is needed less often, but one small copy keeps all of it alive.
 const POOL_BYTES: usize = 16 << 10;
 
 /// Each read from the socket has at least this much free space.
 const READ_BYTES_MIN: usize = 16 << 10;
 
-/// A peer's frame up to this size gets its memory at once, which saves copies. Otherwise the buffer doubles as the bytes arrive.
+/// A peer's frame up to this size gets its memory at once, which saves copies. Otherwise the buffer doubles as the
+/// bytes arrive.
 const PEER_RESERVED_MAX: usize = 2 << 20;
 
-/// A larger read buffer is freed when it is empty.
+/// A larger read buffer of a peer is freed when it is empty, so that one large frame does not hold its memory for good.
 const PEER_IDLE_CAPACITY_MAX: usize = 256 << 10;
 
 #[cfg(test)]
