@@ -144,7 +144,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let now = self.node.now();
         let lifetime = self.election_timeouts(REPORT_TIMEOUTS);
         self.members.versions.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
-        self.members.versions.asked.retain(|_, asked| now.saturating_sub(*asked) < lifetime);
+        // After the wait for a silent server, the retry of the request must still find when it began.
+        let asked_lifetime = self.election_timeouts(SILENT_TIMEOUTS + REPORT_TIMEOUTS);
+        self.members.versions.asked.retain(|_, asked| now.saturating_sub(*asked) < asked_lifetime);
 
         // The first tick after the start asks, and then one per election timeout. While writes wait for a report, every
         // heartbeat does.
@@ -180,7 +182,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return Err(Refusal::DiskFull);
         }
 
-        // The node must accept the entry, which is an empty batch.
+        // The node must accept the entry, which is an empty batch. The proposal itself is not empty (`false`).
         let entry_bytes = Entry::counted_bytes_of(&[0; Batch::HEADER_LEN]);
         self.node.proposal_refusal(false, entry_bytes).map_or(Ok(()), Err)
     }
@@ -194,11 +196,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Checks on the leader that a new member supports the active version. A server can be added before it runs: at
-    /// once with version 1, for which no release is too old, and otherwise after it has not responded for an election
-    /// timeout.
+    /// once with version 1, for which no release is too old, and otherwise after it has not responded for
+    /// [`SILENT_TIMEOUTS`].
     pub(super) fn check_new_member(&self, id: NodeId) -> Result<(), Refusal> {
         self.check_no_activation()?;
-        let is_overdue = |asked: &u64| self.node.now().saturating_sub(*asked) >= self.election_timeouts(1);
+        let is_overdue =
+            |asked: &u64| self.node.now().saturating_sub(*asked) >= self.election_timeouts(SILENT_TIMEOUTS);
         let is_silent = self.members.versions.asked.get(&id).is_some_and(is_overdue);
         match self.check_support(id, self.active_version()) {
             Err(Refusal::UnknownVersions { .. }) if self.active_version() == 1 || is_silent => Ok(()),
@@ -249,6 +252,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 /// A report is valid for this number of election timeouts. It is renewed once per timeout, so one lost message does not
 /// let it expire.
 const REPORT_TIMEOUTS: u64 = 3;
+
+/// A new server that does not report its versions within this number of election timeouts counts as not running. The
+/// transport first has to connect to it, which alone takes more than one timeout with TCP.
+const SILENT_TIMEOUTS: u64 = 5;
 
 /// The limit of reports, and of servers that were asked. Non-members with ever new ids must not fill the memory.
 const REPORTS_MAX: usize = 256;

@@ -196,6 +196,16 @@ fn v2_a_server_that_is_too_old_cannot_join() {
 }
 
 #[test]
+fn v2_a_server_that_is_too_old_cannot_join_although_its_connection_takes_a_while() {
+    let mut servers = activated();
+    let request = servers.request(2, add(4));
+    servers.run(3 * raft_core::Config::new(NodeId(1)).election_timeout_ticks);
+    assert_eq!(servers.role(1, 4), None);
+    servers.try_start(4, None, release(1, 1), |config| config.is_initial_member = false).unwrap();
+    assert_eq!(servers.outcome(request), Outcome::Refused(Refusal::UnsupportedVersion { id: NodeId(4), version: 2 }));
+}
+
+#[test]
 fn v2_a_learner_can_be_added_before_it_runs() {
     let mut servers = activated();
     assert_eq!(servers.call(2, ClusterRequest::AddLearner { id: NodeId(4), address: address(4) }), Outcome::Done);
