@@ -16,7 +16,7 @@ pub(super) struct Removal {
     next_check: Option<u64>,
     /// The current check. Responses to earlier ones may be outdated.
     check: Option<Token>,
-    /// The tick at which a leader first confirmed the removal.
+    /// The tick at which a leader first confirmed the removal, for the current reason.
     since: Option<u64>,
     /// The reason in the last confirmation. It only has a meaning while `since` is set.
     kind: RemovalKind,
@@ -98,9 +98,13 @@ impl Removal {
         let is_first = self.since.is_none() || self.kind != kind;
         self.kind = kind;
         self.check = None;
+        // Confirmations of the other kind do not count: the server may have been added again since.
+        if is_first {
+            self.since = Some(now);
+        }
 
-        let since = *self.since.get_or_insert(now);
-        if now.saturating_sub(since) >= self.election_timeout.saturating_mul(REMOVED_TIMEOUTS) {
+        let confirmed_for = now.saturating_sub(self.since.unwrap_or(now));
+        if confirmed_for >= self.election_timeout.saturating_mul(REMOVED_TIMEOUTS) {
             self.is_removed = true;
         }
         is_first
@@ -113,3 +117,18 @@ const CHECK_TIMEOUTS: u64 = 7;
 /// Election timeouts from the first confirmation until this server counts as removed. That leaves an operator about 10
 /// s by default to add it again.
 const REMOVED_TIMEOUTS: u64 = 33;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_earlier_removal_does_not_confirm_a_replacement() {
+        let mut removal = Removal::new(1);
+        removal.on_removed(RemovalKind::Removed, 0);
+        removal.on_removed(RemovalKind::Replaced, REMOVED_TIMEOUTS);
+        assert!(!removal.is_confirmed());
+        removal.on_removed(RemovalKind::Replaced, 2 * REMOVED_TIMEOUTS);
+        assert!(removal.is_removed());
+    }
+}
