@@ -312,6 +312,16 @@ fn m12_wiped_servers_create_no_cluster_while_the_one_with_data_waits_for_a_repai
 }
 
 #[test]
+fn the_status_names_a_server_that_waits_for_a_repair_while_the_others_are_down() {
+    let mut cluster = cluster_with_writes();
+    cluster.kill_all();
+    damage_block(&cluster, 2, 5);
+    cluster.start_damaged_server(2);
+    cluster.server(2).wait_for_log("waiting for a server that has them");
+    cluster.client(1, &["status"]).code(3).prints("Server 2: the server is repairing its files");
+}
+
+#[test]
 fn m13_a_damaged_survivor_is_not_repaired_from_the_old_servers() {
     let mut cluster = cluster_with_writes();
     cluster.kill_all();

@@ -18,10 +18,9 @@ pub(super) async fn status(client: &mut KvClient) -> CommandOutput {
     let leaders = servers.iter().flat_map(|(_, status)| status).filter(|status| status.role == RoleName::Leader);
     let members: BTreeSet<_> = leaders.flat_map(|leader| &leader.members).map(|member| member.id).collect();
     servers.retain(|(id, status)| status.is_ok() || members.is_empty() || members.contains(id));
-    if let Some((_, Err(error))) = servers.first()
-        && servers.iter().all(|(_, status)| status.is_err())
+    if servers.iter().all(|(_, status)| status.is_err())
+        && let Some(message) = unavailability(&servers).or_else(|| first_rejection(&servers))
     {
-        let message = unavailability(&servers).unwrap_or_else(|| format!("no server responds: {}", unreachable(error)));
         return CommandOutput::error("status", &message, Exit::Unreachable);
     }
     let describe =
@@ -42,6 +41,14 @@ pub(super) async fn status(client: &mut KvClient) -> CommandOutput {
         Some((text, exit)) => CommandOutput { note: Some(format!("status: {text}")), exit, ..output },
         None => output,
     }
+}
+
+/// The reason of the first server that runs, but gives no status.
+fn first_rejection(servers: &[(NodeId, Result<ServerStatus, ClientError>)]) -> Option<String> {
+    servers.iter().find_map(|(id, status)| match status {
+        Ok(_) | Err(ClientError::Unreachable { .. } | ClientError::Timeout { .. }) => None,
+        Err(error) => Some(format!("no server gives its status. Server {id}: {}", unreachable(error))),
+    })
 }
 
 /// Why `status` fails although there is a leader. A member that is down is no reason: the cluster is made to continue without it.
