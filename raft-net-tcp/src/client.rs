@@ -366,12 +366,14 @@ impl Client {
     ) -> Result<ResponseBody, ClientError> {
         let key = self.connection_key(server);
         match self.attempt(key, body.clone(), Need::ThisServer, timeout, search, &mut deadline).await {
+            // The connection without an id was opened again, and has reached another server, whose response does not
+            // count. The second call uses a connection to `server` itself.
+            Ok((reached, _)) if key != server && reached != server => {
+                Box::pin(self.ask_within(server, body, timeout, search, deadline)).await
+            }
             Ok((_, ResponseBody::Refused(refusal))) => Err(ClientError::Refused(refusal)),
             Ok((_, ResponseBody::Denied(reason))) => Err(ClientError::Denied { reason }),
-            Ok((reached, response)) if key == server || reached == server => Ok(response),
-            // The connection without an id was opened again, and has reached another server. The second call therefore
-            // uses a connection to `server` itself.
-            Ok(_) => Box::pin(self.ask_within(server, body, timeout, search, deadline)).await,
+            Ok((_, response)) => Ok(response),
             Err(error) => Err(error.at(server)),
         }
     }
