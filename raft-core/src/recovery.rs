@@ -126,7 +126,9 @@ pub enum RecoveryError {
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// There is no other server.
-    #[error("{what}, and there is no other server to repair it from: restore {place} from its latest backup")]
+    #[error(
+        "{what}, and there is no other server to repair it from: move {place} away, and restore the latest backup file"
+    )]
     NoPeers {
         /// The damage.
         what: String,
@@ -217,7 +219,8 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
         let RecoveryMessage { run, content } = match body {
             Body::Recovery(message) => *message,
             // An empty server greets the others before it creates a cluster. This server may have the only copy of the
-            // data, so it must prevent that (fault M12).
+            // data, so it must prevent that (fault M12). A greeting has no id of a recovery to repeat, so the response
+            // has 0.
             Body::Greeting(greeting) if !greeting.is_response => return self.send(from, 0, Content::Closed),
             _ => return,
         };

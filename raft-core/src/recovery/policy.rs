@@ -129,7 +129,7 @@ impl RecoveryPolicy {
             // The state has a part of a step that has panicked, or a step that an operator has decided to skip. The
             // files have neither.
             (Fault::Panicked(_) | Fault::SkipMissed { is_stored: false, .. }, _) => {
-                Some(RecoveryStep::RebuildState("rebuilding the state from the files after a panic".into()))
+                Some(RecoveryStep::RebuildState("a panic has caused a rebuild of the state from the files".into()))
             }
             // The snapshot or the database has the effect of the skipped step, so a rebuilt state would have it too.
             (Fault::SkipMissed { step, .. }, _) => {

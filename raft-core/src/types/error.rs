@@ -375,8 +375,8 @@ pub enum Fault {
     Panicked(MachinePanic),
     /// The state machine has panicked in an entry that other servers or an earlier release have applied.
     #[error(
-        "{0}. The cluster has applied this entry, so it cannot be skipped. If this server runs a new release, start the previous \
-         one. Otherwise restart it; if this happens again, replace it"
+        "{0}. The cluster has applied this entry, so it cannot be skipped. Start the release that has applied it: that of \
+         the other servers, or the previous one. If this server runs it already, restart it; if this happens again, replace it"
     )]
     PanickedOnApplied(MachinePanic),
     /// This server has applied a step before it received the decision to skip it.

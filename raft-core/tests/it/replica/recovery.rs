@@ -330,7 +330,7 @@ fn d13_a_repair_begins_again_after_a_lack_of_resources() {
 #[test]
 fn d2_the_only_server_of_a_cluster_needs_its_backup() {
     let mut servers = Servers::with_damaged([], recovery(3, 0, files((4, 6))));
-    let error = "blocks 4 to 6 are damaged, and there is no other server to repair it from: restore the directory";
+    let error = "blocks 4 to 6 are damaged, and there is no other server to repair it from: move the directory away";
     assert!(servers.recover(&[], 1).unwrap().starts_with(error));
 }
 
