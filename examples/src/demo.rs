@@ -244,17 +244,17 @@ async fn run_client_command(line: &str, console: Console, client: &mut KvClient)
         Ok(Some(command)) => execute_in(console, client, &command).await,
         Err(error) => CommandOutput::usage_error(line, &error),
     };
-    let origin = output.origin.map_or_else(String::new, |(server, height)| {
-        // After several lines of output, the origin gets a line of its own.
+    let answered_by = output.answered_by.map_or_else(String::new, |(server, height)| {
+        // After several lines of output, the server and the block get a line of their own.
         let separator = if output.text.contains('\n') { "\n" } else { "  " };
         format!("{separator}(server {server}, block {height})")
     });
     match &output.note {
-        Some(note) if output.text.is_empty() => print_error(&format!("{note}{origin}")),
+        Some(note) if output.text.is_empty() => print_error(&format!("{note}{answered_by}")),
         Some(note) => print_error(note),
         None => {}
     }
-    (output.text.is_empty() || print_line(&format!("{}{origin}", output.text))).then_some(output.exit)
+    (output.text.is_empty() || print_line(&format!("{}{answered_by}", output.text))).then_some(output.exit)
 }
 
 async fn server_list(client: &mut KvClient, processes: &SharedProcesses) -> String {

@@ -79,7 +79,7 @@ pub struct Node<S> {
     current_term: Term,
     voted_for: Option<NodeId>,
     log: Log,
-    /// Identifies the origin of the log (`lineage.rs`). Also persistent.
+    /// Identifies the beginning of the log (`lineage.rs`). Also persistent.
     lineage: LineageId,
     /// Also persistent: see [`HardState::has_joined`].
     has_joined: bool,
@@ -171,6 +171,7 @@ impl<S: Storage> Node<S> {
             storage,
             identity,
             handled: None,
+            // A placeholder until the first message from a leader. An unknown incarnation means any disk.
             leader_disk: (NodeId(0), Incarnation::UNKNOWN),
             has_lost_disk: false,
             current_term,
@@ -188,6 +189,7 @@ impl<S: Storage> Node<S> {
             election_elapsed: 0,
             randomized_election_timeout: 0,
             lease_promise_end: 0,
+            // A node counts as watched until its caller reports otherwise.
             watched_until: u64::MAX,
             receiving_from: Vec::new(),
             transferring_until: 0,
@@ -339,6 +341,7 @@ impl<S: Storage> Node<S> {
         self.now = self.now.saturating_add(1);
         let is_disk_idle = self.gate.is_idle();
         self.disk.tick(is_disk_idle);
+        // The groups of a host queue for the threads that write their logs. That is no stall while the queue advances.
         let queue_position = if is_disk_idle { None } else { self.storage.queue_position() };
         self.disk.set_queue_position(queue_position);
 

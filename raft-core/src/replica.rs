@@ -309,8 +309,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Marks the log in the storage as complete. Call it before the server stops; while it runs, [`tick`](Self::tick)
-    /// does it shortly after each write.
+    /// *Seals* the log: records in the storage where its durable part ends, so that damage there is not taken for an
+    /// interrupted write. Call it before the server stops; while it runs, [`tick`](Self::tick) does it shortly after
+    /// each write.
     pub fn seal(&mut self) {
         let commit_index = self.node.commit_index();
         self.node.storage_mut().seal(commit_index);
@@ -468,6 +469,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     #[must_use]
     pub fn status(&self) -> Status {
         let status = self.node.status();
+        // Whether the quota or a lack of space stops writes that add data, with 0 further bytes pending.
         let growth_refusal = self.growth_refusal(0);
         Status {
             readiness: self.readiness(),

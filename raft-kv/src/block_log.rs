@@ -99,8 +99,9 @@ use write::PendingWrite;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogOptions {
     /// Full length of a segment in bytes; 64 MiB by default. The first segment has at most 64 KiB, and each further one
-    /// twice as much. A longer write gets a longer segment. On a small device, a segment has at most a sixteenth of its
-    /// capacity. The groups of a host share this length, unless their logs are longer than their shares.
+    /// twice as much. A longer write gets a longer segment. On a small device, a segment has at most 4 MiB or, if that
+    /// is more, a sixteenth of its capacity. The groups of a host share this length, unless their logs are longer than
+    /// their shares.
     pub segment_bytes: u64,
     /// Whether segments that a snapshot covers move to the directory `archive` instead of being deleted.
     pub archive: bool,
@@ -146,7 +147,7 @@ pub struct BlockLog<D> {
     /// The number of snapshots begun since the log was opened. It makes the names of their files unique.
     received_snapshots: u64,
     free_space: FreeSpace,
-    /// The first failure of the disk. All later writes return it.
+    /// The first failed write or sync. All later writes return it.
     poisoned: Option<StorageError>,
     /// Reused to encode each write.
     buffer: Vec<u8>,

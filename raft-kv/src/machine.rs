@@ -17,7 +17,7 @@
 //! | `queries.rs`, `ranges.rs` | reads, also of earlier revisions and of events |
 //! | `pair_map.rs`, `stored.rs`, `history.rs`, `timers.rs` | the data structures |
 //! | `retention.rs` | the age and the size of the history |
-//! | `budget.rs` | the limit on the work of one request |
+//! | `work_limit.rs` | the limit on the work of one request |
 //! | `snapshot.rs` | the format of snapshots |
 //! | `import.rs` | the state in a snapshot of etcd |
 
@@ -38,7 +38,6 @@ use crate::users::{Caller, UserChange, Users};
 use raft_typed::codec;
 
 mod access;
-mod budget;
 mod canonical_key;
 mod hash_sum;
 mod history;
@@ -54,12 +53,13 @@ mod snapshot;
 mod store;
 mod stored;
 mod timers;
+mod work_limit;
 
-use budget::Budget;
 use operations::Execution;
 use snapshot::StateHeader;
 use store::Store;
 use stored::StoredValue;
+use work_limit::WorkLimit;
 
 /// A key-value store. Its commands are [`Operations`], and its replies are [`Outcomes`].
 ///
@@ -151,6 +151,7 @@ impl KvMachine {
     pub fn summary(&self) -> DataSummary {
         let mut summary = DataSummary::new(self.store.revision());
         for (canonical, slot) in self.store.pairs.iter() {
+            // `true` includes the value.
             summary.add(&slot.stored.record(canonical, true));
         }
         summary
@@ -171,9 +172,9 @@ impl StateMachine for KvMachine {
             return codec::encode(&Outcomes::from(OperationOutcome::Failed(denial.into()))).into();
         }
 
-        let mut execution = Execution { store: &mut self.store, at, budget: Budget::of_command() };
+        let mut execution = Execution { store: &mut self.store, at, work_limit: WorkLimit::of_command() };
         let outcomes = execution.run(&operations);
-        self.work_done = self.work_done.wrapping_add(count(execution.budget.spent()));
+        self.work_done = self.work_done.wrapping_add(count(execution.work_limit.spent()));
 
         // Changes of users are logged here, because each one passes this point, whichever port it came from, and even
         // if its client has left. Such a change is always the only operation of its command.
@@ -199,7 +200,7 @@ impl StateMachine for KvMachine {
         }
     }
 
-    /// The budget ends each query after about a millisecond.
+    /// The work limit ends each query after about a millisecond.
     fn has_fast_queries(&self) -> bool {
         true
     }

@@ -121,8 +121,8 @@ impl Dispatcher {
     /// Reads the next page of changes, and calls `wake` for each watch that becomes active. Returns whether to call it
     /// again.
     pub fn dispatch(&mut self, source: &impl EventSource, mut wake: impl FnMut(WatchId)) -> bool {
-        // Active watches read the history themselves. Without idle ones, `position` may fall behind: `make_idle` sets
-        // it again.
+        // There is nothing to do if all changes are dispatched, or if no watch is idle: active ones read the history
+        // themselves. Without idle ones, `position` may fall behind: `make_idle` sets it again.
         if !self.has_idle_watches() || self.position.revision > source.revision() {
             return false;
         }

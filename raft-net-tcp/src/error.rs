@@ -1,7 +1,8 @@
 //! Errors of the TCP side of a server.
 //!
-//! They arise before a server serves anybody: from invalid or unsafe options, from certificate files, from opening a
-//! port, and from the checks before a forced recovery or a restore. The errors of a client are in `client/error.rs`.
+//! Most arise before a server serves anybody: from invalid or unsafe options, from certificate files, from opening a
+//! port, and from the checks before a forced recovery or a restore. A reload of certificates can return them too, and
+//! so can a client that reads its certificate. The errors of a client's requests are in `client/error.rs`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -44,7 +45,6 @@ pub enum TcpError {
         /// The reason.
         source: Cause,
     },
-    /// The [separate](crate::PortSecurity::Separate) authority for clients is also one of the cluster (fault N9).
     #[error(
         "the authority for clients is also that of the servers, so a client with a name such as server-1 could act as a server. \
          Create another authority for the servers"
@@ -89,7 +89,6 @@ pub enum TcpError {
         /// This server.
         id: NodeId,
     },
-    /// A forced recovery and a restore are only for a cluster that is lost.
     #[error(
         "server {id} responds, so the cluster is not lost: it is at {address}, which is listed, or recorded in the data. Stop \
          it only if it has lost its files, or if you give up its cluster. `raftkv chain verify` checks a backup without a restore"
@@ -101,7 +100,6 @@ pub enum TcpError {
         /// Where it responds.
         address: String,
     },
-    /// It is unknown whether another server runs.
     #[error(
         "server {id} cannot be reached at {address} ({cause}), so it may still run. Make sure that it is shut down or \
          locked out, then assume that it is stopped"

@@ -133,6 +133,7 @@ struct GroupEndpoint {
 
 /// The other side of a connection whose hello is accepted.
 enum Admitted {
+    /// Another server. The lane tells which of its two connections this is: the main or the control one.
     Server(NodeId, Lane),
     /// A server that only asks which process listens here (`dialing.rs`).
     Probe,
@@ -253,11 +254,11 @@ impl Tcp {
                 let tcp = tcp.clone();
                 let authenticate = authenticate.clone();
                 async move {
-                    let host = anonymous::host(socket.peer_addr()?.ip());
+                    let ip = anonymous::client_ip(socket.peer_addr()?.ip());
                     let (socket, name) =
                         tls::accept_on_port(&tcp.options.port_security, tcp.options.tls.as_ref(), socket, protocols)
                             .await?;
-                    authenticate(AcceptedSocket { socket, host, name, needs_password, buffers: tcp.buffers.share() })
+                    authenticate(AcceptedSocket { socket, ip, name, needs_password, buffers: tcp.buffers.share() })
                         .await;
                     Ok(())
                 }
@@ -302,7 +303,7 @@ impl Tcp {
 impl Endpoint {
     /// Receives the hello of a new connection, and starts the task that serves it.
     async fn identify(self, socket: TcpStream) -> Result<(), HandshakeError> {
-        let host = anonymous::host(socket.peer_addr()?.ip());
+        let ip = anonymous::client_ip(socket.peer_addr()?.ip());
         let (mut socket, certificate) = tls::accept(self.tcp.options.tls.as_ref(), socket).await?;
         let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
         let hello = handshake::receive_hello(&mut socket, &mut frames).await?;
@@ -329,7 +330,7 @@ impl Endpoint {
                     Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
                 };
                 handshake::send(&mut socket, FrameKind::Hello, &response).await?;
-                group.serve_client(client, host, place, socket, frames);
+                group.serve_client(client, ip, place, socket, frames);
             }
             Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
         }

@@ -36,7 +36,7 @@ pub struct CommandOutput {
     /// An error or a remark, for standard error.
     pub note: Option<String>,
     /// The server that replied, and the block of the write or read.
-    pub origin: Option<(NodeId, u64)>,
+    pub answered_by: Option<(NodeId, u64)>,
     /// Exit code of the program if this is its only command.
     pub exit: Exit,
 }
@@ -46,13 +46,13 @@ type CommandResult = Result<CommandOutput, KvError>;
 /// The surroundings of the commands that print or read by themselves.
 #[derive(Clone, Copy, Debug)]
 pub struct Console {
-    /// The origin of the command.
+    /// The source of the command.
     pub source: CommandSource,
     /// Whether the output is JSON.
     pub is_json: bool,
 }
 
-/// The origin of a command.
+/// The source of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandSource {
     /// The arguments of the program.
@@ -224,12 +224,12 @@ impl CommandOutput {
 
     fn ok(name: &str, text: String, fields: Json) -> Self {
         let json = merged(json!({"command": name, "ok": true}), fields);
-        Self { json, text, note: None, origin: None, exit: Exit::Ok }
+        Self { json, text, note: None, answered_by: None, exit: Exit::Ok }
     }
 
     pub(super) fn error(name: &str, error: &str, exit: Exit) -> Self {
         let json = json!({"command": name, "ok": false, "unknown": exit == Exit::Unknown, "error": error});
-        Self { json, text: String::new(), note: Some(format!("{name}: {error}")), origin: None, exit }
+        Self { json, text: String::new(), note: Some(format!("{name}: {error}")), answered_by: None, exit }
     }
 
     fn with_hint(mut self, hint: &str) -> Self {
@@ -238,8 +238,8 @@ impl CommandOutput {
         self
     }
 
-    fn with_origin<T>(mut self, answer: &ClientResponse<T>) -> Self {
-        self.origin = Some((answer.server, answer.index.0));
+    fn answered_by<T>(mut self, answer: &ClientResponse<T>) -> Self {
+        self.answered_by = Some((answer.server, answer.index.0));
         self
     }
 }

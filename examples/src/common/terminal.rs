@@ -54,7 +54,7 @@ impl CommandInput {
         matches!(self, Self::Terminal { .. })
     }
 
-    /// The origin of its commands.
+    /// The source of its commands.
     #[must_use]
     pub const fn source(&self) -> CommandSource {
         if self.is_terminal() { CommandSource::Prompt } else { CommandSource::Script }

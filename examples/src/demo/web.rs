@@ -199,7 +199,7 @@ impl WebPage {
         let ms = start.elapsed().as_secs_f64() * 1000.0;
         let is_put = line.starts_with("put");
         let value = Some(output.text).filter(|text| !is_put && text != MISSING);
-        Ok(json!({ "block": output.origin.map(|(_, block)| block), "ms": ms, "value": value }))
+        Ok(json!({ "block": output.answered_by.map(|(_, block)| block), "ms": ms, "value": value }))
     }
 }
 

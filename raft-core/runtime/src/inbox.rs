@@ -111,7 +111,7 @@ pub(crate) struct Waiting<T> {
     /// Whether the request fails as soon as this server has no leader.
     pub(crate) needs_leader: bool,
     /// Whether this is a write or a read from the client thread, which serves the remote clients. Such requests change
-    /// threads in batches, and fail while the server is unavailable.
+    /// threads together, and fail while the server is unavailable.
     pub(crate) is_remote: bool,
 }
 
@@ -255,7 +255,7 @@ impl Inbox {
 
     /// Completes once entries were applied, or a snapshot was restored, after this call. With
     /// [`read_local`](Self::read_local), this gives what [`Raft::watch`](crate::Raft::watch) does. Keep it only while
-    /// you wait: the server applies smaller batches meanwhile, and the leader sends it more messages.
+    /// you wait: the server applies fewer entries at once, and the leader sends it more messages.
     pub fn applied(&self) -> impl Future<Output = ()> + Send + '_ {
         let mut applied = self.shared.applied.subscribe();
         // `self` keeps the sender alive, so this does not fail.
@@ -322,7 +322,7 @@ impl Inbox {
     /// runtime of its own. The task may call [`tokio::task::spawn_local`]. If it blocks, it delays the other clients,
     /// but no heartbeat (fault P9).
     ///
-    /// The writes and reads of these tasks reach the server in batches, and fail while it is
+    /// The writes and reads of these tasks reach the server together, and fail while it is
     /// [unavailable](Self::check_available).
     pub fn spawn<F: Future<Output = ()> + 'static>(&self, task: impl FnOnce() -> F + Send + 'static) {
         self.host().spawn(task);

@@ -95,6 +95,8 @@ impl SharedTransport {
         for call in outbox.0.drain(..) {
             match call {
                 Call::Send(message) => self.transport.send(group, message),
+                // This server has stopped leading, or has halted. While its queued entries still arrive, the followers
+                // take them for a sign of life, and elect no new leader.
                 Call::DiscardData => self.transport.discard_data(group),
                 Call::SetPeers(peers) => self.set_peers(group, peers),
             }

@@ -32,7 +32,7 @@
 //! | groups | up to 4 on the same hosts, which share links, disks, crashes, budgets and permits; moves, deletes and preferred leaders |
 //! | links | latency, loss, duplication, reordering, limited capacity, messages that are seconds late; one-way and two-way cuts, partitions, congestion |
 //! | processes | crashes and quick restarts, also before and after a disk write; pauses (SIGSTOP) |
-//! | clocks | drift, jumps; wrong wall clocks; another origin after each start |
+//! | clocks | drift, jumps; wrong wall clocks; another starting value after each start |
 //! | releases | upgrades, rollbacks, activations at any time; old servers that join |
 //! | databases | commits that a power failure undoes; I/O errors; a database that outlives a reset |
 //! | memory | flipped bits in a state, if servers compare their states |

@@ -22,18 +22,18 @@ pub struct MinimizeProgress {
     pub faults: usize,
 }
 
-/// Returns the smallest failing plan that is found within `budget` runs.
+/// Returns the smallest failing plan that is found within `runs_max` runs.
 ///
 /// `fails` returns whether a plan fails in the same way. Every returned plan has failed, except that `plan` itself is
-/// not run. If the budget suffices, every fault of the result is necessary: without it the run passes.
+/// not run. If that many suffice, every fault of the result is necessary: without it the run passes.
 #[must_use]
 pub fn minimize(
     plan: RunPlan,
     fails: impl FnMut(&RunPlan) -> bool,
-    budget: usize,
+    runs_max: usize,
     progress: impl FnMut(MinimizeProgress),
 ) -> RunPlan {
-    let mut search = Minimizer { plan, fails, progress, tried: BTreeSet::new(), runs: 0, budget };
+    let mut search = Minimizer { plan, fails, progress, tried: BTreeSet::new(), runs: 0, runs_max };
     loop {
         let before = search.plan.clone();
         search.remove_faults();
@@ -53,12 +53,12 @@ struct Minimizer<F, P> {
     progress: P,
     tried: BTreeSet<String>,
     runs: usize,
-    budget: usize,
+    runs_max: usize,
 }
 
 impl<F: FnMut(&RunPlan) -> bool, P: FnMut(MinimizeProgress)> Minimizer<F, P> {
     const fn is_spent(&self) -> bool {
-        self.runs >= self.budget
+        self.runs >= self.runs_max
     }
 
     /// Keeps the change if the plan still fails with it.

@@ -70,7 +70,7 @@ use crate::plan::ServerLimits;
 use crate::report::Failure;
 use past::ClusterPast;
 pub(crate) use past::check;
-use recovery::DiskOrigin;
+use recovery::DiskHistory;
 use shadow::{EntryMark, ShadowLog};
 pub(crate) use submissions::{Submissions, split_tag};
 use tap::{StepChanges, Tap};
@@ -118,7 +118,7 @@ struct ObservedServer {
     inputs: u64,
     /// The number of recoveries and the last committed entry when the process started.
     started_after: (usize, LogIndex),
-    origin: DiskOrigin,
+    disk_history: DiskHistory,
 }
 
 #[derive(Debug)]
@@ -265,7 +265,7 @@ impl ObservedServer {
             configuration: LogIndex(0),
             inputs: 0,
             started_after: (0, LogIndex(0)),
-            origin: DiskOrigin::default(),
+            disk_history: DiskHistory::default(),
         }
     }
 }
@@ -284,7 +284,7 @@ impl Oracle {
         tap.failure.take().map_or(Ok(()), Err)?;
         drop(tap);
         match body {
-            _ if server.origin.is_outsider => Ok(()),
+            _ if server.disk_history.is_outsider => Ok(()),
             Body::RequestVoteResponse(response) if response.vote_granted => {
                 self.past.record_vote(*from, disk, *term, *to)
             }

@@ -218,6 +218,7 @@ impl<G> Groups<G> {
 pub fn cannot_greet(message: &Message) -> Option<Message> {
     match &message.body {
         Body::Greeting(greeting) if !greeting.is_response => {
+            // The host has neither a term nor the id of a running recovery, so both are 0.
             Some(Message::new(message.to, message.from, Term(0), Content::GroupClosed.into_body(0)))
         }
         _ => None,

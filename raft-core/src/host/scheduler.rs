@@ -65,6 +65,7 @@ impl Scheduler {
             self.this_tick.heavy = self.this_tick.heavy.saturating_add(1);
         }
 
+        // This delays the replica's *seal*: the extra sync that records where its log ends.
         replica.shares.is_disk_busy = self.previous_tick.writing > 1;
         if replica.is_writing() {
             self.this_tick.writing = self.this_tick.writing.saturating_add(1);

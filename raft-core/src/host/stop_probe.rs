@@ -35,6 +35,7 @@ impl StopProbe {
     /// Returns a question for each server, even if it has answered. That answer may have come from an old machine with
     /// the same id, while the current one runs the group.
     pub fn questions(&self) -> impl Iterator<Item = Message> {
+        // A probe has neither a term nor the id of a running recovery, so both are 0.
         self.asked.iter().map(|to| Message::new(self.id, *to, Term(0), Content::AskOpen.into_body(0)))
     }
 

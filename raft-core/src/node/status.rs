@@ -31,7 +31,7 @@ pub struct Status {
     pub incarnation: Incarnation,
     /// Whether the cluster has recorded another disk for this server. It then does not vote or lead.
     pub is_replaced: bool,
-    /// The lineage of its log: a random id that all logs with the same origin share.
+    /// The lineage of its log: a random id that all logs with the same beginning share.
     pub lineage: LineageId,
     /// The peers whose messages it drops, with the reason.
     pub refused: Vec<(NodeId, Mismatch)>,
@@ -80,7 +80,7 @@ pub struct Status {
     pub uncommitted_bytes: usize,
     /// Leader only: target of the leadership transfer.
     pub transfer: Option<NodeId>,
-    /// Leader only: remaining ticks of its [lease](crate::config::LeaderLease).
+    /// Leader only: remaining ticks of its [leader lease](crate::config::LeaderLease).
     pub lease: Option<u64>,
     /// Leader only: the change that waits for its new voters.
     pub promotion: Option<MembershipChange>,
@@ -304,7 +304,7 @@ impl<S: Storage> Node<S> {
         self.has_lost_disk || self.identity.is_replaced_in(self.configurations.current())
     }
 
-    /// Whether this server must not vote, because of a leader's [lease](crate::config::LeaderLease).
+    /// Whether this server must not vote, because of a [leader lease](crate::config::LeaderLease).
     #[must_use]
     pub const fn has_lease_promise(&self) -> bool {
         self.now < self.lease_promise_end

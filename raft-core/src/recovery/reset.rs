@@ -98,6 +98,7 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
         term: Term,
         leading: Leading,
     ) -> Result<(), RecoveryError> {
+        // Only a known server of this cluster may cause the files to be discarded.
         if !self.is_own_lineage(lineage) || !self.peers.contains_key(&peer) {
             return Ok(());
         }

@@ -42,8 +42,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Steps the node until no event is left, and then begins a snapshot if one is due.
     pub(crate) fn run(&mut self) {
-        // A marker compacts the log of a state that is in a database. It is installed once no other event waits.
-        while let Some(event) = self.events.pop_front().or_else(|| self.take_marker()) {
+        // A placeholder compacts the log of a state that is in a database. It is installed once no other event waits.
+        while let Some(event) = self.events.pop_front().or_else(|| self.take_placeholder()) {
             // This must precede the step, while the node still has the description of the snapshot.
             if let Event::Restored(_) = event {
                 self.adopt_restored_snapshot();

@@ -269,6 +269,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         match &body.content {
             // The address is recorded above, and `finish_receive` responds to a trial.
             Content::Address | Content::Trial(..) => {}
+            // Every cluster message carries the sender's versions, so one without further content is the response.
             Content::AskVersions => self.send_cluster_message(from, None, Content::Address),
             Content::Tried(..) | Content::Blocked(_) | Content::Shortage(_) | Content::Health(_) if is_other_disk => {}
             Content::Tried(token, failed) => self.on_tried(from, *token, failed),
@@ -369,7 +370,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn send_attempt(&mut self, attempt: Attempt) {
         let id = self.node.id();
         let receivers = match self.node.leader() {
-            // The leader is the origin itself, so the exchange needs no messages.
+            // The leader is the origin itself, so the exchange needs no messages, and the sender cannot have another
+            // disk.
             Some(leader) if leader == id => {
                 let response = self.respond(id, false, &attempt);
                 return self.on_response(id, &response);

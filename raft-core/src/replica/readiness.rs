@@ -2,12 +2,12 @@
 //! stops the next server, so a premature answer could cost the cluster its quorum (fault P7).
 //!
 //! A follower cannot see in a heartbeat how far it is behind, because the commit index there is limited to the entries
-//! that it has acknowledged. So it measures its lag in *rounds*. A round asks the leader for a read index, and ends
-//! when that entry is applied. The state then has everything that was committed when the round began. A leader uses its
-//! own commit index.
+//! that it has acknowledged. So it measures that with *lag checks*. A lag check asks the leader for a read index, and
+//! ends when that entry is applied. The state then has everything that was committed when the lag check began. A leader
+//! uses its own commit index.
 //!
-//! The server has caught up once a round is short. It has fallen behind once the last complete round began long ago.
-//! The second limit is much higher than the first, so that the result does not alternate under a steady load.
+//! The server has caught up once a lag check is short. It has fallen behind once the last complete lag check began long
+//! ago. The second limit is much higher than the first, so that the result does not alternate under a steady load.
 //!
 //! After a restart, a server may have replayed commands that no digest in the log covers. It then also waits until the
 //! servers have compared their states. So a rolling restart ends at the first server whose release applies these
@@ -31,21 +31,21 @@ pub(super) struct LagMonitor {
     pub(super) time: Duration,
     /// The monotonic time at the last tick.
     ticked_at: Duration,
-    /// The round in progress.
-    round: Option<Round>,
-    /// The beginning of the last complete round: the state has all that was committed then. `None` unless the server
-    /// has caught up.
+    /// The lag check in progress.
+    check: Option<LagCheck>,
+    /// The beginning of the last complete lag check: the state has all that was committed then. `None` unless the
+    /// server has caught up.
     current_at: Option<Moment>,
 }
 
 /// One measurement of the lag.
 #[derive(Clone, Copy, Debug)]
-struct Round {
+struct LagCheck {
     began: Moment,
-    /// The sequence number of the last request for a read index before the round. Only the response to a later request
-    /// counts.
+    /// The sequence number of the last request for a read index before the lag check. Only the response to a later
+    /// request counts.
     sequence: u64,
-    /// The entry that ends the round when it is applied. `None` until the leader has named it.
+    /// The entry that ends the lag check when it is applied. `None` until the leader has named it.
     target: Option<LogIndex>,
 }
 
@@ -67,7 +67,7 @@ struct Span {
 impl LagMonitor {
     /// Discards all measurements, so that the server must catch up again.
     pub(super) const fn reset(&mut self) {
-        self.round = None;
+        self.check = None;
         self.current_at = None;
     }
 }
@@ -76,6 +76,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether this server has a leader and has caught up. Unlike [`status`](Self::status), this allocates nothing.
     #[must_use]
     pub fn readiness(&self) -> Readiness {
+        // A server that waits for an operator after a panic serves no client, so it is reported like a halted one.
         if self.blocked_at().is_some() {
             Readiness::Halted
         } else if self.dispute().is_some() && !self.is_halted() {
@@ -87,7 +88,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Begins, continues or ends a round, and decides whether this server has caught up.
+    /// Begins, continues or ends a lag check, and decides whether this server has caught up.
     pub(super) fn tick_readiness(&mut self) {
         // A process that was paused has missed its ticks, so only the clock shows how old its state is.
         let pause = self.lag.time.saturating_sub(self.lag.ticked_at);
@@ -100,21 +101,21 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.lag.current_at = None;
         }
 
-        let Some(mut round) = self.lag.round.or_else(|| self.begin_round()) else { return };
-        if round.target.is_none() {
-            round.target = self.find_target(round.sequence);
+        let Some(mut check) = self.lag.check.or_else(|| self.begin_lag_check()) else { return };
+        if check.target.is_none() {
+            check.target = self.find_target(check.sequence);
         }
-        let is_complete = round.target.is_some_and(|target| target <= self.node.last_applied());
+        let is_complete = check.target.is_some_and(|target| target <= self.node.last_applied());
         if !is_complete {
-            self.lag.round = Some(round);
+            self.lag.check = Some(check);
             return;
         }
 
-        // Only a short round makes a server ready. To stay ready, any complete round is enough.
-        self.lag.round = None;
+        // Only a short lag check makes a server ready. To stay ready, any complete lag check is enough.
+        self.lag.check = None;
         let was_ready = self.lag.current_at.is_some();
-        if was_ready || !self.has_passed(SHORT_ROUND, round.began) {
-            self.lag.current_at = Some(round.began);
+        if was_ready || !self.has_passed(SHORT_LAG_CHECK, check.began) {
+            self.lag.current_at = Some(check.began);
         }
     }
 
@@ -124,17 +125,17 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.node.unmeasured_readiness() == Readiness::CatchingUp && self.node.active_incoming_snapshot().is_none()
     }
 
-    /// Returns a new round, or `None` if it is too early. A server that has caught up begins only one round per
+    /// Returns a new lag check, or `None` if it is too early. A server that has caught up begins only one lag check per
     /// election timeout, because each costs a request to the leader.
-    fn begin_round(&self) -> Option<Round> {
+    fn begin_lag_check(&self) -> Option<LagCheck> {
         let began = Moment { tick: self.node.now(), time: self.lag.time };
         if self.lag.current_at.is_some_and(|at| began.tick.saturating_sub(at.tick) < self.election_timeouts(1)) {
             return None;
         }
-        Some(Round { began, sequence: self.node.forwarded_reads().sequence(), target: None })
+        Some(LagCheck { began, sequence: self.node.forwarded_reads().sequence(), target: None })
     }
 
-    /// Returns an index that covers all entries that were committed when the round began, or `None` if that is not
+    /// Returns an index that covers all entries that were committed when the lag check began, or `None` if that is not
     /// known yet. A follower then asks the leader for it.
     fn find_target(&mut self, sequence: u64) -> Option<LogIndex> {
         if self.node.role() == RoleName::Leader {
@@ -156,10 +157,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 }
 
-/// A server has caught up after a round that took at most this long. Two such rounds stay below `LAG_MAX`, so a server
-/// that keeps this pace stays ready.
-const SHORT_ROUND: Span = Span { time: Duration::from_millis(1500), election_timeouts: 1 };
+/// A server has caught up after a lag check that took at most this long. Two such lag checks stay below `LAG_MAX`, so a
+/// server that keeps this pace stays ready.
+const SHORT_LAG_CHECK: Span = Span { time: Duration::from_millis(1500), election_timeouts: 1 };
 
-/// A server has fallen behind if its last complete round began longer ago than this. Just before a round ends, that age
-/// includes two rounds, so this limit is about three times `SHORT_ROUND`.
+/// A server has fallen behind if its last complete lag check began longer ago than this. Just before a lag check ends,
+/// that age includes two lag checks, so this limit is about three times `SHORT_LAG_CHECK`.
 const LAG_MAX: Span = Span { time: Duration::from_secs(5), election_timeouts: 3 };

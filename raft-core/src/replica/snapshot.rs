@@ -14,7 +14,8 @@
 //! A snapshot replaces the log, so an unreadable one would lose the data (fault S11). It is therefore verified first.
 //! Only then does an empty last chunk install it.
 //!
-//! `compaction.rs` decides when a snapshot begins, `pace.rs` how fast it is written, and `task.rs` has the tasks.
+//! `compaction.rs` decides when a snapshot begins, `pace.rs` how much is written at once (a *round*) and when, and
+//! `task.rs` has the tasks.
 
 use alloc::collections::VecDeque;
 use core::fmt;
@@ -93,6 +94,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         // The next interval begins even if there turns out to be nothing to compact.
         self.compaction.begin_interval();
+        // A snapshot that must free disk space keeps no entries for lagging followers.
         self.compaction.discards_tail = self.growth.begin_compaction(self.facts.total_size());
         if self.node.last_applied() <= self.node.log().snapshot_index() {
             return self.notice(Notice::SnapshotRefused(Refusal::Unchanged));
@@ -226,8 +228,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if has_failed {
             self.compaction.retry_at = self.node.now().saturating_add(self.election_timeouts(RETRY_TIMEOUTS));
         } else if self.facts.is_durable {
-            // A database only makes a snapshot on demand. The next compaction may be due at once and would replace it,
-            // but the transfer begins only with the follower's next response.
+            // The state is in a database, which only makes a snapshot on demand. The next compaction may be due at once
+            // and would replace it, but the transfer begins only with the follower's next response. So it is kept for
+            // one election timeout.
             self.pin_snapshot(1);
         }
     }

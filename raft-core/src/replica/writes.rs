@@ -184,7 +184,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return 0;
         }
 
-        // A proposal that the node refuses would be lost, so the batches wait until the node accepts it.
+        // A proposal that the node refuses would be lost, so the batches wait until the node accepts it. `false` means
+        // that the proposal is not empty.
         let bytes = self.proposal_bytes();
         let is_due = bytes > 0 && self.has_free_space() && self.node.proposal_refusal(false, bytes).is_none();
         if is_due { bytes } else { 0 }
@@ -295,7 +296,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.lag.reset();
         self.restart_clock();
         self.renew_version_reports();
-        self.forget_rounds();
+        self.forget_comparisons();
         self.growth.forget_reports();
         self.is_dropping_data = false;
     }

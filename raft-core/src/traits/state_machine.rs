@@ -127,8 +127,8 @@ pub trait StateMachine {
         Ok(CommandNeeds::of_version(1))
     }
 
-    /// Reports the size of the state, and the work that commands have caused. It is called after each batch, so
-    /// maintain the numbers incrementally. Default: the size is unknown.
+    /// Reports the size of the state, and the work that commands have caused. It is called whenever entries have been
+    /// applied, so maintain the numbers incrementally. Default: the size is unknown.
     fn usage(&self) -> MachineUsage {
         MachineUsage::default()
     }

@@ -142,11 +142,11 @@ pub struct HardState {
 pub enum ReadKind {
     /// By a quorum of heartbeat responses (dissertation §6.4).
     Quorum,
-    /// By the leader's [lease](crate::config::LeaderLease).
+    /// By the [leader lease](crate::config::LeaderLease).
     Lease,
     /// On a follower, by a quorum.
     ForwardedQuorum,
-    /// On a follower, by the leader's lease.
+    /// On a follower, by the leader lease.
     ForwardedLease,
 }
 

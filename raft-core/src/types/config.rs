@@ -104,7 +104,7 @@ pub struct Config {
     pub initial_version: Option<u32>,
 }
 
-/// Configuration of lease reads. Their safety depends on clocks: see [`drift_ticks`](Self::drift_ticks).
+/// Configuration of leader leases. Their safety depends on clocks: see [`drift_ticks`](Self::drift_ticks).
 ///
 /// All servers need the same leader lease and the same election timeout, because another voter could elect a leader too
 /// early. Servers that differ in one of them refuse each other.
@@ -175,7 +175,8 @@ impl Config {
                 election: self.election_timeout_ticks,
             });
         }
-        // Even clocks of the same rate may differ by one tick. A bound above the timeout would make the lease negative.
+        // Even clocks of the same rate may differ by one tick. A bound above the timeout would make the leader lease
+        // negative.
         if let Some(LeaderLease { drift_ticks: drift }) = self.lease
             && !(1..=self.election_timeout_ticks).contains(&drift)
         {
@@ -196,8 +197,8 @@ impl Config {
         Ok(())
     }
 
-    /// Returns for how many ticks a heartbeat matters to leader leases: its send time may extend the lease, and its
-    /// receiver grants no vote. `None` if leader leases are off.
+    /// Returns for how many ticks a heartbeat matters to leader leases: its send time may extend the leader lease, and
+    /// its receiver grants no vote. `None` if leader leases are off.
     pub(crate) fn lease_window(&self) -> Option<u64> {
         if self.lease.is_some() { Some(u64::from(self.election_timeout_ticks)) } else { None }
     }

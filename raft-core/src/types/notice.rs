@@ -169,7 +169,8 @@ pub enum Notice {
     /// The leader refuses a step of this server's [rejoin](crate::Config::rejoin). The server repeats it.
     RejoinDelayed(Refusal),
     /// This server has begun to refuse the commands that may grow the state, because of the quota or a nearly full
-    /// disk. Deletes still work (fault D17).
+    /// disk. Deletes still work (fault D17). With `Overloaded`, a running snapshot holds too much memory, and only
+    /// large commands are refused.
     GrowthRefused(Refusal),
     /// This server accepts the commands that may grow the state again.
     GrowthAccepted,

@@ -50,7 +50,7 @@ pub type MetadataRow = (u32, Vec<u8>);
 ///
 /// ```text
 ///   at the start                  metadata_rows
-///   for each batch of entries     begin; then migrate, advance and apply; then commit
+///   for each transaction          begin; then migrate, advance and apply; then commit
 ///   before the log is compacted   flush
 ///   for a new or lagging server   snapshot on the leader, restore on that server
 /// ```
@@ -304,6 +304,8 @@ impl<D: Database> Connection<D> {
                 Ok(result) => return Ok(result),
                 Err(cause) => DatabaseError { what: cause.to_string() },
             },
+            // The server opens the database before any change, so this is a mistake of the caller. It counts as a
+            // failure, because the change would otherwise be lost unnoticed.
             (None, _) => DatabaseError { what: "it is not open".into() },
         };
 
@@ -343,6 +345,7 @@ impl<D: Database> StateMachine for OnDisk<D> {
     }
 
     fn skip(&mut self, at: &Position, command: &[u8]) {
+        // Only the session records the skip. The database is not told of it.
         self.sessions.skip(at, command, |_| ());
     }
 
@@ -381,6 +384,8 @@ impl<D: Database> StateMachine for OnDisk<D> {
         // Before its first command, a database may not be migrated yet, so it may lack the schema that `checksum`
         // reads.
         let checksum = if self.command_digest.is_empty() { 0 } else { self.connection.checksum() };
+        // Opening a session is no command of the database, so the command digest misses it. The XOR adds the number of
+        // opened sessions, so that servers which disagree about it have different digests.
         command_digest::digest(self.command_digest.hash ^ u128::from(self.sessions.opened()), checksum)
     }
 

@@ -425,7 +425,7 @@ fn append_limited(buffer: &mut Vec<u8>, append: impl FnOnce(&mut Vec<u8>) -> val
 /// The initial capacity of a command's buffer. Most commands fit, and then need only one allocation.
 const COMMAND_BYTES_TYPICAL: usize = 512;
 
-// No encoded value begins with the byte 0xc1 (`value/token.rs`). So the following markers cannot be confused with a
+// No encoded value begins with the byte 0xc1 (`value/token.rs`). So the following tags cannot be confused with a
 // command or a reply of the application.
 
 /// The first byte of the command that contains the initial state.

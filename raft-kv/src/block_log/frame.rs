@@ -327,6 +327,7 @@ impl<'a> FrameBody<'a> {
                 Self::Truncate(BlockRef { height: LogIndex(stored.height.0.checked_sub(1)?), ..stored })
             }
             // The blocks fill the rest of the body. They are decoded and verified one by one, by the iterator.
+            // They begin at offset 1, after the kind.
             3 => return Some(Self::Append(FrameBlocks { rest, at: 1 })),
             4 => {
                 let keeps = fields.u8()?;

@@ -37,8 +37,8 @@ const RESERVE_DIVISOR: u64 = 4;
 /// This part of a segment must remain free on the device after a snapshot was written.
 const SNAPSHOT_MARGIN_DIVISOR: u64 = 8;
 
-/// A segment takes at most this part of the device. Compaction frees only whole segments, so a small device needs short
-/// ones.
+/// A segment takes at most this part of the device, or 4 MiB if that is more. Compaction frees only whole segments, so
+/// a small device needs short ones.
 const SEGMENTS_PER_DEVICE_MIN: u64 = 16;
 
 /// The length of segment 1, which is short so that an almost empty log takes little space. Each further segment is
@@ -226,6 +226,7 @@ impl<D: Disk> BlockLog<D> {
 
     /// The free bytes that the device must have before the log accepts a command.
     fn needed_for_commands(&self) -> u64 {
+        // Beside other groups, a log must leave as much space free as it takes.
         let for_others = if self.disk.groups() > 1 { self.log_bytes() } else { 0 };
         self.unallocated_reserve().saturating_add(for_others)
     }

@@ -3,7 +3,10 @@
 //!
 //! Opening a log stops at the first damage. An [`Inspection`] continues behind it, and also reads the *archive*, the
 //! directory with old segments of the log. Its result is a list of findings, and a map of all blocks (log entries) that
-//! can still be read. That map may have gaps.
+//! can still be read. That map may have gaps, which divide it into *runs* of consecutive blocks.
+//!
+//! A *segment* is one file of the log. It begins with a *checkpoint*, which summarizes all earlier segments and has the
+//! hash of their last block. The *seal* is a separate file that records how far the log was durable and committed.
 //!
 //! This file has the result and its queries. `inspect/walk.rs` reads the files.
 
@@ -57,7 +60,7 @@ pub(super) struct Salvage {
     pub seal: Option<Seal>,
     /// The highest number of a segment.
     pub number: u64,
-    /// A position after the end of the stream.
+    /// A position after all that the log has written, counted across segments. A repaired log begins there.
     pub beyond: u64,
 }
 
@@ -70,7 +73,7 @@ pub struct Counts {
     pub archived: u64,
     /// Snapshots, installed or not.
     pub snapshots: u64,
-    /// Total bytes.
+    /// The total length of these files.
     pub bytes: u64,
 }
 
@@ -79,11 +82,11 @@ pub struct Counts {
 pub struct Finding {
     /// How serious it is.
     pub severity: FindingSeverity,
-    /// Path.
+    /// The path of the file, or of the directory if no single file is at fault.
     pub file: String,
     /// Offset in the file.
     pub byte: Option<u64>,
-    /// Description.
+    /// What is wrong, as text for the operator.
     pub what: String,
     /// Whether the file is in the archive, which the server does not need.
     pub is_archived: bool,
@@ -113,7 +116,7 @@ pub struct FoundBlock {
     pub prev_hash: Option<Digest>,
     /// Hash of this block.
     pub hash: Digest,
-    /// The payload.
+    /// The bytes of the entry, whose meaning depends on `kind`.
     pub payload: Bytes,
 }
 
@@ -136,6 +139,7 @@ impl Inspection {
     #[must_use]
     pub fn genesis_of(dir: &Path) -> Option<Genesis> {
         let disk = ReadOnlyDisk::unlocked(dir).ok()?;
+        // Every checkpoint has the genesis, so any readable segment will do.
         segment_numbers(&disk.files()).into_iter().find_map(|number| {
             let mut reader = SegmentReader::open(&disk, number).ok()?;
             let SegmentHeader::Known { start, .. } = reader.header().ok()? else { return None };
@@ -159,7 +163,7 @@ impl Inspection {
         Ok(Self { segments, map, genesis, snapshot, findings, counts, salvage, disk })
     }
 
-    /// All findings.
+    /// Everything that a clean shutdown would not leave, including the harmless results of a crash.
     #[must_use]
     pub fn findings(&self) -> &[Finding] {
         &self.findings
@@ -192,7 +196,7 @@ impl Inspection {
         snapshots::state(&self.disk, &snapshot_name(meta.last_included_index))
     }
 
-    /// Amount of data.
+    /// The numbers of segments and snapshots, and their size.
     #[must_use]
     pub const fn counts(&self) -> Counts {
         self.counts
@@ -221,7 +225,9 @@ impl Inspection {
         }
         let Some((position, before)) = self.map.locate(height) else { return Ok(None) };
 
-        // A block does not store the previous hash. That comes from the block before it, unless this one begins a run.
+        // A block does not store the previous hash. That comes from the block before it. For the first block of a run,
+        // the map has kept it from the checkpoint, the seal, or the truncation or snapshot that precedes the run. It is
+        // `None` if damage hides it.
         let prev_hash = match before {
             map::PrevBlock::Known(hash) => hash,
             map::PrevBlock::At(position) => Some(self.reader(height.prev(), position)?.header()?.hash),
@@ -238,6 +244,7 @@ impl Inspection {
 
     /// All blocks found between these heights.
     pub fn blocks(&self, from: LogIndex, to: LogIndex) -> impl Iterator<Item = Result<FoundBlock, StorageError>> + '_ {
+        // Block 0 is in no run, so it gets a range of its own, unless it was lost.
         let genesis = self.genesis.iter().map(|_| (LogIndex(0), LogIndex(0)));
         let heights = genesis.chain(self.ranges()).flat_map(move |(first, last)| first.max(from).0..=last.min(to).0);
         heights.filter_map(|height| self.block(LogIndex(height)).transpose())

@@ -60,6 +60,7 @@ pub(super) struct RecoveredLog {
 /// Encodes segment 1 of a new log. Returns `None` if the checkpoint is too long for a frame.
 pub(super) fn first_segment_bytes(genesis: &Genesis, incarnation: Incarnation) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
+    // The segment starts at position 0, and nothing is durable yet.
     begin_segment(1, 0, 0, &initial_checkpoint(genesis, incarnation), &mut bytes)?;
     Some(bytes)
 }

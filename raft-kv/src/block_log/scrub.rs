@@ -122,7 +122,7 @@ fn check_file(dir: &Path, file: &str, report_progress: &mut impl FnMut(u64) -> b
     }
 }
 
-/// Verifies a segment or a snapshot. Reports read errors as damage; `check_file` tells the two apart.
+/// Verifies a segment or a snapshot. Reports read errors as damage; `check_file` tells such errors from real damage.
 fn check_contents(disk: &ReadOnlyDisk, file: &str, report_progress: &mut impl FnMut(u64) -> bool) -> FileCheck {
     match disk.len(file) {
         Ok(_) => {}

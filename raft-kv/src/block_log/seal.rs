@@ -227,7 +227,8 @@ impl<D: Disk> BlockLog<D> {
         Ok(())
     }
 
-    /// Continues to seal the durable part of the log. Returns whether both copies of the seal are durable.
+    /// Continues to seal the durable part of the log, without a new commit index. Returns whether both copies of the
+    /// seal are durable.
     ///
     /// # Errors
     /// A write failed, now or earlier.

@@ -10,7 +10,7 @@
 //! Frames are appended to the last *segment* file. A *position* is an offset in the stream of all frames, and an
 //! *offset* is one in a file. The chunks of a snapshot go to a file of their own, and have no frame.
 //!
-//! The first error of the disk *poisons* the log: all later writes fail, because the state of the files is unknown.
+//! The first failed write or sync *poisons* the log: all later writes fail, because the state of the files is unknown.
 
 use std::sync::Arc;
 

@@ -68,7 +68,7 @@ impl Condition {
         Self { keys: KeyRange::key(canonical), comparison, field, ignores_own_writes: false }
     }
 
-    /// Holds if the key exists, or with `false`, if it does not.
+    /// Holds if the key exists, or with `false`, if it does not. Only a missing key has the version 0.
     #[must_use]
     pub fn exists(canonical: &[u8], exists: bool) -> Self {
         Self::new(canonical, if exists { Comparison::NotEqual } else { Comparison::Equal }, Field::Version(0))

@@ -147,7 +147,7 @@ impl KvQuery {
 
 impl QueryReply {
     /// Returns the size of the value in the reply to a get. Other replies have 0, because the store charges them to its
-    /// budget while it creates them.
+    /// work limit while it creates them.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Value { value } => value.as_ref().map_or(0, |value| value.0.len()),

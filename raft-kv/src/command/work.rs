@@ -10,7 +10,7 @@
 //! * A comparison reads at most as many bytes as the expected value has.
 //!
 //! The worst case of most operations is far above their usual work. So the store counts their work while it applies
-//! them (`machine/budget.rs`), and undoes a command that exceeds the limit.
+//! them (`machine/work_limit.rs`), and undoes a command that exceeds the limit.
 //!
 //! Only the removal of keys and of their history can exceed the bound. It happens once per write, and costs about as
 //! much.
@@ -54,6 +54,7 @@ impl Operations<&[u8]> {
         let growth = self.iter().map(Operation::growth).fold(0, usize::saturating_add);
         // A renewal overtakes waiting writes, so that overload does not make leases expire.
         let is_urgent = matches!(self[..], [Operation::RenewLease { .. }]);
+        // All operations exist since the first version of the state machine.
         CommandNeeds { version: 1, work, may_grow, growth, is_urgent }
     }
 }
@@ -115,6 +116,7 @@ impl Estimate {
 /// limit counts as one item: it may find few keys, and the store counts its real work.
 fn requested_items(query: &KvQuery) -> usize {
     match query {
+        // A range of one key has at most one record, whatever its limit.
         KvQuery::Range(range) if range.keys.single().is_some() => 1,
         KvQuery::Range(range) if !range.counts_all && range.limit <= crate::store::PAGE_ITEMS_MAX.into() => {
             range.records_max()

@@ -46,7 +46,7 @@ const FULL_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The directory of one group, locked while this value exists.
 ///
-/// A writer thread takes all waiting operations as one batch: one write and one `fdatasync` per file (group commit).
+/// A writer thread takes all waiting operations as one group commit: one write and one `fdatasync` per file.
 /// Dropping this value waits for all submitted operations.
 #[derive(Debug)]
 pub struct FileDisk {
@@ -78,7 +78,7 @@ impl FileDisk {
         HostDirectory::open(dir)?.disk(GroupId(0), notify)
     }
 
-    /// Opens an existing directory. A writer thread calls `notify` after each batch.
+    /// Opens an existing directory. A writer thread calls `notify` after each group commit.
     fn new(dir: PathBuf, group: GroupLock, notify: Notify) -> Result<Self, DiskError> {
         let names = list(&dir)?;
         // An earlier process may have crashed between a change of the names and its sync. Recovery relies on these
@@ -244,6 +244,7 @@ impl Disk for FileDisk {
 
     fn prepare(&mut self, file: &str, len: u64) {
         let was_full = self.queue.full_since().is_some_and(|since| since.elapsed() < FULL_RETRY_DELAY);
+        // The device was full a moment ago, the file exists, or another one is in preparation.
         if was_full || self.names.contains_key(file) || !self.queue.can_prepare() {
             return;
         }

@@ -20,6 +20,7 @@ impl Display for Literal {
             Literal::Float(value) => f.write_str(&float(*value, ".0")),
             Literal::Complex { re, im } => complex(f, *re, *im),
             Literal::Str(text) => quoted(f, "", text.chars(), is_printable),
+            // In bytes, everything outside ASCII is escaped.
             Literal::Bytes(value) => quoted(f, "b", value.iter().copied().map(char::from), |_| false),
             // Without its comma, `(1,)` would be a number in brackets.
             Literal::Tuple(items) => sequence(f, "(", items, if items.len() == 1 { ",)" } else { ")" }),

@@ -24,7 +24,7 @@ impl KvMachine {
     pub fn check_queries(&self, caller: &Caller<'_>, queries: &[impl Borrow<KvQuery>]) -> Result<(), UserError> {
         let store = &self.store;
         let queries = || queries.iter().map(Borrow::borrow);
-        let result = store.users.check(caller, |rights| queries().all(|query| store.permits_query(rights, query)));
+        let result = store.users.check(caller, |rights| queries().all(|query| store.allows_query(rights, query)));
         match result {
             // Anyone may ask for only the status of the users: a client learns from it whether it must log in.
             Err(_) if queries().eq([&KvQuery::from(UserQuery::Status)]) => Ok(()),
@@ -40,17 +40,17 @@ impl KvMachine {
         operations: &[Operation<&[u8]>],
     ) -> Result<(), UserError> {
         let store = &self.store;
-        store.users.check(caller, |rights| operations.iter().all(|operation| store.permits(rights, operation)))
+        store.users.check(caller, |rights| operations.iter().all(|operation| store.allows(rights, operation)))
     }
 }
 
 impl Store {
-    fn permits(&self, rights: &Rights<'_>, operation: &Operation<&[u8]>) -> bool {
+    fn allows(&self, rights: &Rights<'_>, operation: &Operation<&[u8]>) -> bool {
         match operation {
             // Renewing a lease needs the permission for all its keys. So a user who could attach a key to the lease of
             // another user would keep that user from renewing it.
             Operation::Write { key, expiry: Expiry::Lease(id), .. } => {
-                rights.cover_key(key.canonical, Write) && self.permits_lease(rights, *id, Write)
+                rights.cover_key(key.canonical, Write) && self.allows_lease(rights, *id, Write)
             }
             Operation::Write { key, .. } | Operation::Delete { key } => rights.cover_key(key.canonical, Write),
             // Their outcomes reveal the value, so they count as reads too.
@@ -62,16 +62,16 @@ impl Store {
                 let lease = self.get(source).and_then(|stored| stored.lifetime().lease());
                 rights.cover_key(key.canonical, Write)
                     && rights.cover_key(source, Read)
-                    && lease.is_none_or(|id| self.permits_lease(rights, id, Write))
+                    && lease.is_none_or(|id| self.allows_lease(rights, id, Write))
             }
             Operation::DeleteRange { keys } => rights.cover_range(keys, Write),
-            Operation::Read { query, .. } => self.permits_query(rights, query),
+            Operation::Read { query, .. } => self.allows_query(rights, query),
             Operation::If { conditions, .. } => {
                 conditions.iter().all(|condition| rights.cover_range(&condition.keys, Read))
             }
             Operation::GrantLease { .. } => true,
             // These decide when the keys of the lease are deleted.
-            Operation::RenewLease { id } | Operation::RevokeLease { id } => self.permits_lease(rights, *id, Write),
+            Operation::RenewLease { id } | Operation::RevokeLease { id } => self.allows_lease(rights, *id, Write),
             Operation::Compact { .. } => rights.cover_key(&Literal::key_of_bytes(COMPACTION_KEY), Write),
             // Only operators and users with the role root may send these. `Users::check` accepts them without this
             // check.
@@ -79,25 +79,26 @@ impl Store {
         }
     }
 
-    fn permits_query(&self, rights: &Rights<'_>, query: &KvQuery) -> bool {
+    fn allows_query(&self, rights: &Rights<'_>, query: &KvQuery) -> bool {
         match query {
             KvQuery::Get { key } | KvQuery::Written { key } => rights.cover_key(key, Read),
             KvQuery::Range(range) => rights.cover_range(&range.keys, Read),
             KvQuery::Events { keys, .. } => rights.cover_range(keys, Read),
-            KvQuery::Lease { id, keys_from: Some(_) } => self.permits_lease(rights, *id, Read),
+            KvQuery::Lease { id, keys_from: Some(_) } => self.allows_lease(rights, *id, Read),
             KvQuery::Lease { keys_from: None, .. } | KvQuery::Leases { .. } | KvQuery::Status => true,
-            KvQuery::Users(query) => rights.permit_query(query),
+            KvQuery::Users(query) => rights.allows_query(query),
         }
     }
 
     /// Returns whether the rights cover all keys of a lease. A lease without keys is open to every user.
-    fn permits_lease(&self, rights: &Rights<'_>, id: LeaseId, access: Access) -> bool {
+    fn allows_lease(&self, rights: &Rights<'_>, id: LeaseId, access: Access) -> bool {
         // Returns the first key of the lease at or after `start`. With it, `cover` skips all keys within one
         // permission.
         let next = |start: &[u8]| {
             let mut later = self.timers.keys_of(id)?.range::<[u8], _>((Bound::Included(start), Bound::Unbounded));
             later.next().map(|key| &**key)
         };
+        // No key is below the empty one, so this begins with the first key of the lease.
         next(&[]).is_none_or(|first| rights.cover(first, next, access))
     }
 }

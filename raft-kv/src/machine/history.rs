@@ -21,11 +21,11 @@ use std::iter;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::budget::Budget;
 use super::canonical_key::CanonicalKey;
 use super::count;
 use super::hash_sum::HashSum;
 use super::stored::{STORED_OVERHEAD_BYTES, Slot, StoredValue};
+use super::work_limit::WorkLimit;
 
 /// The changes with the numbers `first..end`.
 #[derive(Clone, Debug)]
@@ -219,7 +219,7 @@ impl History {
         revision: u64,
         mut current: Option<&'a StoredValue>,
         last_change: u64,
-        budget: &mut Budget,
+        work_limit: &mut WorkLimit,
     ) -> Option<&'a StoredValue> {
         // Walks back through the changes after `revision`. The oldest of them has replaced the wanted record. A
         // shortcut is taken unless it leads too far back.
@@ -228,7 +228,8 @@ impl History {
         for change in changes {
             current = change.before.as_ref();
             raft_core::mark!(EarlierRecordRead);
-            budget.scan(&[]);
+            // A step compares no key, so it costs only the fixed work of a scan.
+            work_limit.scan(&[]);
         }
         current
     }

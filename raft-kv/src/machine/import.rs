@@ -133,6 +133,7 @@ impl KvMachine {
 impl Importer {
     fn new(quota: Option<u64>) -> Self {
         let quota = quota.unwrap_or(u64::MAX);
+        // The changes are read backwards, so the position begins above all of them.
         Self { store: Store::default(), quota, deleted: BTreeSet::new(), position: (u64::MAX, u64::MAX) }
     }
 
@@ -194,6 +195,7 @@ impl Importer {
         let meta = RecordMeta { create_revision, mod_revision, version, lifetime };
         let record = ValueRecord { literal: None, value: &Value::of_bytes(value).0, written: IMPORTED_AT, meta };
         let stored = self.store.sum.hashed(canonical, &record);
+        // The store gets no history, and the number 0 means "no change".
         self.store.set(canonical, Some(Slot { stored, last_change: 0 }));
         Ok(())
     }

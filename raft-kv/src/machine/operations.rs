@@ -12,7 +12,7 @@
 //! ```
 //!
 //! Every server applies each command, so a costly one would stall the whole cluster. Operations therefore charge their
-//! work to a `Budget`, and a command that exceeds it is aborted.
+//! work to a `WorkLimit`, and a command that exceeds it is aborted.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -22,10 +22,10 @@ use std::time::Duration;
 
 use raft_core::machine::Position;
 
-use super::budget::Budget;
 use super::count;
 use super::store::Store;
 use super::stored::StoredValue;
+use super::work_limit::WorkLimit;
 use crate::command::{
     Condition, Edit, EditError, Expiry, Field, ITEM_WORK, Key, KeyRange, KvQuery, LeaseId, Lifetime, Operation,
     OperationOutcome, Operations, Outcomes, QueryReply, StoreError, Value,
@@ -36,7 +36,7 @@ pub(super) struct Execution<'a> {
     pub(super) store: &'a mut Store,
     /// The position of the command in the log.
     pub(super) at: &'a Position,
-    pub(super) budget: Budget,
+    pub(super) work_limit: WorkLimit,
 }
 
 /// Returns whether no later operation of the command can abort it. It is a closure because it scans these operations,
@@ -50,7 +50,7 @@ impl Execution<'_> {
         if !outcomes.is_committed() {
             self.store.roll_back();
             // If a large delete was undone, the client could repeat it forever. See `delete_range`.
-            let backoff = self.budget.backoff();
+            let backoff = self.work_limit.backoff();
             if !backoff.is_zero() {
                 self.store.revisions.backoff_end = self.store.time.now.saturating_add(backoff);
             }
@@ -63,6 +63,7 @@ impl Execution<'_> {
     fn apply_all(&mut self, operations: &[Operation<&[u8]>]) -> Outcomes {
         // Most commands have one operation, which needs neither branches nor a `Vec` of outcomes.
         if let [single] = operations {
+            // No later operation can abort the command.
             return self.apply(single, &|_| true).unwrap_or_else(OperationOutcome::Failed).into();
         }
 
@@ -150,13 +151,13 @@ impl Execution<'_> {
             Operation::ChangeUsers(change) => {
                 // `make_mut` copies all users if they are shared, for example with a snapshot. That differs between
                 // servers, so the copy is always charged.
-                self.budget.spend(self.store.users.bytes());
+                self.work_limit.spend(self.store.users.bytes());
                 Arc::make_mut(&mut self.store.users).apply(change)?;
                 self.applied()
             }
         };
 
-        self.budget.check()?;
+        self.work_limit.check()?;
         Ok(outcome)
     }
 
@@ -187,7 +188,7 @@ impl Execution<'_> {
             }
             Some(stored) => {
                 raft_core::mark!(SwapRefused);
-                self.budget.reply_with(stored.value().len());
+                self.work_limit.reply_with(stored.value().len());
                 OperationOutcome::NotSwapped { actual: Some(stored.owned_value()) }
             }
             None => OperationOutcome::NotSwapped { actual: None },
@@ -206,13 +207,13 @@ impl Execution<'_> {
 
         // Records are immutable, so a new lifetime needs a copy of the value.
         let stored = self.store.get(key.canonical).ok_or(StoreError::KeyNotFound)?.clone();
-        self.budget.spend(stored.value().len());
+        self.work_limit.spend(stored.value().len());
         self.store_with(key, stored.value(), lifetime)
     }
 
     fn copy(&mut self, key: &Key<&[u8]>, source: &[u8]) -> Result<(), StoreError> {
         let stored = self.store.get(source).ok_or(StoreError::KeyNotFound)?.clone();
-        self.budget.spend(stored.value().len());
+        self.work_limit.spend(stored.value().len());
         self.store_with(key, stored.value(), Some(stored.lifetime()))
     }
 
@@ -237,36 +238,36 @@ impl Execution<'_> {
 
     /// Edits the text of a value, and returns its new length.
     fn edit(&mut self, key: &Key<&[u8]>, edit: &Edit) -> Result<u64, EditError> {
-        self.budget.spend(edit.work());
+        self.work_limit.spend(edit.work());
         let text = match self.store.get(key.canonical) {
             Some(stored) => Some(Value::text(stored.value()).ok_or(EditError::NoText)?),
             None => None,
         };
         let edited = edit.apply(text.as_deref())?;
-        self.budget.spend(edited.len());
+        self.work_limit.spend(edited.len());
         self.store.put(key, &Value::of_bytes(&edited).0, None, self.at.index);
         Ok(count(edited.len()))
     }
 
     /// Deletes the keys in a range.
     ///
-    /// A delete may exceed the budget: a key is deleted only once, so the writes have already paid for it (fault P9).
-    /// That does not hold for a delete that is rolled back, which a client could repeat forever. So the rollback of a
-    /// large one starts a *backoff*, during which a delete that may be undone must stay within the budget.
+    /// A delete may exceed the work limit: a key is deleted only once, so the writes have already paid for it (fault
+    /// P9). That does not hold for a delete that is rolled back, which a client could repeat forever. So the rollback
+    /// of a large one starts a *backoff*, during which a delete that may be undone must stay within the work limit.
     fn delete_range(&mut self, keys: &KeyRange, will_commit: WillCommit<'_>) -> Result<OperationOutcome, StoreError> {
         let mut selected = Vec::new();
         for (canonical, _) in self.store.pairs.starting_at(&keys.start).take_while(|(key, _)| keys.ends_after(key)) {
             let work = canonical.len().saturating_add(ITEM_WORK);
-            self.budget.spend(work);
+            self.work_limit.spend(work);
             let is_in_backoff = self.store.time.now < self.store.revisions.backoff_end;
             if !is_in_backoff {
                 // The key is free. The raised limit determines the backoff if the command is rolled back.
-                self.budget.raise_limit(work);
-            } else if self.budget.is_exceeded() && will_commit(self.store) {
+                self.work_limit.raise_limit(work);
+            } else if self.work_limit.is_exceeded() && will_commit(self.store) {
                 // Nothing can undo this delete, so it needs no limit.
-                self.budget.raise_limit(usize::MAX);
+                self.work_limit.raise_limit(usize::MAX);
             }
-            self.budget.check()?;
+            self.work_limit.check()?;
             selected.push(canonical.clone());
         }
 
@@ -298,14 +299,15 @@ impl Execution<'_> {
 
     /// Answers a query within a transaction, whose earlier changes it sees.
     fn read(&mut self, query: &KvQuery, expected: Option<&QueryReply>) -> Result<OperationOutcome, StoreError> {
-        let reply = self.store.answer(query, &mut self.budget);
+        let reply = self.store.answer(query, &mut self.work_limit);
         // `answer` does not charge the value of a get. It counts here, because all replies together must fit into a
         // frame.
         if reply.bytes() > 0 {
-            self.budget.reply_with(reply.bytes());
+            self.work_limit.reply_with(reply.bytes());
         }
-        // `answer` cuts a range short once the budget is exceeded. A transaction cannot continue it later, so it fails.
-        self.budget.check()?;
+        // `answer` cuts a range short once the work limit is exceeded. A transaction cannot continue it later, so it
+        // fails.
+        self.work_limit.check()?;
         match reply {
             QueryReply::Failed(error) => Err(error),
             reply => {
@@ -318,7 +320,7 @@ impl Execution<'_> {
     /// Returns whether all conditions hold.
     fn check(&mut self, conditions: &[Condition]) -> Result<bool, StoreError> {
         for condition in conditions {
-            if !self.store.holds(condition, &mut self.budget)? {
+            if !self.store.holds(condition, &mut self.work_limit)? {
                 return Ok(false);
             }
         }
@@ -327,7 +329,7 @@ impl Execution<'_> {
 }
 
 impl Store {
-    /// Whether the operation needs no budget and aborts no transaction, whatever precedes it there.
+    /// Whether the operation needs no work limit and aborts no transaction, whatever precedes it there.
     fn cannot_fail(&self, operation: &Operation<&[u8]>) -> bool {
         match operation {
             Operation::Write { value: Some(_), expiry: Expiry::Lease(id), .. } => self.timers.lease(*id).is_some(),
@@ -339,7 +341,7 @@ impl Store {
     }
 
     /// Returns whether the condition holds for every key in its range.
-    fn holds(&self, condition: &Condition, budget: &mut Budget) -> Result<bool, StoreError> {
+    fn holds(&self, condition: &Condition, work_limit: &mut WorkLimit) -> Result<bool, StoreError> {
         let Condition { keys, comparison, field, ignores_own_writes } = condition;
 
         // The committed revision is the state before this transaction.
@@ -351,18 +353,18 @@ impl Store {
         };
 
         let mut has_keys = false;
-        budget.spend(ITEM_WORK);
+        work_limit.spend(ITEM_WORK);
         for key in self.keys_at(keys, revision) {
-            budget.check()?;
-            let Some(stored) = self.record_at(key, revision, budget) else { continue };
+            work_limit.check()?;
+            let Some(stored) = self.record_at(key, revision, work_limit) else { continue };
             has_keys = true;
-            budget.spend(comparison_work);
-            budget.check()?;
+            work_limit.spend(comparison_work);
+            work_limit.check()?;
             if !comparison.holds(self.compare(stored, field)) {
                 return Ok(false);
             }
         }
-        budget.check()?;
+        work_limit.check()?;
         if has_keys {
             return Ok(true);
         }
@@ -380,6 +382,7 @@ impl Store {
             Field::Version(version) => Some(meta.version.cmp(version)),
             Field::CreateRevision(revision) => Some(meta.create_revision.cmp(revision)),
             Field::ModRevision(revision) | Field::LastChange(revision) => Some(meta.mod_revision.cmp(revision)),
+            // No lease has the id 0, so it stands for a key without one.
             Field::Lease(id) => Some(meta.lifetime.lease().unwrap_or(LeaseId(0)).cmp(id)),
             Field::Value(value) if stored.value() == value.0 => Some(Ordering::Equal),
             Field::Value(_) => None,

@@ -4,7 +4,7 @@
 //! (`answer_encoded`). A get is one lookup in the pairs; `ranges.rs` answers the queries for ranges and events.
 //! Transactions use `Store::answer` for their reads too.
 //!
-//! Other requests wait while a query runs, so a `Budget` limits the work of each request. A request that reaches a
+//! Other requests wait while a query runs, so a `WorkLimit` bounds the work of each request. A request that reaches a
 //! limit gets only its first replies, and the client sends the remaining queries again.
 
 use std::borrow::Borrow;
@@ -13,9 +13,9 @@ use std::ops::Bound;
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::budget::Budget;
 use super::store::Store;
 use super::stored::StoredValue;
+use super::work_limit::WorkLimit;
 use super::{KvMachine, count};
 use crate::command::{
     EventPage, InlineList, KvQuery, LeaseId, LeasePage, PAGE_ITEMS_MAX, QUERIES_MAX, QueryReply, READ_BYTES_MAX,
@@ -58,7 +58,7 @@ impl EventSource for KvMachine {
     }
 
     fn events(&self, EventQuery { keys, from, detail }: &EventQuery) -> Result<EventPage, StoreError> {
-        self.store.events(keys, (from.revision, from.skip), *detail, &mut Budget::of_query())
+        self.store.events(keys, (from.revision, from.skip), *detail, &mut WorkLimit::of_query())
     }
 }
 
@@ -82,7 +82,7 @@ impl Store {
         }
 
         let mut replies = Vec::with_capacity(queries.len());
-        let mut budget = Budget::of_query();
+        let mut work_limit = WorkLimit::of_query();
         let mut value_bytes = 0_usize;
         for query in queries {
             let reply = match query.borrow() {
@@ -98,25 +98,25 @@ impl Store {
                     found(value)
                 }
 
-                // These queries can be costly, so none begins once the budget is exceeded.
+                // These queries can be costly, so none begins once the work limit is exceeded.
                 KvQuery::Range(_)
                 | KvQuery::Events { .. }
                 | KvQuery::Lease { .. }
                 | KvQuery::Leases { .. }
                 | KvQuery::Users(_)
-                    if budget.is_exceeded() =>
+                    if work_limit.is_exceeded() =>
                 {
                     break;
                 }
-                query => self.answer(query, &mut budget).into(),
+                query => self.answer(query, &mut work_limit).into(),
             };
             replies.push(reply);
         }
         replies.into()
     }
 
-    /// Answers one query. Ranges, events and the keys of a lease end early once the budget is exceeded.
-    pub(super) fn answer(&self, query: &KvQuery, budget: &mut Budget) -> QueryReply {
+    /// Answers one query. Ranges, events and the keys of a lease end early once the work limit is exceeded.
+    pub(super) fn answer(&self, query: &KvQuery, work_limit: &mut WorkLimit) -> QueryReply {
         match query {
             KvQuery::Get { key } => QueryReply::Value { value: self.get(key).map(StoredValue::owned_value) },
             KvQuery::Written { key } => {
@@ -125,28 +125,28 @@ impl Store {
                 QueryReply::Written { height: stored.map(|stored| stored.contents().written.0), checksum }
             }
             KvQuery::Range(range) => {
-                self.range(range, budget).map_or_else(QueryReply::Failed, |page| QueryReply::Range(page.into()))
+                self.range(range, work_limit).map_or_else(QueryReply::Failed, |page| QueryReply::Range(page.into()))
             }
             KvQuery::Events { keys, from, skip, detail } => {
-                let page = self.events(keys, (*from, *skip), *detail, budget);
+                let page = self.events(keys, (*from, *skip), *detail, work_limit);
                 page.map_or_else(QueryReply::Failed, |page| QueryReply::Events(page.into()))
             }
             KvQuery::Lease { id, keys_from } => {
-                QueryReply::Lease(self.lease_page(*id, keys_from.as_deref(), budget).into())
+                QueryReply::Lease(self.lease_page(*id, keys_from.as_deref(), work_limit).into())
             }
             KvQuery::Leases { after } => {
                 let leases: Vec<_> =
                     self.timers.leases_after(Bound::Excluded(*after)).take(PAGE_ITEMS_MAX as usize).collect();
                 // A lease has no key or value, so it costs only the fixed work of an item.
                 for _ in &leases {
-                    budget.reply_with(0);
+                    work_limit.reply_with(0);
                 }
                 QueryReply::Leases(leases)
             }
             KvQuery::Status => QueryReply::Status(self.status().into()),
             KvQuery::Users(query) => {
                 // The size of all users is an upper bound for the reply.
-                budget.reply_with(if **query == UserQuery::Status { 0 } else { self.users.bytes() });
+                work_limit.reply_with(if **query == UserQuery::Status { 0 } else { self.users.bytes() });
                 self.users
                     .answer(query)
                     .map_or_else(|error| QueryReply::Failed(error.into()), |reply| QueryReply::Users(reply.into()))
@@ -168,16 +168,17 @@ impl Store {
         }
     }
 
-    /// Returns a lease, and its keys from `keys_from` on, as far as the budget allows.
-    fn lease_page(&self, id: LeaseId, keys_from: Option<&[u8]>, budget: &mut Budget) -> LeasePage {
+    /// Returns a lease, and its keys from `keys_from` on, as far as the work limit allows.
+    fn lease_page(&self, id: LeaseId, keys_from: Option<&[u8]>, work_limit: &mut WorkLimit) -> LeasePage {
         let mut page = LeasePage { lease: self.timers.lease(id), keys: Vec::new(), more: false };
+        // The lease has no keys, or the query does not ask for them.
         let Some((attached, first)) = self.timers.keys_of(id).zip(keys_from) else { return page };
         for canonical in attached.range::<[u8], _>((Bound::Included(first), Bound::Unbounded)) {
-            if budget.is_exceeded() {
+            if work_limit.is_exceeded() {
                 page.more = true;
                 break;
             }
-            budget.reply_with(canonical.len());
+            work_limit.reply_with(canonical.len());
             page.keys.push(Bytes::copy_from_slice(canonical));
         }
         page

@@ -4,7 +4,7 @@
 //! the current keys with the recently deleted ones, and follows the changes of each key backwards. The *events* of a
 //! watch are the changes in the history that concern its keys.
 //!
-//! Both reads can be of any size, so they stop once their `Budget` is exceeded, and return where to continue. Such a
+//! Both reads can be of any size, so they stop once their `WorkLimit` is exceeded, and return where to continue. Such a
 //! part is a *slice* of a range, or a *page* of events.
 
 use std::iter;
@@ -12,11 +12,11 @@ use std::iter;
 use bytes::Bytes;
 use raft_core::mark;
 
-use super::budget::Budget;
 use super::canonical_key::CanonicalKey;
 use super::history::Change;
 use super::store::Store;
 use super::stored::StoredValue;
+use super::work_limit::WorkLimit;
 use crate::command::{EventDetail, EventPage, KeyEvent, KeyRange, RangePage, RangeQuery, StoreError};
 
 /// A key that exists, or whose deletion is in the history.
@@ -30,8 +30,8 @@ pub(super) struct KnownKey<'a> {
 }
 
 impl Store {
-    /// Returns the records that the query selects. If the budget is exceeded, the result is only a slice of them.
-    pub(super) fn range(&self, query: &RangeQuery, budget: &mut Budget) -> Result<RangePage, StoreError> {
+    /// Returns the records that the query selects. If the work limit is exceeded, the result is only a slice of them.
+    pub(super) fn range(&self, query: &RangeQuery, work_limit: &mut WorkLimit) -> Result<RangePage, StoreError> {
         let revision = match query.revision {
             Some(requested) => self.check_readable(requested)?,
             None => self.revision(),
@@ -40,12 +40,12 @@ impl Store {
         let mut page = RangePage { revision: self.revision(), ..RangePage::default() };
         let mut selected = Vec::new();
         for key in self.keys_at(&query.keys, revision) {
-            if budget.is_exceeded() {
+            if work_limit.is_exceeded() {
                 mark!(RangeSliced);
                 page.next_slice = Some(Bytes::copy_from_slice(key.canonical));
                 break;
             }
-            let Some(stored) = self.record_at(key, revision, budget) else { continue };
+            let Some(stored) = self.record_at(key, revision, work_limit) else { continue };
             page.count = page.count.saturating_add(1);
             let meta = stored.meta();
             if !query.selects(&meta) {
@@ -57,9 +57,10 @@ impl Store {
             let is_full = query.limit == 0 || (query.is_in_key_order() && selected.len() >= query.records_max());
             if is_full {
                 page.more = true;
+                // The remaining keys matter only for the count.
                 if query.counts_all { continue } else { break }
             }
-            count_record(key.canonical, stored, query.returns_values(), budget);
+            count_record(key.canonical, stored, query.returns_values(), work_limit);
             selected.push((key.canonical, meta, stored));
         }
 
@@ -112,29 +113,29 @@ impl Store {
         &'a self,
         key: KnownKey<'a>,
         revision: u64,
-        budget: &mut Budget,
+        work_limit: &mut WorkLimit,
     ) -> Option<&'a StoredValue> {
         let KnownKey { canonical, current, last_change } = key;
-        budget.scan(canonical);
+        work_limit.scan(canonical);
 
         // A key that has not changed since then needs no search in the history.
         if current.is_some_and(|stored| stored.mod_revision() <= revision) {
             return current;
         }
-        self.history.record_at(revision, current, last_change, budget)
+        self.history.record_at(revision, current, last_change, work_limit)
     }
 
     /// Returns the next page of events for these keys. It begins at the revision `from`, after `skip` changes of that
     /// revision.
     ///
-    /// A page ends once the budget is exceeded. It has either whole revisions, or a part of the single revision `from`,
-    /// if that is too large for one page.
+    /// A page ends once the work limit is exceeded. It has either whole revisions, or a part of the single revision
+    /// `from`, if that is too large for one page.
     pub(super) fn events(
         &self,
         keys: &KeyRange,
         (from, skip): (u64, u32),
         detail: EventDetail,
-        budget: &mut Budget,
+        work_limit: &mut WorkLimit,
     ) -> Result<EventPage, StoreError> {
         // The history has lost changes that the watcher needs. A `from` of 0 counts as 1, so that it is accepted as
         // long as nothing was removed.
@@ -151,7 +152,7 @@ impl Store {
 
         // The changes come either from the links of the watched keys, or from a scan of all changes. A page that
         // continues within a revision always scans.
-        let few = if skip == 0 { self.few_changes(keys, from, budget) } else { None };
+        let few = if skip == 0 { self.few_changes(keys, from, work_limit) } else { None };
         let all = if few.is_none() { Some((u64::from(skip)..).zip(self.history.since(from, skip))) } else { None };
         let changes = few.into_iter().flatten().chain(all.into_iter().flatten());
 
@@ -160,7 +161,7 @@ impl Store {
         for (position, change) in changes.take_while(|(_, change)| change.revision <= revision) {
             let is_later = change.revision > from;
             // The revision `from` is split only after an event, so a page that ends within it is never empty.
-            let is_full = budget.is_exceeded() && (is_later || !page.events.is_empty());
+            let is_full = work_limit.is_exceeded() && (is_later || !page.events.is_empty());
             // The last part of a split revision does not share its page with later revisions.
             let ends_split_revision = is_later && skip > 0;
             if is_full || ends_split_revision {
@@ -175,9 +176,9 @@ impl Store {
                 break;
             }
 
-            budget.scan(&change.canonical);
+            work_limit.scan(&change.canonical);
             if keys.contains(&change.canonical) {
-                page.events.extend(event(change, detail, budget));
+                page.events.extend(event(change, detail, work_limit));
             }
         }
         Ok(page)
@@ -189,12 +190,13 @@ impl Store {
     /// It follows the links of each key instead of scanning the history, so a watch does not pay for the writes that do
     /// not concern it (fault P9). That is faster only for few keys and changes. So it gives up, and returns `None`,
     /// once it has cost a small part of the scan.
-    fn few_changes(&self, keys: &KeyRange, from: u64, budget: &mut Budget) -> Option<Vec<(u64, &Change)>> {
+    fn few_changes(&self, keys: &KeyRange, from: u64, work_limit: &mut WorkLimit) -> Option<Vec<(u64, &Change)>> {
         let first = self.history.first_since(from);
-        let mut attempt = Budget::of_shortcut(self.history.end().saturating_sub(first));
+        let mut attempt = WorkLimit::of_shortcut(self.history.end().saturating_sub(first));
+        // Charges one step, and returns `None` to give up. A step that compares no key passes an empty slice.
         let mut scan = |compared: &[u8]| {
             attempt.scan(compared);
-            budget.scan(compared);
+            work_limit.scan(compared);
             attempt.check().ok()
         };
         scan(&[])?;
@@ -213,14 +215,14 @@ impl Store {
     }
 }
 
-/// Converts a change to an event with the requested detail, and charges it to the budget. Returns `None` only for a
+/// Converts a change to an event with the requested detail, and charges it to the work limit. Returns `None` only for a
 /// change without any record, which does not exist.
-fn event(change: &Change, detail: EventDetail, budget: &mut Budget) -> Option<KeyEvent> {
+fn event(change: &Change, detail: EventDetail, work_limit: &mut WorkLimit) -> Option<KeyEvent> {
     let Change { canonical, revision, before, after, .. } = change;
     let before = before.as_ref();
     let with_value = detail != EventDetail::Keys;
     let mut record = |stored: &StoredValue| {
-        count_record(canonical, stored, with_value, budget);
+        count_record(canonical, stored, with_value, work_limit);
         stored.record(canonical, with_value)
     };
     let new = after.as_ref().map(&mut record);
@@ -231,12 +233,12 @@ fn event(change: &Change, detail: EventDetail, budget: &mut Budget) -> Option<Ke
         Some(new) => new.key.clone(),
         None => before?.owned_key(canonical),
     };
-    budget.reply_with(canonical.len());
+    work_limit.reply_with(canonical.len());
     Some(KeyEvent { revision: *revision, key, new, previous })
 }
 
-/// Charges the budget for a record in a reply.
-fn count_record(canonical: &[u8], stored: &StoredValue, with_value: bool, budget: &mut Budget) {
+/// Charges the work limit for a record in a reply.
+fn count_record(canonical: &[u8], stored: &StoredValue, with_value: bool, work_limit: &mut WorkLimit) {
     let omitted = if with_value { 0 } else { stored.value().len() };
-    budget.reply_with(stored.pair_bytes(canonical).saturating_sub(omitted));
+    work_limit.reply_with(stored.pair_bytes(canonical).saturating_sub(omitted));
 }

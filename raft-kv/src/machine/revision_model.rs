@@ -540,7 +540,7 @@ proptest! {
             .collect();
         let keys = after.as_deref().into_iter().fold(KeyRange::prefix(&prefix), KeyRange::after);
         let query = RangeQuery { limit: limit.into(), ..RangeQuery::new(keys) };
-        let page = store.range(&query, &mut Budget::of_query()).unwrap();
+        let page = store.range(&query, &mut WorkLimit::of_query()).unwrap();
         prop_assert_eq!(page.more, all.len() > limit as usize);
         prop_assert!(page.records.iter().map(|record| &record.key.canonical).eq(all.into_iter().take(limit as usize)));
     }

@@ -278,6 +278,7 @@ impl Store {
     /// Makes the revisions before this one unreadable at once. Their changes stay for a grace period, for the watchers.
     pub(super) fn compact(&mut self, revision: u64) -> Result<(), StoreError> {
         let Revisions { committed, compacted, .. } = self.revisions;
+        // A compaction must advance, so the error names the oldest revision at which one is possible.
         if revision <= compacted {
             return Err(StoreError::Compacted { oldest: compacted.saturating_add(1) });
         } else if revision > committed {

@@ -59,13 +59,9 @@ impl Users {
         })
     }
 
-    /// Identifies the caller, and asks `permits` unless the caller may do everything.
+    /// Identifies the caller, and asks `allows` unless the caller may do everything.
     #[inline]
-    pub(crate) fn check(
-        &self,
-        caller: &Caller<'_>,
-        permits: impl FnOnce(&Rights<'_>) -> bool,
-    ) -> Result<(), UserError> {
+    pub(crate) fn check(&self, caller: &Caller<'_>, allows: impl FnOnce(&Rights<'_>) -> bool) -> Result<(), UserError> {
         if !self.is_enabled {
             // Only passwords protect the port of an exposed caller. While users are off, nothing would protect it.
             return require(!matches!(caller, Caller::Exposed { .. }), UserError::NoUser);
@@ -86,8 +82,8 @@ impl Users {
             }
         };
 
-        let is_permitted = user.roles.contains(ROOT) || permits(&Rights { users: self, name, user });
-        require(is_permitted, UserError::PermissionDenied)
+        let is_allowed = user.roles.contains(ROOT) || allows(&Rights { users: self, name, user });
+        require(is_allowed, UserError::PermissionDenied)
     }
 }
 
@@ -124,7 +120,7 @@ impl<'a> Rights<'a> {
     }
 
     /// Whether the user may send this query. Users may see their own roles, and the permissions of these.
-    pub(crate) fn permit_query(&self, query: &UserQuery) -> bool {
+    pub(crate) fn allows_query(&self, query: &UserQuery) -> bool {
         match query {
             UserQuery::Status => true,
             UserQuery::Users | UserQuery::Roles => false,

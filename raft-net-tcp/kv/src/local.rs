@@ -111,7 +111,8 @@ impl LocalStore {
 
     /// Applies the operations as one command: atomically, and exactly once. Returns their outcomes.
     ///
-    /// The writes of one `client` keep their order, see [`Inbox::write_for`]. This is no `async fn`, so that the future
+    /// The writes of one `client` keep their order if the write filter admits them at once. Renewals of leases are an
+    /// exception: they may overtake the others, see [`Inbox::write_for`]. This is no `async fn`, so that the future
     /// does not borrow the operations, and an admitted write is submitted before the first poll.
     pub(crate) fn write_for(
         &self,

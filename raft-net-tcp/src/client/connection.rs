@@ -270,6 +270,7 @@ impl Identity {
     fn hello(&self, server: Option<NodeId>) -> Hello {
         let receiver = server.map(|id| u64::from(id.0));
         let Self { cluster, group, client, role, .. } = *self;
+        // Only servers have a process number, so a client sends 0.
         Hello { version: PROTOCOL_VERSION, cluster, sender: client, receiver, role, group, process: 0 }
     }
 }

@@ -71,6 +71,7 @@ impl Client {
         loop {
             let is_over = Instant::now() >= search.deadline;
             self.target = self.target.or_else(|| self.search_order().next());
+            // There is no target only if the client has neither a server nor an address.
             let Some(server) = self.target else { return Err(search.final_error()) };
             if is_over {
                 return Err(search.final_error());

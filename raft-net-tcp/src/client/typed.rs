@@ -42,12 +42,12 @@ impl<A: Replicated<Command: Serialize + DeserializeOwned, Reply: DeserializeOwne
     /// Applies a command exactly once, also if the leader changes, and returns its reply.
     ///
     /// # Errors
-    /// The command was not applied. If [`ClientError::is_unknown`] holds, it may have been, or may still be until this
-    /// client's next write.
+    /// The command was not applied, unless [`ClientError::is_unknown`] holds. Then it may have been, or may still be
+    /// until this client's next write. `ReplyLost` counts as unknown too, although its command was certainly applied.
     pub async fn write(&mut self, command: &A::Command) -> Result<A::Reply, ClientError> {
         let command = raft_typed::encode_command(command).map_err(malformed)?;
         let reply = self.client.write(&command).await?.value;
-        // The command was applied, so this error must not be `Malformed`, which would invite a retry.
+        // The command was applied, so this error must count as unknown. `Malformed` does not, and would invite a retry.
         raft_typed::decode(&reply).map_err(|error| ClientError::ReplyLost { what: error.to_string() })
     }
 

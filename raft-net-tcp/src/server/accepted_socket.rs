@@ -21,7 +21,7 @@ use crate::tls::Socket;
 #[derive(Debug)]
 pub struct AcceptedSocket {
     pub(super) socket: Socket,
-    pub(super) host: IpAddr,
+    pub(super) ip: IpAddr,
     pub(super) name: Option<String>,
     pub(super) needs_password: bool,
     pub(super) buffers: BufferShare,
@@ -31,10 +31,10 @@ impl AcceptedSocket {
     /// An empty buffer may keep this capacity without [counting](Self::count_buffers) it.
     pub const IDLE_CAPACITY_MAX: usize = buffer_budget::IDLE_CAPACITY_MAX;
 
-    /// Returns the address of the client, or its /64 network in IPv6. Use it to share a resource between hosts.
+    /// Returns the address of the client, or its /64 network in IPv6. Use it to share a resource between IP addresses.
     #[must_use]
-    pub const fn host(&self) -> IpAddr {
-        self.host
+    pub const fn ip(&self) -> IpAddr {
+        self.ip
     }
 
     /// The common name in the verified certificate of the client.

@@ -11,8 +11,8 @@ use tokio::task::AbortHandle;
 /// Limits the number of tasks that serve connections of unknown clients. The ports of a server use it, and so can a
 /// port of your own.
 ///
-/// A new connection is always accepted. At the limit, the remote host with the most connections loses its oldest one.
-/// So idle connections lock out nobody, and a flood from one host does not affect other hosts.
+/// A new connection is always accepted. At the limit, the IP address with the most connections loses its oldest one.
+/// So idle connections lock out nobody, and a flood from one IP address does not affect others.
 #[derive(Debug)]
 pub struct AnonymousConnections {
     max: usize,
@@ -34,27 +34,27 @@ impl AnonymousConnections {
         if self.tasks.len() >= self.max {
             self.evict_one();
         }
-        self.tasks.push_back((host(from), task));
+        self.tasks.push_back((client_ip(from), task));
         self.tasks.len() > self.max / 2
     }
 
-    /// Aborts the oldest task of the hosts with the most tasks.
+    /// Aborts the oldest task of the IP addresses with the most tasks.
     fn evict_one(&mut self) {
         let mut counts = BTreeMap::<IpAddr, usize>::new();
-        for (host, _) in &self.tasks {
-            *counts.entry(*host).or_default() += 1;
+        for (ip, _) in &self.tasks {
+            *counts.entry(*ip).or_default() += 1;
         }
         let most = counts.values().max();
-        let Some(oldest) = self.tasks.iter().position(|(host, _)| counts.get(host) == most) else { return };
+        let Some(oldest) = self.tasks.iter().position(|(ip, _)| counts.get(ip) == most) else { return };
         if let Some((_, task)) = self.tasks.remove(oldest) {
             task.abort();
         }
     }
 }
 
-/// Returns the address that identifies a remote host. In IPv6 that is its /64 network, because one host can use all
-/// addresses of it.
-pub(super) fn host(address: IpAddr) -> IpAddr {
+/// Returns the address that identifies a remote machine. In IPv6 that is its /64 network, because one machine can use
+/// all addresses of it.
+pub(super) fn client_ip(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         address => address,
@@ -66,13 +66,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn n14_a_flood_from_one_host_displaces_only_its_own_connections() {
+    async fn n14_a_flood_from_one_ip_displaces_only_its_own_connections() {
         let mut connections = AnonymousConnections::new(3);
-        let hosts = ["10.0.0.1", "fd00::1", "fd00::2", "fd00::3", "fd00::4"];
-        let tasks = hosts.map(|host| {
+        let ips = ["10.0.0.1", "fd00::1", "fd00::2", "fd00::3", "fd00::4"];
+        let tasks = ips.map(|ip| {
             let (finish, finished) = tokio::sync::oneshot::channel::<()>();
             let task = tokio::spawn(finished);
-            connections.insert(host.parse().unwrap(), task.abort_handle());
+            connections.insert(ip.parse().unwrap(), task.abort_handle());
             (finish, task)
         });
         let mut aborted = Vec::new();

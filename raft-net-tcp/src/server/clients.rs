@@ -100,7 +100,7 @@ impl GroupEndpoint {
     pub(super) fn serve_client(
         &self,
         client: ClientIdentity,
-        host: IpAddr,
+        ip: IpAddr,
         place: ConnectionPlace,
         mut socket: Socket,
         mut frames: FrameReader,
@@ -113,11 +113,12 @@ impl GroupEndpoint {
             move_to_this_thread(&mut socket);
             let (input, output) = split(socket);
             let options = &endpoint.tcp.options;
+            // Responses to clients have no artificial delay.
             let queue =
                 SendQueue::new(Duration::ZERO, CLIENT_FRAME_BYTES_MAX, options.connections.client_queue_bytes_max);
             let task = ClientTask {
                 buffers: endpoint.tcp.buffers.share(),
-                requester: endpoint.requester(client, host),
+                requester: endpoint.requester(client, ip),
                 endpoint,
                 place,
                 last_received: now,
@@ -324,6 +325,7 @@ impl ClientTask {
         if is_first_reason && *reason != CloseReason::ShuttingDown {
             self.endpoint.log_closed(self.requester.client, reason);
         }
+        // This frees the buffered input. The new reader gets no bytes, so its limit for frames does not matter.
         self.frames = FrameReader::new(0);
         self.output.close(reason);
     }

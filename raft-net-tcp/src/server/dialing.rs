@@ -115,6 +115,7 @@ impl Endpoint {
         let HandshakePolicy { cluster, this, process } = self.policy;
         let sender = u64::from(this.0);
         let receiver = Some(u64::from(target.peer.0));
+        // Servers always name group 0, because all groups share their connections.
         let hello = Hello { version: PROTOCOL_VERSION, cluster, sender, receiver, role, group: GroupId(0), process };
         handshake::connect(&target.address.address, Some(target.peer), self.tcp.options.tls.as_ref(), hello).await
     }

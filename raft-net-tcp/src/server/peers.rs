@@ -529,8 +529,9 @@ impl Process {
 impl PeerConnection {
     /// Queues a message. Returns `false` if it is dropped.
     fn push(&mut self, group: GroupId, message: Message) -> bool {
-        // The send queue has a fixed order, so it takes only about one quantum. Further messages wait in the backlog,
-        // where the groups are served round-robin. No message may overtake those.
+        // The send queue has a fixed order, so it takes only about one quantum: the bytes that a group may send before
+        // the next one. Further messages wait in the backlog, where the groups are served round-robin. No message may
+        // overtake those.
         if self.backlog.is_empty() && self.open.ready_bytes() < QUANTUM_BYTES {
             self.open.push_message(group, &message)
         } else {

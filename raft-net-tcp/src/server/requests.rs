@@ -2,7 +2,8 @@
 //!
 //! `clients.rs` decodes a request and calls `start_request`. That checks the client's rights, turns the request into a
 //! call of the group's `Inbox` (the queues into the event loop), and returns a future of the response. Every client may
-//! write, query and ask for the status. The other requests need an *operator*: a client in the role `Admin`.
+//! write, query, ask for the status, present a token (the proof of a login), and send a request to the service (see
+//! below). The other requests need an *operator*: a client in the role `Admin`.
 //!
 //! The application may give each connection a *service* (`service.rs`), which can add the user to commands and queries,
 //! and deny requests of operators.
@@ -41,7 +42,7 @@ pub(super) struct Requester {
     writer: u64,
     /// A random number by which the service tells connections apart.
     connection: u64,
-    host: IpAddr,
+    ip: IpAddr,
     service: Box<dyn ClientService>,
 }
 
@@ -56,12 +57,12 @@ enum OnFollower {
 
 impl GroupEndpoint {
     /// Creates the state for the requests of a new connection.
-    pub(super) fn requester(&self, client: ClientIdentity, host: IpAddr) -> Requester {
+    pub(super) fn requester(&self, client: ClientIdentity, ip: IpAddr) -> Requester {
         Requester {
             client,
             writer: client.fingerprint.map_or_else(rand::random, u64::from),
             connection: rand::random(),
-            host,
+            ip,
             service: self.service(client, None),
         }
     }
@@ -115,7 +116,7 @@ impl GroupEndpoint {
             }
             RequestBody::Status => pending(number, report_status(self.tcp.clone(), self.inbox.clone())),
             RequestBody::Extension(request) => {
-                let reply = from.service.respond(request, from.connection, from.host);
+                let reply = from.service.respond(request, from.connection, from.ip);
                 pending(number, async move {
                     match reply.await {
                         Ok(reply) => Ok(ResponseBody::Extension(reply.into())),
@@ -263,6 +264,7 @@ impl GroupEndpoint {
         let group = self.inbox.options().group;
         let identity = Identity { cluster: self.policy.cluster, group, client, role: Role::Admin, tls };
         async move {
+            // No overall deadline: the TCP connection and each step of the handshake have limits of their own.
             let connected = ClientConnection::connect(&address, Some(id), &identity, Duration::MAX).await;
             Ok(if connected.is_ok() { ResponseBody::Done } else { ResponseBody::Unknown })
         }

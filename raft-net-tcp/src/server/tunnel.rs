@@ -48,6 +48,7 @@ impl GroupEndpoint {
             Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
         };
 
+        // The empty list excludes none of the member's IP addresses.
         let Ok((far, _)) = connect_tcp(&address, &[]).await else {
             return handshake::refuse(&mut socket, unreachable).await;
         };

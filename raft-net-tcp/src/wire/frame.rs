@@ -37,7 +37,8 @@ pub enum FrameKind {
     Request = 4,
     /// A [`Response`](crate::wire::protocol::Response).
     Response = 5,
-    /// Keeps an idle connection alive. Between servers, it also measures the round trip.
+    /// Keeps an idle connection alive. Between servers, it also measures the round trip. To a client, it reports that a
+    /// slow request makes progress.
     Ping = 6,
     /// [`CloseReason`](crate::wire::protocol::CloseReason): sent before the connection closes.
     Goodbye = 7,

@@ -65,7 +65,8 @@ pub enum Role {
     Admin,
     /// The second connection of a server, on which small messages overtake data.
     Control,
-    /// A client that asks for a tunnel to this server. After the handshake, the connection carries that server's bytes.
+    /// A client that asks for a tunnel to the server with this id. After the handshake, the connection carries that
+    /// server's bytes.
     Tunnel(NodeId),
     /// A server that only asks which process listens at this address. The connection ends after the handshake.
     Probe,
@@ -217,7 +218,7 @@ impl HandshakePolicy {
         certificate: Option<PeerCertificate>,
     ) -> Result<PeerIdentity, HandshakeRefusal> {
         let this = u64::from(self.this.0);
-        if certificate.is_some_and(|it| !it.owner.permits(hello)) {
+        if certificate.is_some_and(|it| !it.owner.allows(hello)) {
             return Err(HandshakeRefusal::NotCertified);
         }
         if hello.cluster != self.cluster {
@@ -255,7 +256,7 @@ impl HandshakePolicy {
 
 impl CertificateOwner {
     /// Whether this owner may open a connection with the id and the role in `hello`.
-    pub(crate) fn permits(self, hello: &Hello) -> bool {
+    pub(crate) fn allows(self, hello: &Hello) -> bool {
         match (self, hello.role) {
             (Self::Server(id), Role::Server | Role::Control | Role::Probe) => hello.sender == u64::from(id.0),
             (Self::Client(id), Role::Client | Role::Tunnel(_)) => hello.sender == id,

@@ -157,7 +157,7 @@ pub enum ResponseBody {
     /// A part of the newest snapshot. `None` if there is no snapshot.
     #[serde(serialize_with = "rare")]
     SnapshotChunk(Option<Box<SnapshotChunk>>),
-    /// The snapshot has begun, or the check has succeeded.
+    /// The token is set, the snapshot or the scrub has begun, or the check has succeeded.
     Done,
     /// The query has panicked, with this message.
     Panicked(String),

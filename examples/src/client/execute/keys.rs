@@ -18,11 +18,11 @@ pub(super) async fn get(client: &mut KvClient, key: &Literal, at: Option<u64>, d
     };
     let output = if at.is_none() && !details {
         let answer = client.get(key.key().into()).await?;
-        found(answer.value.as_ref()).with_origin(&answer)
+        found(answer.value.as_ref()).answered_by(&answer)
     } else {
         let answer = client.range(RangeQuery { revision: at, ..RangeQuery::new(KeyRange::key(&key.key())) }).await?;
         let record = answer.value.records.first();
-        let mut output = found(record.map(|record| &record.value)).with_origin(&answer);
+        let mut output = found(record.map(|record| &record.value)).answered_by(&answer);
         output.json = merged(output.json, json!({"revision": at.unwrap_or(answer.value.revision)}));
         if let Some(KeyRecord { meta, .. }) = record {
             output.json = merged(output.json, meta_json(meta));
@@ -53,7 +53,7 @@ pub(super) async fn written(
     let output = match &answer.value {
         OperationOutcome::NotSwapped { actual } => {
             let error = format!("the value was not changed: it is {}", value_text(actual.as_ref()));
-            CommandOutput::error(name, &error, Exit::Failed).with_origin(answer)
+            CommandOutput::error(name, &error, Exit::Failed).answered_by(answer)
         }
         OperationOutcome::Deleted { existed: false } => acknowledged(name, MISSING, answer, json!({})),
         _ => acknowledged(name, "success", answer, json!({})),
@@ -67,7 +67,7 @@ pub(super) async fn written(
 
 pub(super) fn acknowledged<T>(name: &str, result: &str, answer: &ClientResponse<T>, fields: Json) -> CommandOutput {
     let common = json!({"result": result, "height": answer.index.0, "hash": hash(answer.hash)});
-    CommandOutput::ok(name, result.into(), merged(common, fields)).with_origin(answer)
+    CommandOutput::ok(name, result.into(), merged(common, fields)).answered_by(answer)
 }
 
 pub(super) async fn scan(
@@ -83,12 +83,12 @@ pub(super) async fn scan(
             let fields =
                 json!({"result": answer.value.count, "revision": query.revision.unwrap_or(answer.value.revision)});
             (
-                CommandOutput::ok("scan", answer.value.count.to_string(), fields).with_origin(&answer),
+                CommandOutput::ok("scan", answer.value.count.to_string(), fields).answered_by(&answer),
                 answer.value.count == 0,
             )
         }
         Ok(answer) => {
-            let mut output = listed(&answer.value, details).with_origin(&answer);
+            let mut output = listed(&answer.value, details).answered_by(&answer);
             if has_options {
                 output.json = merged(output.json, json!({"revision": query.revision.unwrap_or(answer.value.revision)}));
             }
@@ -111,7 +111,7 @@ async fn scan_without_revision(client: &mut KvClient, mut query: RangeQuery) -> 
     loop {
         let mut answer = client.range_slice(RangeQuery { revision: None, ..query.clone() }).await?;
         if query.add_slice(std::mem::take(&mut answer.value), &mut all) {
-            return Ok(listed(&all, false).with_origin(&answer));
+            return Ok(listed(&all, false).answered_by(&answer));
         }
     }
 }
@@ -145,7 +145,7 @@ pub(super) async fn transaction(
     let TransactionOutcome { holds, outcomes, revision } = &answer.value;
     if !holds && otherwise.is_empty() {
         let error = "nothing was changed: a condition does not hold";
-        return Ok(CommandOutput::error("txn", error, Exit::Failed).with_origin(&answer));
+        return Ok(CommandOutput::error("txn", error, Exit::Failed).answered_by(&answer));
     }
     let branch = if *holds { "then" } else { "else" };
     let results = outcomes.iter().map(outcome_text).collect::<Vec<_>>();

@@ -79,7 +79,7 @@ pub(super) async fn summary(client: &mut KvClient) -> CommandResult {
     let oldest = compact_revision.max(1);
     let text = format!("revisions {oldest} to {revision}, in {history_bytes} of at most {history_bytes_max} bytes");
     let fields = json!({"revision": revision, "oldest": oldest, "bytes": history_bytes, "limit": history_bytes_max});
-    Ok(CommandOutput::ok("history", text, fields).with_origin(&answer))
+    Ok(CommandOutput::ok("history", text, fields).answered_by(&answer))
 }
 
 pub(super) async fn compact(client: &mut KvClient, revision: u64) -> CommandResult {

@@ -52,6 +52,7 @@ impl<S: Send + 'static> NewLineage<S> {
         let (sender, result) = tokio::sync::oneshot::channel();
         let perform = async move |context: Rc<LoopContext>| {
             drop(sender.send(self.perform(&group, &context).await));
+            // The event loop takes this for a planned end of the group. The real result goes through the channel.
             ServerError::ShutDown
         };
         shared.host.open_group(&shared, mode, Box::new(|context| Box::pin(perform(context))))?;

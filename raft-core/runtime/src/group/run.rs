@@ -135,6 +135,8 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
             clocks: Clocks::new(options),
             activity,
             monitor: Monitor::new(shared.host.kind),
+            // `replay_end` is the entry at which the replayed state is verified, and includes the last restore or
+            // forced recovery.
             ready_at: Some(replica.node().commit_index().max(replica.replay_end())),
             former,
             fault: None,
@@ -184,6 +186,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
                 return Some(ServerError::ShutDown);
             }
             if this.replica.is_removed() {
+                // Replaced means that another disk is now the member with this server's id.
                 return Some(if this.replica.is_replaced() { ServerError::Replaced } else { ServerError::Removed });
             }
             let fault = check(&this.replica).or_else(|| this.fault.clone().filter(|fault| this.has_remedy(fault)));

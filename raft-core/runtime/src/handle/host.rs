@@ -141,6 +141,7 @@ impl<S: HostStorage> Host<S> {
     /// [another name](Group::type_name), [cannot decode](ServerError::Start) the log, or computes
     /// [other results](Fault::ReplayDiffers) from it.
     pub async fn open<A: Replicated>(&self, group: impl Into<Group>, initial: A) -> Result<Raft<A>, ServerError> {
+        // No initial members: if the storage is new, its replica must wait to be added.
         self.run(group.into(), OpenMode::Open, Configuration::new([]), initial).await
     }
 

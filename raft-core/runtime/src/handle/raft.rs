@@ -216,6 +216,7 @@ impl<A> Raft<A> {
     /// Writes a snapshot of this server's state, compacts its log, and waits until both are durable. This also happens
     /// by itself.
     pub async fn snapshot(&self) -> Result<(), Error> {
+        // There is no time limit, unless the handle has one.
         self.inbox.request(Duration::MAX, Job::Snapshot).await
     }
 

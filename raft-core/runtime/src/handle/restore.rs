@@ -40,7 +40,7 @@ impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {
     /// empty storages.
     ///
     /// Stop all servers of the old cluster first, or two clusters will accept writes. The backup may come from another
-    /// kind of storage. `initial` is needed for a trial restore of the snapshot.
+    /// kind of storage. `initial` is needed for a test restore of the snapshot.
     ///
     /// # Errors
     /// The storage is not empty, the backup is incomplete or of another group or state machine, or another listed
@@ -105,7 +105,7 @@ pub(crate) struct VerifiedBackup {
 }
 
 impl VerifiedBackup {
-    /// Reads and checks the whole file. `machine` is used for a trial restore of its snapshot.
+    /// Reads and checks the whole file. `machine` is used for a test restore of its snapshot.
     pub(crate) fn open(path: &Path, mut machine: impl StateMachine) -> Result<Self, BackupError> {
         let file = File::open(path)?;
         let Contents { end, members, .. } = Contents::check(&file, &mut machine)?;
@@ -273,6 +273,7 @@ fn finish(storage: &mut impl Storage, options: &RaftOptions) -> Result<(), Stora
     let last = storage.last_index();
     let payload = Payload::Configuration(alone(storage, options).to_bytes().into());
     let entry = Entry { index: last.next(), term: storage.term(last)?.next(), payload };
+    // The last argument only matters for digest entries, and this is none.
     write_entries(storage, vec![entry], false)?;
     begin_lineage(storage, options).map(drop)
 }

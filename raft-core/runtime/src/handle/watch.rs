@@ -28,10 +28,10 @@ pub struct Watch<A, T, F> {
 }
 
 impl<A: Replicated> Raft<A> {
-    /// Watches the result of `select`. It runs like the closure of [`read_local`](Self::read_local), after each batch
-    /// of entries, so it should be fast. The leader announces each commit to a server with a watch at once, but it only
-    /// receives notice of a new watch with a heartbeat. So the first value may lack a completed write, unless a
-    /// [`read`](Self::read) precedes it.
+    /// Watches the result of `select`. It runs like the closure of [`read_local`](Self::read_local), whenever
+    /// entries have been applied, so it should be fast. The leader announces each commit to a server with a watch at
+    /// once, but it only receives notice of a new watch with a heartbeat. So the first value may lack a completed
+    /// write, unless a [`read`](Self::read) precedes it.
     ///
     /// ```
     /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -63,7 +63,7 @@ impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, 
     /// Returns the current value at the first call, and then waits until it differs from the previous one. It also
     /// waits while the server is repaired. Dropping the future loses no change.
     ///
-    /// A value that differs from itself, such as NaN, is returned again after each batch of entries.
+    /// A value that differs from itself, such as NaN, is returned again whenever entries have been applied.
     ///
     /// # Errors
     /// The closure panics, the states of the servers differ, or the server has halted or stopped.

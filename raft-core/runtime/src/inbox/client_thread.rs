@@ -3,7 +3,7 @@
 //! Each host has one, beside its event loop. It runs the tasks from `Inbox::spawn`, such as the connections of clients,
 //! on a Tokio runtime of its own.
 //!
-//! A thread switch costs as much as a small request, so requests and replies change threads in batches
+//! A thread switch costs as much as a small request, so requests and replies change threads together
 //! (`policy/handover.rs`):
 //!
 //! ```text
@@ -35,7 +35,7 @@ pub(crate) struct ClientThread(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
 
 /// The successful replies of one iteration of the event loop. They reach the client thread with one wake-up.
 #[derive(Default)]
-pub(crate) struct ReplyBatch {
+pub(crate) struct OutgoingReplies {
     pub(crate) writes: Replies<(Position, Bytes)>,
     pub(crate) reads: Replies<ConfirmedState>,
 }
@@ -74,8 +74,8 @@ impl Drop for ClientThread {
     }
 }
 
-impl ReplyBatch {
-    /// Passes the replies to the client thread, which gives them to their callers. An empty batch wakes nobody.
+impl OutgoingReplies {
+    /// Passes the replies to the client thread, which gives them to their callers. If there are none, nobody wakes.
     pub(crate) fn send(self, shared: &Shared) {
         let has_replies = !self.writes.0.is_empty() || !self.reads.0.is_empty();
         if has_replies {

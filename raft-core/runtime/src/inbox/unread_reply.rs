@@ -31,6 +31,7 @@ impl Shared {
     /// Whether the unread replies are within this group's share of the limit, so that further writes may begin.
     pub(crate) fn has_room_for_replies(&self) -> bool {
         let unread = self.unread_reply_bytes.load(Relaxed);
+        // The limit of the host has the same value as that for the work of commands: 8 MiB.
         unread == 0 || unread <= self.host.share(CommandNeeds::WORK_MAX)
     }
 }

@@ -44,6 +44,7 @@ impl OpenBatch {
     /// so it causes none.
     pub(crate) const fn needs_pause(&self) -> bool {
         let is_open = self.since.is_some();
+        // The margin of an eighth keeps small variations in the size of the commands from causing a pause.
         let is_clearly_smaller = self.size < self.closed_size - self.closed_size / 8;
         is_open && is_clearly_smaller
     }

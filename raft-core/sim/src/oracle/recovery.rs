@@ -15,9 +15,9 @@ use crate::report::Failure;
 /// The number of a lineage that wiped servers have begun.
 const WIPED_LINEAGE: u32 = u32::MAX;
 
-/// The origin of a server's data.
+/// Where a server's data comes from.
 #[derive(Debug, Default)]
-pub(super) struct DiskOrigin {
+pub(super) struct DiskHistory {
     pub(super) is_outsider: bool,
     /// `None` for an outsider that began with an empty disk, until it leads.
     lineage: Option<u32>,
@@ -34,8 +34,8 @@ impl Oracle {
     /// [`wiped`](Self::wiped).
     pub(crate) fn excluded(&mut self, id: NodeId) {
         if let Some(server) = self.servers.get_mut(&id) {
-            server.origin.is_outsider = true;
-            server.origin.lineage = server.is_known.then_some(self.recoveries.len() as u32);
+            server.disk_history.is_outsider = true;
+            server.disk_history.lineage = server.is_known.then_some(self.recoveries.len() as u32);
         }
     }
 
@@ -55,7 +55,7 @@ impl Oracle {
         self.recoveries.push(log.last());
         if let Some(server) = self.servers.get_mut(&id) {
             server.is_known = false;
-            server.origin.is_outsider = false;
+            server.disk_history.is_outsider = false;
         }
         Ok(())
     }
@@ -63,18 +63,19 @@ impl Oracle {
     /// Call this before a server handles a message.
     pub(crate) fn delivered(&mut self, from: NodeId, to: NodeId) {
         let Some(sender) = self.servers.get(&from) else { return };
-        let has_data = sender.origin.acknowledged.is_some();
+        let has_data = sender.disk_history.acknowledged.is_some();
         let lineage = self.lineage_of(sender);
         let own = self.servers.get(&to).and_then(|receiver| self.lineage_of(receiver));
         let Some(receiver) = self.servers.get_mut(&to) else { return };
-        receiver.origin.has_reached_data |= has_data;
-        if receiver.origin.acknowledged.is_some() && lineage.zip(own).is_some_and(|(lineage, own)| lineage != own) {
-            receiver.origin.foreign_input = Some((from, receiver.tap.borrow().live.log.last()));
+        receiver.disk_history.has_reached_data |= has_data;
+        if receiver.disk_history.acknowledged.is_some() && lineage.zip(own).is_some_and(|(lineage, own)| lineage != own)
+        {
+            receiver.disk_history.foreign_input = Some((from, receiver.tap.borrow().live.log.last()));
         }
     }
 
     fn lineage_of(&self, server: &ObservedServer) -> Option<u32> {
-        if server.origin.is_outsider { server.origin.lineage } else { Some(self.recoveries.len() as u32) }
+        if server.disk_history.is_outsider { server.disk_history.lineage } else { Some(self.recoveries.len() as u32) }
     }
 
     pub(super) fn record_acknowledged(&mut self, index: LogIndex, mark: EntryMark) {
@@ -85,25 +86,25 @@ impl Oracle {
 
 impl ObservedServer {
     pub(super) fn note_acknowledged(&mut self, write: Option<(LogIndex, EntryMark)>) {
-        let Some((index, mark)) = write.filter(|_| !self.origin.is_outsider) else { return };
-        let is_newer = self.origin.acknowledged.is_none_or(|(known, _)| known < index);
+        let Some((index, mark)) = write.filter(|_| !self.disk_history.is_outsider) else { return };
+        let is_newer = self.disk_history.acknowledged.is_none_or(|(known, _)| known < index);
         if is_newer && self.tap.borrow().durable.log.get(index).is_some_and(|held| held.agrees(mark)) {
-            self.origin.acknowledged = Some((index, mark));
+            self.disk_history.acknowledged = Some((index, mark));
         }
     }
 
     /// A crash may undo what the server has learned from messages.
     pub(super) const fn forget_messages(&mut self) {
-        self.origin.has_reached_data = false;
+        self.disk_history.has_reached_data = false;
     }
 
     /// Checks the last input, which has changed the server from `before` to `now`.
-    pub(super) fn check_origin(&mut self, before: &NodeView, now: &NodeView) -> Result<(), Failure> {
+    pub(super) fn check_disk_history(&mut self, before: &NodeView, now: &NodeView) -> Result<(), Failure> {
         let tap = self.tap.borrow();
-        let origin = &mut self.origin;
+        let disk_history = &mut self.disk_history;
         let id = tap.server;
         let log = &tap.live.log;
-        if let Some((from, last)) = origin.foreign_input.take() {
+        if let Some((from, last)) = disk_history.foreign_input.take() {
             // After any input, a server may apply entries that it already knew to be committed.
             let is_unchanged = NodeView { applied: now.applied, ..*before } == *now && log.last() == last;
             check(is_unchanged, "lineages are not mixed", || {
@@ -112,18 +113,18 @@ impl ObservedServer {
                 )
             })?;
         }
-        if origin.is_outsider && now.leads() {
+        if disk_history.is_outsider && now.leads() {
             // Wiped servers can only elect a leader of a lineage of their own.
-            origin.lineage.get_or_insert(WIPED_LINEAGE);
-        } else if origin.lineage == Some(WIPED_LINEAGE) && tap.live.hard_state.lineage.is_known() {
+            disk_history.lineage.get_or_insert(WIPED_LINEAGE);
+        } else if disk_history.lineage == Some(WIPED_LINEAGE) && tap.live.hard_state.lineage.is_known() {
             // Until its log records disks, a former leader has no commands, and may join the lineage of another server.
-            origin.lineage.take_if(|_| !tap.configurations.iter().any(|(_, held)| records_disks(held)));
+            disk_history.lineage.take_if(|_| !tap.configurations.iter().any(|(_, held)| records_disks(held)));
         }
         let creates_cluster = now.leads() && !before.leads() && log.last() == LogIndex(1);
-        check(!(creates_cluster && origin.has_reached_data), "no second cluster", || {
+        check(!(creates_cluster && disk_history.has_reached_data), "no second cluster", || {
             format!("server {id} has reached a server with data, but creates a cluster")
         })?;
-        let Some((index, mark)) = origin.acknowledged.filter(|_| tap.changes.any) else { return Ok(()) };
+        let Some((index, mark)) = disk_history.acknowledged.filter(|_| tap.changes.any) else { return Ok(()) };
         check(log.holds(index, mark), "acknowledged writes stay", || {
             format!("server {id} has lost {mark} at {index}, which a client has seen acknowledged")
         })

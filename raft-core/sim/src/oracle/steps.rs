@@ -31,10 +31,10 @@ impl Oracle {
         let is_due = server.inputs.is_multiple_of(AUDIT_EVERY);
         let before = server.view.replace(now).unwrap_or(now);
         // Reported last: the other rules name the cause more exactly.
-        let origin = server.check_origin(&before, &now);
+        let disk_check = server.check_disk_history(&before, &now);
         server.note_acknowledged(self.acknowledged);
         let started_after = server.started_after;
-        let is_outsider = server.origin.is_outsider;
+        let is_outsider = server.disk_history.is_outsider;
         let mut tap = server.tap.borrow_mut();
         if before != now || tap.changes.any || tap.failure.is_some() {
             tap.finish_entry();
@@ -49,7 +49,7 @@ impl Oracle {
         } else {
             drop(tap);
         }
-        origin?;
+        disk_check?;
         // Invariant 23.
         let (recoveries, committed) = started_after;
         if now.applied < committed && recoveries == self.recoveries.len() && !is_outsider {
@@ -66,7 +66,7 @@ impl Oracle {
         }
         if is_due
             && !replica.is_halted()
-            && let Some(server) = self.servers.get(&id).filter(|server| !server.origin.is_outsider)
+            && let Some(server) = self.servers.get(&id).filter(|server| !server.disk_history.is_outsider)
         {
             let tap = server.tap.borrow();
             let status = replica.status();
@@ -87,7 +87,7 @@ impl Oracle {
         let Some(server) = self.servers.get(&id) else { return Ok(()) };
         let tap = Rc::clone(&server.tap);
         let disk = server.disk;
-        if server.origin.is_outsider {
+        if server.disk_history.is_outsider {
             tap.borrow_mut().commit = now.commit;
             return Ok(());
         }
@@ -212,7 +212,7 @@ impl Oracle {
         }
         let Some((index, mark)) = first_seen else { return Ok(()) };
         self.check_commit_evidence(tap, now, index, mark)?;
-        for server in self.servers.values().filter(|server| !server.origin.is_outsider) {
+        for server in self.servers.values().filter(|server| !server.disk_history.is_outsider) {
             if let Some(seen) = server.view.filter(|seen| seen.leads() && seen.term > now.term) {
                 self.check_leader_completeness(&server.tap.borrow(), seen.term, index)?;
             }

@@ -22,7 +22,7 @@ pub(super) struct Clocks {
 const AWAITED_MAX: Duration = Duration::from_secs(5);
 
 impl Clocks {
-    /// Each process has another origin, and a wall clock that is wrong by up to decades.
+    /// The clock of each process has another starting value, and its wall clock is wrong by up to decades.
     pub(super) fn draw(rng: &mut Rng) -> Self {
         let mut time = |secs_max| Duration::from_secs(rng.random_range(0..secs_max));
         Self { monotonic: time(1 << 20), unix: time(1 << 31) }

@@ -20,6 +20,7 @@ impl<S: Storage> Node<S> {
     /// Queues a read for the next request to the leader. It fails at once without a leader, or without a boot id for
     /// the token.
     pub(in crate::node) fn read_as_follower(&mut self, read: ReadId) {
+        // A request needs a boot id, which tells its response from one to a request from before a restart.
         if self.leader().is_none() || self.config.boot_id.is_none() {
             let reason = Refusal::NotLeader { leader: self.leader() };
             self.actions.push(Action::ReadFailed { read, reason });

@@ -1,7 +1,8 @@
 //! Servers compare their lineages and settings before they work together.
 //!
 //! Raft assumes that all servers belong to one cluster and follow the same rules. A server may instead have a log of
-//! another origin, or *lineage* (`lineage.rs`; faults M12, M13), or differ in a setting that must be equal (fault N10).
+//! another beginning, or *lineage* (`lineage.rs`; faults M12, M13), or differ in a setting that must be equal (fault
+//! N10).
 //!
 //! So every message carries the sender's lineage and a digest of its [settings](crate::Config::shared_settings). If one
 //! of them differs, the receiver drops the message and sends a [`Greeting`] with the details. Both servers can then

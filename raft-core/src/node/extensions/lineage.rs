@@ -1,4 +1,4 @@
-//! Lineages: servers whose logs have different origins never work together (faults M12, M13).
+//! Lineages: servers whose logs have different beginnings never work together (faults M12, M13).
 //!
 //! Raft compares logs by index and term. That is only valid for logs that grew from the same votes. A majority that
 //! restarts with empty disks, a forced recovery and a restore each begin another *lineage*, in which the same indexes
@@ -45,8 +45,8 @@ impl<S: Storage> Node<S> {
     /// Returns the configuration that the winner of an election appends in place of its no-op, if the first leader has
     /// recorded no disks. It has the same members, and the disks that have voted.
     ///
-    /// A further no-op would not show its origin. It could have the index and term of a command in another lineage, and
-    /// a server that joins that lineage would skip the command.
+    /// A further no-op would not show its lineage. It could have the index and term of a command in another lineage,
+    /// and a server that joins that lineage would skip the command.
     pub(in crate::node) fn overdue_configuration(&self) -> Option<Configuration> {
         let Role::Candidate { disks, .. } = &self.role else { return None };
         let current = self.configurations.current();

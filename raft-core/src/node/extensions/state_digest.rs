@@ -84,6 +84,7 @@ impl<S: Storage> Node<S> {
         let id = self.config.id;
         let Role::Leader(leader) = &mut self.role else { return Ok(()) };
         let digests = &leader.state_digests;
+        // This leader has already recorded a digest for this entry, or for a later one.
         if index <= digests.last_decided {
             return Ok(());
         }

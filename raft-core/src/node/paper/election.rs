@@ -172,6 +172,7 @@ impl<S: Storage> Node<S> {
         }
         match (configuration.vote_result(|id| votes.of(id)), &self.role) {
             (VoteResult::Pending, _) => Ok(()),
+            // The real election follows. It is no leadership transfer, so voters with an active leader ignore it.
             (VoteResult::Won, Role::PreCandidate { .. }) => self.request_votes(false),
             // Candidates 2 (Figure 2): with the votes of a majority, become the leader.
             (VoteResult::Won, _) => self.become_leader(),

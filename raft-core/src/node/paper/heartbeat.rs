@@ -23,6 +23,8 @@ impl<S: Storage> Node<S> {
     pub(crate) fn reason_to_step_down(&self) -> Option<StepDownReason> {
         let timeout = self.config.election_timeout_ticks;
         let has_committed_all = self.log.commit_index() == self.log.last().index;
+        // If all entries are committed, the followers' disks work, and one of them can lead. Otherwise they may be
+        // stalled too, so the leader waits longer.
         if self.disk.is_stalled(timeout) && (has_committed_all || self.disk.is_beyond_slow(timeout)) {
             mark!(DiskStallStepDown);
             return Some(StepDownReason::DiskStalled);
@@ -54,6 +56,7 @@ impl<S: Storage> Node<S> {
     fn advance_heartbeat_timer(&mut self) -> bool {
         let Role::Leader(leader) = &mut self.role else { return false };
         leader.heartbeat_elapsed = leader.heartbeat_elapsed.saturating_add(1);
+        // A busy leader sends the rounds for reads only to its fastest followers. One of them may have failed.
         let has_skipped_followers = leader.fastest.tick();
         let repeats_round = has_skipped_followers && leader.reads.has_unconfirmed_round();
         if leader.heartbeat_elapsed < self.config.heartbeat_ticks && !repeats_round {

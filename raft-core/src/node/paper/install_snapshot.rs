@@ -46,12 +46,16 @@ impl<S: Storage> Node<S> {
     fn next_snapshot_chunk(&mut self, to: NodeId) -> Result<Option<SnapshotChunk>, StorageError> {
         let now = self.now;
         let index = self.log.snapshot_index();
+        // Only a leader sends snapshots, and only to a member. `progress` is its view of that follower.
         let Role::Leader(leader) = &mut self.role else { return Ok(None) };
         let Some(progress) = leader.follower_mut(to) else { return Ok(None) };
+        // This continues a transfer of the same snapshot. A newer snapshot begins at its first chunk.
         progress.start_snapshot(index, now);
+        // Wait while the window of chunks is full, or during the backoff after the follower has rejected a snapshot.
         if progress.is_paused(&self.config) || progress.must_delay_snapshot(now) {
             return Ok(None);
         }
+        // The write gate tracks which writes are durable. `last_install` is the write that installs the snapshot.
         if !self.gate.is_persisted(self.last_install) {
             // The snapshot cannot be read before it is durable. The next heartbeat response continues here.
             mark!(SnapshotWaitsForDisk);
@@ -59,12 +63,14 @@ impl<S: Storage> Node<S> {
         }
         let meta = self.storage.snapshot_meta()?;
         if meta.state.is_none() {
-            // The state is in a database. The replica creates a snapshot of it (`replica/compaction.rs`).
+            // The snapshot has no bytes yet, because the state is in a database. The replica creates a snapshot of it
+            // (`replica/snapshot/compaction.rs`).
             return Ok(None);
         }
         let offset = progress.chunks().next_offset();
         let data = match self.storage.snapshot_chunk(index, offset, self.config.max_chunk_bytes) {
-            // The follower claims to have more bytes than the snapshot has: start again.
+            // The offset may come from the follower's response. If it is beyond the end of the snapshot, start again:
+            // a faulty follower must not halt the leader. At offset 0, the leader's own snapshot is missing.
             Err(StorageError::NoSnapshot { .. }) if offset > 0 => {
                 progress.restart_snapshot();
                 self.storage.snapshot_chunk(index, 0, self.config.max_chunk_bytes)?
@@ -72,6 +78,7 @@ impl<S: Storage> Node<S> {
             result => result?,
         };
         let offset = progress.chunks().next_offset();
+        // Only the last chunk is shorter than the limit. It may be empty.
         let done = data.len() < self.config.max_chunk_bytes;
         progress.chunk_sent(now, data.len(), done, &self.config);
         Ok(Some(SnapshotChunk { meta, offset, data, done }))
@@ -148,14 +155,20 @@ impl<S: Storage> Node<S> {
         Ok(true)
     }
 
+    /// Whether a correct leader could have sent this chunk.
     fn is_well_formed_chunk(&self, chunk: &SnapshotChunk) -> bool {
         let meta = &chunk.meta;
+        // A snapshot covers at least one entry, and the term of an entry is between 1 and that of the leader.
         meta.last_included_index > LogIndex(0)
             && meta.last_included_term > Term(0)
             && meta.last_included_term <= self.current_term
+            // The restored state is checked against this digest.
             && meta.state.is_some()
+            // Either both logs chain their entries by hash, or neither does.
             && meta.digest.is_some() == self.log.last().digest.is_some()
+            // The configuration replaces this server's, and has no quorum without voters.
             && !meta.configuration.voters().is_empty()
+            // The end saturates, so the maximum stands for an offset that overflows.
             && chunk.end() < u64::MAX
     }
 
@@ -205,9 +218,11 @@ impl<S: Storage> Node<S> {
             |incoming: &IncomingSnapshot| (incoming.from, incoming.term) == (from, term) && incoming.meta == chunk.meta;
         let expected = match &self.incoming_snapshot {
             Some(incoming) if is_same(incoming) && incoming.phase == ReceivePhase::Receiving => incoming.next_offset,
+            // This snapshot is complete, so the chunk is a copy.
             Some(incoming) if is_same(incoming) => return Some(incoming.next_offset),
             // The state machine cannot be interrupted.
             Some(incoming) if incoming.phase == ReceivePhase::Restoring => return Some(0),
+            // Another snapshot may replace the unfinished one, but only from its first chunk on.
             Some(_) => {
                 mark!(ReceivingRestarted);
                 0
@@ -229,6 +244,7 @@ impl<S: Storage> Node<S> {
         }
     }
 
+    /// The last entry of the snapshot whose chunks are still arriving, and the number of bytes received.
     pub(crate) fn incoming_progress(&self) -> Option<(LogIndex, u64)> {
         let incoming =
             self.incoming_snapshot.as_deref().filter(|incoming| incoming.phase == ReceivePhase::Receiving)?;
@@ -272,6 +288,7 @@ impl<S: Storage> Node<S> {
         } else {
             self.replace_log(meta);
         }
+        // After a change of the term, the sender no longer waits for a response.
         if term == self.current_term {
             self.accept_snapshot(from, index);
         }

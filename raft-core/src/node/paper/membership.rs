@@ -96,6 +96,7 @@ impl<S: Storage> Node<S> {
         }
 
         let is_new = |id| !current.is_voter(id);
+        // New voters may still be silent: they then begin as learners.
         self.check_voters(leader, &target, is_new)?;
         // An acknowledgement from before the member was added may belong to a disk that is lost by now.
         let has_current_configuration = |progress: &Progress| progress.match_index() >= self.configurations.index();
@@ -112,7 +113,7 @@ impl<S: Storage> Node<S> {
         Ok((with_learners.inheriting(&target).inheriting(current), true))
     }
 
-    /// Checks that the voters of `target` could commit entries.
+    /// Checks that the voters of `target` could commit entries. Those that `may_be_silent` count without a response.
     fn check_voters(
         &self,
         leader: &Leader,
@@ -152,12 +153,14 @@ impl<S: Storage> Node<S> {
         for (id, progress) in core::mem::take(&mut leader.departing) {
             let mut next = progress.next_index();
             let is_keeping_up = progress.state() == ProgressState::Replicate && next > self.log.compacted_index();
+            // A follower that lags gets nothing. Any other gets at most one window of appends.
             let appends = if is_keeping_up { self.config.max_inflight } else { 0 };
             for _ in 0..appends {
                 mark!(RemovedFollowerInformed);
                 let (append, _) = self.log.append_entries(&self.storage, next, Some(self.config.max_append_bytes))?;
                 next = append.entries.last().map_or(removal, |last| last.index).next();
                 let message = self.message(id, self.current_term, Body::AppendEntries(append));
+                // The configuration no longer records this server's disk, so take it from the progress.
                 self.gate.send(Message { to_incarnation: progress.incarnation(), ..message }, None, &mut self.actions);
                 if next > removal {
                     break;
@@ -197,6 +200,8 @@ impl<S: Storage> Node<S> {
         let commit_index = self.log.commit_index();
         let current = self.configurations.current();
         let Role::Leader(leader) = &self.role else { return None };
+        // In a catch-up round, the new voters receive the entries up to `round_end`. A round that is shorter than an
+        // election timeout shows that they keep up (dissertation §4.2.1).
         let duration = self.now.saturating_sub(promotion.round_start);
         let is_short_round = duration < u64::from(self.disk.timeout(self.config.election_timeout_ticks));
         promotion.is_slow |= !is_short_round;
@@ -215,11 +220,13 @@ impl<S: Storage> Node<S> {
         let is_ready = reached >= promotion.start && (is_up_to_date || !promotion.change.catch_up);
 
         let mut next = None;
+        // Now that the new voters get their votes, no silent server counts towards the quorum.
         if is_ready && self.check_voters(leader, &target, |_| false).is_ok() {
             mark!(LearnerPromoted);
             next = Some(next_configuration(current, &target));
         } else if reached >= promotion.round_end {
-            // The round is over, and the new voters are not ready. The next one ends at the current commit index.
+            // The catch-up round is over, and the new voters are not ready. The next one ends at the current commit
+            // index.
             mark!(CatchUpRound);
             promotion.round_end = commit_index;
             promotion.round_start = self.now;
@@ -231,8 +238,8 @@ impl<S: Storage> Node<S> {
         next
     }
 
-    /// The current members, with votes for the new voters that have finished the round. `None` if they wait for the
-    /// others.
+    /// The current members, with votes for the new voters that have finished the catch-up round. `None` if they wait
+    /// for the others.
     fn partial_target(&self, leader: &Leader, promotion: &Promotion) -> Option<Configuration> {
         let current = self.configurations.current();
         let voters = &promotion.change.voters;

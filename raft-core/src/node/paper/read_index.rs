@@ -51,6 +51,7 @@ impl<S: Storage> Node<S> {
             self.send(from, Body::ReadIndexResponse(request.refused()));
             return;
         };
+        // A server that is no member is not kept up to date, so it could wait for the index forever.
         let Some(progress) = leader.follower_mut(from) else {
             self.send(from, Body::ReadIndexResponse(request.refused()));
             return;
@@ -76,6 +77,7 @@ impl<S: Storage> Node<S> {
         let Role::Leader(leader) = &mut self.role else { return };
         let mut pending = leader.followers().iter().filter_map(|(_, progress)| progress.pending_read);
         let is_needed = leader.reads.has_waiting_reads() || pending.any(|pending| pending.round.is_none());
+        // Before the first commit of this term, the reads keep waiting (step 1). That commit starts their round.
         if !is_needed || commit_index < leader.first_index {
             return;
         }
@@ -86,6 +88,7 @@ impl<S: Storage> Node<S> {
             pending.round.get_or_insert(round);
         }
         self.send_read_round();
+        // A leader that is the only voter needs no response.
         self.confirm_reads();
     }
 

@@ -112,7 +112,8 @@ impl<S: Storage> Node<S> {
     }
 
     /// Leaders 3 (Figure 2): send a follower the entries from its `next_index` on, if the flow control allows it.
-    /// Appends are pipelined (dissertation §10.2.1).
+    /// Appends are pipelined (dissertation §10.2.1). `allow_empty` permits an append without entries, which only
+    /// compares the logs. `shared` keeps the request for the next follower.
     pub(in crate::node) fn send_append(
         &mut self,
         to: NodeId,
@@ -163,6 +164,7 @@ impl<S: Storage> Node<S> {
                 let (hint, _) = self.log.last_of_term(&self.storage, hint_index, hint_term)?;
                 if progress.rejected(prev_log_index, hint) {
                     mark!(RejectionRewinds);
+                    // The next probe is sent even if it has no entries.
                     return self.replicate(from, true, &mut None);
                 }
                 mark!(RejectionStale);
@@ -212,6 +214,7 @@ impl<S: Storage> Node<S> {
     /// log[N].term == currentTerm: set commitIndex = N. Returns whether the commit index has increased.
     pub(in crate::node) fn update_commit_index(&mut self) -> bool {
         let index = self.quorum_match_index();
+        // The first no-op of a new cluster commits only together with the configuration after it (`lineage.rs`).
         if self.precedes_lineage(index) {
             return false;
         }
@@ -324,6 +327,7 @@ impl<S: Storage> Node<S> {
         if prev >= start {
             let own = if prev <= last { Some(self.log.entry_meta(&self.storage, prev)?) } else { None };
             match own.filter(|own| own.term == request.prev_log_term) {
+                // Every leader has all committed entries (§5.4.3), so a mismatch here is no ordinary conflict.
                 None if prev <= commit => return Ok(Comparison::Invalid(InvalidAppend::LacksCommitted(prev))),
                 None => return Ok(Comparison::NoPreviousEntry),
                 Some(own) => {
@@ -349,6 +353,7 @@ impl<S: Storage> Node<S> {
                 first_conflict = Some(entry.index);
                 break;
             }
+            // The request has no digests for its entries, so compute the leader's by continuing the hash chain.
             digest = digest.and_then(|prev| self.storage.link(&prev, entry));
             if own.digest.zip(digest).is_some_and(|(own, expected)| own != expected) {
                 return Ok(Comparison::Invalid(InvalidAppend::Diverged(entry.index)));
@@ -382,7 +387,8 @@ fn limit_append(
     read: impl FnOnce(Option<usize>) -> Result<PreparedAppend, StorageError>,
 ) -> Result<PreparedAppend, StorageError> {
     Ok(match shared {
-        // A probe may be rejected, and is repeated after each heartbeat. So it is small (fault N12).
+        // A probe, which searches for the last entry that both logs share, may be rejected, and is repeated after each
+        // heartbeat. So it is small (fault N12).
         _ if progress.state() == ProgressState::Probe => {
             let max_bytes = config.max_append_bytes.min(SMALL_BYTES_MAX);
             match read(Some(max_bytes))? {
@@ -393,6 +399,7 @@ fn limit_append(
                 probe => probe,
             }
         }
+        // The append that was built for another follower begins at the same entry.
         Some((shared, bytes)) if shared.prev_log_index == progress.next_index().prev() => (shared.clone(), *bytes),
         _ => {
             let max_bytes = if progress.is_window_full(config) { None } else { Some(config.max_append_bytes) };

@@ -75,6 +75,7 @@ impl<S: Storage> Node<S> {
         own.next_offset = chunk.end();
         self.persist(WriteOp::SnapshotChunk(chunk));
         if is_last {
+            // The tail is the entries that stay although the snapshot covers them, for followers that lag a little.
             let tail_entries = if discards_tail { 0 } else { self.config.tail_entries };
             self.compact_log(index, self.log.last_removed(index, tail_entries).max(removed_min).next());
         } else {

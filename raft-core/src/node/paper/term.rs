@@ -45,6 +45,7 @@ impl<S: Storage> Node<S> {
     /// Rule 1 of each receiver (Figures 2 and 13): reply false if term < currentTerm. The response carries the current
     /// term, so that the sender steps down.
     fn reject_old_term(&mut self, from: NodeId, body: &Body) {
+        // Only the term of the response matters, so its hints and offsets are 0.
         let response = match body {
             Body::RequestVote(_) => Body::RequestVoteResponse(RequestVoteResponse { vote_granted: false }),
             Body::AppendEntries(request) => {

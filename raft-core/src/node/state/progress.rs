@@ -63,9 +63,9 @@ pub struct Progress {
     last_progress: u64,
     /// Tick at which the follower last reported that a part of a large message has arrived (`slow_link.rs`).
     last_arrival: Option<u64>,
-    /// After a snapshot, the follower catches up in rounds (dissertation §4.2.1). This is the last entry of the current
-    /// round, and its number of entries. `None` once the follower has caught up, or a round is not shorter than the one
-    /// before.
+    /// After a snapshot, the follower goes through catch-up rounds (dissertation §4.2.1). This is the last entry of the
+    /// current round, and its number of entries. `None` once the follower has caught up, or a round is not shorter than
+    /// the one before.
     catch_up_round: Option<(LogIndex, u64)>,
     /// Whether the last chunk of the latest snapshot was sent. The follower then restores the snapshot, which may take
     /// long. The flag stays set after the installation, while the follower needs the entries that follow (`needs_log`).
@@ -294,7 +294,8 @@ impl Progress {
                 self.failed_snapshots = 0;
                 self.snapshot_retry = 0;
                 self.last_progress = self.last_active;
-                // The first round is empty, and counts as the longest, so the next acknowledgement starts a real one.
+                // The first catch-up round is empty, and counts as the longest, so the next acknowledgement starts a
+                // real one.
                 self.catch_up_round = Some((index, u64::MAX));
                 self.chunks.rewind();
             }
@@ -311,11 +312,11 @@ impl Progress {
         true
     }
 
-    /// Records the progress of a follower that catches up after a snapshot, and starts the next round if it has
-    /// finished one. Call this after `match_index` has increased. `last` is the end of the leader's log.
+    /// Records the progress of a follower that catches up after a snapshot, and starts the next catch-up round if it
+    /// has finished one. Call this after `match_index` has increased. `last` is the end of the leader's log.
     ///
-    /// The rounds get shorter if the link is faster than the writes. As long as they do, the follower counts as making
-    /// progress, and the leader keeps its log for it (`needs_log`, fault S14).
+    /// The catch-up rounds get shorter if the link is faster than the writes. As long as they do, the follower counts
+    /// as making progress, and the leader keeps its log for it (`needs_log`, fault S14).
     pub(crate) fn continue_catch_up(&mut self, last: LogIndex, now: u64) {
         let Some((end, entries)) = self.catch_up_round else { return };
         self.last_progress = now;

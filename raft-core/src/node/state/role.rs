@@ -81,19 +81,19 @@ pub(crate) struct Transfer {
     pub(crate) elapsed: u32,
 }
 
-/// A membership change whose new voters are still learners. They catch up in rounds (dissertation §4.2.1): a round ends
-/// when they have the entries that were committed when it started. The first round that takes less than an election
-/// timeout is the last.
+/// A membership change whose new voters are still learners. They go through catch-up rounds (dissertation §4.2.1): each
+/// ends when they have the entries that were committed when it started. The first round that takes less than an
+/// election timeout is the last.
 #[derive(Clone, Debug)]
 pub(crate) struct Promotion {
     pub(crate) change: MembershipChange,
     /// Index of the entry that made the new voters learners.
     pub(crate) start: LogIndex,
-    /// Last entry of the current round.
+    /// Last entry of the current catch-up round.
     pub(crate) round_end: LogIndex,
-    /// Tick at which the current round started.
+    /// Tick at which the current catch-up round started.
     pub(crate) round_start: u64,
-    /// Whether a round has lasted for an election timeout.
+    /// Whether a catch-up round has lasted for an election timeout.
     pub(crate) is_slow: bool,
 }
 

@@ -1,10 +1,10 @@
 //! Decides when the servers compare their states. Equal logs do not guarantee equal states: a state machine may not be
 //! deterministic (fault A2), or a new release may apply old commands differently (fault A1).
 //!
-//! In a *round*, the leader asks all members for the digest of their state after the last entry of its log. It decides
-//! about their reports (`state_digest.rs`), and *records* the result in the log, as a *digest entry*. That has the
-//! digest of a majority, or a *dispute* if the states differ and none has a majority. The leader repeats its request
-//! until the result is recorded. It begins a round if the state has changed since the last one, and
+//! In a *comparison*, the leader asks all members for the digest of their state after the last entry of its log. It
+//! decides about their reports (`state_digest.rs`), and *records* the result in the log, as a *digest entry*. That has
+//! the digest of a majority, or a *dispute* if the states differ and none has a majority. The leader repeats its
+//! request until the result is recorded. It begins a comparison if the state has changed since the last one, and
 //!
 //! * it has not changed for [`QUIET_TIMEOUTS`], or
 //! * the first change is older than [`UNRECORDED_TIMEOUTS`], or
@@ -12,7 +12,8 @@
 //!
 //! A digest may read the whole state. It is therefore a task of its own, after which the leader pauses [`PAUSE_FACTOR`]
 //! times as long. Only a server that *needs* a digest entry ends that pause: it stops, has a dispute, or has an
-//! unverified state from a replay, a database or another server.
+//! *unverified state*. That is a state from a replay, a database or another server that no digest entry has confirmed
+//! yet.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -41,14 +42,14 @@ pub(crate) struct Comparisons {
     last_report: Option<StateReport>,
     /// The time at which the task for the latest digest was taken.
     digest_began: u64,
-    /// No routine round begins before this time.
+    /// No routine comparison begins before this time.
     pause_end: u64,
-    /// The time of the first change of the state since the last round or digest entry.
+    /// The time of the first change of the state since the last comparison or digest entry.
     first_change: Option<u64>,
     /// The time of the latest change of the state.
     last_change: u64,
-    /// Leader only: the entry of its last round, and the beginning of that round.
-    round: Option<(LogIndex, u64)>,
+    /// Leader only: the entry of its last comparison, and the beginning of that comparison.
+    latest: Option<(LogIndex, u64)>,
     /// The end of the log when this server began to stop; 0 until then.
     stops_after: LogIndex,
     /// The time for which this server has waited for a digest entry while its state machine had no work.
@@ -89,25 +90,27 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Counts the wait for a digest entry, and regularly repeats the open requests, whose messages may be lost.
     pub(crate) fn tick_comparisons(&mut self) {
+        // The time in which a task has the state machine does not count: a long replay or digest is progress.
         if self.lacks_digest_entry() && !self.is_machine_away() {
             self.comparisons.waited = self.comparisons.waited.saturating_add(1);
         }
 
         let retry_ticks = self.election_timeouts(1).div_ceil(ATTEMPTS_PER_TIMEOUT);
         if self.node.now().is_multiple_of(retry_ticks) {
-            if let Some((index, _)) = self.open_round() {
+            if let Some((index, _)) = self.open_comparison() {
                 self.ask_for_digests(index);
             }
             self.ask_for_digest_entry();
         }
     }
 
-    /// Begins a routine round, if this server leads and one of the conditions at the top of this file holds.
+    /// Begins a routine comparison, if this server leads and one of the conditions at the top of this file holds.
     pub(crate) fn begin_comparison_if_due(&mut self) {
-        let Comparisons { progress, pause_end, first_change, last_change, round, .. } = self.comparisons;
-        // The last entry that needs no further round: it is recorded, or the current round may still record it.
-        let covered = match round {
-            Some((index, _)) if !self.is_round_outdated() => index.max(progress.recorded),
+        let Comparisons { progress, pause_end, first_change, last_change, latest, .. } = self.comparisons;
+        // The last entry that needs no further comparison: it is recorded, or the current comparison may still record
+        // it.
+        let covered = match latest {
+            Some((index, _)) if !self.is_comparison_outdated() => index.max(progress.recorded),
             _ => progress.recorded,
         };
         let has_new_state = progress.changed.max(progress.loaded) > covered;
@@ -120,23 +123,23 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let is_quiet = self.is_older(last_change, QUIET_TIMEOUTS);
         let has_old_change = first_change.is_some_and(|first| self.is_older(first, UNRECORDED_TIMEOUTS));
         let is_due = has_passed_multiple || is_quiet || has_old_change;
-        if is_due && self.has_round_ended() {
+        if is_due && self.has_comparison_ended() {
             self.begin_comparison();
         }
     }
 
     /// Handles the request of a member that needs a digest entry for the entry at `index`, or a later one. Begins a
-    /// round unless the current one will provide that.
+    /// comparison unless the current one will provide that.
     pub(crate) fn on_ask_digest_entry(&mut self, index: LogIndex) {
-        let Comparisons { progress, round, pause_end, .. } = self.comparisons;
+        let Comparisons { progress, latest, pause_end, .. } = self.comparisons;
         let last = self.node.log().last().index;
-        // A round that has failed is repeated only after the pause, unless a dispute blocks all clients meanwhile.
-        let may_repeat = self.is_round_outdated() && (progress.disputed.is_some() || self.node.now() >= pause_end);
-        // The first round for this entry does not wait for the pause.
-        let is_first_round = round.is_none_or(|(asked, _)| asked < index);
-        // A round is about the end of this log, so it could not cover a later entry.
+        // A comparison that has failed is repeated only after the pause, unless a dispute blocks all clients meanwhile.
+        let may_repeat = self.is_comparison_outdated() && (progress.disputed.is_some() || self.node.now() >= pause_end);
+        // The first comparison for this entry does not wait for the pause.
+        let is_first_comparison = latest.is_none_or(|(asked, _)| asked < index);
+        // A comparison is about the end of this log, so it could not cover a later entry.
         let can_help = index > self.last_recorded() && index <= last;
-        if (may_repeat || is_first_round) && can_help {
+        if (may_repeat || is_first_comparison) && can_help {
             self.begin_comparison();
         }
     }
@@ -144,12 +147,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Handles the leader's request for the digest after the entry at `index`. A task computes it once that entry is
     /// applied.
     pub(crate) fn on_ask_digest(&mut self, from: NodeId, index: LogIndex) {
-        // The request is from a former leader, or its round has ended.
+        // The request is from a former leader, or its comparison has ended.
         if self.node.leader() != Some(from) || index <= self.comparisons.progress.recorded {
             return;
         }
 
-        // The leader repeats its request until the round ends. The report is then sent again, without a second digest.
+        // The leader repeats its request until the comparison ends. The report is then sent again, without a second
+        // digest.
         if let Some(report) = self.comparisons.last_report.filter(|report| report.digest.index == index) {
             self.handle(Event::StateDigested(StateReport { is_disputed: self.dispute().is_some(), ..report }));
         } else if self.comparisons.asked.len() < ASKED_MAX {
@@ -157,9 +161,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Drops the round and the requests of the previous leader.
-    pub(crate) fn forget_rounds(&mut self) {
-        self.comparisons.round = None;
+    /// Drops the comparison and the requests of the previous leader.
+    pub(crate) fn forget_comparisons(&mut self) {
+        self.comparisons.latest = None;
         self.comparisons.asked.clear();
         // A new leader gets the whole time to record a digest.
         if self.node.leader().is_some() {
@@ -270,13 +274,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Begins a round for the last entry of the log. Does nothing unless this server leads.
+    /// Begins a comparison for the last entry of the log. Does nothing unless this server leads.
     fn begin_comparison(&mut self) {
-        // A new leader first applies the entries of earlier terms, which may contain a digest entry. With a full disk,
-        // it could not record the result.
+        // A new leader first applies the entries of earlier terms, which may contain a digest entry; index 0 asks for
+        // no entry beyond those. With a full disk, it could not record the result.
         if self.has_applied_as_leader(LogIndex(0)) && self.has_free_space() {
             let index = self.node.log().last().index;
-            self.comparisons.round = Some((index, self.node.now()));
+            self.comparisons.latest = Some((index, self.node.now()));
             self.comparisons.first_change = None;
             self.ask_for_digests(index);
         }
@@ -295,21 +299,22 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.on_ask_digest(self.node.id(), index);
     }
 
-    /// Returns the entry and the beginning of the last round, if its result is not recorded yet.
-    fn open_round(&self) -> Option<(LogIndex, u64)> {
-        self.comparisons.round.filter(|(index, _)| *index > self.last_recorded())
+    /// Returns the entry and the beginning of the last comparison, if its result is not recorded yet.
+    fn open_comparison(&self) -> Option<(LogIndex, u64)> {
+        self.comparisons.latest.filter(|(index, _)| *index > self.last_recorded())
     }
 
-    /// Whether the round has no result, and may never get one: a server may have passed its entry.
-    fn is_round_outdated(&self) -> bool {
-        self.open_round().is_some_and(|(index, _)| index < self.node.log().last().index) && self.has_round_ended()
+    /// Whether the comparison has no result, and may never get one: a server may have passed its entry.
+    fn is_comparison_outdated(&self) -> bool {
+        self.open_comparison().is_some_and(|(index, _)| index < self.node.log().last().index)
+            && self.has_comparison_ended()
     }
 
-    /// Whether the last round has a result, or has timed out. It does not end before the leader's own digest, because
-    /// the pause is only known after that.
-    fn has_round_ended(&self) -> bool {
+    /// Whether the last comparison has a result, or has timed out. It does not end before the leader's own digest,
+    /// because the pause is only known after that.
+    fn has_comparison_ended(&self) -> bool {
         self.comparisons.asked.is_empty()
-            && self.open_round().is_none_or(|(_, began)| self.is_older(began, ROUND_TIMEOUTS))
+            && self.open_comparison().is_none_or(|(_, began)| self.is_older(began, COMPARISON_TIMEOUTS))
     }
 
     /// The last entry whose digest is recorded. Includes the digest entries that this leader has appended, but not
@@ -325,17 +330,17 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 }
 
-/// A round begins this number of election timeouts after the last change: about a second by default. So a burst of
-/// writes causes one round, and is covered soon afterwards.
+/// A comparison begins this number of election timeouts after the last change: about a second by default. So a burst of
+/// writes causes one comparison, and is covered soon afterwards.
 const QUIET_TIMEOUTS: u64 = 3;
 
-/// If the changes continue, a round begins this number of election timeouts after the first one: about five seconds by
-/// default. This bounds the changes whose replay cannot be checked after a crash.
+/// If the changes continue, a comparison begins this number of election timeouts after the first one: about five
+/// seconds by default. This bounds the changes whose replay cannot be checked after a crash.
 const UNRECORDED_TIMEOUTS: u64 = 16;
 
-/// After this number of election timeouts, a new round may replace one without a result. It must be more than the one
-/// timeout for which the leader waits for missing reports before it records a dispute.
-const ROUND_TIMEOUTS: u64 = 3;
+/// After this number of election timeouts, a new comparison may replace one without a result. It must be more than the
+/// one timeout for which the leader waits for missing reports before it records a dispute.
+const COMPARISON_TIMEOUTS: u64 = 3;
 
 /// A server waits this number of election timeouts for a digest entry that it needs. The wait delays its shutdown or
 /// its readiness, and must also end if there is no quorum.
@@ -348,6 +353,6 @@ const ATTEMPTS_PER_TIMEOUT: u64 = 3;
 /// The pause after a digest, as a multiple of its duration. Limits digests to about 3 % of the time.
 const PAUSE_FACTOR: u64 = 32;
 
-/// The most requests for digests that a server keeps. One that lags by more rounds skips some, because each digest
+/// The most requests for digests that a server keeps. One that lags by more comparisons skips some, because each digest
 /// delays it further.
 const ASKED_MAX: usize = 4;

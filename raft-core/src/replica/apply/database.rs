@@ -127,8 +127,8 @@ pub(crate) fn load_state<S: Storage, M: StateMachine>(
         return Ok((stored, 0));
     }
 
-    // The snapshot is only a marker: it has no bytes, because the database had flushed these entries. Now the database
-    // lacks them, and the log no longer has them.
+    // The snapshot is only a placeholder: it has no bytes, because the database had flushed these entries. Now the
+    // database lacks them, and the log no longer has them.
     if meta.state.is_none() {
         return Err(StartError::DatabaseBehind { applied: stored.index, compacted: index });
     }

@@ -38,7 +38,8 @@ pub(crate) fn check_configurations<M: StateMachine>(
 pub(crate) struct LogFindings {
     /// The last recorded digest of a state that the replay will reach.
     pub(crate) last_digest: Option<StateDigest>,
-    /// The last digest with [both halves](crate::Digest::comparable).
+    /// The last digest with [both halves](crate::Digest::comparable). During an upgrade, a digest may have only the
+    /// half that covers the commands.
     pub(crate) last_whole_digest: Option<StateDigest>,
     /// The entry after which the states differed, if that dispute is still open at the end of the log.
     pub(crate) disputed: Option<LogIndex>,

@@ -62,7 +62,8 @@ impl OwnDigests {
         Self { progress, last_batch: loaded, inherited, ..Self::default() }
     }
 
-    /// Begins again with the state from another server's snapshot. All earlier digests describe the replaced state.
+    /// Begins again with the state from another server's snapshot. All earlier digests describe the replaced state. No
+    /// entry counts as inherited any more, because this state replays none.
     pub(crate) fn restored(&mut self, index: LogIndex, disputed: Option<LogIndex>) {
         *self = Self::new(index, LogIndex(0), disputed);
         self.progress.restored = index;

@@ -46,9 +46,9 @@ pub struct MachineTask<M> {
     /// The digest and the frozen state, once the task has run.
     frozen: Option<(Digest, FrozenState)>,
     work: TaskWork,
-    /// The marker to install if the work succeeds: a snapshot without bytes, which compacts the log of a state that is
-    /// in a database.
-    marker: Option<Box<SnapshotMeta>>,
+    /// The placeholder to install if the work succeeds: a snapshot without bytes, which compacts the log of a state
+    /// that is in a database.
+    placeholder: Option<Box<SnapshotMeta>>,
     /// The replies to the requests of this server whose commands are in the task.
     replies: VecDeque<Reply>,
     /// The fault, if the state could not be frozen.
@@ -180,7 +180,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             snapshot,
             frozen: None,
             work: TaskWork::None,
-            marker: None,
+            placeholder: None,
             replies: VecDeque::new(),
             events: VecDeque::new(),
         };
@@ -211,7 +211,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Takes back the state machine, and the results of its work. Call [`poll`](Self::poll) afterwards.
     pub fn finish_task(&mut self, task: MachineTask<M>) {
-        let MachineTask { applier, snapshot, frozen, work, marker, mut replies, mut events } = task;
+        let MachineTask { applier, snapshot, frozen, work, placeholder, mut replies, mut events } = task;
         let work_done = applier.facts.usage.work_done.wrapping_sub(self.facts.usage.work_done);
         self.facts = applier.facts;
         self.own_writes.pending_cost.finish_applying();
@@ -227,9 +227,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 let work_bytes = usize::try_from(work_done / WORK_PER_BYTE).unwrap_or(usize::MAX);
                 self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(work_bytes);
                 self.events.push_back(applied);
-                // The database has flushed, so the log may now be compacted up to the marker.
-                if marker.is_some() {
-                    self.compaction.flushed = marker;
+                // The database has flushed, so the log may now be compacted up to the placeholder.
+                if placeholder.is_some() {
+                    self.compaction.flushed = placeholder;
                 }
             }
             // A fault comes first, so that the node appends no report of a wrong state.
@@ -279,11 +279,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     ) {
         let mut entries = Vec::new();
         // An error also goes into the task, which then replies to the requests of the entries admitted so far.
-        let commit = self.next_marker().map_err(Fault::from).and_then(|marker| {
-            task.marker = marker.map(Box::new);
+        let commit = self.next_placeholder().map_err(Fault::from).and_then(|placeholder| {
+            task.placeholder = placeholder.map(Box::new);
             let (last, term) = self.admit_entries(first, last, next_digest, &mut entries)?;
-            // The log may only drop entries that a crash cannot take from the database, so a marker needs a flush.
-            Ok(Commit { last, position: self.position_after(last, term), must_flush: task.marker.is_some() })
+            // The log may only drop entries that a crash cannot take from the database, so a placeholder needs a flush.
+            Ok(Commit { last, position: self.position_after(last, term), must_flush: task.placeholder.is_some() })
         });
         task.applier.expect_last_digest_entry(&entries);
         task.work = TaskWork::Apply(entries, commit);

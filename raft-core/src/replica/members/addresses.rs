@@ -101,6 +101,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Returns the address of a server in the form in which a message carries it.
     pub(super) fn contact(&self, id: NodeId) -> Option<Contact> {
         let PeerAddress { address, source } = self.address_of(id)?;
+        // Index 0 stands for an address that is not from an `add` in the log.
         let added_at = if let AddressSource::Log(index) = source { index } else { LogIndex(0) };
         Some(Contact { id, address, added_at })
     }
@@ -142,6 +143,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Names the voters that this server cannot reach for lack of an address, if it finds no leader. Does so once per
     /// start.
     fn report_missing_addresses(&mut self) {
+        // A short time without a leader is normal after a start, so the notice waits for a few elections.
         let is_stuck = self.node.role() == RoleName::PreCandidate && self.node.now() > self.election_timeouts(4);
         // Without any list, the transport may not need addresses.
         let has_list = !self.node.config().addresses.is_empty();

@@ -87,7 +87,8 @@ impl OpenRequest {
         let term = response.version.term;
         let index = response.version.configuration_index;
         if self.has_taken_effect(from, response.verdict) {
-            // A non-member receives no more entries, so its status would never show the change.
+            // A non-member receives no more entries, so its status would never show the change. A deadline of 0 ends
+            // its wait at once.
             let deadline = if response.is_member { deadline } else { 0 };
             // The decision to skip is no configuration, but the leader's commit index covers it.
             let index = if let ClusterRequest::Skip(_) = self.attempt.change { response.commit_index } else { index };

@@ -67,7 +67,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return Err(Refusal::DiskFull);
         }
 
-        // The node must accept the entry, which is small.
+        // The node must accept the entry, which is small, but not an empty proposal (`false`).
         let entry_bytes = Entry::counted_bytes_of(&[0; Batch::HEADER_LEN]);
         self.node.proposal_refusal(false, entry_bytes).map_or(Ok(decision), Err)
     }
@@ -79,11 +79,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let decided_at = self.panics.decided_at(step);
         if decided_at.is_some() || self.apply_state.skipped.steps.contains(&step) {
             let is_awaited = self.node.configuration().members().into_iter().any(|id| self.has_panicked(id, step));
+            // `decided_at` is `None` if the loaded state already includes the decision. That compares as committed.
             let is_done = !is_awaited && decided_at <= Some(self.node.commit_index());
             return Err(if is_done { Refusal::Unchanged } else { Refusal::ChangeInProgress });
         }
 
-        // The entry must be committed, and no server may be known to have applied it.
+        // The entry must be committed, and no server may be known to have applied it. A migration is never skipped, and
+        // a blocked leader only accepts the step at which it is blocked itself.
         let first_unapplied = self.node.last_applied().max(self.panics.applied_elsewhere).next();
         let is_unapplied = (first_unapplied..=self.node.commit_index()).contains(&step.index);
         let is_blocked_elsewhere = self.blocked_at().is_some_and(|own| own != step);

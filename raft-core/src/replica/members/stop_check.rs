@@ -28,13 +28,14 @@ pub(super) struct StopCheck {
     request: RequestId,
     /// The server that is to be stopped.
     server: NodeId,
-    /// The token at the beginning of the check. Only responses with a later one count.
+    /// The token at the beginning of the check. A token numbers a question, and the response repeats it. Only responses
+    /// with a later one count.
     token: Token,
     /// The tick at which it fails.
     deadline: u64,
     /// The commit index and the configuration in the first report of a leader.
     committed: Option<(LogIndex, Configuration)>,
-    /// The newest [`Health::applied`] of each server.
+    /// The newest [`Health::applied`] of each server: its last applied entry, or `None` if it is not healthy.
     applied: BTreeMap<NodeId, Option<LogIndex>>,
 }
 
@@ -98,7 +99,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Returns this server's report for the question with this token.
     fn health(&self, token: Token) -> Health {
         let node = &self.node;
-        // A server without space drops entries, so a quorum cannot count on it.
+        // A quorum cannot count on a server whose state machine hangs (is *stalled*), or that drops entries for lack of
+        // space. It drops them if its disk is full, or if it is *low alone*: nearly full, while the others are a quorum
+        // with space (`disk/growth.rs`).
         let is_ready = self.readiness() == Readiness::Ready && !self.is_stalled();
         let is_healthy = is_ready && self.has_free_space() && !self.is_low_alone();
         let applied = if is_healthy { Some(node.last_applied()) } else { None };
@@ -142,7 +145,9 @@ impl StopCheck {
     /// Decides by the reports so far whether the server may be stopped.
     fn result(&self) -> Result<(), Refusal> {
         let (commit_index, members) = self.committed.as_ref().ok_or(Refusal::HealthUnknown)?;
+        // An unhealthy server reports `None`, which compares as less than any index.
         let has_caught_up = |id| self.applied.get(&id).is_some_and(|applied| *applied >= Some(*commit_index));
+        // A mistyped id would otherwise pass, because no quorum depends on a non-member.
         if !members.is_member(self.server) {
             return Err(Refusal::NoMember { id: self.server });
         }

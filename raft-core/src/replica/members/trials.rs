@@ -53,6 +53,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         if self.members.trial.is_none() {
             let Some((payload, requests)) = self.own_writes.begin_trial() else { return };
+            // Tick 0 makes the first copy due at once.
             self.members.trial = Some(Trial { token: self.members.next_token(), payload, requests, due: 0 });
         }
 

@@ -3,8 +3,8 @@
 //! The log is compacted once per *interval*: after `Limits::snapshot_every_bytes` of entries were applied.
 //!
 //! A state in memory needs a snapshot for each compaction. A [database](crate::machine::DurableState) only has to
-//! flush. The log then gets a *marker*: a snapshot without bytes. A real snapshot replaces the marker if a follower or
-//! a backup needs one.
+//! flush. The log then gets a *placeholder*: a snapshot without bytes. A real snapshot replaces the placeholder if a
+//! follower or a backup needs one.
 //!
 //! That snapshot is written to the storage, not streamed from the database. This costs disk space for one more copy. In
 //! return, storages and transfers need only one kind of snapshot, and a slow transfer holds no read transaction open.
@@ -13,7 +13,8 @@
 //! interval begins at the same entry as that of another one is *in step* with it, and shortens that interval by less
 //! than half. The offset then remains, at no further cost.
 //!
-//! Invariant: a marker is before the last applied entry. So a real snapshot is always newer, as the storage requires.
+//! Invariant: a placeholder is before the last applied entry. So a real snapshot is always newer, as the storage
+//! requires.
 
 use alloc::boxed::Box;
 
@@ -43,11 +44,12 @@ pub(crate) struct Compaction {
     /// The server whose interval has begun at the same entry, or `ALL_SERVERS`. `None` if the interval is not
     /// shortened.
     pub(crate) in_step_with: Option<NodeId>,
-    /// The last marker; 0 if there was none.
-    marker_index: LogIndex,
-    /// A marker that is not installed yet. The database has flushed an entry after it.
+    /// The last placeholder; 0 if there was none.
+    placeholder_index: LogIndex,
+    /// A placeholder that is not installed yet. The database has flushed an entry after it.
     pub(crate) flushed: Option<Box<SnapshotMeta>>,
-    /// A backup or a follower needs the installed snapshot, which therefore stays until this tick.
+    /// A backup or a follower needs the installed snapshot, which is therefore *pinned*: it and the log stay until this
+    /// tick.
     pinned_until: u64,
     /// After a failed snapshot, followers, backups and a low disk cause no other one before this tick.
     pub(crate) retry_at: u64,
@@ -58,16 +60,17 @@ pub(crate) struct Compaction {
 impl Compaction {
     /// Returns the state at the start. `snapshot_bytes` is the size of the `installed` snapshot, if known.
     pub(crate) fn new(installed: &SnapshotMeta, snapshot_bytes: u64, applied_bytes: usize) -> Self {
-        // A marker has no digest of the state.
-        let marker_index = if installed.state.is_none() { installed.last_included_index } else { LogIndex(0) };
+        // A placeholder has no digest of the state.
+        let placeholder_index = if installed.state.is_none() { installed.last_included_index } else { LogIndex(0) };
         // The first interval of all servers begins at the first entry.
         let in_step_with = if installed.last_included_index == LogIndex(0) { Some(ALL_SERVERS) } else { None };
-        Self { applied_bytes, snapshot_bytes, in_step_with, marker_index, ..Self::default() }
+        Self { applied_bytes, snapshot_bytes, in_step_with, placeholder_index, ..Self::default() }
     }
 
     /// Begins the next interval, because a snapshot or a flush begins.
     pub(crate) fn begin_interval(&mut self) {
-        // An upgrade makes all servers compact at the same entry, so they are in step again.
+        // An upgrade (the activation of a new version) sets the count to the maximum. All servers then compact at the
+        // same entry, so they are in step again.
         let follows_upgrade = self.applied_bytes == usize::MAX;
         self.in_step_with = if follows_upgrade { Some(ALL_SERVERS) } else { None };
         self.applied_bytes = 0;
@@ -85,19 +88,21 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The storage cannot be read, the snapshot is shorter than `offset`, or it cannot be written.
     pub fn snapshot_chunk(&mut self, offset: u64, max_bytes: usize) -> Result<Option<SnapshotChunk>, StorageError> {
         let meta = self.node.storage().snapshot_meta()?;
-        let is_marker = meta.state.is_none() && meta.last_included_index > LogIndex(0);
-        // The backup needs a real snapshot. If the server has halted or the last attempt has just failed, it must not
-        // wait for one.
-        if is_marker && (self.is_halted() || self.node.now() < self.compaction.retry_at) {
+        let is_placeholder = meta.state.is_none() && meta.last_included_index > LogIndex(0);
+        // The backup needs a real snapshot, and must not wait for one if the server has halted or the last attempt has
+        // just failed. A backup that fails here sets no pin, which would only delay compaction.
+        if is_placeholder && (self.is_halted() || self.node.now() < self.compaction.retry_at) {
             return Err(StorageError::Io { what: "no snapshot of the database can be written".into() });
         }
 
+        // The pin is needed even without a snapshot: the backup then copies the log from its first entry.
         self.pin_snapshot(BACKUP_TIMEOUTS);
         if meta.last_included_index == LogIndex(0) {
             return Ok(None);
         }
-        // There is nothing to read yet. A pinned marker makes a real snapshot due, and `run` begins it.
-        if is_marker || !self.is_snapshot_durable() {
+        // There is nothing to read yet: the snapshot has no bytes, or its install is not synced to the disk. A pinned
+        // placeholder makes a real snapshot due, and `run` begins it.
+        if is_placeholder || !self.is_snapshot_durable() {
             self.run();
             return Ok(Some(SnapshotChunk { meta, offset, data: Bytes::new(), done: false }));
         }
@@ -114,7 +119,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether a real snapshot should begin now.
     pub(crate) fn is_snapshot_due(&self) -> bool {
-        // A database is compacted with markers. It only needs a snapshot for a follower or a backup.
+        // Here, *durable* means that the state is in a database. Its log is compacted with placeholders, so it only
+        // needs a snapshot for a follower or a backup.
         if self.facts.is_durable {
             return self.is_snapshot_awaited()
                 && self.node.now() >= self.compaction.retry_at
@@ -137,9 +143,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             || self.snapshot_excess() > 0
     }
 
-    /// Returns the marker to install once the database has flushed the entries that are applied next, if one is due.
-    /// This begins the next interval.
-    pub(crate) fn next_marker(&mut self) -> Result<Option<SnapshotMeta>, StorageError> {
+    /// Returns the placeholder to install once the database has flushed the entries that are applied next, if one is
+    /// due. This begins the next interval.
+    pub(crate) fn next_placeholder(&mut self) -> Result<Option<SnapshotMeta>, StorageError> {
         let is_due = self.facts.is_durable && self.needs_compaction() && self.has_new_state();
         if !is_due {
             return Ok(None);
@@ -150,30 +156,31 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Describes the state after the last applied entry, without its digest.
     pub(crate) fn describe_state(&self) -> Result<SnapshotMeta, StorageError> {
+        // The zero digest is a dummy, which the next line removes.
         let meta = self.node.describe_snapshot(Digest([0; 32]))?;
         Ok(SnapshotMeta { state: None, apply_state: self.apply_state.clone(), ..meta })
     }
 
-    /// Returns the event that installs the flushed marker, unless that must wait.
-    pub(crate) fn take_marker(&mut self) -> Option<Event> {
-        if self.compaction.flushed.is_none() || !self.may_install_marker() {
+    /// Returns the event that installs the flushed placeholder, unless that must wait.
+    pub(crate) fn take_placeholder(&mut self) -> Option<Event> {
+        if self.compaction.flushed.is_none() || !self.may_install_placeholder() {
             return None;
         }
         let meta = *self.compaction.flushed.take()?;
-        // A newer snapshot was installed while the marker waited.
+        // A newer snapshot was installed while the placeholder waited.
         if meta.last_included_index <= self.node.log().snapshot_index() {
             return None;
         }
 
         mark!(DatabaseCompacted);
-        self.compaction.marker_index = meta.last_included_index;
+        self.compaction.placeholder_index = meta.last_included_index;
         let chunk = SnapshotChunk { meta, offset: 0, data: Bytes::new(), done: true }.into();
         Some(Event::SnapshotChunk { chunk, discards_tail: self.compaction.discards_tail })
     }
 
-    /// Whether a marker may be written now. It is stored like a snapshot, so it waits while a real one is being created
-    /// or received.
-    fn may_install_marker(&self) -> bool {
+    /// Whether a placeholder may be written now. It is stored like a snapshot, so it waits while a real one is being
+    /// created or received.
+    fn may_install_placeholder(&self) -> bool {
         let is_writing_snapshot = self.snapshot.is_some() || self.node.active_incoming_snapshot().is_some();
         !is_writing_snapshot && !self.is_halted() && self.may_compact() && self.node.storage().has_space_for_snapshot(0)
     }
@@ -181,11 +188,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether the installed snapshot and the log may be replaced. They must stay while a follower or a backup is
     /// reading them.
     fn may_compact(&self) -> bool {
+        // `growth` has the followers' reports that their disks are nearly full. Such a follower may drop all chunks, so
+        // it only delays compaction once it has accepted one.
         !self.node.must_delay_compaction(|id| self.growth.is_reported_low(id))
             && self.node.now() >= self.compaction.pinned_until
     }
 
     fn may_begin_snapshot(&self) -> bool {
+        // The state machine is *away* while a task on another thread has it. Its state may be changing then.
         self.has_new_state() && !self.is_halted() && self.snapshot.is_none() && !self.is_machine_away()
     }
 
@@ -196,6 +206,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether the interval has ended, or the disk needs space.
     fn needs_compaction(&self) -> bool {
+        // `growth` watches the free space (`disk/growth.rs`), and asks for an early compaction to free some.
         if self.growth.needs_compaction() {
             return true;
         }
@@ -205,7 +216,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return false;
         }
 
-        // A marker is cheap, unless it removes entries that a follower still needs: that would cause a real snapshot.
+        // A placeholder is cheap, unless it removes entries that a follower still needs: that would cause a real
+        // snapshot.
         let removed = self.node.log().last_removed(self.node.last_applied(), self.node.config().tail_entries);
         let is_cheap = self.facts.is_durable && !self.has_active_follower(|its| its.match_index() < removed);
         // In all other cases, the interval grows with the state. Otherwise a large state would be written again and
@@ -232,11 +244,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         bytes.saturating_add((bytes / count).saturating_mul(distance))
     }
 
-    /// Whether a follower or a backup needs a snapshot, but there is only a marker.
+    /// Whether a follower or a backup needs a snapshot, but there is only a placeholder.
     pub(crate) fn is_snapshot_awaited(&self) -> bool {
-        let index = self.compaction.marker_index;
-        let is_marker_installed = index > LogIndex(0) && index == self.node.log().snapshot_index();
-        if !is_marker_installed {
+        let index = self.compaction.placeholder_index;
+        let is_placeholder_installed = index > LogIndex(0) && index == self.node.log().snapshot_index();
+        if !is_placeholder_installed {
             return false;
         }
         let is_pinned = self.node.now() < self.compaction.pinned_until;
@@ -252,7 +264,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 }
 
-/// Stands for all servers in `in_step_with`. No server has this id, and it has the rank of the first voter.
+/// Stands for all servers in `in_step_with`. No server has the id 0. It is below all others, so `staggered` counts the
+/// distance from the first voter.
 const ALL_SERVERS: NodeId = NodeId(0);
 
 /// After this number of election timeouts without a request, a backup no longer delays compaction: about 5 s by

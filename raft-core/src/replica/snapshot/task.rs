@@ -31,7 +31,8 @@ pub struct SnapshotTask {
     pub(crate) step: SnapshotStep,
 }
 
-/// The last entry that a snapshot covers, and the number of the attempt; 0 for a received snapshot.
+/// The last entry that a snapshot covers, and the number of the attempt to create it. A server counts its attempts from
+/// 1, so 0 stands for a snapshot that it has received from the leader.
 pub(crate) type SnapshotId = (LogIndex, u64);
 
 /// The work of a task before it has run, and its result afterwards.
@@ -109,7 +110,8 @@ fn write_state(
     })
 }
 
-/// Reads the stored snapshot back, and checks it with the state machine's `verify`. An error is the event for the node.
+/// Reads the stored snapshot back, and checks it with the state machine's `verify`. `length` is the number of bytes
+/// that were written. An error is the event for the node.
 fn verify_state(
     snapshot: SnapshotId,
     verify: VerifyState,
@@ -122,6 +124,7 @@ fn verify_state(
         end = offset.saturating_add(length_of(chunk.len()));
         Ok(chunk)
     };
+    // The empty slice is the log position that a database stores with a restore. A verification stores nothing.
     let verified = read_snapshot(&mut read, &[], |stored| {
         verify(stored)?;
         // `verify` may stop early. All bytes must be read, so that the storage checks their checksums.
@@ -130,6 +133,7 @@ fn verify_state(
 
     // The outer result is that of the storage, and the inner one that of the state machine.
     Err(match verified {
+        // The storage must return exactly the bytes that were written. `verify` may not notice a missing end.
         Ok(Ok(())) if end == length => return Ok(()),
         Ok(Ok(())) => Event::SnapshotUnreadable(format!("the storage returns {end} of its {length} bytes")),
         Ok(Err(error)) => Event::SnapshotUnreadable(error.what),
@@ -137,7 +141,8 @@ fn verify_state(
         Err(error @ (StorageError::Damaged { .. } | StorageError::NoSnapshot { .. })) => {
             Event::SnapshotUnreadable(error.to_string())
         }
-        // The storage itself has failed, which halts the server.
+        // The storage itself has failed, which halts the server. `WriteFailed` is the node's event for any error of the
+        // storage, also for that of a read.
         Err(error) => Event::WriteFailed(error),
     })
 }
@@ -169,18 +174,20 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub fn serve(&mut self, SnapshotRequest { snapshot: id, access }: SnapshotRequest) -> Result<Bytes, StorageError> {
         let (index, attempt) = id;
         match (access, self.snapshot.as_mut().filter(|own| own.id == id)) {
-            // `poll` writes the chunk when its round is due.
+            // `poll` writes the waiting chunks in *rounds*: portions whose size and timing `pace.rs` decides.
             (Access::Write(chunk), Some(snapshot)) => {
                 snapshot.unwritten.push_back(chunk);
                 Ok(Bytes::new())
             }
-            // The verification reads the new snapshot. Each read counts as a round, so it is paced like the writes.
+            // The verification reads the new snapshot. Each read counts as a round, so it is paced like the writes. It
+            // passes `false` (not urgent), because that only affects the size of the round, and a read is always one
+            // chunk.
             (Access::Read { offset }, Some(snapshot)) => {
                 snapshot.pace.next_round(self.node.log().last().index, false);
                 snapshot.verified_bytes = offset;
                 self.node.storage().snapshot_chunk(index, offset, CHUNK_BYTES)
             }
-            // The state machine restores a snapshot that this server has received.
+            // Attempt 0: the state machine restores a snapshot that this server has received.
             (Access::Read { offset }, None) if attempt == 0 => {
                 self.restored_bytes = offset;
                 self.node.storage().snapshot_chunk(index, offset, CHUNK_BYTES)

@@ -40,7 +40,8 @@ impl ForwardedWrites {
     /// Queues a batch if it is the next of its origin, and the queue stays within `max_bytes`. A single larger batch is
     /// accepted. For a copy, returns the response, which may have been lost.
     pub(crate) fn receive(&mut self, batch: BatchHeader, payload: Bytes, max_bytes: usize) -> Option<ForwardResponse> {
-        // An origin that has restarted, or has raised its `since`, begins a new sequence.
+        // An origin that has restarted, or has raised its `since` (the log index that orders its starts), begins a new
+        // sequence.
         let appended = ForwardResponse { boot_id: batch.boot_id, since: batch.since, number: 0 };
         let known = self.origins.get(&batch.origin).filter(|progress| progress.is_for(&batch));
         let progress = known.copied().unwrap_or(OriginProgress { appended, next: 1 });

@@ -287,6 +287,8 @@ impl OwnWrites {
     /// Refuses all sent batches if the configuration at `index` has removed this server, because none of them can apply
     /// any more (`origins.rs`). Call this after a configuration was admitted.
     pub(crate) fn refuse_if_removed(&mut self, index: LogIndex, origins: &Origins, replies: &mut VecDeque<Reply>) {
+        // `opened` is the entry that has last begun or ended a sequence of this server's batches. A configuration ends
+        // one only if this server is not among its members.
         let is_removed = origins.state_of(self.id).is_some_and(|origin_state| origin_state.opened == index);
         // A removal at or before `since` is older than the batches of this start, which can therefore still apply.
         if is_removed && self.supersede_other_start(origins) {

@@ -29,7 +29,7 @@ pub struct MemStorage {
     /// The entry before the first one: the last compacted entry, or index 0.
     before: EntryMeta,
     /// The log, in order and without gaps.
-    batches: VecDeque<EntryBatch>,
+    slices: VecDeque<SharedEntries>,
     receiving: Option<UnfinishedSnapshot>,
     persisted: WriteId,
     incarnation: Incarnation,
@@ -49,7 +49,7 @@ struct UnfinishedSnapshot {
 
 /// Entries that were written together, shared with the node. Never empty.
 #[derive(Clone, Debug)]
-struct EntryBatch {
+struct SharedEntries {
     first: LogIndex,
     entries: Entries,
     digests: Option<Arc<[Digest]>>,
@@ -62,7 +62,7 @@ impl UnfinishedSnapshot {
     }
 }
 
-impl EntryBatch {
+impl SharedEntries {
     /// Returns the index after the last entry.
     fn end(&self) -> LogIndex {
         LogIndex(self.first.0.saturating_add(u64::try_from(self.entries.len()).unwrap_or(u64::MAX)))
@@ -83,7 +83,7 @@ impl MemStorage {
             },
             snapshot,
             before: EntryMeta { index: LogIndex(0), term: Term(0), digest: None },
-            batches: VecDeque::new(),
+            slices: VecDeque::new(),
             receiving: None,
             persisted: WriteId(0),
             incarnation: Incarnation::UNKNOWN,
@@ -145,7 +145,7 @@ impl MemStorage {
     fn append(&mut self, entries: Entries, digests: Option<Arc<[Digest]>>) -> Result<(), StorageError> {
         let first = self.last_index().next();
         let mut last_index = self.last_index();
-        let last = self.batches.back().and_then(|batch| batch.entries.last());
+        let last = self.slices.back().and_then(|slice| slice.entries.last());
         let mut last_term = last.map_or(self.before.term, |entry| entry.term);
         for entry in entries.iter() {
             if entry.index != last_index.next() || entry.term < last_term {
@@ -160,7 +160,7 @@ impl MemStorage {
             last_term = entry.term;
         }
         if !entries.is_empty() {
-            self.batches.push_back(EntryBatch { first, entries, digests });
+            self.slices.push_back(SharedEntries { first, entries, digests });
         }
         Ok(())
     }
@@ -208,12 +208,12 @@ impl MemStorage {
                 return out_of_order(format!("cannot keep entries from {first} on: expected {least} to {most}"));
             }
             self.before = self.meta(first.prev())?;
-            while self.batches.front().is_some_and(|batch| batch.end() <= first) {
-                self.batches.pop_front();
+            while self.slices.front().is_some_and(|slice| slice.end() <= first) {
+                self.slices.pop_front();
             }
         } else {
             self.before = last_included;
-            self.batches.clear();
+            self.slices.clear();
         }
 
         if let Some(UnfinishedSnapshot { meta, state, .. }) = self.receiving.take() {
@@ -226,16 +226,16 @@ impl MemStorage {
         Ok(EntryMeta { index, term: self.term(index)?, digest: self.digest(index)? })
     }
 
-    /// Returns the position of the batch that contains this entry, and the position of the entry in that batch.
+    /// Returns the position of the slice that contains this entry, and the position of the entry in that slice.
     fn find(&self, index: LogIndex) -> Result<(usize, usize), StorageError> {
         let first = self.first_index();
         let last = self.last_index();
         if index < first {
             return Err(StorageError::Compacted { index, first });
         }
-        let at = self.batches.partition_point(|batch| batch.end() <= index);
-        let Some(batch) = self.batches.get(at) else { return Err(StorageError::OutOfRange { index, last }) };
-        let distance = index.0.saturating_sub(batch.first.0);
+        let at = self.slices.partition_point(|slice| slice.end() <= index);
+        let Some(slice) = self.slices.get(at) else { return Err(StorageError::OutOfRange { index, last }) };
+        let distance = index.0.saturating_sub(slice.first.0);
         let position = usize::try_from(distance).map_err(|_| StorageError::OutOfRange { index, last })?;
         Ok((at, position))
     }
@@ -243,13 +243,13 @@ impl MemStorage {
     /// Removes the entry `from` and all later ones.
     fn truncate(&mut self, from: LogIndex) -> Result<(), StorageError> {
         let (at, position) = self.find(from)?;
-        self.batches.truncate(at.saturating_add(1));
-        let Some(batch) = self.batches.pop_back() else { return Ok(()) };
-        // The batch that contains `from` is shared and cannot shrink, so a copy of its earlier entries replaces it.
+        self.slices.truncate(at.saturating_add(1));
+        let Some(slice) = self.slices.pop_back() else { return Ok(()) };
+        // The slice that contains `from` is shared and cannot shrink, so a copy of its earlier entries replaces it.
         if position > 0 {
             let kept = |digests: Arc<[Digest]>| digests.get(..position).unwrap_or_default().into();
-            let entries = batch.entries.get(..position).unwrap_or_default().into();
-            self.batches.push_back(EntryBatch { entries, digests: batch.digests.map(kept), ..batch });
+            let entries = slice.entries.get(..position).unwrap_or_default().into();
+            self.slices.push_back(SharedEntries { entries, digests: slice.digests.map(kept), ..slice });
         }
         Ok(())
     }
@@ -273,7 +273,7 @@ impl Storage for MemStorage {
     }
 
     fn last_index(&self) -> LogIndex {
-        self.batches.back().map_or(self.before.index, |batch| batch.end().prev())
+        self.slices.back().map_or(self.before.index, |slice| slice.end().prev())
     }
 
     fn snapshot_chunk(&self, index: LogIndex, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError> {
@@ -295,7 +295,7 @@ impl Storage for MemStorage {
             return Ok(self.before.term);
         }
         let (at, position) = self.find(index)?;
-        let entry = self.batches.get(at).and_then(|batch| batch.entries.get(position));
+        let entry = self.slices.get(at).and_then(|slice| slice.entries.get(position));
         entry.map(|entry| entry.term).ok_or(StorageError::OutOfRange { index, last: self.last_index() })
     }
 
@@ -304,7 +304,7 @@ impl Storage for MemStorage {
             return Ok(self.before.digest);
         }
         let (at, position) = self.find(index)?;
-        Ok(self.batches.get(at).and_then(|batch| batch.digests.as_ref()?.get(position).copied()))
+        Ok(self.slices.get(at).and_then(|slice| slice.digests.as_ref()?.get(position).copied()))
     }
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, StorageError> {
@@ -314,7 +314,7 @@ impl Storage for MemStorage {
         let (at, position) = self.find(first)?;
         // A range beyond the log is an error, even if `max_bytes` would end the result before that.
         let _ = self.find(last)?;
-        let found = self.batches.iter().skip(at).flat_map(|batch| batch.entries.iter()).skip(position);
+        let found = self.slices.iter().skip(at).flat_map(|slice| slice.entries.iter()).skip(position);
         let mut bytes = 0_usize;
         let mut entries = Vec::new();
         for entry in found.take_while(|entry| entry.index <= last) {

@@ -30,6 +30,7 @@ impl fmt::Display for Body {
             }
             Self::AppendEntries(request) => write!(f, "AppendEntries {request}"),
             Self::AppendEntriesResponse(response) => write!(f, "AppendEntriesResponse {response}"),
+            // The round numbers the heartbeats that a leader sends together. A response repeats it.
             Self::Heartbeat(request) => write!(f, "Heartbeat {}, commit {}", request.round, request.leader_commit),
             Self::HeartbeatResponse(response) => write!(f, "HeartbeatResponse {}", response.round),
             Self::InstallSnapshot(chunk) => write!(
@@ -48,6 +49,7 @@ impl fmt::Display for Body {
                     response.last_included_index, response.next_offset
                 )
             }
+            // Reports that parts of a large message are arriving, so that it is not sent again.
             Self::Receiving => f.write_str("Receiving"),
             Self::TimeoutNow => f.write_str("TimeoutNow"),
             Self::ReadIndex(request) => write!(f, "ReadIndex request {}", request.token.sequence),
@@ -58,6 +60,8 @@ impl fmt::Display for Body {
                     None => f.write_str("refused"),
                 }
             }
+            // The first 8 hex digits of the hash of the sender's state after an entry. The source is how the sender has
+            // got that state. The usual one, by applying each command for the first time, is not shown.
             Self::StateDigest(report) => {
                 let source = match report.source {
                     StateSource::Live => "",
@@ -66,11 +70,16 @@ impl fmt::Display for Body {
                 };
                 write!(f, "StateDigest {:.8} after {}{source}", report.digest.state, report.digest.index)
             }
+            // From or to a server that repairs or resets its damaged storage.
             Self::Recovery(message) => write!(f, "Recovery {message}"),
+            // Requests about the cluster itself, such as membership changes, and the addresses of members.
             Self::Cluster(message) => write!(f, "Cluster {message}"),
+            // Two servers check that they belong to the same cluster, and have the same settings.
             Self::Greeting(greeting) => {
                 f.write_str(if greeting.is_response { "Greeting in response" } else { "Greeting" })
             }
+            // A follower passes a batch of commands to its leader. The floor is the lowest batch number that the
+            // follower still awaits.
             Self::Forward(forward) => match BatchHeader::of(&forward.payload) {
                 Some(batch) => write!(f, "Forward batch {}, floor {}", batch.number, batch.floor),
                 // A user of `Node` may forward any bytes. Only a `Replica` numbers its batches.

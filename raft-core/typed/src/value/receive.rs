@@ -72,12 +72,15 @@ pub(crate) fn decode_known_fields<T: DeserializeOwned>(bytes: &[u8]) -> Result<T
 fn check_nothing_is_ignored<T: Serialize + DeserializeOwned>(value: &T, bytes: &[u8]) -> Result {
     let mut encoded = Vec::with_capacity(bytes.len() + 32);
     let types = encoder::append(value, &mut encoded)?;
+    // The value reproduces the whole input, so nothing was dropped.
     if encoded == bytes {
         return Ok(());
     }
 
     let original = Original { value, encoded: &encoded, types };
+    // A path stands for the keys that lead to a leaf, such as the names of the fields around it.
     let kept_by_path = Outline::of(&encoded)?.leaves;
+    // An attempt tests one leaf, and decodes the whole input. Even the largest input gets one.
     let mut attempts_left = (TRIED_BYTES_MAX / bytes.len()).max(1);
     for (path, leaves) in Outline::of(bytes)?.leaves {
         // A leaf is lost if the input has it more often at this path than the new encoding. Any of its occurrences
@@ -93,6 +96,8 @@ fn check_nothing_is_ignored<T: Serialize + DeserializeOwned>(value: &T, bytes: &
             // struct with `flatten` accepts any map.
             let nonsense = if kept.is_some() || leaf == EMPTY_MAP { UNKNOWN_VARIANT } else { UNKNOWN_TYPE };
             attempts_left -= 1;
+            // `check_copy` succeeds if the changed input still decodes to `value`. An error or another value shows that
+            // the type reads this leaf.
             let is_ignored = original.check_copy(&replace(bytes, [range.clone()], nonsense)).is_ok();
             if is_ignored {
                 return Err(ValueError::Ignored);

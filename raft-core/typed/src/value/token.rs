@@ -10,7 +10,7 @@
 //! As in JSON, a struct is a map, a unit variant is its name, and another variant is a map from its name to its
 //! content. Containers have no length, so a part can be replaced without a change of the bytes around it.
 //!
-//! No token begins with the byte `0xc1`. `lib.rs` uses it for markers that must differ from all values.
+//! No token begins with the byte `0xc1`. `lib.rs` uses it for tags that must differ from all values.
 
 use std::ops::Range;
 

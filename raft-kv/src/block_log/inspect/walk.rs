@@ -178,6 +178,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
     /// Reads one segment. `header` is its start according to its header, if that is valid.
     fn segment(&mut self, context: SegmentContext, header: Option<u64>) -> Result<(), StorageError> {
         let file = segment_name(context.number);
+        // The log begins with segment 1, at position 0.
         let first_start = if context.number == 1 { Some(0) } else { None };
         let expected = self.expected_start.take().or(first_start);
         let mut reader = SegmentReader::open(self.disk, context.number)?;
@@ -199,6 +200,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         };
 
         let first = reader.checkpoint(start)?;
+        // An invalid header or checkpoint is no damage if a crash interrupted the creation of the segment.
         let has_begun = header.is_some() && first.is_some();
         if !has_begun {
             let was_interrupted = self.report_if_interrupted(&mut reader, context, start)?;

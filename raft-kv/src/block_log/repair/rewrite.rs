@@ -57,6 +57,7 @@ impl LogRewrite {
         last: BlockRef,
     ) -> Result<Self, OpenError> {
         let mut bytes = Vec::new();
+        // The new segment records that everything before its start is durable.
         begin_segment(number, start, start, checkpoint, &mut bytes).ok_or_else(|| write::too_long(disk))?;
         remove_unfinished(disk)?;
         disk.settle(&[

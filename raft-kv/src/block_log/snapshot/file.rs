@@ -121,6 +121,7 @@ fn read_header(disk: &impl Disk, file: &str, len: u64) -> Result<Option<(Snapsho
     }
     disk.read_at(file, 0, &mut header)?;
 
+    // The offsets of the fields follow from the diagram at the top of this file.
     let description_len = u64::from(u32_at(&header, 12));
     let state_at = description_len.saturating_add(HEADER_LEN as u64);
     // The length is not verified yet. A damaged one must not cause a huge allocation.

@@ -81,6 +81,7 @@ impl Directory {
     fn with_files<T>(&self, action: impl FnOnce(&mut OpenFiles) -> T) -> T {
         let mut files = lock(&self.files);
         let result = action(&mut files);
+        // Even with fewer than four groups, one of them gets at most a quarter.
         let share = OPEN_MAX / self.device.groups().max(4);
         files.close_unused(share);
         result
@@ -114,6 +115,7 @@ impl FileSystem for Directory {
     }
 
     fn write(&self, file: u64, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        // `true` marks a write, which keeps the file open until it is synced.
         let opened = self.with_files(|files| files.open(file, true));
         let written = opened.and_then(|file| file.write_all_at(bytes, offset));
         written.map_err(|error| self.failed("write", name, &error))

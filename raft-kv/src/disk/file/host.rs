@@ -42,8 +42,8 @@ pub struct HostDirectory {
     pub(super) device: Arc<Device>,
     /// The threads that write and sync the logs.
     pub(super) writers: Arc<Pool>,
-    /// The threads that prepare spare segments. A long one takes much longer than a batch, so it must not occupy a
-    /// writer.
+    /// The threads that prepare spare segments. A long one takes much longer than a group commit, so it must not occupy
+    /// a writer.
     pub(super) preparers: Arc<Pool>,
     pub(super) _lock: DirectoryLock,
 }
@@ -131,7 +131,7 @@ impl HostDirectory {
     }
 
     /// Opens the directory of a group, and creates it if necessary. A writer thread calls `notify` after each durable
-    /// batch and after a failure.
+    /// group commit and after a failure.
     ///
     /// # Errors
     /// [`DiskError::InUse`] if the group is open.

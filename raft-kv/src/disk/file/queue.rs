@@ -1,8 +1,8 @@
 //! The submitted operations of one group, and the jobs in which the threads of its host perform them.
 //!
 //! The event loop adds operations to the queue, and each gets a *ticket*: its number. A *writer* thread takes all
-//! waiting operations as one *batch*, performs and syncs them, and publishes the last ticket as durable. Operations
-//! that arrive meanwhile form the next batch, so one sync serves many writes (group commit). A queue has at most one
+//! waiting operations as one *group commit*, performs and syncs them, and publishes the last ticket as durable.
+//! Operations that arrive meanwhile form the next group commit, so one sync serves many writes. A queue has at most one
 //! writer at a time, which keeps the operations in order.
 //!
 //! The queue also *prepares* one file at a time: a thread of another pool allocates the next segment of the log under a
@@ -34,11 +34,11 @@ use crate::system::{ZEROS_SYNCED, ZEROS_WRITTEN};
 /// and is short compared with an election timeout.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
 
-/// The average size of a batch from which on a prepared file is only allocated, and not filled with zeros.
+/// The average size of a group commit from which on a prepared file is only allocated, and not filled with zeros.
 ///
 /// The first write to an allocated block also changes the metadata of its file, which makes a sync slower. Writing
-/// zeros in advance avoids that, but writes each block twice. For large batches, that costs more than it saves.
-const LARGE_BATCH_BYTES: usize = 64 << 10;
+/// zeros in advance avoids that, but writes each block twice. For large group commits, that costs more than it saves.
+const LARGE_GROUP_COMMIT_BYTES: usize = 64 << 10;
 
 /// A `FileOperation` that owns its data, so that another thread can perform it. `file` is the number of the file.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ pub(super) enum QueuedOperation {
     Remove { file: u64, name: String },
 }
 
-/// Wakes the owner of the disk after a batch has become durable or has failed.
+/// Wakes the owner of the disk after a group commit has become durable or has failed.
 pub(super) type Notify = Box<dyn Fn() + Send + Sync>;
 
 /// The queue of one group. Its `FileDisk` and its running jobs share it.
@@ -73,7 +73,7 @@ struct QueueState {
     submitted: u64,
     /// The last ticket that is durable; at most `submitted`.
     durable: u64,
-    /// The first failure. Once it is set, no further batch is performed.
+    /// The first failure. Once it is set, no further group commit is performed.
     failed: Option<DiskError>,
     /// Set by `close`. Jobs then stop retrying operations and writing zeros.
     closing: bool,
@@ -88,8 +88,8 @@ struct QueueState {
     full_since: Option<Instant>,
     /// The empty buffer of an earlier write, which saves the next write an allocation.
     spare_buffer: Vec<u8>,
-    /// Moving average of the bytes that a batch appends to the log.
-    batch_bytes: usize,
+    /// Moving average of the bytes that a group commit appends to the log.
+    group_commit_bytes: usize,
 }
 
 /// A file of `len` zeros that is created in the background, and later renamed from `temporary_name` to `name`.
@@ -212,11 +212,11 @@ impl WriteQueue {
         queue.submitted = queue.submitted.saturating_add(1);
         let ticket = queue.submitted;
 
-        // A scheduled writer takes the new operation too, or schedules another job for it in `write_batch`.
+        // A scheduled writer takes the new operation too, or schedules another job for it in `write_group_commit`.
         let was_scheduled = std::mem::replace(&mut queue.is_scheduled, true);
         drop(queue);
         if !was_scheduled {
-            self.schedule_job(&self.writers, Self::write_batch);
+            self.schedule_job(&self.writers, Self::write_group_commit);
         }
         Ok(ticket)
     }
@@ -227,9 +227,9 @@ impl WriteQueue {
     }
 
     /// The job of a writer: performs all waiting operations, and reports the result.
-    fn write_batch(self: &Arc<Self>) {
+    fn write_group_commit(self: &Arc<Self>) {
         let mut queue = self.lock();
-        let batch = take(&mut queue.waiting);
+        let operations = take(&mut queue.waiting);
         let ticket = queue.submitted;
         let failure = queue.failed.clone();
         drop(queue);
@@ -240,24 +240,29 @@ impl WriteQueue {
             None => {
                 // `close` waits for this job, so the retries must end then.
                 let may_repeat = || !self.lock().closing;
-                catch_panic(|| perform(&*self.file_system, &batch, may_repeat)).flatten()
+                catch_panic(|| perform(&*self.file_system, &operations, may_repeat)).flatten()
             }
         };
-        self.device.release(batch.iter().map(|operation| operation.bytes() as u64).sum());
+        self.device.release(operations.iter().map(|operation| operation.bytes() as u64).sum());
 
         // Operations that have arrived meanwhile get a new job, which waits behind the other groups. A loop would let
         // a busy group keep its writer for ever.
-        let has_more = self.finish_batch(batch, ticket, result);
+        let has_more = self.finish_group_commit(operations, ticket, result);
         if has_more {
-            self.schedule_job(&self.writers, Self::write_batch);
+            self.schedule_job(&self.writers, Self::write_group_commit);
         }
         if let Err(error) = catch_panic(&self.notify) {
             self.fail(error);
         }
     }
 
-    /// Records the result of the batch that ends with `ticket`. Returns whether the queue needs another job.
-    fn finish_batch(&self, batch: Vec<QueuedOperation>, ticket: u64, result: Result<(), DiskError>) -> bool {
+    /// Records the result of the group commit that ends with `ticket`. Returns whether the queue needs another job.
+    fn finish_group_commit(
+        &self,
+        operations: Vec<QueuedOperation>,
+        ticket: u64,
+        result: Result<(), DiskError>,
+    ) -> bool {
         let mut queue = self.lock();
         match result {
             Ok(()) => queue.durable = ticket,
@@ -268,17 +273,20 @@ impl WriteQueue {
             }
         }
 
-        // The newest batch has a weight of 1/16 in the average. Batches without appends to the log do not count.
-        let log_bytes: usize = batch.iter().map(QueuedOperation::log_bytes).sum();
+        // The newest group commit has a weight of 1/16 in the average. Group commits without appends to the log do not
+        // count.
+        let log_bytes: usize = operations.iter().map(QueuedOperation::log_bytes).sum();
         if log_bytes > 0 {
-            queue.batch_bytes = queue.batch_bytes.saturating_mul(15).saturating_add(log_bytes) / 16;
+            queue.group_commit_bytes = queue.group_commit_bytes.saturating_mul(15).saturating_add(log_bytes) / 16;
         }
 
-        if let Some(QueuedOperation::Write { mut bytes, .. }) = batch.into_iter().next_back() {
+        // The next write reuses the buffer of the last one.
+        if let Some(QueuedOperation::Write { mut bytes, .. }) = operations.into_iter().next_back() {
             clear_buffer(&mut bytes, self.device.groups());
             queue.spare_buffer = bytes;
         }
 
+        // Only `close` waits for the end of a job.
         if queue.closing {
             self.job_ended.notify_all();
         }
@@ -336,8 +344,8 @@ impl WriteQueue {
         self.device.release(len);
         reserved?;
 
-        // Under large batches, written zeros cost more than they save.
-        if self.lock().batch_bytes >= LARGE_BATCH_BYTES {
+        // Under large group commits, written zeros cost more than they save.
+        if self.lock().group_commit_bytes >= LARGE_GROUP_COMMIT_BYTES {
             return self.file_system.sync(file, name);
         }
 

@@ -296,7 +296,7 @@ fn a_prepared_file_contains_zeros_and_is_then_like_any_other() {
 }
 
 #[test]
-fn a_prepared_file_is_only_allocated_while_the_log_has_large_batches() {
+fn a_prepared_file_is_only_allocated_while_the_log_has_large_group_commits() {
     for (file, bytes, has_zeros) in
         [("segment-1", 100, true), ("segment-1", 2 << 20, false), ("receiving-1", 2 << 20, true)]
     {

@@ -120,16 +120,12 @@ fn each_operation_and_query_needs_its_permission() {
         let mut cases: Vec<_> = unauthenticated.into_iter().map(|caller| (caller, Some(ReadWrite), false)).collect();
         cases.extend([(Caller::certified("ada"), None, false), (Caller::certified(ROOT), None, true)]);
         cases.extend([Read, Write, ReadWrite].map(|it| (Caller::certified("ada"), Some(it), enough.contains(&it))));
-        for (caller, access, is_permitted) in cases {
+        for (caller, access, is_allowed) in cases {
             let mut fixture = Fixture::new();
             fixture.grant(KeyRange::key(b"own"), ReadWrite);
             access.into_iter().for_each(|access| fixture.grant(KeyRange::key(b"k"), access));
             let error = fixture.error(&caller, command.clone());
-            assert_ne!(
-                error.is_some_and(UserError::is_denial),
-                is_permitted,
-                "{caller:?} with {access:?}: {command:?}"
-            );
+            assert_ne!(error.is_some_and(UserError::is_denial), is_allowed, "{caller:?} with {access:?}: {command:?}");
             if let [Operation::Read { query, .. }] = &command[..] {
                 let reply = QueryReply::decode(&fixture.0.query(&caller.stamp_query(&query.encode()))).unwrap();
                 assert_eq!(
@@ -150,10 +146,10 @@ fn permissions_together_must_cover_a_range_and_the_keys_of_a_lease() {
     {
         fixture.grant(range(start, end), access);
     }
-    let permits = |keys, access| fixture.0.machine().users().authorize(&ada, Right::Keys(&keys, access)).is_ok();
-    assert!(permits(range("b", "g"), Read) && permits(range("a", "b"), ReadWrite));
-    assert!(!permits(range("a", "g\0"), Read) && !permits(range("f", "i"), Read) && !permits(range("", "b"), Read));
-    assert!(!permits(range("a", "c"), ReadWrite) && !permits(KeyRange { start: "h".into(), end: None }, Read));
+    let allows = |keys, access| fixture.0.machine().users().authorize(&ada, Right::Keys(&keys, access)).is_ok();
+    assert!(allows(range("b", "g"), Read) && allows(range("a", "b"), ReadWrite));
+    assert!(!allows(range("a", "g\0"), Read) && !allows(range("f", "i"), Read) && !allows(range("", "b"), Read));
+    assert!(!allows(range("a", "c"), ReadWrite) && !allows(KeyRange { start: "h".into(), end: None }, Read));
     for (attached, error) in [("a", None), ("g", Some(UserError::PermissionDenied))] {
         fixture.apply(leased(attached));
         assert_eq!(fixture.error(&ada, vec![Operation::RenewLease { id: LEASE }]), error);

@@ -41,6 +41,7 @@ impl<'a, F: Read + Seek> BoltFile<'a, F> {
     pub(super) fn open(mut file: F, progress: &'a mut dyn FnMut(u64)) -> Result<Self, ImportError> {
         let mut first = Vec::new();
         file.by_ref().take(META_BYTES).read_to_end(&mut first)?;
+        // Here and below, the offsets follow from the diagram at the top of this file.
         if number::<4>(&first, 16).ok() != Some(MAGIC) {
             return Err(ImportError::OtherFormat);
         }

@@ -103,10 +103,10 @@ fn p9_a_read_skips_most_changes_of_a_busy_key_with_the_same_work_after_a_restore
     run.wait(1);
     let work = |run: &Run| {
         Vec::from_iter((3..=31).map(|revision| {
-            let mut budget = Budget::of_query();
-            let page = run.machine.store.range(&all_at(revision), &mut budget).unwrap();
+            let mut work_limit = WorkLimit::of_query();
+            let page = run.machine.store.range(&all_at(revision), &mut work_limit).unwrap();
             assert_eq!(page.records[0].meta.version, (revision - 1) * 1000);
-            budget.spent()
+            work_limit.spent()
         }))
     };
     let before = work(&run);

@@ -28,7 +28,7 @@ impl Handler {
     /// Checks a password, and returns the token that the client sends with its later calls.
     pub(super) async fn authenticate(&self, request: AuthenticateRequest) -> Result<AuthenticateResponse, Status> {
         let connection = &self.memory.connection;
-        let source = LoginSource { connection: connection.id, host: connection.host() };
+        let source = LoginSource { connection: connection.id, ip: connection.ip() };
         let token = self.store.log_in(&request.name, request.password.as_bytes(), source).await?;
         // The connection now leaves the small budget for unauthenticated clients.
         connection.count_as_client();

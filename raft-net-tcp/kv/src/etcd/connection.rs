@@ -79,6 +79,7 @@ pub(super) struct SharedSocket {
 pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
     let Some(head) = read_head(&mut socket).await else { return };
     let id = rand::random();
+    // The connection begins as unauthenticated, because the user is known only with a call.
     let Some(place) = server.open.admit(id, false) else { return };
     let connection = Connection {
         server: server.clone(),
@@ -156,8 +157,8 @@ impl Connection {
         }
     }
 
-    pub(super) fn host(&self) -> IpAddr {
-        self.socket.borrow().host()
+    pub(super) fn ip(&self) -> IpAddr {
+        self.socket.borrow().ip()
     }
 
     /// Whether the connection has no call and no unsent response.
@@ -180,6 +181,7 @@ impl Connection {
 
     /// Reads and drops all input, until the client closes the connection.
     pub(super) async fn discard_input(self: &Rc<Self>) {
+        // Nobody would end a pause of the input here, so lift its limit.
         self.readable_bytes.set(usize::MAX);
         let mut socket =
             SharedSocket { connection: self.clone(), head: Bytes::new(), repair: AuthorityRepair::new(false) };
@@ -217,6 +219,7 @@ impl Connection {
 
         let EtcdServer { unauthenticated_bytes, limits, .. } = &*self.server;
         unauthenticated_bytes.update(|all| all.saturating_sub(previous).saturating_add(bytes));
+        // All unauthenticated connections together get an eighth of the budget. The rest stays free for the users.
         let fits_shared_part = unauthenticated_bytes.get() <= limits.client_buffers_bytes_max / 8;
         // A small amount is exempt, so that other unauthenticated clients cannot prevent a login.
         let is_small = bytes <= HEAD_BYTES_MAX;

@@ -178,7 +178,7 @@ impl JsonInput {
             all.extend_from_slice(&data);
         }
 
-        // The decoded request needs memory besides the body.
+        // The decoded request needs memory besides the body: 3 bytes for 4 of base64, and its fields.
         memory.grow(all.len() / 4 * 3 + fields * FIELD_BYTES)?;
         Ok(Self { body: all.into(), _memory: memory })
     }

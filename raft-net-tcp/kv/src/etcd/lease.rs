@@ -64,6 +64,7 @@ impl Handler {
         let store = &self.store;
         let header = self.header(store.status(Consistency::Linearizable).await?.revision);
         let mut leases = Vec::new();
+        // No lease has the id 0, so the first page begins with the first lease.
         let mut after = LeaseId(0);
         loop {
             let QueryReply::Leases(page) = store.query(&KvQuery::Leases { after }, Consistency::Local).await? else {

@@ -127,8 +127,7 @@ impl Route {
 }
 
 impl Handler {
-    /// Takes the connection out of the small budget for unauthenticated clients if this call has a user, or if users
-    /// are off.
+    /// Takes the connection out of the small budget for unauthenticated clients if this call has a user, or needs none.
     pub(super) async fn recognize(&self, guard: Guard) {
         let connection = &self.memory.connection;
         // The check reads the state. An open call, such as a probe, must not wait for that.

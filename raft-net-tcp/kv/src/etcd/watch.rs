@@ -5,8 +5,9 @@
 //! `Handler::watch`, which serves the stream in one task.
 //!
 //! A watch is only a position in the history of the store. The task reads one *page* of events at a time, and waits
-//! until the client has room for it. So a slow client needs no queue: it falls behind, and its watch is cancelled once
-//! the history no longer has its position.
+//! until the client has room for it. A page also has the position after it: the revision `next`, of which `skip`
+//! changes are read already. Its `revision` is the current one of the store. So a slow client needs no queue: it falls
+//! behind, and its watch is cancelled once the history no longer has its position.
 //!
 //! Clients depend on two rules:
 //!
@@ -240,6 +241,7 @@ impl<'a> WatchStream<'a> {
             // A cancelled watch leaves a wakeup behind, and a new watch may have its id by now.
             let is_running = self.watches.get(&id).is_some_and(|watch| watch.number == number);
             if is_running {
+                // No revision limits the page. If more events remain, the new wakeup is ready at once.
                 self.send_page(id, u64::MAX).await?;
                 self.register_wakeup(id);
             }

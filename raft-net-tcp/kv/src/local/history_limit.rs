@@ -46,6 +46,8 @@ pub(crate) fn requested_limits(front_ends: &FrontEnds, quota: Option<u64>) -> Hi
     let age = front_ends.history_age.or(front_ends.etcd_port.map(|_| ETCD_AGE));
     // If an age is requested, it should decide what is kept, so the default size is as large as the space allows.
     let default_bytes = if age.is_some() { quota.unwrap_or(BYTES_WITHOUT_QUOTA) } else { HistoryLimits::DEFAULT.bytes };
+    // `bytes` is the size that this server asks for, and `bytes_max` a cap that no server's request can raise. The
+    // history shares the quota with the keys and values, and may take at most a quarter of it.
     let quota = quota.unwrap_or(u64::MAX);
     HistoryLimits { bytes: front_ends.history_bytes.unwrap_or(default_bytes), age, bytes_max: quota / 4, quota }
 }
@@ -54,8 +56,11 @@ pub(crate) fn requested_limits(front_ends: &FrontEnds, quota: Option<u64>) -> Hi
 pub(crate) async fn limit_history(store: LocalStore, requested: HistoryLimits) {
     let mut warning = LossWarning::default();
     loop {
+        // This future ends when the server next applies entries. It is created before the version is read, so that it
+        // cannot miss the first write.
         let applied = store.inbox.applied();
-        // A new cluster has no active version, and no history, until its first write.
+        // A new cluster has no active version, and no history, until its first write. Wait for that instead of
+        // sleeping, so that the limits are recorded right after it.
         let is_new_cluster = matches!(store.inbox.inspect(|server| server.status().version).await, Ok(0));
         if is_new_cluster {
             drop(timeout(CHECK_INTERVAL, applied).await);
@@ -88,6 +93,8 @@ async fn check(store: &LocalStore, requested: HistoryLimits, warning: &mut LossW
     // Give up the older half of the revisions before the disk refuses writes. The next check halves the history again
     // if necessary, until it has its default size.
     let revision = status.compact_revision.midpoint(status.revision);
+    // With fewer than two revisions since the last compaction, the midpoint is the revision of that compaction, which
+    // the store would refuse.
     let can_shrink = status.history_bytes > HistoryLimits::DEFAULT.bytes && revision > status.compact_revision;
     if server.is_disk_scarce && can_shrink {
         store.write((&Operation::Compact { revision }).into()).await?;
@@ -125,7 +132,8 @@ impl LocalServer {
         }
 
         // A store without recorded limits uses the defaults. If this server asks for just these, and the store is far
-        // from its space limit, a log entry would change nothing.
+        // from its space limit, a log entry would change nothing. "Far" means that the state and a full history need
+        // less than half of `bytes_max`. The other half is a margin for growth until the limits are recorded.
         let HistoryLimits { bytes, age, bytes_max, .. } = self.limits;
         let is_small = machine.usage().size.unwrap_or(0).saturating_add(bytes) < bytes_max / 2;
         let is_implied = recorded.is_empty() && age.is_none() && bytes == HistoryLimits::DEFAULT.bytes && is_small;

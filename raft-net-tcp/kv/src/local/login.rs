@@ -7,11 +7,12 @@
 //! before its hash. Each is a first-in, first-out lock, which the login holds until its hash is complete:
 //!
 //! ```text
-//!   its connection ──> its name from its host ──> its name ──> its host ──> the server
+//!   its connection ──> its name from its IP address ──> its name ──> its IP address ──> the server
 //! ```
 //!
 //! A flood from one connection, or for one name, therefore has only one login in the later lines, and delays other
-//! users by one hash. Wrong guesses from one host also delay the same user on another host by only one hash.
+//! users by one hash. Wrong guesses from one IP address also delay the same user at another IP address by only one
+//! hash.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
@@ -45,7 +46,7 @@ pub(super) struct HashQueue {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LoginSource {
     pub(crate) connection: u64,
-    pub(crate) host: IpAddr,
+    pub(crate) ip: IpAddr,
 }
 
 /// A cached login, which can be repeated without the slow hash.
@@ -61,9 +62,9 @@ struct SuccessfulLogin {
 #[derive(Debug, PartialEq, Eq, Hash)]
 enum Line {
     Connection(u64),
-    NameFromHost(u64, IpAddr),
+    NameFromIp(u64, IpAddr),
     Name(u64),
-    Host(IpAddr),
+    Ip(IpAddr),
     Server,
 }
 
@@ -143,8 +144,8 @@ impl HashQueue {
     fn log_failure(self: Arc<Self>, users: &Users, name: &str, source: LoginSource) {
         // An unknown name may be a password that was typed into the wrong field.
         let user = if users.password(name).is_some() { format!("user {name:?}") } else { "an unknown user".into() };
-        let host = source.host;
-        if let Some(line) = lock(&self.failures).admit(format_args!("a login of {user} from {host} has failed")) {
+        let ip = source.ip;
+        if let Some(line) = lock(&self.failures).admit(format_args!("a login of {user} from {ip} has failed")) {
             return warn!("{line}");
         }
         // The number of suppressed lines must appear even if no further login fails.
@@ -157,13 +158,13 @@ impl HashQueue {
 
     /// Passes all lines, and returns the permit for one hash. All logins lock in the same order, so they cannot
     /// deadlock.
-    async fn acquire(&self, LoginSource { connection, host }: LoginSource, name: &str) -> [OwnedMutexGuard<()>; 5] {
+    async fn acquire(&self, LoginSource { connection, ip }: LoginSource, name: &str) -> [OwnedMutexGuard<()>; 5] {
         let name = lock(&self.lines).hasher().hash_one(name);
         [
             self.wait_in(Line::Connection(connection)).await,
-            self.wait_in(Line::NameFromHost(name, host)).await,
+            self.wait_in(Line::NameFromIp(name, ip)).await,
             self.wait_in(Line::Name(name)).await,
-            self.wait_in(Line::Host(host)).await,
+            self.wait_in(Line::Ip(ip)).await,
             self.wait_in(Line::Server).await,
         ]
     }
@@ -171,7 +172,8 @@ impl HashQueue {
     /// Waits until this login is the first in a line. Creates the line if it is empty.
     fn wait_in(&self, line: Line) -> impl Future<Output = OwnedMutexGuard<()>> {
         let mut lines = lock(&self.lines);
-        // Remove the empty lines before the map would grow. Otherwise it would keep every name and host ever seen.
+        // Remove the empty lines before the map would grow. Otherwise it would keep every name and IP address ever
+        // seen.
         if lines.len() == lines.capacity() {
             lines.retain(|_, line| line.strong_count() > 0);
         }
@@ -195,14 +197,14 @@ mod tests {
 
     use super::*;
 
-    /// A host, a connection and a name.
+    /// An IP address, a connection and a name.
     type Login = (u8, u64, String);
 
     /// The number of hashes for which `other` waits behind 100 logins.
     fn hashes_before(flood: impl Fn(u8) -> Login, other: Login) -> usize {
         let queue = &HashQueue::default();
-        let acquire = |(host, connection, name): Login| async move {
-            queue.acquire(LoginSource { connection, host: [10, 0, 0, host].into() }, &name).await
+        let acquire = |(ip, connection, name): Login| async move {
+            queue.acquire(LoginSource { connection, ip: [10, 0, 0, ip].into() }, &name).await
         };
         let mut waiting: Vec<_> = (1..=100).map(flood).chain([other]).map(|it| Some(Box::pin(acquire(it)))).collect();
         let mut hashes = 0;
@@ -226,7 +228,7 @@ mod tests {
 
     #[test]
     fn n14_a_flood_of_logins_delays_others_by_few_hashes() {
-        let root = |host| (host, 0, String::from("root"));
+        let root = |ip| (ip, 0, String::from("root"));
         let delays = [
             hashes_before(|number| (1, 1, format!("nobody-{number}")), root(1)),
             hashes_before(|number| (1, number.into(), "ada".into()), root(1)),

@@ -1,4 +1,5 @@
 //! Keeps the writes of unauthenticated clients, which have not logged in although users are on, out of the log.
+//! On a port that only passwords protect, every client is also unauthenticated while users are off.
 //!
 //! The state machine denies such writes, but only after all servers have stored them. So anybody could make the whole
 //! cluster write to its disks (fault N14). To prevent that, a server switches on a filter after the first denial. The

@@ -99,6 +99,7 @@ impl Watcher {
 /// period is only meant for the watches that began earlier.
 fn compaction_error(store: &KvMachine, from: EventPosition) -> Option<StoreError> {
     let oldest = store.status().compact_revision;
+    // Revisions begin at 1, so a watch from 0 needs no more history than one from 1.
     if from.revision.max(1) >= oldest {
         return None;
     }

@@ -57,12 +57,12 @@ pub(crate) fn extend(tcp: &Tcp, store: &LocalStore, etcd_urls: &[String]) {
 }
 
 impl ClientService for StoreService {
-    fn respond(&self, request: &[u8], connection: u64, host: IpAddr) -> ServiceFuture<Vec<u8>> {
+    fn respond(&self, request: &[u8], connection: u64, ip: IpAddr) -> ServiceFuture<Vec<u8>> {
         let store = self.store.clone();
         match codec::decode(request) {
             Ok(StoreRequest::Poll(request)) => Box::pin(async move { encode_result(poll(&store, request).await) }),
             Ok(StoreRequest::LogIn { name, password }) => {
-                let source = LoginSource { connection, host };
+                let source = LoginSource { connection, ip };
                 Box::pin(async move { encode_result(store.log_in(&name, &password, source).await) })
             }
             Ok(StoreRequest::Summary { revision }) => {
@@ -130,7 +130,7 @@ async fn require_root(store: &LocalStore, reads_data: bool) -> Result<(), LocalE
     };
 
     // The local users may be out of date, so prefer those that a quorum confirms. Without a quorum, the local ones
-    // decide. A cluster that has never had users skips this wait.
+    // decide. A cluster that has never had users skips this wait: the revision of the users begins at 1.
     let has_had_users = newest.revision() > 1;
     if has_had_users && let Ok(Ok(confirmed)) = timeout(USERS_WAIT, users(Consistency::Linearizable)).await {
         newest = confirmed;

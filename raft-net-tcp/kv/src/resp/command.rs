@@ -3,7 +3,7 @@
 //! A connection passes the *words* of each command, its name and its arguments, to [`RedisCommand::parse`]. That looks
 //! up the name in `command_table.rs`, and calls the command's function in `strings.rs`, `keys.rs`, `expiry.rs` or
 //! `lcs.rs`. These functions execute nothing. They return what to send to the store, and how to form the reply. So the
-//! connection can batch commands, or queue them in a transaction.
+//! connection can execute commands together, or queue them in a transaction.
 //!
 //! The functions check the arguments in the order in which Redis does, so that a command with several mistakes gets the
 //! same error.

@@ -1,11 +1,11 @@
 //! The task that serves one Redis client: it receives bytes, parses commands, executes them, and sends the replies.
 //!
 //! A client may *pipeline*: send many commands without waiting for their replies. Consecutive writes, or consecutive
-//! reads, are then executed as one *batch*, which needs only one request to the store (`batches.rs`). A batch starts
-//! only after the previous one is complete, so a client reads its own writes.
+//! reads, are then executed as one *pipeline*, which needs only one request to the store (`pipelines.rs`). A pipeline
+//! starts only after the previous one is complete, so a client reads its own writes.
 //!
 //! ```text
-//!   socket ──> (read_ahead) ──> parser ──> batch ──> store ──> replies ──> socket
+//!   socket ──> (read_ahead) ──> parser ──> pipeline ──> store ──> replies ──> socket
 //! ```
 //!
 //! All these buffers count towards a memory budget that the clients of the server share. A connection begins in
@@ -39,8 +39,8 @@ use super::store::error_reply;
 use super::transaction::RedisTransaction;
 use crate::local::{LocalError, LocalStore};
 
-mod batches;
 mod login;
+mod pipelines;
 mod transactions;
 
 /// The state of one connection.
@@ -55,13 +55,13 @@ pub(super) struct RedisConnection {
     socket: AcceptedSocket,
     read_ahead: ReadAhead,
     parser: RespParser,
-    /// A parsed command that did not fit into the previous batch, and begins the next one.
+    /// A parsed command that did not fit into the previous pipeline, and begins the next one.
     next_command: Option<RedisCommand>,
     /// The estimated memory of the last parsed command. Parsed commands have left the input buffer, but must still
     /// count towards the budget (fault P8).
     next_bytes: usize,
-    /// The same for the earlier commands of the current batch.
-    batch_bytes: usize,
+    /// The same for the earlier commands of the current pipeline.
+    pipeline_bytes: usize,
     replies: ReplyBuffer,
     transaction: RedisTransaction,
     server_commands: ServerCommands,
@@ -93,7 +93,7 @@ impl RedisConnection {
             parser: RespParser::default(),
             next_command: None,
             next_bytes: 0,
-            batch_bytes: 0,
+            pipeline_bytes: 0,
             replies: ReplyBuffer::default(),
             transaction: RedisTransaction::default(),
             server_commands: ServerCommands::new(id),
@@ -107,10 +107,10 @@ impl RedisConnection {
         loop {
             while let Some(command) = self.next_command().transpose() {
                 self.execute(command).await?;
-                self.batch_bytes = 0;
+                self.pipeline_bytes = 0;
                 self.flush().await?;
             }
-            self.batch_bytes = 0;
+            self.pipeline_bytes = 0;
             self.check_memory().await?;
 
             // Input that was read ahead is older than that in the socket, so it comes first.
@@ -182,7 +182,7 @@ impl RedisConnection {
         if let Poll::Ready(result) = written { result } else { Ok(()) }
     }
 
-    /// Sends replies after a batch, and waits while too many are unsent. This is backpressure: no further command is
+    /// Sends replies after a pipeline, and waits while too many are unsent. This is backpressure: no further command is
     /// executed for a client that does not read.
     async fn flush(&mut self) -> Result<(), ConnectionClosed> {
         self.write_now().await?;
@@ -210,14 +210,14 @@ impl RedisConnection {
         self.read_ahead.len()
             + self.parser.unparsed_bytes()
             + self.next_bytes
-            + self.batch_bytes
+            + self.pipeline_bytes
             + self.transaction.memory_bytes()
             + self.replies.unwritten().len()
     }
 
-    /// Counts the current batch in the budget, or refuses it. Call this before a batch waits for the store. A refused
-    /// batch frees its memory at once, so the connection can stay open.
-    fn reserve_batch(&mut self) -> Result<(), LocalError> {
+    /// Counts the current pipeline in the budget, or refuses it. Call this before a pipeline waits for the store. A
+    /// refused pipeline frees its memory at once, so the connection can stay open.
+    fn reserve_pipeline(&mut self) -> Result<(), LocalError> {
         if self.socket.count_buffers(self.buffered_bytes()) {
             Ok(())
         } else {
@@ -259,7 +259,7 @@ impl RedisConnection {
             return Ok(self.next_command.take());
         }
 
-        self.batch_bytes += std::mem::take(&mut self.next_bytes);
+        self.pipeline_bytes += std::mem::take(&mut self.next_bytes);
         // The parser takes an `Fn`, which can set the estimate only through a `Cell`.
         let bytes = Cell::from_mut(&mut self.next_bytes);
         self.parser.next(|words| {
@@ -271,11 +271,11 @@ impl RedisConnection {
                 }
                 Err(skipped) => RedisCommand::skipped(skipped),
             };
-            self.server_commands.permit(command)
+            self.server_commands.authorize(command)
         })
     }
 
-    /// Executes the batch that begins with this command, and appends its replies. The futures of rare commands are
+    /// Executes the pipeline that begins with this command, and appends its replies. The futures of rare commands are
     /// boxed, so that they do not enlarge the task of every connection.
     async fn execute(&mut self, command: Result<RedisCommand, ProtocolError>) -> Result<(), ConnectionClosed> {
         let is_quit = matches!(command, Ok(RedisCommand::Server(spec, _)) if spec.is_quit());

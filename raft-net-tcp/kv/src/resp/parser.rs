@@ -221,6 +221,7 @@ impl RespParser {
                     (count, Rest::Array { bytes: bytes - count, words })
                 }
                 Rest::Line => match self.bytes.iter().position(|byte| *byte == b'\n') {
+                    // An array with nothing left also marks the end of a line.
                     Some(end) => (end + 1, Rest::Array { bytes: 0, words: 0 }),
                     None => (self.bytes.len(), Rest::Line),
                 },

@@ -47,7 +47,7 @@ impl ServerCommands {
     }
 
     /// Returns the command, or its refusal if the client must log in first. Until then, it may only log in or quit.
-    pub(super) fn permit(&self, command: RedisCommand) -> RedisCommand {
+    pub(super) fn authorize(&self, command: RedisCommand) -> RedisCommand {
         match command {
             command if self.is_authenticated => command,
             RedisCommand::Server(spec, _) if matches!(spec.name, "auth" | "hello" | "quit") => command,

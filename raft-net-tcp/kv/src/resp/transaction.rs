@@ -99,6 +99,7 @@ impl RedisTransaction {
         let added = self.add(checks, condition_bytes)?;
         self.watched = self.watched.saturating_add(added);
 
+        // A missing key is untouched as long as its last change is before the next revision.
         let next_revision = Field::LastChange(status.revision.saturating_add(1));
         let conditions = missing.iter().map(|key| Condition::new(key, Comparison::Less, next_revision.clone()));
         self.never_created.extend(conditions);

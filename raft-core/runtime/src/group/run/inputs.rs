@@ -59,7 +59,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         self.count_lease_ticks();
 
         messages.iter().for_each(|message| self.activity.receive(message));
-        // A message with commands of another server returns a task, because decoding them could delay the heartbeats.
+        // A forwarded batch or a trial returns a task, because decoding its commands could delay the heartbeats.
         for task in messages.drain(..).filter_map(|message| self.replica.begin_receive(message)) {
             self.tasks.decode.run(task);
         }

@@ -21,7 +21,7 @@ use tracing::info;
 use super::Run;
 use super::callers::Caller;
 use crate::error::{Error, Rejection, ServerError};
-use crate::inbox::client_thread::ReplyBatch;
+use crate::inbox::client_thread::OutgoingReplies;
 use crate::inbox::host::HostKind;
 use crate::inbox::{ConfirmedState, ServerState};
 use crate::options::ELECTION_TICKS;
@@ -204,7 +204,7 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         let mut has_applied = false;
         let mut has_confirmed = false;
         // Replies for remote clients pass to the client thread together, which saves thread switches.
-        let mut replies = ReplyBatch::default();
+        let mut replies = OutgoingReplies::default();
         while let Some(Reply { request, outcome }) = self.replica.next_reply() {
             let Some(caller) = self.callers.remove(request) else { continue };
             has_applied |= matches!(outcome, Outcome::Applied { .. } | Outcome::ReplyLost);

@@ -1,7 +1,8 @@
 //! Ends a run in order, so that a planned stop fails as few requests as possible and causes no election timeout.
 //!
 //! `Run::drive` calls the first three steps only for a planned stop (`prepare_shutdown`), and the others also after a
-//! fault or a removal (`finish`). The replica keeps running during all of them, and each wait has a time limit.
+//! fault or a removal (`finish`). The replica keeps running during all of them, and each wait ends after some time
+//! without progress.
 //!
 //! 1. Let the connections of remote clients complete their calls.
 //! 2. Refuse new requests, and complete the accepted ones.
@@ -65,8 +66,8 @@ impl<A: Replicated, S: Storage + 'static> Run<A, S> {
         .await
     }
 
-    /// How long a shutdown waits for connections or requests. Without a leader they cannot complete, so it only waits
-    /// for one election.
+    /// How long a shutdown waits for connections or requests. Without a leader they cannot complete, so it waits only
+    /// for three election timeouts, which is enough for a failover.
     fn wait_max(&self) -> Duration {
         let election_max = self.shared.options.election_timeout.saturating_mul(LEADERLESS_TIMEOUTS).min(STALL_MAX);
         if self.replica.node().leader().is_some() { STALL_MAX } else { election_max }

@@ -51,6 +51,8 @@ impl<M: StateMachine + Send + Sync + 'static> Tasks<M> {
 impl<A: Replicated, S: Storage + 'static> Run<A, S> {
     /// Returns the finished tasks to the replica. Fails if a task has panicked.
     pub(super) fn finish_tasks(&mut self) -> Result<(), ServerError> {
+        // The process may have been paused since the last tick. So the ticks for leader leases come before each result,
+        // or the replica could use a lease that has expired (`clocks.rs`).
         if let Some(task) = self.tasks.machine.finished()? {
             self.count_lease_ticks();
             self.tasks.pace.end();

@@ -76,6 +76,7 @@ impl<S: HostStorage> Host<S> {
         if !self.inbox.is_stored(group.id) {
             return Err(GroupError::NotFound { group: group.id }.into());
         }
+        // No initial members: they are only for a new storage, and this one exists.
         let options = group.options(&self.inbox.0, Configuration::new([]));
         let shared = Shared::new::<A>(self.inbox.0.clone(), options.clone());
         let read_options = options.clone();
@@ -97,6 +98,7 @@ impl<S: HostStorage> Host<S> {
         initial: A,
         assume_stopped: &[NodeId],
     ) -> Result<Raft<A>, ServerError> {
+        // No initial members: the restore itself makes this server the only member.
         let options = group.options(&self.inbox.0, Configuration::new([]));
         let shared = Shared::new::<A>(self.inbox.0.clone(), options.clone());
         let members = backup.members.clone();

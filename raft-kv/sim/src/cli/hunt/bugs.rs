@@ -417,7 +417,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("CompactedBeforeFlush", "S12")
             .effect("The log is compacted before the database has flushed: after a power failure, the server does not start.")
             .in_file("raft-core/src/replica/apply/machine_task.rs")
-            .replace("must_flush: task.marker.is_some()", "must_flush: false"),
+            .replace("must_flush: task.placeholder.is_some()", "must_flush: false"),
         SeededBug::new("TransferRestarted", "S14")
             .effect("Log compaction does not wait for a transfer: on a narrow link, a follower never catches up.")
             .in_file("raft-core/src/node/paper/install_snapshot.rs")

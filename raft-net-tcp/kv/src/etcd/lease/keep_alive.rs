@@ -105,8 +105,8 @@ async fn stalled(store: &LocalStore, id: LeaseId) {
             applied = last_applied();
             since = Instant::now();
         } else if since.elapsed() >= TTL_MIN / 3 {
-            // The store is read only now, because no TTL is shorter than `TTL_MIN`. A stalled server may not have
-            // applied the grant. The shortest TTL is the safe guess then.
+            // The store is read only now, because this port grants no TTL below `TTL_MIN`. A stalled server may not
+            // have applied the grant. The shortest TTL is the safe guess then.
             let ttl = local_ttl(store, id).await.unwrap_or(TTL_MIN);
             if since.elapsed() >= ttl / 3 {
                 return;

@@ -114,6 +114,7 @@ impl KvClient {
         operations.push(Operation::read(KvQuery::Status));
 
         let response = self.write_all(operations.into()).await?;
+        // A compare-and-swap in the branch did not swap, which undoes the whole transaction.
         if !response.value.is_committed() {
             return Err(KvError::Undone);
         }

@@ -81,6 +81,7 @@ impl KvClient {
     pub async fn leases(&mut self) -> Result<Vec<Lease>, KvError> {
         let mut all: Vec<Lease> = Vec::new();
         loop {
+            // No lease has the id 0, so the first page begins with the first lease.
             let after = all.last().map_or(LeaseId(0), |last| last.id);
             let found = |reply| if let QueryReply::Leases(leases) = reply { Some(leases) } else { None };
             let page = self.query(&KvQuery::Leases { after }, found).await?.value;
@@ -95,7 +96,8 @@ impl KvClient {
     /// The background task: renews the lease until it no longer exists, or revokes it once the [`KeptLease`] is
     /// dropped.
     async fn keep(mut self, lease: Lease, sent: Instant, valid_until: watch::Sender<Instant>) {
-        // A server that hangs must not use up the time of the lease.
+        // A server that hangs must not use up the time of the lease. So a request gets half of the `ttl`, and each of
+        // its attempts at most an eighth.
         self.client.set_timeouts(lease.ttl / 2, (lease.ttl / 8).min(ATTEMPT_MAX));
         tokio::select! {
             () = self.renew_until_gone(lease, sent, &valid_until) => return,

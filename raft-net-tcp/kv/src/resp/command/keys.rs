@@ -97,7 +97,7 @@ pub(in crate::resp) fn flush(call: &Call<'_>) -> Translation {
     write(WriteReplyForm::Flush, [Operation::DeleteRange { keys: all() }])
 }
 
-/// `KEYS pattern`. The query returns the first slice of the range, and `connection/batches.rs` reads the others.
+/// `KEYS pattern`. The query returns the first slice of the range, and `connection/pipelines.rs` reads the others.
 pub(in crate::resp) fn keys(call: &Call<'_>) -> Translation {
     let pattern = pattern(call.word(1))?;
     let query = names_in(KeyRange::prefix(&canonical(glob::prefix(&pattern))), u64::MAX);

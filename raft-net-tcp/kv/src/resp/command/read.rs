@@ -56,7 +56,7 @@ pub(super) enum ReadReplyForm {
 /// Returns a command with these queries, or a refusal if there are too many.
 pub(super) fn read(form: ReadReplyForm, queries: impl IntoIterator<Item = KvQuery>) -> Translation {
     let queries: OneOrMore<KvQuery> = queries.into_iter().collect();
-    // Only `MGET` can be read in several parts (`connection/batches.rs`).
+    // Only `MGET` can be read in several parts (`connection/pipelines.rs`).
     if queries.len() > QUERIES_MAX && !matches!(form, ReadReplyForm::Values) {
         return Ok(RedisCommand::Refused("ERR too many keys: a read can have at most 1024, split it".into()));
     }
@@ -64,12 +64,12 @@ pub(super) fn read(form: ReadReplyForm, queries: impl IntoIterator<Item = KvQuer
 }
 
 impl ReadCommand {
-    /// Returns the part of [`QUERIES_MAX`] that this command takes in a batch.
+    /// Returns the part of [`QUERIES_MAX`] that this command takes in a pipeline.
     pub(in crate::resp) fn weight(&self) -> usize {
         match self.form {
             // These commands are short, but their query may contain a stored key of 64 KiB, at which they continue.
             ReadReplyForm::Page { .. } | ReadReplyForm::RandomKey => QUERIES_MAX / 16,
-            // It may read all keys, so it has a batch of its own.
+            // It may read all keys, so it has a pipeline of its own.
             ReadReplyForm::Keys(_) => QUERIES_MAX,
             _ => self.queries.len(),
         }

@@ -74,6 +74,7 @@ pub(in crate::resp) fn set(call: &Call<'_>) -> Translation {
 
 /// `SETEX key time value`, and `PSETEX`.
 pub(in crate::resp) fn setex(call: &Call<'_>, format: TimeFormat) -> Translation {
+    // As in Redis, the time must be at least 1.
     write(WriteReplyForm::Ok, [put_until(call.word(1), call.word(3), format.parse(call, call.word(2), 1)?)])
 }
 
@@ -197,6 +198,7 @@ impl<'a> SetOptions<'a> {
         let parse = |(option, time)| match option {
             ExpiryOption::Keep => Ok(Expiry::Keep),
             ExpiryOption::Persist => Ok(Expiry::Never),
+            // As in Redis, the time must be at least 1.
             ExpiryOption::Time(format) => format.parse(call, time, 1),
         };
         self.expiry.map(parse).transpose()

@@ -53,7 +53,8 @@ pub(super) enum WriteReplyForm {
 /// Returns a command with these operations, or a refusal if they exceed a limit of the store.
 pub(super) fn write(form: WriteReplyForm, operations: impl IntoIterator<Item = Operation>) -> Translation {
     let write = WriteCommand { operations: operations.into_iter().collect(), form };
-    // Check the limits here. The store would refuse the whole transaction, with the other commands of the same batch.
+    // Check the limits here. The store would refuse the whole transaction, with the other commands of the same
+    // pipeline.
     let error = if write.operations.len() > TRANSACTION_OPERATIONS_MAX || write.bytes() > TRANSACTION_BYTES_MAX {
         Some("the command is too large: a write can have at most 4096 keys and 2 MiB, split it")
     } else {

@@ -1,8 +1,9 @@
 //! The first phase of a Redis connection, and its logins with `AUTH` or `HELLO`.
 //!
-//! While users are on, a client is *unauthenticated* until it has logged in, unless its certificate names a user.
-//! Anybody can open such connections, so they must not use up the places or the memory of the real clients (fault N14).
-//! They may send only a few small commands, and are *admitted* as clients after the login.
+//! While users are on, a client is *unauthenticated* until it has logged in, unless its certificate names a user. On a
+//! port that only passwords protect, every client is also unauthenticated while users are off. Anybody can open such
+//! connections, so they must not use up the places or the memory of the real clients (fault N14). They may send only a
+//! few small commands, and are *admitted* as clients after the login.
 //!
 //! A login only sets the user of the connection. The store checks that user's permissions with each command.
 
@@ -27,6 +28,7 @@ impl RedisConnection {
             return;
         }
 
+        // The client counts as authenticated from the start of its place, because the login is over.
         let Some(place) = self.server.open.admit(self.id, true) else {
             // The port is full. The error replaces any unsent reply, such as the `OK` of the login.
             self.replies = ReplyBuffer::default();
@@ -49,7 +51,7 @@ impl RedisConnection {
     }
 
     /// Serves the client until it has logged in, and returns at once if it need not. Meanwhile,
-    /// `ServerCommands::permit` refuses the commands that need a user.
+    /// `ServerCommands::authorize` refuses the commands that need a user.
     ///
     /// The buffers stay small, so they do not count towards the budget of the clients.
     async fn authenticate(&mut self) -> Result<(), ConnectionClosed> {
@@ -89,7 +91,7 @@ impl RedisConnection {
         };
         let Some((user, password)) = credentials else { return Ok(()) };
 
-        let source = LoginSource { connection: self.id, host: self.socket.host() };
+        let source = LoginSource { connection: self.id, ip: self.socket.ip() };
         match self.store.log_in(str::from_utf8(user).unwrap_or_default(), password, source).await {
             Ok(token) => {
                 self.store = self.store.for_socket(&self.socket, Some(token.as_bytes()));

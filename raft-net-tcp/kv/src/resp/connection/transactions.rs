@@ -66,7 +66,7 @@ impl RedisConnection {
     /// Executes `WATCH`: reads the last write of each key, which `EXEC` will compare.
     async fn watch(&mut self, queries: Vec<KvQuery>) -> Result<(), String> {
         self.transaction.check_room(queries.len(), 0)?;
-        self.reserve_batch().map_err(|error| error_reply(&error))?;
+        self.reserve_pipeline().map_err(|error| error_reply(&error))?;
         let replies = self.store.read_unexpired(queries.iter().collect()).await.map_err(|error| error_reply(&error))?;
         // The status may be of a later state than the replies. The watch of the missing keys then begins there, which
         // is still before the client receives the reply.
@@ -79,8 +79,8 @@ impl RedisConnection {
         let mut transaction = core::mem::take(&mut self.transaction);
         // The transaction has left the connection, but must stay in the budget. It counts twice: as operations, and as
         // the encoded command.
-        self.batch_bytes += 2 * transaction.memory_bytes();
-        self.reserve_batch().map_err(|error| error_reply(&error))?;
+        self.pipeline_bytes += 2 * transaction.memory_bytes();
+        self.reserve_pipeline().map_err(|error| error_reply(&error))?;
 
         let outcome = self.store.execute(transaction.operations()?).await;
         let Some(results) = transaction.results(outcome.map_err(|error| error_reply(&error))?) else {

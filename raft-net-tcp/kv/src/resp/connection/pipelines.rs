@@ -1,11 +1,11 @@
-//! Executes the pipelined commands of a Redis connection in batches: consecutive reads as one query, and consecutive
+//! Executes the commands of a Redis connection in pipelines: consecutive reads as one query, and consecutive
 //! writes as one transaction.
 //!
 //! One command at a time, each write would wait for its own commit, and each read for its own confirmation by the
-//! leader. A batch pays that once. It takes only the commands that have already arrived, so it adds no delay.
+//! leader. A pipeline pays that once. It takes only the commands that have already arrived, so it adds no delay.
 //!
-//! The client must not notice the batching. If the store refuses a batch because of one command, the batch is split, so
-//! that the others still succeed.
+//! The client must not notice this grouping. If the store refuses a pipeline because of one command, the pipeline is
+//! split, so that the others still succeed.
 
 use std::collections::VecDeque;
 
@@ -29,7 +29,7 @@ impl RedisConnection {
         let mut group_size = reads.len();
         while let Some(first) = reads.front() {
             let queries = reads.iter().take(group_size).flat_map(|read| &read.queries).take(QUERIES_MAX);
-            let replies = match self.reserve_batch() {
+            let replies = match self.reserve_pipeline() {
                 Ok(()) => self.store.read_unexpired(queries.collect()).await,
                 Err(error) => Err(error),
             };
@@ -91,7 +91,7 @@ impl RedisConnection {
     fn group_reads(&mut self, first: ReadCommand) -> VecDeque<ReadCommand> {
         let mut count = first.weight();
         let mut reads = VecDeque::from([first]);
-        // The parser repeats an error, so the next batch reports it.
+        // The parser repeats an error, so the next pipeline reports it.
         while let Ok(Some(command)) = self.next_command() {
             match command {
                 RedisCommand::Read(read) if count.saturating_add(read.weight()) <= QUERIES_MAX => {
@@ -213,7 +213,7 @@ impl RedisConnection {
 
     /// Applies the writes as one transaction, and appends their replies. After an error, it has appended none.
     async fn apply_writes(&mut self, writes: &[WriteCommand]) -> Result<(), LocalError> {
-        self.reserve_batch()?;
+        self.reserve_pipeline()?;
         let outcomes = self.store.write(writes.iter().flat_map(|write| &write.operations).collect()).await?;
         let mut rest = &outcomes[..];
         for write in writes {

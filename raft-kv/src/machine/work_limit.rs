@@ -1,8 +1,8 @@
 //! Counts and limits the work of one command or query.
 //!
 //! A small request can be costly, for example a scan of all keys, and other requests wait meanwhile (fault P6). So the
-//! code that executes a request charges each step to a `Budget`, and stops once that is exceeded. The unit is that of
-//! [`CommandNeeds::work`]: the work of copying one byte.
+//! code that executes a request charges each step to a `WorkLimit`, and stops once that is exceeded. The unit is that
+//! of [`CommandNeeds::work`]: the work of copying one byte.
 //!
 //! The count depends only on the replicated state, and not on a clock, so every server stops a command at the same
 //! point.
@@ -14,24 +14,24 @@ use raft_core::machine::CommandNeeds;
 use crate::command::{ITEM_WORK, StoreError};
 
 /// The work that a request has done, and the most that it may do.
-pub(super) struct Budget {
+pub(super) struct WorkLimit {
     spent: usize,
     limit: usize,
 }
 
-impl Budget {
-    /// The budget of a command: about 10 ms.
+impl WorkLimit {
+    /// The work limit of a command: about 10 ms.
     pub(super) const fn of_command() -> Self {
         Self { spent: 0, limit: CommandNeeds::WORK_MAX }
     }
 
-    /// The budget of a request with queries: about a millisecond.
+    /// The work limit of a request with queries: about a millisecond.
     pub(super) const fn of_query() -> Self {
         Self { spent: 0, limit: CommandNeeds::WORK_MAX / 8 }
     }
 
-    /// The budget of an attempt to avoid a scan of this many keys. It is an eighth of that scan, or of a query, so an
-    /// attempt that fails has added little to the cost of a page.
+    /// The work limit of an attempt to avoid a scan of this many keys. It is an eighth of that scan, or of a query, so
+    /// an attempt that fails has added little to the cost of a page.
     pub(super) fn of_shortcut(scanned_keys: u64) -> Self {
         let avoided = usize::try_from(scanned_keys).unwrap_or(usize::MAX).saturating_mul(SCAN_WORK);
         Self { spent: 0, limit: avoided.min(Self::of_query().limit) / 8 }
@@ -50,8 +50,8 @@ impl Budget {
         self.limit = self.limit.saturating_add(work);
     }
 
-    /// Returns for how long large deletes are limited if this command is rolled back: one second for each whole budget
-    /// by which its limit was raised. That is far longer than this work takes.
+    /// Returns for how long large deletes are limited if this command is rolled back: one second for each whole work
+    /// limit by which its own was raised. That is far longer than this work takes.
     pub(super) fn backoff(&self) -> Duration {
         // The limit may have been lifted entirely, so no more than the real work counts.
         let raised = self.limit.saturating_sub(CommandNeeds::WORK_MAX).min(self.spent);
