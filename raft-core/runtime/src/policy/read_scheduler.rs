@@ -12,7 +12,7 @@
 //! reads. They are woken in that order, in *waves*: the next wave begins once the previous one has run. A wave doubles
 //! in size while the reads fit into the slice. So cheap reads need few wake-ups, and costly ones run one by one.
 //!
-//! A read that nobody polls holds up the others, and the tasks, for at most two ticks.
+//! A read that nobody polls holds up the others, and the tasks, for two ticks. Ticks during a pause do not count.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -211,8 +211,13 @@ impl<W> ReadScheduler<W> {
     /// Returns all sleeping reads, so that they check their timeouts. Stops waiting for those that are still awake,
     /// because their callers may not poll them. These keep their places.
     pub(crate) fn tick(&mut self) -> Vec<W> {
-        let (places, wakers) = std::mem::take(&mut self.asleep).into_iter().unzip();
-        self.awake = places;
+        // During a pause, the thread may still be working through a large wave. Giving up on those reads would end the
+        // pause early. It has a limit of its own.
+        if self.task != Task::Pausing {
+            self.awake.clear();
+        }
+        let (mut places, wakers) = std::mem::take(&mut self.asleep).into_iter().unzip();
+        self.awake.append(&mut places);
         self.note_if_empty();
         wakers
     }

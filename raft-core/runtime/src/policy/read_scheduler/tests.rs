@@ -156,6 +156,17 @@ fn p8_a_task_pauses_until_the_reads_that_have_waited_long_have_run() {
 }
 
 #[test]
+fn p8_a_tick_does_not_end_the_pause_for_a_large_wave() {
+    let mut model = Model::after_task(0..400, 1, PAUSE_MAX);
+    assert_eq!(model.scheduler.begin_pause(model.now), Some(PAUSE_MAX));
+    model.run(Step::Poll);
+    model.run(Step::Tick);
+    assert!(model.scheduler.is_pause_needed());
+    model.poll_all();
+    assert!(!model.scheduler.is_pause_needed());
+}
+
+#[test]
 fn a_read_that_nobody_polls_causes_no_pause_after_the_next_tick() {
     let mut model = Model::after_task([1], 1, PAUSE_MAX);
     model.run(Step::Neglect(0));
