@@ -1,4 +1,4 @@
-//! One host of `benches/compare groups`: a replicated map per group, and callers in the same process.
+//! One host of `benches/compare group-costs` and `group-failures`: a replicated map per group, and callers in the same process.
 //!
 //! Arguments: the id of the server, the base port, and a directory. Each line of the input is a [`Request`] in JSON, and gets one line
 //! of JSON as its response.

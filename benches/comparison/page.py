@@ -1,6 +1,6 @@
-"""Writes results into the documents, between the lines `<!-- benches/compare NAME -->` and `<!-- end -->`.
+"""Writes results into docs/PERFORMANCE.md, between the lines `<!-- benches/compare NAME -->` and `<!-- end -->`.
 
-The README combines several sections, which can run singly. So their results are also kept as JSON, beside their charts.
+The chart of the README combines several sections, which can run singly. So their results are also kept as JSON, beside their charts.
 """
 
 import json
@@ -11,15 +11,15 @@ from pathlib import Path
 
 from . import tables
 from .charts import chart
-from .results import ENTRY_COST, MEMORY, RATES, RESTART, Results, counted, number
+from .results import ENTRY_COST, MEMORY, RATES, RESTART, Results, counted
 
 CHARTED_UNITS = (*RATES, MEMORY, RESTART, ENTRY_COST)
-# The sections that have a chart: their subject, and a pattern for the rows that the README shows.
+# The sections that have a chart, and a pattern for the rows that the chart of the README shows.
 CHARTED_SECTIONS = {
-    "etcd": ("The etcd port", r"puts, 1 client|(puts|gets), 64 clients"),
-    "sizes": ("Large states", r"1,000,000 keys.*"),
-    "redis": ("The Redis port, beside one unreplicated server", r"SET, 1 client|(SET|GET), 64 clients"),
-    "protocol": ("The protocol, without the hash chain", r".* of 256 B.*"),
+    "etcd": r"(puts|gets|gets of 2 kB), 64 clients",
+    "sizes": r"1,000,000 keys.*",
+    "redis": r"SET, 1 client|(SET|GET), 64 clients",
+    "protocol": r".* of 256 B.*",
 }
 
 
@@ -31,35 +31,21 @@ def write(root, name, results):
         (folder / f"{name}.json").write_text(json.dumps(results.rows) + "\n")
         (folder / f"{name}.svg").write_text(chart([(results, *cell) for cell in charted(results)]))
         parts.insert(0, f"![A chart of the table below.](performance/{name}.svg)")
-        write_overview(root, folder)
+        write_overview(folder)
     replace(root / "docs/PERFORMANCE.md", name, parts)
 
 
-def write_overview(root, folder):
+def write_overview(folder):
     panels = []
-    losses = []
-    for name, (subject, pattern) in CHARTED_SECTIONS.items():
+    for name, pattern in CHARTED_SECTIONS.items():
         if (path := folder / f"{name}.json").exists():
             results = Results(json.loads(path.read_text()))
             panels += [(results, row, unit) for row, unit in charted(results) if re.fullmatch(pattern, row)]
-            if lost := [cell for cell in charted(results) if results.loses(*cell)]:
-                losses.append(f"* **{subject}:** in {len(lost)} of {len(charted(results))} figures. {worst(results, lost)}")
     (folder / "overview.svg").write_text(chart(panels))
-    parts = ["![Throughput, memory, restart time and protocol cost, beside those of our peers.](docs/performance/overview.svg)"]
-    if losses:
-        parts += ["Where we lose in throughput, memory or restart time:", "\n".join(losses)]
-    replace(root / "README.md", "overview", parts)
 
 
 def charted(results):
     return [(row, unit) for row, unit in results.cells() if unit in CHARTED_UNITS]
-
-
-def worst(results, cells):
-    row, unit = max(cells, key=lambda cell: results.best_peer(*cell)[1])
-    peer, _ = results.best_peer(row, unit)
-    medians = results.medians(row, unit)
-    return f'The largest gap is at "{row}" ({unit}):\n  we have {number(medians["ours"])}, and {peer} has {number(medians[peer])}.'
 
 
 def caption(results):

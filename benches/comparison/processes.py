@@ -1,5 +1,6 @@
 """Runs programs and servers."""
 
+import collections
 import contextlib
 import http.client
 import json
@@ -108,8 +109,23 @@ class Servers(contextlib.ExitStack):
         return max(map(int, re.findall(rf"{field}:\s*(\d+)", statuses))) / 1024
 
     def cpu_seconds(self):
-        # Linux derives the id of a process's clock from its pid. The times in /proc are too coarse.
-        return [time.clock_gettime(~process.pid << 3 | 2) for process in self.running.values()]
+        return [process_seconds(process.pid) for process in self.running.values()]
+
+    def thread_seconds(self, id):
+        """The processor time of one server, by the names of its threads. Threads that have ended count under the name None."""
+        pid = self.running[id].pid
+        seconds = collections.Counter()
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with contextlib.suppress(OSError):
+                nanoseconds = int((thread / "schedstat").read_text().split()[0])
+                seconds[(thread / "comm").read_text().strip()] += nanoseconds / 1e9
+        seconds[None] = process_seconds(pid) - sum(seconds.values())
+        return seconds
+
+
+def process_seconds(pid):
+    # Linux derives the id of a process's clock from its pid. The times in /proc/PID/stat are too coarse.
+    return time.clock_gettime(~pid << 3 | 2)
 
 
 def run(*command):

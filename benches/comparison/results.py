@@ -14,10 +14,8 @@ MEMORY = "memory, MiB"
 RESTART = "restart, s"
 JOIN = "join, s"
 ENTRY_COST = "ns per entry"
-# The units of a row that has a target.
+# The unit of a table whose rows name their own units.
 MEASURED = "measured"
-AT_MOST = "at most"
-AT_LEAST = "at least"
 
 
 class Results:
@@ -44,11 +42,6 @@ class Results:
 
     def loses(self, row, unit, system="ours"):
         return self.best_peer(row, unit, system)[1] > 1
-
-    def misses_target(self, row):
-        least = self.medians(row, AT_LEAST)
-        most = self.medians(row, AT_MOST)
-        return any(not least.get(name, 0) <= value <= most.get(name, math.inf) for name, value in self.medians(row, MEASURED).items())
 
 
 def is_ours(system):

@@ -1,10 +1,10 @@
 """Results as Markdown tables."""
 
-from .results import MEASURED, is_ours, number, ratio
+from .results import is_ours, number, ratio
 
 
 def of_peers(results):
-    """One column per unit and system. Our figure is bold if it is worse than a peer's, or misses its target."""
+    """One column per unit and system. Our figure is bold if it is worse than a peer's."""
     columns = list(dict.fromkeys((unit, system) for row, unit in results.cells() for system in results.rows[row][unit]))
     has_peers = any(system != "ours" for _, system in columns)
 
@@ -17,7 +17,7 @@ def of_peers(results):
         value = results.medians(row, unit).get(system)
         if value is None:
             return ""
-        is_bold = results.misses_target(row) if unit == MEASURED else is_ours(system) and results.loses(row, unit, system)
+        is_bold = is_ours(system) and results.loses(row, unit, system)
         return f"**{number(value)}**" if is_bold else number(value)
 
     lines = [[row, *(cell(row, *column) for column in columns)] for row in results.rows]

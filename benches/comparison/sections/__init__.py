@@ -31,14 +31,15 @@ def by_name(*sections):
 PAGE_SECTIONS = by_name(
     Section("protocol", protocol.measure, 25, runs=5, peers=protocol.peers, packages="--manifest-path benches/peers/Cargo.toml", targets=""),
     Section("handle", handle.measure, 55, targets="--example handle"),
-    Section("etcd", grpc.small_with_users, 95, peers=grpc.peers),
+    Section("etcd", grpc.beside_etcd, 120, peers=grpc.peers),
+    Section("threads", grpc.threads, 30),
     Section("watches", grpc.watches, 25, peers=grpc.peers),
     Section("redis", redis.measure, 70, runs=5, peers=redis.peers),
     Section("sizes", grpc.sizes, 720, runs=1, peers=grpc.peers),
     Section("failover", grpc.failover, 25),
     Section("sqlite", sqlite.measure, 90, runs=1, targets="--example sqlite"),
     Section("group-costs", groups.costs, 70, runs=1, targets="--example groups"),
-    Section("groups", groups.targets, 230, runs=1, targets="--example groups"),
+    Section("group-failures", groups.failures, 70, runs=1, targets="--example groups"),
 )
 BUILD_SECTIONS = by_name(
     Section("small", grpc.small, 105),

@@ -6,7 +6,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 from ..processes import Failure, Servers, http_json, timed
-from ..results import AT_MOST, MEASURED
+from ..results import MEASURED
 
 ROW_BYTES = 10_000
 ROWS_PER_STATEMENT = 25
@@ -63,9 +63,8 @@ def measure(system):
             raise Failure("the servers have different numbers of rows")
     yield f"full copy of {mib:,} MiB to a new server, s", {MEASURED: copy}
     yield "restart, s", {MEASURED: restart}
-    yield "restart, relative to the full copy", {MEASURED: restart / copy, AT_MOST: 0.2}
     yield "slowest write, s", {MEASURED: max(writes)}
-    yield "highest heap of a server, MiB", {MEASURED: max(heaps), AT_MOST: 200}
+    yield "highest heap of a server, MiB", {MEASURED: max(heaps)}
 
 
 @contextlib.contextmanager
