@@ -29,7 +29,7 @@ def failures(system):
     yield "its groups have their preferred leader again, s", {MEASURED: figures["balance"]}
     yield "elections in the other groups meanwhile", {MEASURED: figures["elections"]}
     with Hosts(system, system.scaled(MANY)) as hosts:
-        yield from faults_of_one_group(hosts, system.scaled(1000))
+        yield from faults_of_one_group(hosts, system.scaled(100))
 
 
 def faults_of_one_group(hosts, megabytes):
