@@ -33,7 +33,7 @@ pub struct Groups<G> {
 /// The facts that decide whether a group may be created, opened or deleted.
 #[derive(Clone, Copy, Debug, Default)]
 struct GroupLifecycle {
-    /// The group has files from an earlier run.
+    /// The host has found files of the group at its start, or has closed the group since.
     is_stored: bool,
     /// Its replica has left the members since it was last opened.
     is_removed: bool,
@@ -129,6 +129,7 @@ impl<G> Groups<G> {
         if lifecycle.is_deleting {
             return Err(GroupError::Deleting { group });
         } else if self.open.contains_key(&group) {
+            // A second replica would write to the same files as the running one.
             return Err(GroupError::AlreadyOpen { group });
         } else if mode != OpenMode::Open && lifecycle.is_stored {
             // A create or a restore begins a new lineage, and must not replace the stored one.

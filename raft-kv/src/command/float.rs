@@ -56,7 +56,10 @@ fn parse_unsigned(text: &str) -> Option<BigUint> {
     }
 
     // Read the digits as an integer, and move the decimal point into the exponent.
+    // `parse_bytes` fails if there is no digit, as in `.` or `e5`.
     let number = BigUint::parse_bytes(digits.as_bytes(), 10)? << FRACTION_BITS;
+    // The limits on the text and the exponent rule out an overflow. It is still checked, because input must never cause
+    // a panic.
     let exponent = i32::checked_sub(exponent, i32::try_from(fraction.len()).ok()?)?;
     let power = BigUint::from(10_u8).pow(exponent.unsigned_abs());
     if exponent >= 0 {

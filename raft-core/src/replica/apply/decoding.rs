@@ -65,8 +65,12 @@ pub(crate) fn check_log<M: StateMachine>(
         let entries = storage.entries(next, last, READ_BYTES)?;
         for entry in &entries {
             // `state` follows the log as in a real replay, so it has the version that is active at each entry.
+            // Only a batch that applies can change the version or mark a recovery. Other kinds of entries, and batches
+            // that are duplicates or out of order, are not admitted.
             if let Some(batch) = state.admit_batch(entry) {
                 check_version(entry.index, state.version(), versions)?;
+                // This batch marks a restore or a forced recovery. Reads wait until it is applied. Otherwise clients
+                // could see revisions that the old cluster has already used for other writes (fault K2).
                 if matches!(batch.time.gap, Some(TimeGap::Recovery(_))) {
                     last_recovery = entry.index;
                 }
@@ -75,11 +79,14 @@ pub(crate) fn check_log<M: StateMachine>(
 
             // The replay can only check a digest of a state that it passes: from the loaded one on, and before the
             // digest entry itself.
+            // A dispute means that the states differed, and that none had a majority. It has no digest to compare with.
             if let Some(digest_entry) = StateDigest::of_entry(entry)
                 && !digest_entry.is_dispute()
                 && (applied..entry.index).contains(&digest_entry.index)
             {
                 last_digest = Some(digest_entry);
+                // During an upgrade, a digest may cover only the commands, and cannot reveal a wrong state. So the
+                // replay also checks the last digest that covers both.
                 let has_both_halves = digest_entry.state != digest_entry.state.command_half();
                 if has_both_halves {
                     last_whole_digest = Some(digest_entry);

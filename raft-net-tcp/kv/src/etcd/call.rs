@@ -102,6 +102,7 @@ impl Output {
         let (append, capacity): (fn(&A, &mut Vec<u8>), _) = match self {
             Self::Grpc(_) => (grpc::frame, length),
             Self::Json(JsonOutput { is_stream: false, .. }) => (gateway::line, json_length),
+            // As in etcd's gateway, each response of a stream is one line of the form `{"result":…}`.
             Self::Json(_) => (gateway::line_of_stream, json_length),
         };
         let encode = move || {
@@ -116,9 +117,11 @@ impl Output {
             memory.release();
             memory.grow(length)?;
         }
+        // This fails only if the encoding panics on the other thread, or if the runtime shuts down.
         let encoded = on_other_thread_if(is_large, encode).await?;
         memory.release();
 
+        // The encoded bytes count in the budget until they are sent, so this fails if the budget has no room.
         let payload = Payload::new(&memory.connection, encoded)?;
         match self {
             Self::Grpc(output) => output.send(payload).await,

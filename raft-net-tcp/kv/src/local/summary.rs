@@ -22,6 +22,8 @@ impl LocalStore {
         let mut range = RangeQuery { revision: Some(summary.revision), ..RangeQuery::new(KeyRange::ALL) };
         loop {
             let query = KvQuery::Range(range.clone().into());
+            // The query fails if the caller may not read all keys, or if the revision is compacted between two slices.
+            // Otherwise the store always answers a range query with a range.
             let QueryReply::Range(slice) = self.query(&query, Consistency::Local).await? else {
                 return Err(unexpected_reply());
             };

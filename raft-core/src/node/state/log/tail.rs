@@ -18,7 +18,8 @@ pub(crate) struct TailSizes {
     limit: usize,
     /// Bytes appended since this server has started.
     total: usize,
-    /// An index with the total at that time, both ascending. The first one stands for all older entries.
+    /// An index with the total at that time, oldest first. The first one stands for all older entries. A truncation
+    /// leaves the marks unchanged: the removed entries still count, which only shortens the tail.
     marks: VecDeque<(LogIndex, usize)>,
     /// The total at which to add the next mark.
     next_mark: usize,
