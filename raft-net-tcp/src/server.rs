@@ -398,8 +398,8 @@ impl Endpoint {
     /// Writes to the sockets of all servers, and reports lost messages to their groups. Returns the time at which a
     /// delayed message is due.
     fn flush_peers(&self, peers: &mut Peers, now: Instant) -> Option<Instant> {
-        // A full socket must wake `maintain_peers`, whoever calls this. Its waker is moved out meanwhile, because
-        // `flush` borrows all of `peers`.
+        // A full socket must wake `maintain_peers`, not the task that calls this. Its waker is moved out meanwhile,
+        // because `flush` borrows all of `peers`.
         let waker = std::mem::replace(&mut peers.waker, Waker::noop().clone());
         let due = peers.flush(&mut Context::from_waker(&waker), now);
         peers.waker = waker;

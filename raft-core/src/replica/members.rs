@@ -75,7 +75,7 @@ use stop_check::StopCheck;
 use trials::Trial;
 use versions::VersionReports;
 
-/// The state of this module and its submodules. It is not stored, so it begins anew at each start.
+/// The state of this module and its submodules. It is not stored, so a restart clears it.
 #[derive(Debug)]
 pub(super) struct Members {
     /// The requests of which this server is the origin.

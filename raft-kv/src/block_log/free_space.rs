@@ -149,7 +149,7 @@ impl<D: Disk> BlockLog<D> {
         let allocation_failed = self.disk.lacks_space();
 
         // Only a successful `prepare` clears `lacks_space`, and none runs while a spare exists. If the device has space
-        // again, the spare is therefore deleted and requested anew. Otherwise commands would still be refused.
+        // again, the spare is therefore deleted and prepared again. Otherwise commands would still be refused.
         if allocation_failed
             && !self.has_space_for_commands()
             && self.disk.holds(SPARE)

@@ -86,7 +86,7 @@ pub struct Finding {
     pub file: String,
     /// Offset in the file.
     pub byte: Option<u64>,
-    /// What is wrong, as text for the operator.
+    /// A description of the problem for the operator.
     pub what: String,
     /// Whether the file is in the archive, which the server does not need.
     pub is_archived: bool,

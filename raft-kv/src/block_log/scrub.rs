@@ -100,7 +100,7 @@ enum FileCheck {
     Stopped,
 }
 
-/// Verifies one segment or snapshot as it is on the device. Lists the directory anew, to see the server's latest
+/// Verifies one segment or snapshot as it is on the device. Lists the directory again, to see the server's latest
 /// changes.
 fn check_file(dir: &Path, file: &str, report_progress: &mut impl FnMut(u64) -> bool) -> FileCheck {
     let disk = match ReadOnlyDisk::unlocked(dir) {

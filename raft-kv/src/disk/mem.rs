@@ -196,7 +196,7 @@ impl MemDisk {
     #[must_use]
     pub fn crash(&self, unsynced: u64, written: impl FnMut(&str, u64) -> bool) -> Self {
         let directory = self.files_after_crash(unsynced, written);
-        // A restart ends injected failures, and tickets begin anew. A full device stays full.
+        // A restart ends injected failures, and restarts the numbering of tickets. A full device stays full.
         Self {
             names: directory.names.clone(),
             visible: directory,

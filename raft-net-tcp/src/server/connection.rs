@@ -29,7 +29,7 @@ pub(super) struct OpenConnection {
     closing: Option<CloseReason>,
 }
 
-/// What the owner of a connection must do after a flush.
+/// The next step for the owner of a connection after a flush.
 #[derive(Debug)]
 pub(super) enum AfterFlush {
     /// Everything is sent.

@@ -46,7 +46,7 @@ pub(super) struct Requester {
     service: Box<dyn ClientService>,
 }
 
-/// What a follower does with a request that only the leader can execute.
+/// A follower's handling of a request that only the leader can execute.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OnFollower {
     /// Refuse it, and name the leader. A client that can reach the leader saves a round trip per request there.

@@ -158,8 +158,8 @@ impl<T: Send + 'static> TaskQueue<T> {
         self.pool.run(self.shared.options.group, Box::new(move || queue.run_next()));
     }
 
-    /// Runs one task on a thread of the pool. A further one is scheduled anew, so it waits behind those of the other
-    /// groups.
+    /// Runs one task on a thread of the pool. The next task goes to the end of the pool's queue, behind those of the
+    /// other groups.
     fn run_next(self: &Arc<Self>) {
         // The queue is empty if the worker was dropped meanwhile.
         let Some(task) = lock(&self.state).inputs.pop_front() else { return };

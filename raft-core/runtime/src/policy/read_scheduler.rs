@@ -64,7 +64,7 @@ struct Client {
     last_round: u64,
 }
 
-/// What the thread that applies commands is doing.
+/// The state of the thread that applies commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Task {
     None,

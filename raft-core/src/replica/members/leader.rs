@@ -1,7 +1,7 @@
 //! The leader's side of a [`ClusterRequest`]: it checks each attempt, begins the change, and reports its progress.
 //!
 //! `members.rs` explains the protocol, and calls `respond` for each attempt. The leader does not remember requests. It
-//! *plans* each attempt anew against its current configuration, and begins the plan only if the attempt names its
+//! *plans* every attempt against its current configuration, and begins the plan only if the attempt names its
 //! current version. Once a change is complete, planning it again fails with `Unchanged` or `NoMember`. The origin of
 //! the request takes that refusal as the confirmation.
 //!

@@ -50,7 +50,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let is_leader = self.node.as_leader().is_some();
         let is_fit = !is_leader && self.is_fit_to_lead();
 
-        // A long leadership shows that the last transfer was worth its cost, so the backoff begins anew.
+        // A long leadership shows that the last transfer was worth its cost, so the backoff is cleared.
         let own = &mut self.members.preference;
         own.leading_ticks = if is_leader { own.leading_ticks.saturating_add(1) } else { 0 };
         if own.leading_ticks > first_wait.saturating_mul(LONG_LEADERSHIP_WAITS) {
