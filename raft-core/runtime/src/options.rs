@@ -193,6 +193,7 @@ pub(crate) const HEARTBEAT_TICKS: u32 = 3;
 /// soon after each start must not become the leader.
 pub(crate) const PREFERRED_AFTER: Duration = Duration::from_secs(5);
 
-/// The time that an empty server allows for connecting to the other initial members, one of which may have the data of
-/// an existing cluster (fault M12). With the default election timeout on top, it waits two seconds.
+/// The time that is allowed for connecting to a server, before it counts as stopped. An empty server waits this long
+/// for the other initial members, one of which may have the data of an existing cluster (fault M12), and a leader for
+/// a new member. With the default election timeout on top, that is two seconds.
 const CONNECTING_MAX: Duration = Duration::from_millis(1700);

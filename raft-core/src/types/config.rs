@@ -89,7 +89,9 @@ pub struct Config {
     pub addresses: BTreeMap<NodeId, String>,
     /// How long a server with an empty log waits for the other initial members. It takes part in elections only when
     /// all have responded, or after this number of ticks. If one of them has data, it creates no second cluster
-    /// (fault M12). A candidate that has recorded this server's disk can have its vote earlier. Default: 100.
+    /// (fault M12). A candidate that has recorded this server's disk can have its vote earlier.
+    ///
+    /// A leader waits as long for the versions of a new member, before it takes that server for stopped. Default: 100.
     pub discovery_ticks: u32,
     /// Whether a new cluster begins only after all initial members have responded, however long that takes. A silent
     /// one may have the data of an existing cluster (fault A7). Default: `false`.

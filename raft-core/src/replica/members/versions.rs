@@ -14,6 +14,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use crate::replica::Replica;
 use crate::traits::state_machine::StateMachine;
@@ -31,8 +32,8 @@ use crate::types::{Entry, LogIndex, NodeId};
 pub(super) struct VersionReports {
     /// The versions of each server, with the tick at which they were received.
     reports: BTreeMap<NodeId, (Versions, u64)>,
-    /// The servers that are to be added, and have not responded, with the tick at which each was first asked.
-    asked: BTreeMap<NodeId, u64>,
+    /// The servers that are to be added, and have not responded, with the ticks of the first and the last question.
+    asked: BTreeMap<NodeId, Range<u64>>,
     /// The index of the last activation that this server has appended in its current term as the leader, or 0.
     activation: LogIndex,
     /// The tick of the last change of the leader.
@@ -144,9 +145,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let now = self.node.now();
         let lifetime = self.election_timeouts(REPORT_TIMEOUTS);
         self.members.versions.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
-        // After the wait for a silent server, the retry of the request must still find when it began.
-        let asked_lifetime = self.election_timeouts(SILENT_TIMEOUTS + REPORT_TIMEOUTS);
-        self.members.versions.asked.retain(|_, asked| now.saturating_sub(*asked) < asked_lifetime);
+        // Nobody tries to add these servers any more. A later request must wait for them anew.
+        self.members.versions.asked.retain(|_, asked| now.saturating_sub(asked.end) < lifetime);
 
         // The first tick after the start asks, and then one per election timeout. While writes wait for a report, every
         // heartbeat does.
@@ -197,12 +197,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Checks on the leader that a new member supports the active version. A server can be added before it runs: at
     /// once with version 1, for which no release is too old, and otherwise after it has not responded for
-    /// [`SILENT_TIMEOUTS`].
+    /// [`discovery_ticks`](crate::Config::discovery_ticks), in which the transport can connect.
     pub(super) fn check_new_member(&self, id: NodeId) -> Result<(), Refusal> {
         self.check_no_activation()?;
-        let is_overdue =
-            |asked: &u64| self.node.now().saturating_sub(*asked) >= self.election_timeouts(SILENT_TIMEOUTS);
-        let is_silent = self.members.versions.asked.get(&id).is_some_and(is_overdue);
+        let waited = self.members.versions.asked.get(&id).map(|asked| self.node.now().saturating_sub(asked.start));
+        let is_silent = waited.is_some_and(|ticks| ticks >= self.node.config().discovery_ticks.into());
         match self.check_support(id, self.active_version()) {
             Err(Refusal::UnknownVersions { .. }) if self.active_version() == 1 || is_silent => Ok(()),
             result => result,
@@ -217,20 +216,33 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Refusal::UnsupportedVersion { id, .. } if request.address_of_added(id).is_some() => {
                 self.members.versions.reports.remove(&id);
             }
-            Refusal::UnknownVersions { id } => {
-                // The server is not in the configuration yet, so only the request has its address. The time of the
-                // first question tells `check_new_member` when to stop waiting.
-                if let Some(address) = request.address_of_added(id) {
-                    let contact = Contact { id, address, added_at: LogIndex(0) };
-                    self.members.addresses.contacts.insert(&contact, false, self.node.now());
-                    if self.members.versions.asked.len() < REPORTS_MAX {
-                        self.members.versions.asked.entry(id).or_insert(self.node.now());
+            // The refusal names only the first of the new servers. The waits for all of them must run together.
+            Refusal::UnknownVersions { .. } if let ClusterRequest::SetMembers(change) = request => {
+                for id in change.voters.iter().chain(&change.learners) {
+                    if !self.node.configuration().is_member(*id) {
+                        self.ask_for_versions_of(*id, request);
                     }
                 }
-                self.send_cluster_message(id, self.contact(self.node.id()), Content::AskVersions);
             }
+            Refusal::UnknownVersions { id } => self.ask_for_versions_of(id, request),
             _ => {}
         }
+    }
+
+    /// Asks a member, or a server that `request` adds.
+    fn ask_for_versions_of(&mut self, id: NodeId, request: &ClusterRequest) {
+        // A new server is not in the configuration yet, so only the request has its address. The time of the first
+        // question tells `check_new_member` when to stop waiting.
+        if let Some(address) = request.address_of_added(id) {
+            let now = self.node.now();
+            let contact = Contact { id, address, added_at: LogIndex(0) };
+            self.members.addresses.contacts.insert(&contact, false, now);
+            let asked = &mut self.members.versions.asked;
+            if asked.len() < REPORTS_MAX || asked.contains_key(&id) {
+                asked.entry(id).or_insert(now..now).end = now;
+            }
+        }
+        self.send_cluster_message(id, self.contact(self.node.id()), Content::AskVersions);
     }
 
     /// Checks that the active version is certain. It is not while the log may have an activation that is not applied
@@ -252,10 +264,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 /// A report is valid for this number of election timeouts. It is renewed once per timeout, so one lost message does not
 /// let it expire.
 const REPORT_TIMEOUTS: u64 = 3;
-
-/// A new server that does not report its versions within this number of election timeouts counts as not running. The
-/// transport first has to connect to it, which alone takes more than one timeout with TCP.
-const SILENT_TIMEOUTS: u64 = 5;
 
 /// The limit of reports, and of servers that were asked. Non-members with ever new ids must not fill the memory.
 const REPORTS_MAX: usize = 256;

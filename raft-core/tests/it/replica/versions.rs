@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 use crate::support::cluster::digest;
 use crate::support::servers::{Servers, add, address};
 
+/// The time that a connection may take: eight election timeouts.
+const CONNECTING_TICKS: u32 = 120;
+
 /// A command is the version that it needs. The state lists all commands and migrations.
 struct Release {
     versions: Versions,
@@ -53,10 +56,13 @@ fn release(oldest: u32, newest: u32) -> Release {
     Release { versions: Versions { oldest, newest }, events: Vec::new() }
 }
 
-/// A cluster that has applied one command under version 1. Then these servers were upgraded to a release with version 2.
+/// A cluster that has applied one command under version 1. Then these servers got a release with version 2.
 fn upgraded(ids: &[u32]) -> Servers<Release> {
     let mut servers = Servers::stopped(|_| release(1, 1));
-    servers.configure = Box::new(|config, _| config.tail_entries = 0);
+    servers.configure = Box::new(|config, _| {
+        config.tail_entries = 0;
+        config.discovery_ticks = CONNECTING_TICKS;
+    });
     let mut servers = servers.started();
     assert!(is_applied(&servers.write(1, &[1])));
     servers.machine = Box::new(|_| release(1, 2));
@@ -199,7 +205,7 @@ fn v2_a_server_that_is_too_old_cannot_join() {
 fn v2_a_server_that_is_too_old_cannot_join_although_its_connection_takes_a_while() {
     let mut servers = activated();
     let request = servers.request(2, add(4));
-    servers.run(3 * raft_core::Config::new(NodeId(1)).election_timeout_ticks);
+    servers.run(CONNECTING_TICKS - 10);
     assert_eq!(servers.role(1, 4), None);
     servers.try_start(4, None, release(1, 1), |config| config.is_initial_member = false).unwrap();
     assert_eq!(servers.outcome(request), Outcome::Refused(Refusal::UnsupportedVersion { id: NodeId(4), version: 2 }));
@@ -211,6 +217,19 @@ fn v2_a_learner_can_be_added_before_it_runs() {
     assert_eq!(servers.call(2, ClusterRequest::AddLearner { id: NodeId(4), address: address(4) }), Outcome::Done);
     servers.join(4);
     assert_events(&mut servers, 2, &["command 1", "migration 2"]);
+}
+
+#[test]
+fn v2_several_learners_can_be_added_together_before_they_run() {
+    let mut servers = activated();
+    let learners = [4, 5, 6];
+    let change = MembershipChange {
+        voters: [1, 2, 3].map(NodeId).into(),
+        learners: learners.map(NodeId).into(),
+        catch_up: true,
+        addresses: learners.map(|id| (NodeId(id), address(id))).into(),
+    };
+    assert_eq!(servers.call(2, ClusterRequest::SetMembers(change)), Outcome::Done);
 }
 
 #[test]
