@@ -12,7 +12,7 @@
 //! reads. They are woken in that order, in *waves*: the next wave begins once the previous one has run. A wave doubles
 //! in size while the reads fit into the slice. So cheap reads need few wake-ups, and costly ones run one by one.
 //!
-//! A read that nobody polls holds up the others, and the tasks, for two ticks. Ticks during a pause do not count.
+//! A read that nobody polls holds up the others, and the tasks, for at most two ticks and one pause.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,7 +69,9 @@ struct Client {
 enum Task {
     None,
     /// The next task waits, so that reads can run.
-    Pausing,
+    Pausing {
+        has_ticked: bool,
+    },
     Running {
         since: Instant,
     },
@@ -187,17 +189,22 @@ impl<W> ReadScheduler<W> {
         if now.saturating_duration_since(waiting_since) < WAIT_MAX {
             return None;
         }
-        self.task = Task::Pausing;
+        self.task = Task::Pausing { has_ticked: false };
         // Reads get about as much time as the last task has taken, so both make progress.
         Some(self.last_task_duration.clamp(PAUSE_MIN, PAUSE_MAX))
     }
 
     /// Whether a task pauses, and reads still wait.
     pub(crate) fn is_pause_needed(&self) -> bool {
-        self.task == Task::Pausing && self.waiting_since.is_some()
+        matches!(self.task, Task::Pausing { .. }) && self.waiting_since.is_some()
     }
 
-    pub(crate) const fn begin_task(&mut self, now: Instant) {
+    pub(crate) fn begin_task(&mut self, now: Instant) {
+        // A tick has left this until now. Otherwise a read that nobody polls would make each task pause.
+        if self.task == (Task::Pausing { has_ticked: true }) {
+            self.awake.clear();
+            self.note_if_empty();
+        }
         self.task = Task::Running { since: now };
     }
 
@@ -212,9 +219,10 @@ impl<W> ReadScheduler<W> {
     /// because their callers may not poll them. These keep their places.
     pub(crate) fn tick(&mut self) -> Vec<W> {
         // During a pause, the thread may still be working through a large wave. Giving up on those reads would end the
-        // pause early. It has a limit of its own.
-        if self.task != Task::Pausing {
-            self.awake.clear();
+        // pause early.
+        match &mut self.task {
+            Task::Pausing { has_ticked } => *has_ticked = true,
+            Task::None | Task::Running { .. } => self.awake.clear(),
         }
         let (mut places, wakers) = std::mem::take(&mut self.asleep).into_iter().unzip();
         self.awake.append(&mut places);

@@ -174,6 +174,17 @@ fn a_read_that_nobody_polls_causes_no_pause_after_the_next_tick() {
     assert_eq!(model.scheduler.begin_pause(model.now), None);
 }
 
+#[test]
+fn a_read_that_nobody_polls_causes_no_further_pause_after_a_tick_within_one() {
+    let mut model = Model::after_task([1], 1, PAUSE_MAX);
+    model.run(Step::Neglect(0));
+    assert_eq!(model.scheduler.begin_pause(model.now), Some(PAUSE_MAX));
+    for step in [Step::Tick, Step::BeginTask, Step::EndTask] {
+        model.run(step);
+    }
+    assert_eq!(model.scheduler.begin_pause(model.now), None);
+}
+
 fn arrival() -> impl Strategy<Value = Step> {
     let cost = prop_oneof![Just(1), Just(700), Just(3000)];
     (proptest::option::of(1..=3_u64), cost).prop_map(|(client, micros)| Step::Arrive { client, micros })
