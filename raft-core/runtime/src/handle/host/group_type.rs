@@ -59,7 +59,7 @@ impl<S: HostStorage> StoredState<S> {
             storage.store_type(group, &text).map_err(ServerError::from_storage)
         };
         if let Err(error) = self.with_storage(group, store).await {
-            warn!("the type of group {group} is not stored: {error}");
+            warn!("the type of group {group} is not stored, which the next start tries again: {error}");
         }
     }
 }
