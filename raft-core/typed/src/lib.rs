@@ -57,12 +57,13 @@
 //!   `#[serde(default, skip_serializing_if = "Option::is_none")]`.
 //!
 //! A server never skips a command, a variant or a value that it cannot decode. It stops, names the entry, and keeps its
-//! files. There are two exceptions, both in the state:
+//! files. There are these exceptions:
 //!
 //! * An old release drops unknown fields from a state that a release with a higher version has written. This allows a
 //!   rollback, so leave a new field unused until its version is active.
 //! * Serde itself drops unknown fields in types with `tag`, `untagged` or `flatten`, unless they have
-//!   `deny_unknown_fields`.
+//!   `deny_unknown_fields`. In a state, nothing notices that. A command is searched for such fields, but many values
+//!   that arrive under an `alias` can hide one. Then only `version_of` keeps the command from an old server.
 //!
 //! # Supported types
 //!

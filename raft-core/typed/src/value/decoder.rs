@@ -33,6 +33,8 @@ pub(crate) struct Decoder<'de> {
     pub(crate) hides_unknown_fields: bool,
     /// The number of values that were skipped.
     pub(crate) skipped: u64,
+    /// The number of values that the type has dropped, other than `None`. The values inside them do not count.
+    pub(super) dropped: u64,
     /// Whether the type could have ignored something: it has skipped or buffered a value, or received an unknown
     /// variant.
     pub(super) may_have_ignored: bool,
@@ -59,6 +61,7 @@ impl<'de> Decoder<'de> {
             levels: DEPTH_MAX,
             hides_unknown_fields: false,
             skipped: 0,
+            dropped: 0,
             may_have_ignored: false,
         }
     }
@@ -285,7 +288,11 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         self.skipped += 1;
-        self.deserialize_any(visitor)
+        // The values inside this one pass through here too, so the count is set afterwards.
+        let dropped = self.dropped + u64::from(self.peek_tag()? != NULL);
+        let result = self.deserialize_any(visitor);
+        self.dropped = dropped;
+        result
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
@@ -343,7 +350,7 @@ impl<'de> MapAccess<'de> for Entries<'_, 'de> {
         let Self(decoder, names) = self;
         // A map has no names, and receives all its entries.
         while !names.is_empty() && decoder.is_hidden_field(names)? {
-            let _key = decoder.next_element::<IgnoredAny>()?;
+            let _name = Token::read(&decoder.chunk, &mut decoder.position)?;
             let _value = decoder.next_element::<IgnoredAny>()?;
         }
         decoder.next_element_seed(seed)

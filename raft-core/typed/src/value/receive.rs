@@ -4,8 +4,8 @@
 //! apply something else than the upgraded servers (fault A3). So a release may ignore an unknown field of a command or
 //! query only while that is `None`. Replies change no state, so a client may ignore any field of them.
 //!
-//! The decoder cannot see what a type drops, for example after serde has buffered it for `flatten`. So if something may
-//! have been dropped, this module tests the type:
+//! The decoder counts the values that a plain struct drops. But it cannot see what happens after serde has buffered a
+//! value, for example for `flatten`. So if something may have been dropped, this module also tests the type:
 //!
 //! 1. It encodes the decoded value again.
 //! 2. It looks for *leaves*, scalars and empty containers, that the input has and the new encoding lacks.
@@ -30,7 +30,7 @@ pub(crate) fn decode_checked<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> R
     let mut decoder = Decoder::new(bytes);
     let value = decoder.decode()?;
     if decoder.may_have_ignored {
-        catch_panic(|| check_nothing_is_ignored(&value, bytes))?;
+        catch_panic(|| check_nothing_is_ignored(&value, bytes, decoder.dropped))?;
     }
     Ok(value)
 }
@@ -67,14 +67,21 @@ pub(crate) fn decode_known_fields<T: DeserializeOwned>(bytes: &[u8]) -> Result<T
     })
 }
 
-/// Fails if the type has ignored a leaf of `bytes` while it decoded them to `value`. The module comment describes the
-/// steps. The number of attempts is limited, and a leaf that is not tested passes.
-fn check_nothing_is_ignored<T: Serialize + DeserializeOwned>(value: &T, bytes: &[u8]) -> Result {
+/// Fails if the type has ignored a part of `bytes` while it decoded them to `value`. The decoder has seen it drop
+/// `dropped` values. The module comment describes the search for others. The number of its attempts is limited, and a
+/// leaf that is not tested passes.
+fn check_nothing_is_ignored<T: Serialize + DeserializeOwned>(value: &T, bytes: &[u8], dropped: u64) -> Result {
     let mut encoded = Vec::with_capacity(bytes.len() + 32);
     let types = encoder::append(value, &mut encoded)?;
     // The value reproduces the whole input, so nothing was dropped.
     if encoded == bytes {
         return Ok(());
+    }
+
+    // Some types write fields that they never read, such as the `tag` of a struct. Only further values are lost data.
+    let mut own = Decoder::new(&encoded);
+    if dropped > 0 && own.decode::<T>().is_ok() && dropped > own.dropped {
+        return Err(ValueError::Ignored);
     }
 
     let original = Original { value, encoded: &encoded, types };

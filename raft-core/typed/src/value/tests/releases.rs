@@ -177,3 +177,19 @@ fn a3_a_field_with_a_new_name_or_type_is_not_taken_for_an_ignored_one() {
     }
     assert_eq!(send(&Tagged::Pay(Old { amount: 7 })), Ok(Tagged::Pay(Renamed { sum: Some(7.0) })));
 }
+
+#[test]
+fn a3_many_renamed_fields_do_not_hide_an_unknown_one() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Renamed {
+        #[serde(alias = "amount")]
+        sum: u64,
+    }
+    let known: BTreeMap<_, _> = (0..2000).map(|key| (key, json!({"amount": 7, "unused": null}))).collect();
+    assert!(send::<BTreeMap<u32, Renamed>>(&known).is_ok());
+    for key in [0, 1000, 1999] {
+        let mut unknown = known.clone();
+        unknown.insert(key, json!({"amount": 7, "bonus": 1}));
+        assert!(send::<BTreeMap<u32, Renamed>>(&unknown).is_err(), "{key}");
+    }
+}
