@@ -19,7 +19,7 @@ use raft_runtime::{BackupError, BackupInfo, Host, Raft, RaftOptions, Replicated,
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use crate::address::connect_to_first;
+use crate::address::probe_addresses;
 use crate::error::TcpError;
 use crate::files::BlockFiles;
 use crate::server::{Tcp, TcpOptions};
@@ -173,7 +173,7 @@ impl Options {
 /// that is, because an earlier address of the name would prove nothing.
 async fn probe(address: &str) -> io::Result<()> {
     let addresses = lookup_host(address).await?.collect();
-    timeout(PROBE_TIMEOUT, connect_to_first(addresses)).await?.map(drop)
+    timeout(PROBE_TIMEOUT, probe_addresses(addresses)).await?
 }
 
 fn transport_error(error: TcpError) -> ServerError {

@@ -39,15 +39,27 @@ pub(crate) async fn connect_tcp(address: &str, excluded: &[SocketAddr]) -> io::R
 /// Connects to the first of `addresses` that accepts, and returns the socket and that address.
 ///
 /// If all fail, a refused connection takes precedence over other errors, because it shows that the machine runs.
-pub(crate) async fn connect_to_first(addresses: Vec<SocketAddr>) -> io::Result<(TcpStream, SocketAddr)> {
+async fn connect_to_first(addresses: Vec<SocketAddr>) -> io::Result<(TcpStream, SocketAddr)> {
+    race(addresses, |error| error.kind() != io::ErrorKind::ConnectionRefused).await
+}
+
+/// Opens and closes a connection to the first of `addresses` that accepts.
+///
+/// Reports a refusal only if all of them refuse, because a running server may listen on just one.
+pub(crate) async fn probe_addresses(addresses: Vec<SocketAddr>) -> io::Result<()> {
+    race(addresses, |error| error.kind() == io::ErrorKind::ConnectionRefused).await.map(drop)
+}
+
+/// Connects to the first of `addresses` that accepts. If all fail, prefers an error that is not `is_minor`.
+async fn race(addresses: Vec<SocketAddr>, is_minor: fn(&io::Error) -> bool) -> io::Result<(TcpStream, SocketAddr)> {
     let connect = |address: SocketAddr| async move {
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true).map(|()| (socket, address))
     };
     let attempts: Vec<_> = addresses.into_iter().map(connect).collect();
     first_success(attempts, ATTEMPT_DELAY).await.map_err(|errors| {
-        // `false` sorts first, so this finds a refusal if there is one, and otherwise the first error.
-        let error = errors.into_iter().min_by_key(|error| error.kind() != io::ErrorKind::ConnectionRefused);
+        // `false` sorts first.
+        let error = errors.into_iter().min_by_key(is_minor);
         error.unwrap_or_else(|| io::Error::other("the name has no address"))
     })
 }
@@ -103,5 +115,20 @@ mod tests {
         let addresses = [silent.local_addr(), refusing.local_addr(), working.local_addr()].map(Result::unwrap);
         let connected = timeout(Duration::from_secs(10), connect_to_first(addresses.into())).await;
         assert_eq!(connected.unwrap().unwrap().1, addresses[2]);
+    }
+
+    #[tokio::test]
+    async fn a_probe_reports_a_refusal_only_if_all_addresses_refuse() {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let refusing = socket.local_addr().unwrap();
+        // TCP has no route to a multicast address, so the attempt fails without a packet.
+        let unreachable = SocketAddr::from(([224, 0, 0, 1], 1));
+        for (addresses, is_refused) in
+            [([refusing, refusing], true), ([refusing, unreachable], false), ([unreachable, refusing], false)]
+        {
+            let error = probe_addresses(addresses.into()).await.unwrap_err();
+            assert_eq!(error.kind() == io::ErrorKind::ConnectionRefused, is_refused, "{addresses:?}: {error}");
+        }
     }
 }
