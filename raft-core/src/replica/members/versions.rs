@@ -145,7 +145,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let now = self.node.now();
         let lifetime = self.election_timeouts(REPORT_TIMEOUTS);
         self.members.versions.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
-        // Nobody tries to add these servers any more. A later request must wait for them anew.
+        // Without a recent question, the request to add a server has ended. A later request restarts the wait.
         self.members.versions.asked.retain(|_, asked| now.saturating_sub(asked.end) < lifetime);
 
         // The first tick after the start asks, and then one per election timeout. While writes wait for a report, every
