@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use raft_core::config::{AddressSource, PeerAddress};
 use raft_core::status::Readiness;
-use raft_core::{Bytes, Configuration, LogIndex, NodeId, StateMachine, Storage};
+use raft_core::{Bytes, LogIndex, NodeId, StateMachine, Storage};
 use rand::RngExt as _;
 
 use super::World;
@@ -37,7 +37,6 @@ pub(super) struct AddressList {
 #[derive(Debug)]
 struct LastRun {
     book: Bytes,
-    configuration: Configuration,
     configuration_index: LogIndex,
     addresses: BTreeMap<NodeId, PeerAddress>,
 }
@@ -46,6 +45,12 @@ impl AddressList {
     /// The list is not on the disk, so it outlasts a new one.
     pub(super) fn forget_history(&mut self) {
         *self = Self { edited: std::mem::take(&mut self.edited), ..Self::default() };
+    }
+
+    /// A forced recovery changes the members. The index of the configuration need not show that, because the new one may be where a
+    /// crash has undone another.
+    pub(super) fn forget_last_run(&mut self) {
+        self.last_run = None;
     }
 }
 
@@ -105,23 +110,16 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let added_at = |peer| members.member(peer).map(|member| member.added_at).unwrap_or_default();
         let is_in_log = |peer, source| !matches!(source, AddressSource::Log(index) if index > added_at(peer));
         addresses.retain(|peer, chosen| members.is_member(*peer) && is_in_log(*peer, chosen.source));
-        list.last_run = is_stored.then(|| LastRun {
-            book: node.storage().address_book(),
-            configuration: members.clone(),
-            configuration_index,
-            addresses,
-        });
+        list.last_run =
+            is_stored.then(|| LastRun { book: node.storage().address_book(), configuration_index, addresses });
     }
 
     /// A restart changes no address whose entry in the list is the same, unless the crash has undone a write.
     pub(super) fn check_addresses_after_start(&mut self, id: NodeId) -> Result<(), Failure> {
         let Some(SimServer { list, process: Some(process), .. }) = self.servers.get_mut(id) else { return Ok(()) };
         let node = process.replica.node();
-        // The index alone is not enough: a forced recovery may put its configuration where the crash has undone one.
         let is_same = |run: &LastRun| {
-            run.book == node.storage().address_book()
-                && run.configuration == *node.configuration()
-                && run.configuration_index == node.configuration_index()
+            run.book == node.storage().address_book() && run.configuration_index == node.configuration_index()
         };
         if let Some(last_run) = list.last_run.take().filter(is_same) {
             let now = process.replica.peers();

@@ -136,6 +136,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let unix = START_DATE + Duration::from_micros(self.now.0);
         force_new_cluster(&mut storage, id, "", self.fault_rng.random(), unix).map_err(|error| error.to_string())?;
         self.sync(id);
+        self.change(id, |server| server.list.forget_last_run());
         self.oracle.recovered(id, &storage).map_err(|error| error.to_string())?;
         let machine = backup
             .replay(SimMachine::<M>::new((self.simulation.machine)(), &Rc::default(), &self.plan.shape), &storage)?;
