@@ -62,8 +62,9 @@
 //! * An old release drops unknown fields from a state that a release with a higher version has written. This allows a
 //!   rollback, so leave a new field unused until its version is active.
 //! * Serde itself drops unknown fields in types with `tag`, `untagged` or `flatten`, unless they have
-//!   `deny_unknown_fields`. In a state, nothing notices that. A command is searched for such fields, but many values
-//!   that arrive under an `alias` can hide one. Then only `version_of` keeps the command from an old server.
+//!   `deny_unknown_fields`. It also accepts unknown variants for `#[serde(other)]`. In a state, nothing notices that.
+//! * A command is searched for all that its type drops, but the search is bounded. Many values that arrive under an
+//!   `alias` can hide something from it. Then only `version_of` keeps the command from an old server.
 //!
 //! # Supported types
 //!
