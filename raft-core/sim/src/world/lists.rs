@@ -47,8 +47,8 @@ impl AddressList {
         *self = Self { edited: std::mem::take(&mut self.edited), ..Self::default() };
     }
 
-    /// A forced recovery changes the members. The index of the configuration need not show that, because the new one may be where a
-    /// crash has undone another.
+    /// Skips the comparison of addresses at the next start. A forced recovery needs this: it changes the members, and its
+    /// configuration may get the same index as one that a crash has undone.
     pub(super) fn forget_last_run(&mut self) {
         self.last_run = None;
     }
