@@ -13,6 +13,7 @@
 //!    decodes the input again. If the result is the same, the type has ignored the leaf.
 
 use std::collections::BTreeMap;
+use std::iter::repeat;
 use std::ops::Range;
 
 use raft_core::machine::CommandNeeds;
@@ -95,9 +96,12 @@ fn check_nothing_is_ignored<T: Serialize + DeserializeOwned>(value: &T, bytes: &
         let kept = kept_by_path.get(&path);
         let count_kept = |leaf| kept.and_then(|kept| kept.get(leaf)).map_or(0, Vec::len);
         let lost = leaves.iter().filter(|(leaf, ranges)| ranges.len() > count_kept(*leaf));
-        let lost = lost.flat_map(|(leaf, ranges)| ranges.iter().map(move |range| (*leaf, range)));
+        let mut lost: Vec<_> = lost.flat_map(|(leaf, ranges)| repeat(*leaf).zip(ranges).enumerate()).collect();
+        // Each leaf is tested once before any is tested again. Otherwise the many occurrences of a renamed variant
+        // would use up the attempts, and hide an unknown one.
+        lost.sort_by_key(|(occurrence, _)| *occurrence);
 
-        for (leaf, range) in lost.take(attempts_left.min(ATTEMPTS_PER_PATH)) {
+        for (_, (leaf, range)) in lost.into_iter().take(attempts_left.min(ATTEMPTS_PER_PATH)) {
             // If the type has this path, the leaf may be an unknown variant that `#[serde(other)]` has accepted. Only
             // another unknown variant then gives the same value. An empty map is replaced by a text too, because a
             // struct with `flatten` accepts any map.

@@ -169,6 +169,21 @@ fn a3_an_unknown_variant_is_not_taken_for_the_other_variant() {
 }
 
 #[test]
+fn a3_many_renamed_variants_do_not_hide_an_unknown_one() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    enum Colour {
+        #[serde(alias = "Gray")]
+        Grey,
+        #[serde(other)]
+        Other,
+    }
+    let mut colours = vec!["Gray"; 100];
+    assert!(recode::<Vec<Colour>>(&colours).is_ok());
+    colours.push("Purple");
+    assert!(recode::<Vec<Colour>>(&colours).is_err());
+}
+
+#[test]
 fn a3_a_field_with_a_new_name_or_type_is_not_taken_for_an_ignored_one() {
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct Renamed {
