@@ -30,17 +30,18 @@ async fn p6_a_transaction_that_only_reads_does_not_enter_the_log() {
     let cluster = EtcdCluster::start(1, &[]);
     let etcd = cluster.connect(1).await;
     etcd.put("k", "v").await;
-    let index = async || etcd.0.call::<StatusResponse>(STATUS, &()).await.unwrap().raft_index;
+    // The index in etcd's `Status` is updated once per tick, so it could still lack the first entries of the cluster.
+    let last_index = || cluster.servers.converged()["last"].as_u64().unwrap();
     let compare = vec![Compare { key: "k".into(), version: 1, ..Default::default() }];
     let success = vec![RequestOp { request_range: Some(prefix("k")), ..Default::default() }];
     let request = TxnRequest { compare, success, failure: Vec::new() };
-    let before = index().await;
+    let before = last_index();
     for _ in 0..200 {
         let response: TxnResponse = etcd.0.call(TXN, &request).await.unwrap();
         assert_eq!(response.responses[0].response_range.as_ref().unwrap().kvs[0].value, "v");
     }
-    cluster.servers.converged();
-    assert!(index().await < before + 5);
+    let appended = last_index() - before;
+    assert!(appended < 5, "{appended} entries were appended");
 }
 
 #[tokio::test]
