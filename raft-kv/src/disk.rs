@@ -172,7 +172,7 @@ pub trait Disk {
 #[non_exhaustive]
 pub enum DiskError {
     /// Another process uses the directory, or this process has already opened it.
-    #[error("{dir} is in use by another process: stop it, or use another directory for this server")]
+    #[error("{dir} is in use by another process: stop that process first, or choose another directory")]
     InUse {
         /// The directory.
         dir: String,

@@ -115,7 +115,7 @@ fn missing_leader(statuses: &[&ServerStatus]) -> Option<String> {
     } else if statuses.iter().any(|status| status.member_role(status.id) == Some(MemberRole::Replaced)) {
         "servers have lost their disks. The command members lists them"
     } else if statuses.iter().any(|status| !status.refused.is_empty() || status.fault.is_some()) {
-        "a server has halted or refuses another one. The command status gives the reason"
+        "a server has halted or refuses another one. Its status gives the reason"
     } else if statuses.iter().all(|status| status.last_index.0 == 0) {
         "a new cluster may wait for all its members. Start them"
     } else {
