@@ -401,6 +401,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(crate) fn election_timeouts(&self, count: u64) -> u64 {
         count.saturating_mul(self.node.config().election_timeout_ticks.into())
     }
+
+    /// Whether at least this number of election timeouts has passed since `tick`.
+    pub(crate) fn is_older(&self, tick: u64, election_timeouts: u64) -> bool {
+        self.node.now().saturating_sub(tick) >= self.election_timeouts(election_timeouts)
+    }
 }
 
 /// Checks at the start that an empty server is one of the initial members, unless it joins an existing cluster.

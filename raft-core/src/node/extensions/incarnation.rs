@@ -31,7 +31,7 @@
 //! * If a majority of the voters lose their disks, no quorum is left.
 
 use crate::node::Node;
-use crate::node::state::progress::Progress;
+use crate::node::state::progress::{Challenge, Progress};
 use crate::node::state::role::Role;
 use crate::traits::storage::Storage;
 use crate::types::error::{Fault, PeerFault};
@@ -129,6 +129,23 @@ impl<S: Storage> Node<S> {
         let silence =
             leader.follower(member).map_or(u64::MAX, |progress| self.now.saturating_sub(progress.last_active));
         silence < self.config.election_timeout_ticks.into()
+    }
+
+    /// Challenges a follower to show that its disk is still running, unless an earlier challenge is unconfirmed. Does
+    /// nothing unless this server leads.
+    ///
+    /// Responses alone do not show that: a congested link delivers them long after their disk was lost. But a lost disk
+    /// cannot confirm a round that begins now. The regular heartbeats carry that round.
+    pub(crate) fn challenge_follower(&mut self, follower: NodeId) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        if leader.follower(follower).is_none_or(|progress| progress.unconfirmed_challenge().is_some()) {
+            return;
+        }
+        leader.reads.start_round(self.now, self.config.lease_window());
+        let challenge = Challenge { round: leader.reads.round(), since: self.now };
+        if let Some(progress) = leader.follower_mut(follower) {
+            progress.challenge = Some(challenge);
+        }
     }
 
     /// Handles a greeting from an empty disk under the id of a silent member. A leader forgets what that member has

@@ -93,6 +93,16 @@ pub struct Progress {
     incarnation: Incarnation,
     /// Whether that disk is silent, and an empty one responds under the follower's id.
     has_lost_disk: bool,
+    /// The latest challenge of that disk. `None` until another disk uses the follower's id.
+    pub(crate) challenge: Option<Challenge>,
+}
+
+/// A heartbeat round that a follower must confirm, to show that its responses are not all from the past.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Challenge {
+    pub(crate) round: u64,
+    /// Tick at which the round began.
+    pub(crate) since: u64,
 }
 
 /// How the leader sends entries to a follower.
@@ -139,6 +149,7 @@ impl Progress {
             diverged: false,
             incarnation: Incarnation::UNKNOWN,
             has_lost_disk: false,
+            challenge: None,
         }
     }
 
@@ -213,6 +224,11 @@ impl Progress {
         self.last_response.is_some_and(|at| now.saturating_sub(at) < u64::from(ticks))
     }
 
+    /// Returns the challenge, unless the follower has confirmed its round.
+    pub(crate) fn unconfirmed_challenge(&self) -> Option<Challenge> {
+        self.challenge.filter(|challenge| self.confirmed_round < challenge.round)
+    }
+
     /// Records a response from the follower's own disk, which is `incarnation`.
     pub(crate) const fn record_response(&mut self, incarnation: Incarnation, now: u64) {
         self.incarnation = incarnation;
@@ -224,7 +240,9 @@ impl Progress {
     /// Forgets the acknowledgements of a disk that is lost. Should it return after all, the leader probes it from the
     /// entry `next`.
     pub(crate) fn disk_lost(&mut self, next: LogIndex) {
-        *self = Self { incarnation: self.incarnation, has_lost_disk: true, ..Self::new(next, self.last_active) };
+        // The challenge is kept, because more late responses of this disk may follow.
+        let Self { incarnation, challenge, last_active, .. } = *self;
+        *self = Self { incarnation, challenge, has_lost_disk: true, ..Self::new(next, last_active) };
     }
 
     /// Records that the follower has lost the entries after `last`, although it had acknowledged them. Returns `false`
@@ -233,7 +251,8 @@ impl Progress {
         if last >= self.match_index {
             return false;
         }
-        *self = Self { incarnation: self.incarnation, last_response: Some(now), ..Self::new(last.next(), now) };
+        let Self { incarnation, challenge, .. } = *self;
+        *self = Self { incarnation, challenge, last_response: Some(now), ..Self::new(last.next(), now) };
         true
     }
 

@@ -323,11 +323,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let decided = self.node.as_leader().map(|leader| leader.state_digests.last_decided);
         self.comparisons.progress.recorded.max(decided.unwrap_or_default())
     }
-
-    /// Whether at least this number of election timeouts has passed since `tick`.
-    fn is_older(&self, tick: u64, election_timeouts: u64) -> bool {
-        self.node.now().saturating_sub(tick) >= self.election_timeouts(election_timeouts)
-    }
 }
 
 /// A comparison begins this number of election timeouts after the last change: about a second by default. So a burst of

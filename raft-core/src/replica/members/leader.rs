@@ -48,6 +48,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // first.
         self.update_address_book();
 
+        // `check_other_disk` must tell a running disk from the late responses of a lost one.
+        if is_other_disk {
+            self.node.challenge_follower(from);
+        }
         let permitted = if is_other_disk { self.check_other_disk(from, &attempt.change) } else { Ok(()) };
         let verdict = permitted.and_then(|()| self.judge(from, attempt)).unwrap_or_else(Verdict::Refused);
         Response {
@@ -69,8 +73,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             _ if !self.node.has_committed_in_term() => Err(Refusal::NoCommitInTerm),
             _ if !self.is_settled() => Err(Refusal::ChangeInProgress),
             ClusterRequest::Remove { id: removed } if *removed == id && !self.node.may_be_running(id) => Ok(()),
-            // The recorded disk is running, so the sender is a second process with its id.
-            _ if self.has_responded(id) => Err(Refusal::Replaced { id }),
+            // The recorded disk seems to be running, so the sender is probably a second process with its id.
+            _ if self.has_responded(id) && !self.has_failed_challenge(id) => Err(Refusal::Replaced { id }),
             // The sender may be all that is left of this member, so it must not stop.
             _ => Err(Refusal::DiskLost { id }),
         }
@@ -81,6 +85,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let timeout = self.node.config().election_timeout_ticks;
         let progress = self.node.as_leader().and_then(|leader| leader.follower(id));
         id == self.node.id() || progress.is_some_and(|progress| progress.has_responded_within(timeout, self.node.now()))
+    }
+
+    /// Whether this follower has not confirmed its challenge in time. Its responses may then come from a lost disk.
+    fn has_failed_challenge(&self, id: NodeId) -> bool {
+        let challenge = self.node.as_leader().and_then(|leader| leader.follower(id)?.unconfirmed_challenge());
+        challenge.is_some_and(|challenge| self.is_older(challenge.since, CHALLENGE_TIMEOUTS))
     }
 
     /// Returns the first reason for which a new voter of this change does not catch up.
@@ -95,14 +105,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Returns why this follower does not catch up, if the leader can tell.
     fn obstacle_of(&self, id: NodeId) -> Option<Obstacle> {
         let progress = self.node.as_leader()?.follower(id)?;
-        let has_passed =
-            |timeouts, since: u64| self.node.now().saturating_sub(since) >= self.election_timeouts(timeouts);
 
         // The leader has recently dropped a message of this server, for example because of other settings.
-        if let Some(refused) = self.node.refusal_of(id).filter(|refused| !has_passed(1, refused.seen_at)) {
+        if let Some(refused) = self.node.refusal_of(id).filter(|refused| !self.is_older(refused.seen_at, 1)) {
             // This obstacle ends the request, so it must be certain. The refused process may be the old machine, while
             // the connection to the new one is still being made.
-            if !has_passed(REFUSED_TIMEOUTS, progress.last_active) {
+            if !self.is_older(progress.last_active, REFUSED_TIMEOUTS) {
                 return None;
             }
             return Some(Obstacle::Refused { id, mismatch: refused.mismatch.clone() });
@@ -455,6 +463,10 @@ fn is_same_address(one: &str, other: &str) -> bool {
 
 /// A new voter counts as refused after this number of election timeouts without a response: 1.5 s by default.
 const REFUSED_TIMEOUTS: u64 = 5;
+
+/// Election timeouts in which a follower must confirm a challenge. This is far less than the time for which leaders
+/// must answer `Replaced` before a server stops (`removal.rs`).
+const CHALLENGE_TIMEOUTS: u64 = 5;
 
 #[cfg(test)]
 mod tests {

@@ -160,6 +160,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Passes the outcome of its request to the rejoin, and reports a new reason for a delay.
     pub(super) fn on_rejoin_outcome(&mut self, outcome: &Outcome) {
+        // These outcomes show that no other process is running as this member. An earlier `Replaced` was a mistake.
+        if matches!(outcome, Outcome::Done | Outcome::Refused(Refusal::NoMember { .. } | Refusal::DiskLost { .. })) {
+            self.members.removal.on_member();
+        }
+
         let now = self.node.now();
         let obstacle = self.members.rejoin.as_mut().and_then(|rejoin| rejoin.on_outcome(outcome, now));
         // A halt ends the request too, but has its own notice.

@@ -55,7 +55,7 @@ impl Removal {
     }
 
     /// Whether this server is certainly no longer a member. One response proves a removal, but not a replacement: late
-    /// responses from a disk that this server has lost look the same to the leader.
+    /// responses from a disk that this server has lost look the same to the leader at first.
     pub(super) const fn is_confirmed(&self) -> bool {
         self.since.is_some() && (self.is_removed || !self.is_replaced())
     }

@@ -271,6 +271,24 @@ fn m10_an_old_machine_stops_only_while_its_replacement_responds() {
 }
 
 #[test]
+fn m10_late_responses_of_a_lost_disk_do_not_stop_the_new_one() {
+    let mut servers = Servers::new();
+    servers.is_lost = |message| message.from == NodeId(3) && matches!(message.body, Body::HeartbeatResponse(_));
+    servers.run(5);
+    let late = servers.undelivered.pop_back().unwrap();
+    servers.is_lost = |_| false;
+
+    servers.reset(3, true);
+    for _ in 0..1000 {
+        servers.deliver(late.clone());
+        servers.run(1);
+        assert!(!servers[3].is_removed());
+    }
+    assert!(servers[3].is_rejoining(), "the leader removes no member that responds");
+    servers.run_until(|servers| !servers[3].is_rejoining());
+}
+
+#[test]
 fn m10_a_leader_answers_the_reads_of_a_former_leader_that_was_replaced() {
     let mut servers = Servers::new();
     assert_eq!(servers.call(1, transfer(Some(2))), Outcome::Done);

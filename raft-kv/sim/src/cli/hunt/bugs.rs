@@ -335,7 +335,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("OldMachineKeepsRunning", "I29")
             .effect("A leader never confirms a replacement: the old machine asks for votes for ever.")
             .in_file("raft-core/src/replica/members/leader.rs")
-            .replace("_ if self.has_responded(id) =>", "_ if self.has_responded(id) && id == self.node.id() =>"),
+            .replace("_ if self.has_responded(id) &&", "_ if id == self.node.id() &&"),
         SeededBug::new("ReplacementConfirmedTooEarly", "I29")
             .effect("A leader confirms a replacement although the new server is silent: the last copy of the member stops.")
             .in_file("raft-core/src/replica/members/leader.rs")
