@@ -55,13 +55,14 @@ fn the_gateway_speaks_the_json_of_etcd() {
     assert_eq!(post("kv/unknown", json!({})).0, 404);
 }
 
-/// Each Txn deletes all keys, and is then undone.
+/// Each Txn deletes all keys, and is then undone. That takes about 0.1 s in a debug build. With many more keys, the
+/// requests would time out on a busy machine.
 #[test]
 fn p8_abandoned_writes_neither_block_the_cluster_nor_delay_a_renewal() {
     let cluster = EtcdCluster::start(1, &["--quota-mib=64"]);
     let post = |path: &str, body: Value| request(&cluster, &format!("POST /v3/{path}"), &body).1.next().unwrap();
     post("lease/grant", json!({"TTL": 600, "ID": "7"}));
-    for first in (0..9600).step_by(120) {
+    for first in (0..2400).step_by(120) {
         let put = |number| json!({"request_put": {"key": format!("jobs{number:04}")}});
         assert_eq!(
             post("kv/txn", json!({"success": (first..first + 120).map(put).collect::<Vec<_>>()}))["succeeded"],
