@@ -65,7 +65,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             Ok(replica) => {
                 self.oracle.started(id, &replica)?;
                 if std::mem::take(&mut server.gets_changed_apply) {
-                    self.oracle.change_apply(id, last_recorded(replica.node().storage()));
+                    let recorded = last_recorded(replica.node().storage());
+                    server.changed_apply_until = server.changed_apply_until.max(recorded);
+                    self.oracle.change_apply(id, recorded);
                 }
                 server.process = Some(ServerProcess::new(replica, activity));
                 server.is_altered = false;

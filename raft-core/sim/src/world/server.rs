@@ -58,6 +58,8 @@ pub(super) struct SimServer<S, M> {
     pub(super) is_altered: bool,
     /// The next start has a release with a changed `apply`.
     pub(super) gets_changed_apply: bool,
+    /// The last entry that any process of this server may have applied differently.
+    pub(super) changed_apply_until: Option<LogIndex>,
     pub(super) crashes_at_creation: bool,
 }
 
@@ -168,6 +170,7 @@ impl<S, M> SimServer<S, M> {
             may_halt: false,
             is_altered: false,
             gets_changed_apply: false,
+            changed_apply_until: None,
             crashes_at_creation: false,
         }
     }

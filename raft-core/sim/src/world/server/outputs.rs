@@ -2,7 +2,7 @@
 
 use raft_core::error::Fault as NodeFault;
 use raft_core::status::Notice;
-use raft_core::{Message, NodeId, StateMachine, Storage};
+use raft_core::{LogIndex, Message, NodeId, StateMachine, Storage};
 
 use crate::network::wire_bytes;
 use crate::oracle::AppliedBatch;
@@ -166,7 +166,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                     return Err(Failure::new("log matching", what));
                 }
                 // After an altered state, such a notice may also come from a server that has restarted since.
-                Notice::StateDiffers { peer, index } if !self.faults.contains_key("altered state") => {
+                Notice::StateDiffers { peer, index }
+                    if !self.faults.contains_key("altered state") && !self.may_report_changed_replay(*peer, *index) =>
+                {
                     let what = format!("server {id} reports that the state of server {peer} differs after {index}");
                     return Err(Failure::new("equal states", what));
                 }
@@ -179,6 +181,12 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         }
         self.request_digest_entry(id);
         Ok(())
+    }
+
+    /// Whether this server has replayed the entry at `index` with a changed `apply`. If the leader's request for that
+    /// digest arrives late, the server truly reports another state before it halts.
+    fn may_report_changed_replay(&self, id: NodeId, index: LogIndex) -> bool {
+        self.servers.get(id).is_some_and(|server| Some(index) <= server.changed_apply_until)
     }
 
     pub(in crate::world) fn request_digest_entry(&mut self, id: NodeId) {
