@@ -22,10 +22,12 @@ async fn a_lease_survives_a_failover_while_it_is_renewed_and_then_expires_in_one
     let mut watch = etcd.watch("k", 0).await;
     let mut renewals = etcd.0.open(KEEP_ALIVE).await.unwrap();
     let mut renew = async || loop {
+        let sent = Instant::now();
         renewals.send(&LeaseRef { id }).unwrap();
         match in_time(renewals.next::<LeaseResponse>()).await {
             // A server ends the stream if the election takes a third of the TTL. etcd's clients then open another.
             Err(status) if status.message() == "etcdserver: request timed out" => {
+                assert!(sent.elapsed() >= Duration::from_secs(2) / 3, "a short election has ended the stream");
                 assert!(start.elapsed() < Duration::from_secs(60), "{status}");
                 renewals = etcd.0.open(KEEP_ALIVE).await.unwrap();
             }
