@@ -270,15 +270,19 @@ fn m10_an_old_machine_stops_only_while_its_replacement_responds() {
     assert_eq!(servers.role(1, 3), Some(MemberRole::Voter), "its greetings report no lost disk");
 }
 
+/// Resets server 3, and returns a response of its lost disk that the leader has not received.
+fn reset_with_late_response(servers: &mut Servers) -> Message {
+    servers.is_lost = |message| message.from == NodeId(3) && matches!(message.body, Body::HeartbeatResponse(_));
+    servers.run(5);
+    servers.is_lost = |_| false;
+    servers.reset(3, true);
+    servers.undelivered.pop_back().unwrap()
+}
+
 #[test]
 fn m10_late_responses_of_a_lost_disk_do_not_stop_the_new_one() {
     let mut servers = Servers::new();
-    servers.is_lost = |message| message.from == NodeId(3) && matches!(message.body, Body::HeartbeatResponse(_));
-    servers.run(5);
-    let late = servers.undelivered.pop_back().unwrap();
-    servers.is_lost = |_| false;
-
-    servers.reset(3, true);
+    let late = reset_with_late_response(&mut servers);
     for _ in 0..1000 {
         servers.deliver(late.clone());
         servers.run(1);
@@ -286,6 +290,33 @@ fn m10_late_responses_of_a_lost_disk_do_not_stop_the_new_one() {
     }
     assert!(servers[3].is_rejoining(), "the leader removes no member that responds");
     servers.run_until(|servers| !servers[3].is_rejoining());
+}
+
+#[test]
+fn m10_a_reset_server_whose_removal_succeeds_no_longer_counts_as_replaced() {
+    let mut servers = Servers::new();
+    let late = reset_with_late_response(&mut servers);
+    // The leader challenges the lost disk at the first request of the new one. That request is delayed, so that the
+    // challenge has not failed yet when the new disk asks whether it is a member.
+    servers.is_lost = |message| message.from == NodeId(3);
+    for _ in 0..80 {
+        servers.deliver(late.clone());
+        servers.run(1);
+    }
+    servers.is_lost = |_| false;
+    for _ in 0..60 {
+        servers.deliver(late.clone());
+        servers.run(1);
+        if servers[3].is_replaced() {
+            break;
+        }
+    }
+    assert!(servers[3].is_replaced());
+
+    // Without entries, only the outcome of its requests can correct the server before its next check, in 105 ticks.
+    servers.is_lost = |message| message.to == NodeId(3) && matches!(message.body, Body::AppendEntries(_));
+    servers.run(90);
+    assert!(!servers[3].is_replaced());
 }
 
 #[test]
