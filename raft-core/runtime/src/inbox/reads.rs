@@ -165,3 +165,26 @@ impl Drop for WaitingRead<'_> {
         self.reads.update(|scheduler| scheduler.leave(self.place));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::Context;
+
+    use super::*;
+
+    #[test]
+    fn p8_a_task_does_not_begin_at_once_while_a_read_has_waited_long() {
+        let task_duration = Duration::from_millis(20);
+        let reads = Reads::default();
+        let read = pin!(reads.wait::<()>(Reader::OwnThread, || None, |_| Ok(())));
+        reads.run_task(|| {
+            assert!(read.poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            std::thread::sleep(task_duration);
+        });
+
+        // Nobody polls the read, so the pause lasts to its limit. A busy machine can only make it longer.
+        let start = Instant::now();
+        assert!(reads.run_task(|| start.elapsed()) >= task_duration);
+    }
+}
