@@ -145,6 +145,11 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         shape.servers().nth(usize::try_from(position).ok()?).zip(shape.hosting?.preferred_after_ticks)
     }
 
+    /// The first wait of this server, if it is the preferred leader.
+    pub(super) fn preferred_after_ticks(&self, id: NodeId) -> Option<u32> {
+        self.preference().filter(|(preferred, _)| *preferred == id).map(|(_, ticks)| ticks)
+    }
+
     /// The time within which a ready voter that is preferred must lead.
     pub(super) fn preference_timeout(&self) -> Time {
         let ticks = self.preference().map_or(0, |(_, ticks)| ticks);

@@ -34,10 +34,15 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
 
     /// The power fails directly afterwards, so the seal may be lost or torn.
     pub(super) fn stop(&mut self, id: NodeId, down: Time) {
-        if let Some(process) = self.servers.process_mut(id).filter(|_| self.phase.has_faults()) {
+        let preferred_after_ticks = self.preferred_after_ticks(id);
+        let Some(process) = self.servers.process_mut(id) else { return };
+        if self.phase.has_faults() {
             process.replica.seal();
             *self.faults.entry("planned stop").or_default() += 1;
             self.restart(id, down);
+        } else {
+            // The stop is cancelled, so the server gets back the preference that it gave up when it resigned.
+            process.replica.prefer_as_leader(preferred_after_ticks);
         }
     }
 

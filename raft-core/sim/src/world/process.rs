@@ -22,7 +22,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             return Ok(());
         }
         self.open_group(id)?;
-        let preferred_after_ticks = self.preference().filter(|(preferred, _)| *preferred == id).map(|(_, ticks)| ticks);
+        let preferred_after_ticks = self.preferred_after_ticks(id);
         let addresses = self.list_for_start(id);
         let now = self.now;
         let shape = &self.plan.shape;
