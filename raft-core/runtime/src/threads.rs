@@ -15,19 +15,18 @@ pub(crate) mod busy_warning;
 pub(crate) mod clocks;
 pub(crate) mod pool;
 
-/// Starts a thread that logs to the subscriber of the caller. Its log lines name the `server`.
+/// Starts a thread of a server, which logs to the subscriber of the caller.
 pub(crate) fn spawn_thread(
-    name: String,
-    server: Option<NodeId>,
+    id: NodeId,
+    suffix: &str,
     run: impl FnOnce() + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
     let subscriber = dispatcher::get_default(Dispatch::clone);
-    thread::Builder::new().name(name).spawn(move || {
+    thread::Builder::new().name(format!("raft-{id}{suffix}")).spawn(move || {
         // If the caller has no subscriber, the thread sets none, so that it uses a global one that is installed later.
         let has_subscriber = !subscriber.is::<NoSubscriber>();
         let _subscriber = if has_subscriber { Some(dispatcher::set_default(&subscriber)) } else { None };
-        let _span = server.map(|id| info_span!("server", message = %id).entered());
-        run();
+        info_span!("server", message = %id).in_scope(run);
     })
 }
 

@@ -27,6 +27,7 @@ mod device;
 mod directory;
 mod host;
 mod open_files;
+mod pool;
 mod queue;
 
 pub(crate) use directory::create_dir;
@@ -88,7 +89,7 @@ impl FileDisk {
         for (name, entry) in &names {
             directory.add(entry.file, name);
         }
-        let queue = WriteQueue::new(directory.clone(), &group, notify);
+        let queue = WriteQueue::new(directory.clone(), &group.host, notify);
         Ok(Self { dir, directory, queue, next_file: names.len() as u64, names, group })
     }
 
@@ -293,7 +294,7 @@ impl Disk for FileDisk {
     }
 
     fn queue_position(&self) -> Option<u64> {
-        self.group.host.writers.position(self.group.group)
+        self.group.host.writers.position(&self.queue)
     }
 
     fn capacity(&self) -> u64 {

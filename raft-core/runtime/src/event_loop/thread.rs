@@ -39,8 +39,7 @@ pub(crate) fn spawn<T: HostTransport + 'static, S: 'static>(
     open_storage: impl FnOnce(&HostShared) -> Result<S, Cause> + Send + 'static,
 ) -> Result<Arc<RunningHost>, ServerError> {
     let running = RunningHost(host.clone());
-    let id = host.options.id;
-    let spawned = spawn_thread(format!("raft-{id}"), Some(id), move || {
+    let spawned = spawn_thread(host.options.id, "", move || {
         let run = || run_tasks(&host, Box::pin(serve(host.clone(), open_transport, open_storage)), tasks);
         let reason = match catch_unwind(AssertUnwindSafe(run)) {
             Ok(Ok(reason)) => reason,

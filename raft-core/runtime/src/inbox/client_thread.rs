@@ -53,8 +53,7 @@ impl ClientThread {
     pub(crate) fn start(host: Arc<HostShared>, tasks: UnboundedReceiver<StartTask>) -> io::Result<Self> {
         let runtime = new_runtime()?;
         let (stop, stopped) = oneshot::channel();
-        let id = host.options.id;
-        let thread = spawn_thread(format!("raft-{id}-clients"), Some(id), move || run(runtime, &host, tasks, stopped))?;
+        let thread = spawn_thread(host.options.id, "-clients", move || run(runtime, &host, tasks, stopped))?;
         Ok(Self(Some((stop, thread))))
     }
 

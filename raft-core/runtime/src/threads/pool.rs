@@ -10,11 +10,11 @@
 //! groups that hang.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
-use std::{fmt, io};
 
 use raft_core::{GroupId, NodeId};
 use slab::Slab;
@@ -39,9 +39,9 @@ pub(crate) struct Pools {
 }
 
 /// Threads that begin the tasks of several groups in the order of their arrival.
-pub struct Pool {
-    /// Names the threads and their log lines. `None` for the pools of a storage, which runs without a server too.
-    server: Option<NodeId>,
+pub(crate) struct Pool {
+    /// Names the threads and their log lines.
+    server: NodeId,
     name: &'static str,
     /// The most threads, without the replacements for slow ones.
     size_max: usize,
@@ -61,7 +61,7 @@ struct State {
     slow: usize,
     /// Whether a running task has become slow recently.
     has_newly_slow: bool,
-    /// The number of groups that use the pool. More threads would have no work.
+    /// The number of open groups at the last tick. More threads would have no work.
     groups: usize,
     /// Whether a thread ends as soon as it finds no task. A closed pool still runs new tasks.
     is_closed: bool,
@@ -81,11 +81,11 @@ impl Pools {
     pub(crate) fn new(server: NodeId) -> Self {
         let cores = thread::available_parallelism().map_or(1, usize::from).max(COMPUTING_THREADS_MIN);
         Self {
-            machine: Pool::new(Some(server), "machine", cores),
-            decode: Pool::new(Some(server), "decode", cores),
-            snapshot: Pool::new(Some(server), "snapshot", cores),
-            storage: Pool::new(Some(server), "storage", DISK_THREADS),
-            writer: Pool::new(Some(server), "writer", DISK_THREADS),
+            machine: Pool::new(server, "machine", cores),
+            decode: Pool::new(server, "decode", cores),
+            snapshot: Pool::new(server, "snapshot", cores),
+            storage: Pool::new(server, "storage", DISK_THREADS),
+            writer: Pool::new(server, "writer", DISK_THREADS),
         }
     }
 
@@ -105,36 +105,20 @@ impl Pools {
 }
 
 impl Pool {
-    /// Starts a pool of at most `size_max` threads. Its first thread runs until the pool is [closed](Self::close), so
-    /// tasks make progress even if no other can be started.
-    ///
-    /// # Errors
-    /// The system cannot start a thread.
-    pub fn start(name: &'static str, size_max: usize) -> io::Result<Arc<Self>> {
-        let pool = Self::new(None, name, size_max);
-        pool.start_thread(&mut lock(&pool.state))?;
-        Ok(pool)
-    }
-
-    /// Sets the number of groups, each of which has one task at a time. The pool starts no more threads than that.
-    pub fn set_groups(&self, groups: usize) {
-        lock(&self.state).groups = groups;
-    }
-
-    fn new(server: Option<NodeId>, name: &'static str, size_max: usize) -> Arc<Self> {
+    fn new(server: NodeId, name: &'static str, size_max: usize) -> Arc<Self> {
         Arc::new(Self { server, name, size_max, state: Mutex::default() })
     }
 
     /// Returns a pool for the writes of a storage that has no host. Nobody would close it later, so it starts closed:
     /// its thread ends whenever it has no task.
     pub(crate) fn without_host(server: NodeId) -> Arc<Self> {
-        let pool = Self::new(Some(server), "writer", 1);
+        let pool = Self::new(server, "writer", 1);
         pool.close();
         pool
     }
 
     /// Runs a task of a group. A panic ends only that task.
-    pub fn run(self: &Arc<Self>, group: GroupId, task: Box<dyn FnOnce() + Send>) {
+    pub(crate) fn run(self: &Arc<Self>, group: GroupId, task: Task) {
         let mut state = lock(&self.state);
         state.queue.push_back((group, task));
         if let Some(thread) = state.idle.pop() {
@@ -160,8 +144,7 @@ impl Pool {
     }
 
     /// Returns the number of tasks that wait before the first one of this group, or `None` if it has no waiting task.
-    #[must_use]
-    pub fn position(&self, group: GroupId) -> Option<u64> {
+    pub(crate) fn position(&self, group: GroupId) -> Option<u64> {
         lock(&self.state).queue.iter().position(|(owner, _)| *owner == group).map(|position| position as u64)
     }
 
@@ -194,7 +177,7 @@ impl Pool {
     }
 
     /// Lets the threads end after the remaining tasks.
-    pub fn close(&self) {
+    fn close(&self) {
         let mut state = lock(&self.state);
         state.is_closed = true;
         state.idle.drain(..).for_each(|thread| thread.unpark());
@@ -205,20 +188,14 @@ impl Pool {
         let tasks = state.running.len() + state.queue.len();
         let wanted = self.threads_max(state).min(tasks);
         while state.threads < wanted {
-            let started = self.start_thread(state);
+            let pool = self.clone();
+            let started = spawn_thread(self.server, &format!("-{}", self.name), move || pool.work());
             if started.is_err() {
                 // The next task or tick tries again.
                 return;
             }
+            state.threads += 1;
         }
-    }
-
-    fn start_thread(self: &Arc<Self>, state: &mut State) -> io::Result<()> {
-        let name = self.server.map_or_else(|| self.name.into(), |id| format!("raft-{id}-{}", self.name));
-        let pool = self.clone();
-        spawn_thread(name, self.server, move || pool.work())?;
-        state.threads += 1;
-        Ok(())
     }
 
     /// Returns the current limit of threads: the size of the pool, and the replacements for slow threads.
@@ -314,7 +291,7 @@ mod tests {
 
     #[test]
     fn threads_that_hang_are_replaced_at_once_up_to_a_limit() {
-        let pool = Pool::new(None, "test", 1);
+        let pool = Pool::new(NodeId(1), "test", 1);
         let gate = Arc::new(RwLock::new(()));
         let closed = gate.write().unwrap();
         let (begin, begun) = mpsc::channel();

@@ -22,10 +22,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use raft_core::GroupId;
-use raft_runtime::Pool;
 
 use super::device::Device;
 use super::directory::{create_dir, free_gradually, parent, sync_dir};
+use super::pool::Pool;
+use super::queue::WriteQueue;
 use super::{DiskError, FileDisk, entries, lock};
 use crate::block_log::{belongs_to_log, has_log};
 use crate::crc::crc32c;
@@ -61,7 +62,7 @@ struct Groups {
 #[derive(Debug)]
 pub(super) struct GroupLock {
     pub(super) host: Arc<HostDirectory>,
-    pub(super) group: GroupId,
+    group: GroupId,
 }
 
 impl HostDirectory {
@@ -78,8 +79,9 @@ impl HostDirectory {
 
         let no_thread = |error| DiskError::io("start a thread for", root, &error);
         let _lock = DirectoryLock::exclusive(root)?;
-        let writers = Pool::start("block-log-writer", WRITERS_MAX).map_err(no_thread)?;
-        let preparers = Pool::start("block-log-spare", PREPARERS_MAX);
+        let writers =
+            Pool::start("block-log-writer", WRITERS_MAX, WriteQueue::write_group_commit).map_err(no_thread)?;
+        let preparers = Pool::start("block-log-spare", PREPARERS_MAX, WriteQueue::write_spare);
         let preparers = preparers.inspect_err(|_| writers.close()).map_err(no_thread)?;
         let device = Arc::new(Device::new(root.into()));
         let mut host = Self {
@@ -259,8 +261,6 @@ impl HostDirectory {
             stored.remove(&group);
         }
         self.device.set_groups(stored.len());
-        self.writers.set_groups(stored.len());
-        self.preparers.set_groups(stored.len());
     }
 
     /// Returns the groups that have an entry in `groups` or `deleted`. Names that are not numbers are ignored.

@@ -19,13 +19,11 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use metrics::histogram;
-use raft_core::GroupId;
-use raft_runtime::Pool;
 
 use super::device::Device;
 use super::directory::FileSystem;
-use super::host::GroupLock;
-use super::{DiskError, lock};
+use super::pool::Pool;
+use super::{DiskError, HostDirectory, lock};
 use crate::block_log::{RECEIVING, SEGMENT};
 use crate::disk::clear_buffer;
 use crate::system::{ZEROS_SYNCED, ZEROS_WRITTEN};
@@ -54,7 +52,6 @@ pub(super) type Notify = Box<dyn Fn() + Send + Sync>;
 
 /// The queue of one group. Its `FileDisk` and its running jobs share it.
 pub(super) struct WriteQueue {
-    group: GroupId,
     queue: Mutex<QueueState>,
     /// Signals the end of a job to `close`.
     job_ended: Condvar,
@@ -102,10 +99,8 @@ pub(super) struct PreparedFile {
 }
 
 impl WriteQueue {
-    pub(super) fn new(file_system: Arc<dyn FileSystem>, group: &GroupLock, notify: Notify) -> Arc<Self> {
-        let host = &group.host;
+    pub(super) fn new(file_system: Arc<dyn FileSystem>, host: &HostDirectory, notify: Notify) -> Arc<Self> {
         Arc::new(Self {
-            group: group.group,
             queue: Mutex::default(),
             job_ended: Condvar::new(),
             file_system,
@@ -216,18 +211,13 @@ impl WriteQueue {
         let was_scheduled = std::mem::replace(&mut queue.is_scheduled, true);
         drop(queue);
         if !was_scheduled {
-            self.schedule_job(&self.writers, Self::write_group_commit);
+            self.writers.schedule_job(self);
         }
         Ok(ticket)
     }
 
-    fn schedule_job(self: &Arc<Self>, pool: &Arc<Pool>, work: fn(&Arc<Self>)) {
-        let queue = Arc::clone(self);
-        pool.run(self.group, Box::new(move || work(&queue)));
-    }
-
     /// The job of a writer: performs all waiting operations, and reports the result.
-    fn write_group_commit(self: &Arc<Self>) {
+    pub(super) fn write_group_commit(self: &Arc<Self>) {
         let mut queue = self.lock();
         let operations = take(&mut queue.waiting);
         let ticket = queue.submitted;
@@ -244,12 +234,13 @@ impl WriteQueue {
             }
         };
         self.device.release(operations.iter().map(|operation| operation.bytes() as u64).sum());
+        self.writers.end_job();
 
         // Operations that have arrived meanwhile get a new job, which waits behind the other groups. A loop would let
         // a busy group keep its writer for ever.
         let has_more = self.finish_group_commit(operations, ticket, result);
         if has_more {
-            self.schedule_job(&self.writers, Self::write_group_commit);
+            self.writers.schedule_job(self);
         }
         if let Err(error) = catch_panic(&self.notify) {
             self.fail(error);
@@ -305,14 +296,14 @@ impl WriteQueue {
     pub(super) fn prepare(self: &Arc<Self>, file: PreparedFile) {
         self.device.claim(file.len);
         self.lock().unprepared = Some(file);
-        self.schedule_job(&self.preparers, Self::write_spare);
+        self.preparers.schedule_job(self);
     }
 
     /// The job of a thread that prepares files: creates the waiting file, and publishes it as `prepared`.
-    fn write_spare(self: &Arc<Self>) {
+    pub(super) fn write_spare(self: &Arc<Self>) {
         let mut queue = self.lock();
         // `close` may have cancelled the preparation.
-        let Some(spare) = queue.unprepared.take() else { return };
+        let Some(spare) = queue.unprepared.take() else { return self.preparers.end_job() };
         queue.is_preparing = true;
         drop(queue);
 
@@ -321,6 +312,7 @@ impl WriteQueue {
             // The incomplete file must not occupy space. If this fails too, the next start deletes it.
             let _ = self.file_system.remove(spare.file, &spare.temporary_name);
         }
+        self.preparers.end_job();
 
         let mut queue = self.lock();
         match written {

@@ -72,7 +72,7 @@ fn scripted(mut disk: FileDisk, dir: Option<tempfile::TempDir>) -> TestDisk {
     let (notify, notified) = channel();
     let file_system = ScriptedFileSystem { began: began_sender, results: Mutex::new(results_receiver) };
     let notify = move || notify.send(()).unwrap_or_default();
-    disk.queue = WriteQueue::new(Arc::new(file_system), &disk.group, Box::new(notify));
+    disk.queue = WriteQueue::new(Arc::new(file_system), &disk.group.host, Box::new(notify));
     TestDisk { disk, began, results, notified, _dir: dir }
 }
 
