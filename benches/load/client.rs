@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use raft_examples::client::load_generator::{LoadTarget, key_bytes};
 use raft_net_kv::internals::etcd::{EtcdClient, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use raftkv::client::load_generator::{LoadTarget, key_bytes};
 
 /// Clones share the connection.
 #[derive(Clone)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use clap::Parser as _;
 use futures_util::future::try_join_all;
-use raft_examples::client::load_generator::LoadGenerator;
+use raftkv::client::load_generator::LoadGenerator;
 use serde_json::{Value, json};
 
 use crate::client::Client;

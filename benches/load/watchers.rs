@@ -5,8 +5,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use raft_examples::client::load_generator::LoadTarget as _;
 use raft_net_kv::internals::etcd::{EtcdCall, EtcdClient, WatchCreateRequest, WatchRequest, WatchResponse};
+use raftkv::client::load_generator::LoadTarget as _;
 use serde_json::{Value, json};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;

@@ -17,7 +17,7 @@ class Section:
     peers: Callable = lambda options: []
     # Arguments of `cargo build`. Both packages are always selected, so that the sections share their dependencies.
     targets: str = "--bin raftkv --example load"
-    packages: str = "-p raft-examples -p raft-benches --features raft-examples/etcd"
+    packages: str = "-p raftkv -p raft-benches --features raftkv/etcd"
 
     @property
     def build(self):

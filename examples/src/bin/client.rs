@@ -1,6 +1,6 @@
 //! `raftkv client` as a program of its own.
 
-use raft_examples::cli::Program;
+use raftkv::cli::Program;
 
 fn main() -> std::process::ExitCode {
     Program::Client.run()

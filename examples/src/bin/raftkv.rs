@@ -1,6 +1,6 @@
 //! The key-value store: see `raftkv --help`.
 
-use raft_examples::cli::Program;
+use raftkv::cli::Program;
 
 fn main() -> std::process::ExitCode {
     Program::Raftkv.run()

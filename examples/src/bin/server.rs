@@ -1,6 +1,6 @@
 //! `raftkv server` as a program of its own.
 
-use raft_examples::cli::Program;
+use raftkv::cli::Program;
 
 fn main() -> std::process::ExitCode {
     Program::Server.run()

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
-use raft_examples::common::system::raise_open_files_max;
+use raftkv::common::system::raise_open_files_max;
 
 use crate::support::{Cluster, Process, free_ports, http};
 

@@ -4,7 +4,7 @@
 //! [`StateMachine`](raft_core::StateMachine) and [`Storage`](raft_core::Storage), without sockets, threads and real
 //! clocks. A run is a function of its [`RunPlan`](plan::RunPlan), so a failure can be repeated, shrunk and inspected.
 //!
-//! The package `raft-sim` simulates the key-value store of `raft-kv` in this way.
+//! The package `raft-kv-sim` simulates the key-value store of `raft-kv` in this way.
 //!
 //! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
 //! explains each id.
@@ -54,7 +54,7 @@
 //! # Storages
 //!
 //! The default storage is a [`SimStorage`] in memory. [`Simulation::storage`] replaces it by one that writes to a
-//! [`SimulatedDisk`]. For a storage that writes to a `raft_kv::log::Disk`, use `raft_sim::SimDisk`.
+//! [`SimulatedDisk`]. For a storage that writes to a `raft_kv::log::Disk`, use `raft_kv_sim::SimDisk`.
 //!
 //! # When a run fails
 //!

@@ -5,8 +5,8 @@
 //! explains each id.
 //!
 //! ```
-//! let report = raft_sim::kv_simulation().run(7);
-//! assert_eq!(report.failure, None, "replay it: cargo run --release -p raft-sim -- replay --seed 7");
+//! let report = raft_kv_sim::kv_simulation().run(7);
+//! assert_eq!(report.failure, None, "replay it: cargo run --release -p raft-kv-sim -- replay --seed 7");
 //! ```
 //!
 //! This package adds three parts to `raft-core-sim`, whose items it also exports:
@@ -21,7 +21,7 @@
 //! ```
 //! use raft_kv::BlockLog;
 //! use raft_kv::log::{ClusterId, Genesis, LogOptions};
-//! use raft_sim::{SimDisk, StorageConfig, kv_simulation};
+//! use raft_kv_sim::{SimDisk, StorageConfig, kv_simulation};
 //!
 //! fn open_with_archive(disk: SimDisk, config: &StorageConfig) -> Result<BlockLog<SimDisk>, String> {
 //!     let options = LogOptions { segment_bytes: config.segment_bytes, archive: true };

@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use raft_sim::plan::RunPlan;
-use raft_sim::{Failure, Report, Time, draw_plan, run_plan};
+use raft_kv_sim::plan::RunPlan;
+use raft_kv_sim::{Failure, Report, Time, draw_plan, run_plan};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SimEngine {

@@ -1,7 +1,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use raft_sim::Time;
+use raft_kv_sim::Time;
 
 /// `A..B` excludes B, `A..` is unlimited, `A` is one seed.
 pub(crate) fn seeds(text: &str) -> Result<Range<u64>, String> {

@@ -3,9 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use raft_sim::plan::RunPlan;
-use raft_sim::trace::{html, timeline};
-use raft_sim::{Report, Time};
+use raft_kv_sim::plan::RunPlan;
+use raft_kv_sim::trace::{html, timeline};
+use raft_kv_sim::{Report, Time};
 
 use super::engine::SimEngine;
 use super::{parse, run};

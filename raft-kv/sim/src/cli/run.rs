@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use raft_sim::plan::RunPlan;
-use raft_sim::{Failure, minimize};
+use raft_kv_sim::plan::RunPlan;
+use raft_kv_sim::{Failure, minimize};
 
 use super::engine::SimEngine;
 use super::interrupt::Interrupt;
@@ -176,8 +176,8 @@ fn shown(file: &Path) -> &Path {
     std::env::current_dir().ok().and_then(|here| file.strip_prefix(here).ok()).unwrap_or(file)
 }
 
-const COMMAND: &str = "cargo run --release -p raft-sim --";
-const COMMAND_WITH_MARKS: &str = "cargo run --release -p raft-sim --features marks --";
+const COMMAND: &str = "cargo run --release -p raft-kv-sim --";
+const COMMAND_WITH_MARKS: &str = "cargo run --release -p raft-kv-sim --features marks --";
 const REGRESSIONS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/regressions");
 /// Further failures are only counted.
 const FAILURES_PRINTED: usize = 20;

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use raft_sim::{Failure, Report, Time};
+use raft_kv_sim::{Failure, Report, Time};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RunTotals {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Parser as _;
-use raft_sim::Time;
+use raft_kv_sim::Time;
 
 use super::interrupt::Interrupt;
 use super::tables::RunTotals;
@@ -92,7 +92,7 @@ fn a_failure_is_printed_with_the_command_that_replays_it() {
     let (total, text) = ran("raft-sim run --seeds 0..20");
     assert_eq!(total.failures.keys().copied().collect::<Vec<_>>(), [7, 13, 17]);
     let seven = "seed 7 fails: 6.000000 s: Election safety: servers 1 and 2 lead term 3\n  \
-        replay it: cargo run --release -p raft-sim -- replay --seed 7\n";
+        replay it: cargo run --release -p raft-kv-sim -- replay --seed 7\n";
     assert!(text.contains(seven), "{text}");
     assert!(text.contains("seed 13 fails: 0.000000 s: no panic: "), "{text}");
     let (undrawn, _) = ran("raft-sim run --seeds 1010..1015 --minimize");

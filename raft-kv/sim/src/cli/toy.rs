@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::engine::SimEngine;
 use raft_core::{NodeId, Term};
-use raft_sim::plan::{FaultTarget, InjectedFault, RunPlan};
-use raft_sim::trace::{TraceEntry, TraceEvent};
-use raft_sim::{Failure, Report, Time};
+use raft_kv_sim::plan::{FaultTarget, InjectedFault, RunPlan};
+use raft_kv_sim::trace::{TraceEntry, TraceEvent};
+use raft_kv_sim::{Failure, Report, Time};
 
 /// These two faults together break a rule.
 const HARMFUL: [InjectedFault; 2] = [InjectedFault::HandOver, InjectedFault::Transfer { to: 2 }];

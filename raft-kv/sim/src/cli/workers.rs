@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-use raft_sim::Report;
+use raft_kv_sim::Report;
 
 use super::engine::SimEngine;
 use super::interrupt::Interrupt;

@@ -9,7 +9,7 @@ use raft_core::storage::{HardState, Incarnation, SnapshotChunk, SnapshotMeta, Wr
 use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
 use raft_kv::BlockLog;
 use raft_kv::log::{ClusterId, DiskError, Genesis, LogOptions, MemDisk, OpenError};
-use raft_sim::{Rng, SimDisk, SimulatedDisk, chance, rng};
+use raft_kv_sim::{Rng, SimDisk, SimulatedDisk, chance, rng};
 use raft_suite::StorageHarness;
 use rand::RngExt;
 

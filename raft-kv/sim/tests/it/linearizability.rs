@@ -8,9 +8,9 @@ mod oracles;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raft_sim::Time;
-use raft_sim::linearizability::{CheckError, NotLinearizable, check};
-use raft_sim::model::{KvInput, KvModel, KvOperation, KvOutput, check_keys};
+use raft_kv_sim::Time;
+use raft_kv_sim::linearizability::{CheckError, NotLinearizable, check};
+use raft_kv_sim::model::{KvInput, KvModel, KvOperation, KvOutput, check_keys};
 
 /// Both times are inclusive.
 fn did(client: u32, input: KvInput, from: u64, to: u64, output: KvOutput) -> KvOperation {

@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use raft_sim::plan::RunPlan;
-use raft_sim::{Time, draw_plan, run_plan, trace};
+use raft_kv_sim::plan::RunPlan;
+use raft_kv_sim::{Time, draw_plan, run_plan, trace};
 
 const REGRESSIONS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/regressions");
 
@@ -19,7 +19,7 @@ fn plans_that_once_failed_pass() {
         let plan: RunPlan = serde_json::from_str(&text).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
         if let Some(failure) = run_plan(plan, false).failure {
             let name = file.display();
-            let command = "cargo run --release -p raft-sim -- replay --plan";
+            let command = "cargo run --release -p raft-kv-sim -- replay --plan";
             let _ = writeln!(broken, "{name} fails again: {failure}\n  to replay it: {command} {name}");
         }
     }

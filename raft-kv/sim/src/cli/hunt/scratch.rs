@@ -59,7 +59,7 @@ impl ScratchCopy {
     fn cargo(&self, command: &str) -> Command {
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         cargo.current_dir(&self.root).env("CARGO_TARGET_DIR", self.root.join("target"));
-        cargo.args([command, "--locked", "--quiet", "--package", "raft-sim"]);
+        cargo.args([command, "--locked", "--quiet", "--package", "raft-kv-sim"]);
         cargo
     }
 }

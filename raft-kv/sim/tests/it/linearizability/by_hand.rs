@@ -1,8 +1,8 @@
 use std::collections::BTreeMap;
 
 use raft_kv::store::{OperationOutcome, Value};
-use raft_sim::linearizability::{CheckError, check, check_by_key, check_within};
-use raft_sim::model::{KvInput, KvModel, KvOperation, KvOutput, check_keys};
+use raft_kv_sim::linearizability::{CheckError, check, check_by_key, check_within};
+use raft_kv_sim::model::{KvInput, KvModel, KvOperation, KvOutput, check_keys};
 
 use super::{bytes, did, is_linearizable, pending, verdict};
 

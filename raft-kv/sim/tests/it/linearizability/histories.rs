@@ -1,6 +1,6 @@
-use raft_sim::Rng;
-use raft_sim::Time;
-use raft_sim::model::{KvInput, KvOperation, KvOutput};
+use raft_kv_sim::Rng;
+use raft_kv_sim::Time;
+use raft_kv_sim::model::{KvInput, KvOperation, KvOutput};
 use rand::RngExt;
 
 use super::{bytes, did, pending};

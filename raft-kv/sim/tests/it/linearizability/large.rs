@@ -1,8 +1,8 @@
 //! Histories with thousands of operations.
 
-use raft_sim::linearizability::{CheckError, NotLinearizable, check_within};
-use raft_sim::model::{KvInput, KvModel, KvOperation, KvOutput};
-use raft_sim::{Time, rng};
+use raft_kv_sim::linearizability::{CheckError, NotLinearizable, check_within};
+use raft_kv_sim::model::{KvInput, KvModel, KvOperation, KvOutput};
+use raft_kv_sim::{Time, rng};
 use rand::RngExt;
 
 use super::histories::{Shape, truth, written};
@@ -119,6 +119,6 @@ fn many_pending_writes_are_checked_quickly() {
     assert!(is_linearizable(&history));
     history.push(did(501, KvInput::Delete, 90_000, 90_001, KvOutput::Deleted { existed: true }));
     let history = std::collections::BTreeMap::from([((), history)]);
-    let error = raft_sim::model::check_keys(&history).expect_err("it is accepted");
+    let error = raft_kv_sim::model::check_keys(&history).expect_err("it is accepted");
     assert!(matches!(error.error, CheckError::NotLinearizable(_)), "{error}");
 }

@@ -1,7 +1,7 @@
 //! Rolling upgrades, and a state on disk.
 
 use raft_core::replica::ClusterRequest;
-use raft_sim::plan::InjectedFault;
+use raft_kv_sim::plan::InjectedFault;
 
 use super::*;
 

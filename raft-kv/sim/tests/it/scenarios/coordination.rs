@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use raft_sim::plan::InjectedFault;
+use raft_kv_sim::plan::InjectedFault;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Several groups on shared hosts.
 
-use raft_sim::plan::{Hosting, InjectedFault};
+use raft_kv_sim::plan::{Hosting, InjectedFault};
 
 use super::*;
 

@@ -2,9 +2,9 @@
 
 use raft_core::NodeId;
 use raft_core::status::RoleName;
-use raft_sim::Time;
-use raft_sim::plan::{FaultTarget, InjectedFault};
-use raft_sim::trace::TraceEvent;
+use raft_kv_sim::Time;
+use raft_kv_sim::plan::{FaultTarget, InjectedFault};
+use raft_kv_sim::trace::TraceEvent;
 
 use super::{run, run_whatever_happens, server, started, world};
 
@@ -60,7 +60,7 @@ fn p2_a_server_recovers_from_a_crash_at_any_write() {
             plan = plan.with(at, crash);
         }
     }
-    let observed = run_whatever_happens(&raft_sim::kv_simulation(), plan);
+    let observed = run_whatever_happens(&raft_kv_sim::kv_simulation(), plan);
     for id in [1, 2, 3].map(NodeId) {
         let crashes = observed.when(|what| *what == TraceEvent::Crashed { server: id });
         let starts = observed.when(started(id));
@@ -85,7 +85,7 @@ fn d5_a_single_server_keeps_acknowledged_writes_after_a_crash_at_any_write() {
         for (number, writes) in (first..first + 12).enumerate() {
             plan = plan.with(Time::millis(300 * number as u64), crash(writes, number % 2 == 0));
         }
-        let observed = run_whatever_happens(&raft_sim::kv_simulation(), plan);
+        let observed = run_whatever_happens(&raft_kv_sim::kv_simulation(), plan);
         let crashes = observed.when(|what| matches!(what, TraceEvent::Crashed { .. }));
         assert!(crashes.len() >= 5, "the server crashed only {} times", crashes.len());
         assert!(observed.commits_after(NodeId(1), crashes[4]).is_some(), "nothing was committed after the crashes");
@@ -169,7 +169,7 @@ fn a_follower_that_lags_far_behind_can_catch_up() {
 fn p7_a_planned_restart_happens_only_while_the_others_are_a_quorum() {
     let restart = InjectedFault::PlannedRestart { target: FaultTarget::Leader, down: Time::secs(3) };
     let plan = world(3).with(Time::secs(2), restart.clone()).with(Time::secs(3), restart);
-    let faults = run_whatever_happens(&raft_sim::kv_simulation(), plan).report.faults;
+    let faults = run_whatever_happens(&raft_kv_sim::kv_simulation(), plan).report.faults;
     assert_eq!((faults["planned restart"], faults["planned stop"]), (2, 1));
 }
 
@@ -179,7 +179,7 @@ fn a_backup_gets_a_whole_snapshot_while_the_log_is_compacted_and_connections_bre
     let plan = super::compacting(world(3))
         .with(Time::secs(4), InjectedFault::Backup { target })
         .with(Time::secs(4), InjectedFault::Disconnect { target, is_refused: true });
-    let faults = run_whatever_happens(&raft_sim::kv_simulation(), plan).report.faults;
+    let faults = run_whatever_happens(&raft_kv_sim::kv_simulation(), plan).report.faults;
     assert_eq!((faults["disconnect"], faults["complete backup"]), (1, 1));
 }
 

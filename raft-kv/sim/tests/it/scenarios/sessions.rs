@@ -2,8 +2,8 @@
 
 use raft_core::NodeId;
 use raft_kv::KvMachine;
-use raft_sim::plan::{InjectedFault, RunPlan};
-use raft_sim::{Time, kv_simulation, with_short_history};
+use raft_kv_sim::plan::{InjectedFault, RunPlan};
+use raft_kv_sim::{Time, kv_simulation, with_short_history};
 use raft_typed::session::{SessionLimits, Sessions};
 
 use super::watching::watched;

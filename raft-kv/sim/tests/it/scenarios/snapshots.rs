@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use raft_core::NodeId;
-use raft_sim::Time;
-use raft_sim::plan::{FaultTarget, InjectedFault, RunPlan};
-use raft_sim::trace::TraceEvent;
+use raft_kv_sim::Time;
+use raft_kv_sim::plan::{FaultTarget, InjectedFault, RunPlan};
+use raft_kv_sim::trace::TraceEvent;
 
 use super::{ObservedRun, compacting, run, server, world};
 

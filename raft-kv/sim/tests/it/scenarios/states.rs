@@ -1,7 +1,7 @@
 use raft_core::NodeId;
-use raft_sim::Time;
-use raft_sim::plan::{InjectedFault, RunPlan};
-use raft_sim::trace::TraceEvent;
+use raft_kv_sim::Time;
+use raft_kv_sim::plan::{InjectedFault, RunPlan};
+use raft_kv_sim::trace::TraceEvent;
 
 use super::{ObservedRun, run, server, started, world};
 
