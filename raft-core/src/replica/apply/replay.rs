@@ -28,7 +28,7 @@ impl<M: StateMachine> Replay<M> {
     /// Continues after a snapshot: `machine` has restored it, and `state` is from its description. Without a snapshot,
     /// both are new.
     pub fn new(machine: M, state: ApplyState) -> Self {
-        Self { applier: Applier::new(machine, None), state, panics: Panics::default() }
+        Self { applier: Applier::new(machine, M::check_command, None), state, panics: Panics::default() }
     }
 
     /// Records an operator's decision to skip a step, which follows that step in the log.

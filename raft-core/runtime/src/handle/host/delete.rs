@@ -4,18 +4,18 @@
 //! group, unless it is forced; [`Groups`](raft_core::host::Groups) decides that. The work runs as a task of the host,
 //! and so continues if its caller gives up.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
 
+use raft_core::GroupId;
 use raft_core::error::{DatabaseError, StartError};
-use raft_core::{GroupId, StateMachine as _};
-use raft_typed::Replicated;
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 use tracing::info;
 
 use super::Host;
 use crate::error::ServerError;
+use crate::group::application::MachineFactory;
 #[cfg(doc)]
 use crate::handle::raft::Raft;
 use crate::inbox::Shared;
@@ -27,7 +27,7 @@ use crate::threads::lock;
 #[derive(Clone)]
 pub(super) struct LastOpen {
     shared: Arc<Shared>,
-    clear_database: Arc<dyn Fn() -> Result<(), DatabaseError> + Send + Sync>,
+    factory: Arc<dyn MachineFactory>,
 }
 
 /// Receives the result of a delete; `None` while that is in progress. All its callers share it.
@@ -132,7 +132,7 @@ impl<S: HostStorage> Host<S> {
         let erase = move |storage: &S| {
             // The database goes first, so that a crash leaves no database without its group.
             if let Some(last) = last {
-                (last.clear_database)().map_err(StartError::from)?;
+                last.clear_database().map_err(StartError::from)?;
             }
             storage.delete(group).map_err(ServerError::from_storage)
         };
@@ -147,15 +147,16 @@ impl<S: HostStorage> Host<S> {
 }
 
 impl LastOpen {
-    pub(super) fn new<A: Replicated>(shared: Arc<Shared>, initial: Arc<Mutex<A>>) -> Self {
-        let clear_database = move || {
-            let mut machine = lock(&initial).machine();
-            // A state in memory has nothing to clear.
-            let Some(database) = machine.durable() else { return Ok(()) };
-            database.open()?;
-            database.clear()?;
-            database.flush()
-        };
-        Self { shared, clear_database: Arc::new(clear_database) }
+    pub(super) fn new(shared: Arc<Shared>, factory: Arc<dyn MachineFactory>) -> Self {
+        Self { shared, factory }
+    }
+
+    fn clear_database(&self) -> Result<(), DatabaseError> {
+        let mut machine = self.factory.machine();
+        // A state in memory has nothing to clear.
+        let Some(database) = machine.durable() else { return Ok(()) };
+        database.open()?;
+        database.clear()?;
+        database.flush()
     }
 }

@@ -6,14 +6,14 @@
 //! The host stores the name after the first open that succeeds. So a type that cannot decode a restored log is never
 //! stored. The stored text also says whether the state is in a database, which a delete must clear.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use raft_core::{GroupId, StateMachine as _};
-use raft_typed::Replicated;
+use raft_core::GroupId;
 use tracing::warn;
 
 use super::StoredState;
 use crate::error::ServerError;
+use crate::group::application::MachineFactory;
 use crate::inbox::Shared;
 use crate::storage::HostStorage;
 use crate::threads::lock;
@@ -40,7 +40,7 @@ impl<S: HostStorage> StoredState<S> {
         self: &Arc<Self>,
         replica: Arc<Shared>,
         name: String,
-        initial: Arc<Mutex<impl Replicated>>,
+        factory: Arc<dyn MachineFactory>,
     ) {
         let group = replica.options.group;
         let stored = self.clone();
@@ -48,7 +48,7 @@ impl<S: HostStorage> StoredState<S> {
             // A delete stops the replica, and then waits for its workers. By counting as one, this either sees the stop
             // or ends before the delete erases the group. So it leaves no type behind.
             let _worker = replica.workers.subscribe();
-            let text = name + lock(&initial).machine().durable().map_or("", |_| DATABASE_SUFFIX);
+            let text = name + factory.machine().durable().map_or("", |_| DATABASE_SUFFIX);
             if replica.is_stopping() {
                 return Ok(());
             }
