@@ -5,26 +5,26 @@ use std::path::{Path, PathBuf};
 
 #[test]
 fn the_core_has_layers() {
-    check("src", &["marks", "mark", "types", "traits", "node", "replica", "recovery", "host"]);
+    check("../src", &["marks", "mark", "types", "traits", "node", "replica", "recovery", "host"]);
 }
 
 #[test]
 fn the_runtime_has_layers() {
     let lower = ["error", "options", "policy", "threads", "storage", "transport", "backup"];
     let higher = ["inbox", "group", "event_loop", "handle", "test_cluster"];
-    check("runtime/src", &[&lower[..], &higher].concat());
+    check("../runtime/src", &[&lower[..], &higher].concat());
 }
 
 #[test]
 fn the_network_crate_has_layers() {
     let lower = ["identity", "link", "error", "sync", "time", "buffer_budget", "address", "tls", "wire"];
     let higher = ["client", "server", "files", "options", "internals"];
-    check("../raft-net-tcp/src", &[&lower[..], &higher].concat());
+    check("../../raft-net-tcp/src", &[&lower[..], &higher].concat());
 }
 
 #[test]
 fn the_policies_of_the_runtime_use_no_thread_lock_or_clock() {
-    let files = module_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("runtime/src/policy.rs"));
+    let files = module_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../runtime/src/policy.rs"));
     for file in files.into_iter().filter(|file| !file.ends_with("tests.rs")) {
         let code = code(&file);
         let without_tests = code.split("#[cfg(test)]").next().unwrap();

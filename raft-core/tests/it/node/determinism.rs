@@ -2,7 +2,7 @@
 //! builds. A golden file contains the digests of some runs.
 //!
 //! If a change of the protocol changes the runs, update the file with
-//! `UPDATE=1 cargo test -p raft-core --test it determinism`.
+//! `UPDATE=1 cargo test -p raft-core-tests --test it determinism`.
 
 use std::fmt::Write as _;
 use std::process::Command;
@@ -12,7 +12,7 @@ use raft_core::message::ReadId;
 
 use crate::support::cluster::Cluster;
 
-const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/node/traces.golden");
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/it/node/traces.golden");
 
 /// A random run of three servers with lost messages, crashes and slow disks: the complete state after each operation.
 fn trace(seed: u64) -> String {

@@ -48,7 +48,7 @@ fn assert_defined<'a>(text: &str, names: impl Iterator<Item = &'a str>) {
 }
 
 fn source(file: &str) -> String {
-    let folder = if file.starts_with("examples/") { "." } else { "src" };
+    let folder = if file.starts_with("examples/") { ".." } else { "../src" };
     std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder).join(file)).expect(file)
 }
 

@@ -22,7 +22,7 @@ fn the_lesson_is_up_to_date() {
     if std::env::var_os("UPDATE").is_some() {
         fs::write(in_repository(PAGE), page()).unwrap();
     }
-    assert!(read(PAGE) == page(), "{PAGE} is out of date: UPDATE=1 cargo test -p raft-core --test it script");
+    assert!(read(PAGE) == page(), "{PAGE} is out of date: UPDATE=1 cargo test -p raft-core-tests --test it script");
 }
 
 fn page() -> String {
@@ -188,5 +188,5 @@ fn read(file: &str) -> String {
 }
 
 fn in_repository(file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(file)
 }

@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use interpreter::Interpreter;
 
 fn folder() -> PathBuf {
-    PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts"))
+    PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts"))
 }
 
 /// Runs a script and compares its trace with the one in the file. With `UPDATE=1`, writes the new trace to the file.
@@ -36,7 +36,7 @@ fn run(name: &str) {
     let difference = diffy::create_patch(&expected, &actual);
     panic!(
         "{name}.script: the trace has changed (- file, + actual):\n{difference}\n\
-         To accept it: UPDATE=1 cargo test -p raft-core --test it script::cases::{name}"
+         To accept it: UPDATE=1 cargo test -p raft-core-tests --test it script::cases::{name}"
     );
 }
 
