@@ -149,19 +149,23 @@ async fn restore(options: Options, backup: &Path) -> Result<Raft<Seats>, Cause> 
     Ok(raft_net_tcp::start(options, Seats::default()).await?)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_booking_survives_its_leader() -> Result<(), Error> {
-    let cluster = TestCluster::start(3, Seats::default).await;
+    let mut cluster = TestCluster::start(3, Seats::default).await;
     let leader = cluster.leader().await;
     assert!(book(&leader, 7, "Ada").await?);
+
     cluster.partition([leader.id()]);
-    let successor = cluster.leader().await;
-    assert!(!book(&successor, 7, "Bob").await?);
-    assert_eq!(guest_of(&successor, 7).await?.unwrap(), "Ada");
+    assert!(guest_of(&leader, 7).await.is_err()); // The timeout of 5 s takes no real time.
+    assert!(!book(&cluster.leader().await, 7, "Bob").await?);
+
+    cluster.heal();
+    let restarted = cluster.restart(leader.id()).await;
+    assert_eq!(guest_of(&restarted, 7).await?.unwrap(), "Ada");
     Ok(())
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_upgrade_can_be_rolled_back_until_it_is_activated() -> Result<(), Error> {
     let mut cluster = TestCluster::start(3, Seats::default).await;
     book(&cluster.server(1), 7, "Ada").await?;
@@ -181,7 +185,7 @@ async fn an_upgrade_can_be_rolled_back_until_it_is_activated() -> Result<(), Err
     Ok(())
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_report_ends_with_the_last_seat() -> Result<(), Error> {
     let cluster = TestCluster::start(3, Seats::default).await;
     let reader = cluster.server(1);
@@ -190,7 +194,7 @@ async fn the_report_ends_with_the_last_seat() -> Result<(), Error> {
     tokio::try_join!(report_until_sold_out(&reader, 2), bookings).map(drop)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_lock_expires_without_a_command() -> Result<(), Error> {
     let cluster = TestCluster::start(3, Lock::default).await;
     let raft = cluster.server(1);
@@ -198,15 +202,18 @@ async fn the_lock_expires_without_a_command() -> Result<(), Error> {
     raft.watch(|lock| lock.held.is_none()).wait_for(|is_free| *is_free).await.map(drop)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_backup_becomes_a_new_cluster() -> Result<(), Cause> {
     let cluster = TestCluster::start(3, Seats::default).await;
     let dir = tempfile::tempdir()?;
     book(&cluster.server(1), 7, "Ada").await?;
     let backup = dir.path().join("monday.backup");
     cluster.server(2).backup(&backup).await?;
+
+    // The new server has files and a port, and therefore needs the real clock.
+    tokio::time::resume();
     let restored = restore(Options::new(1, [(1, "127.0.0.1:0")], dir.path().join("new")), &backup).await?;
-    assert_eq!(guest_of(&restored, 7).await?.unwrap(), "Ada");
+    assert_eq!(guest_of(&restored.with_timeout(Duration::from_secs(60)), 7).await?.unwrap(), "Ada");
     Ok(())
 }
 

@@ -3,17 +3,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::{Context, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::extract::{Path, State};
 use raft_core::error::Refusal;
 use raft_net_tcp::{Application, Error, LogTime, Raft, Rejection, TestCluster};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 use crate::{Job, JobCommand, Jobs};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unfinished_job_returns_to_a_waiting_worker_after_a_failover() {
     let timeout = Duration::from_secs(1);
     let cluster = TestCluster::start(3, move || jobs(timeout)).await;
@@ -45,7 +46,7 @@ fn a_finished_job_does_not_return() {
     assert_eq!(jobs.next_deadline(), None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_dispatcher_moves_with_the_leadership() {
     let cluster = TestCluster::start(3, || jobs(Duration::from_secs(1))).await;
     let (sender, mut sent) = mpsc::unbounded_channel();
@@ -71,7 +72,7 @@ async fn the_dispatcher_moves_with_the_leadership() {
     tokio::time::timeout(PATIENCE, is_done.wait_for(|is_done| *is_done)).await.unwrap().unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn v1_a_rolling_upgrade_under_load_loses_no_job() {
     let configure = |options: &mut raft_net_tcp::RaftOptions| options.limits.snapshot_every_bytes = Some(4096);
     let mut cluster = TestCluster::start_with(3, |_| jobs(PATIENCE), configure).await;

@@ -20,6 +20,8 @@ use raft_core::{Digest, Entry, GroupId, LogIndex, NodeId, Storage, Term};
 use tokio::sync::oneshot;
 
 use crate::error::{Cause, ServerError};
+use crate::executor::Executor;
+use crate::threads::new_runtime;
 
 pub(crate) mod file;
 pub(crate) mod info;
@@ -59,7 +61,7 @@ pub trait BackupSource: Send + Sized + 'static {
     /// Writes a backup to a new file, like [`Raft::backup`](crate::Raft::backup).
     fn save(self, path: &Path) -> impl Future<Output = Result<BackupInfo, BackupError>> + Send {
         let path = path.to_owned();
-        on_thread(move || save(self, path))
+        on_thread(Executor::Threads, move || save(self, path))
     }
 }
 
@@ -152,7 +154,7 @@ pub(crate) fn check_not_restoring(storage: &impl Storage) -> Result<(), ServerEr
 }
 
 /// Writes a backup under a temporary name, verifies it, and renames it to `path`.
-async fn save(mut source: impl BackupSource, path: PathBuf) -> Result<BackupInfo, BackupError> {
+pub(crate) async fn save(mut source: impl BackupSource, path: PathBuf) -> Result<BackupInfo, BackupError> {
     // Fail before the long copy. The check that counts comes at the end.
     if path.try_exists()? {
         return Err(BackupError::Exists);
@@ -274,24 +276,32 @@ async fn copy_snapshot(
 /// Runs an async task that also blocks, such as on files, on a new thread with its own runtime. If the caller drops
 /// this future, the task ends at its next `await`.
 pub(crate) async fn on_thread<T: Send + 'static, E: From<io::Error> + From<ServerError> + Send + 'static, F>(
+    executor: Executor,
     task: impl FnOnce() -> F + Send + 'static,
 ) -> Result<T, E>
 where
-    F: Future<Output = Result<T, E>>,
+    F: Future<Output = Result<T, E>> + 'static,
 {
     let (mut sender, result) = oneshot::channel();
-    std::thread::Builder::new().name("raft-backup".into()).spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let result = runtime.map_err(E::from).and_then(|runtime| {
-            runtime.block_on(async {
-                tokio::select! {
-                    result = task() => result,
-                    () = sender.closed() => Err(ServerError::ShutDown.into()),
-                }
-            })
+    let run = async move |sender: &mut oneshot::Sender<_>| {
+        tokio::select! {
+            biased;
+            () = sender.closed() => Err(ServerError::ShutDown.into()),
+            result = task() => result,
+        }
+    };
+    if let Executor::Virtual(time) = executor {
+        // A paused clock would not wait for a thread, so timeouts would expire while it works.
+        time.spawn(async move || {
+            let result = run(&mut sender).await;
+            drop(sender.send(result));
         });
-        drop(sender.send(result));
-    })?;
+    } else {
+        std::thread::Builder::new().name("raft-backup".into()).spawn(move || {
+            let result = new_runtime().map_err(E::from).and_then(|runtime| runtime.block_on(run(&mut sender)));
+            drop(sender.send(result));
+        })?;
+    }
 
     // The thread drops the sender without a result only if it panics.
     result.await.unwrap_or_else(|_| Err(ServerError::Panicked.into()))

@@ -65,7 +65,8 @@ impl EventLoop {
     fn new(host: Arc<HostShared>, transport: Box<dyn HostTransport>) -> Self {
         let context = Rc::new(LoopContext::new(transport));
         let reported = HostStatus::default();
-        Self { host, groups: BTreeMap::new(), context, work: Work::default(), reported, last_tick: Instant::now() }
+        let last_tick = host.options.executor.now();
+        Self { host, groups: BTreeMap::new(), context, work: Work::default(), reported, last_tick }
     }
 
     /// Runs passes until the host stops, and returns the reason.
@@ -131,16 +132,20 @@ impl EventLoop {
     /// Counts a tick, marks the groups that need it as ready, and does the periodic work of the host.
     fn tick(&mut self) {
         let HostShared { options, pools, kind, .. } = &*self.host;
-        self.context.busy.borrow_mut().tick(options);
         self.context.ticks.update(|ticks| ticks + 1);
         self.context.scheduler.borrow_mut().tick(self.groups.len());
 
         // More than one tick has elapsed if the process was paused, or the loop was busy.
-        let now = Instant::now();
+        let now = options.executor.now();
         let elapsed_ticks = (now - self.last_tick).div_duration_f32(options.tick()) as u32;
         self.last_tick = now;
         self.context.skipped_ticks.set(elapsed_ticks.saturating_sub(1));
-        pools.tick(now, self.groups.len());
+
+        // Virtual time has no threads that could be busy or slow.
+        if !options.executor.is_virtual() {
+            self.context.busy.borrow_mut().tick(options);
+            pools.tick(now, self.groups.len());
+        }
 
         // Skipped ticks end all rests, because heartbeats are then due at once.
         let ticks = self.context.ticks.get();

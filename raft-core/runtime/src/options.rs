@@ -14,6 +14,7 @@ use raft_core::replica::Limits;
 use raft_core::{Config, Configuration, GroupId, NodeId};
 
 use crate::error::ServerError;
+use crate::executor::Executor;
 
 /// Options of a server.
 #[derive(Clone, Debug)]
@@ -63,6 +64,8 @@ pub struct RaftOptions {
     /// The initial members of a group of a host, which replace the ids in `members`. They are empty unless the host
     /// creates the group. `None` without a host.
     pub(crate) group_members: Option<Configuration>,
+    /// Threads, unless a test [uses virtual time](Self::use_virtual_time).
+    pub(crate) executor: Executor,
 }
 
 impl RaftOptions {
@@ -83,6 +86,7 @@ impl RaftOptions {
             skip: step_from_environment(),
             initial_version: None,
             group_members: None,
+            executor: Executor::Threads,
         }
     }
 
@@ -145,8 +149,8 @@ impl RaftOptions {
         let mut config = Config {
             election_timeout_ticks: ELECTION_TICKS,
             heartbeat_ticks: HEARTBEAT_TICKS,
-            seed: rand::random(),
-            boot_id: Some(rand::random()),
+            seed: self.executor.random(),
+            boot_id: Some(self.executor.random()),
             is_initial_member: !self.join,
             discovery_ticks: self.ticks(CONNECTING_MAX).saturating_add(ELECTION_TICKS),
             waits_for_all_members: self.waits_for_all_members,
@@ -156,6 +160,9 @@ impl RaftOptions {
             skippable: self.skip,
             ..Config::new(self.id)
         };
+        if self.executor.is_virtual() {
+            config.tail_entries = VIRTUAL_TAIL_ENTRIES;
+        }
 
         // The servers compare these settings, which must be equal on all of them.
         let settings = &mut config.shared_settings;
@@ -188,6 +195,10 @@ pub(crate) const ELECTION_TICKS: u32 = 15;
 
 /// The ticks between two heartbeats. Five fit into an election timeout, so a few lost ones cause no election.
 pub(crate) const HEARTBEAT_TICKS: u32 = 3;
+
+/// On virtual time, a log keeps this number of entries before its snapshot. With the usual thousands, hardly any test
+/// would write enough for a server to receive a snapshot.
+const VIRTUAL_TAIL_ENTRIES: u64 = 16;
 
 /// How long the preferred leader must have been a ready voter before it asks for the leadership. A server that crashes
 /// soon after each start must not become the leader.

@@ -153,7 +153,7 @@ impl StorageContext {
             group: options.group,
             cluster: options.cluster.clone(),
             configuration: options.initial_configuration(),
-            incarnation: Incarnation(rand::random::<NonZeroU64>().get()),
+            incarnation: Incarnation(options.executor.random::<NonZeroU64>().get()),
             waker,
             writers: Pool::without_host(options.id),
         }

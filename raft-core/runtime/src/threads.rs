@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 use tokio::runtime::Runtime;
 use tracing::subscriber::NoSubscriber;
-use tracing::{Dispatch, dispatcher, info_span};
+use tracing::{Dispatch, Span, dispatcher, info_span};
 
 pub(crate) mod busy_warning;
 pub(crate) mod clocks;
@@ -26,8 +26,13 @@ pub(crate) fn spawn_thread(
         // If the caller has no subscriber, the thread sets none, so that it uses a global one that is installed later.
         let has_subscriber = !subscriber.is::<NoSubscriber>();
         let _subscriber = if has_subscriber { Some(dispatcher::set_default(&subscriber)) } else { None };
-        info_span!("server", message = %id).in_scope(run);
+        server_span(id).in_scope(run);
     })
+}
+
+/// Returns the span that names a server in its log lines.
+pub(crate) fn server_span(id: NodeId) -> Span {
+    info_span!("server", message = %id)
 }
 
 /// Creates a Tokio runtime with timers and sockets, which runs its tasks on one thread.

@@ -28,11 +28,11 @@ impl Application for Nothing {
 /// A published status and a task for another thread would both allocate.
 #[tokio::test]
 async fn idle_groups_allocate_nothing() {
-    let network = Network::default();
     let election_timeout = Duration::from_millis(300);
+    let network = Network::with_threads(election_timeout);
     let mut replicas = Vec::new();
     for id in 1..=3 {
-        let host = network.start(id, &Disks::default(), election_timeout).await;
+        let host = network.start(id, &Disks::default()).await;
         for group in 1..=3 {
             replicas.push(host.create(group, (1..=3).map(|id| (id, id)), Nothing).await.unwrap());
         }

@@ -10,7 +10,7 @@ fn the_core_has_layers() {
 
 #[test]
 fn the_runtime_has_layers() {
-    let lower = ["error", "options", "policy", "threads", "storage", "transport", "backup"];
+    let lower = ["error", "executor", "options", "policy", "threads", "storage", "transport", "backup"];
     let higher = ["inbox", "group", "event_loop", "handle", "test_cluster"];
     check("../runtime/src", &[&lower[..], &higher].concat());
 }

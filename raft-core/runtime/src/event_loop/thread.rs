@@ -1,7 +1,8 @@
 //! The main thread of a host: opens the transport and the storage, runs the event loop, and closes both.
 //!
 //! `Builder` and `Host` call `spawn`. The thread has a Tokio runtime of its own, so that the work of the application
-//! delays no heartbeat. However it ends, even by a panic, it then closes the host, so that no caller waits forever.
+//! delays no heartbeat. However it ends, even by a panic, it then closes the host, so that no caller waits forever. On
+//! virtual time, one task replaces this thread and that of the clients.
 //!
 //! Dropping the last handle stops a host in the background. A new host with the same id waits for that, because it
 //! needs the same port and the same files.
@@ -11,21 +12,33 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
 
-use raft_core::NodeId;
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::oneshot;
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
+use tracing::Instrument as _;
 
 use crate::error::{Cause, ServerError};
 use crate::event_loop::EventLoop;
+use crate::executor::Executor;
 use crate::inbox::StartTask;
-use crate::inbox::client_thread::ClientThread;
+use crate::inbox::client_thread::{self, ClientThread};
 use crate::inbox::host::{HostInbox, HostShared};
-use crate::threads::{LINGER, lock, new_runtime, spawn_thread};
+use crate::options::RaftOptions;
+use crate::threads::{LINGER, lock, new_runtime, server_span, spawn_thread};
 use crate::transport::HostTransport;
 
 /// Shared by all handles of a host and of its groups. Dropping it stops the host.
 pub(crate) struct RunningHost(Arc<HostShared>);
+
+/// Closes a host with this reason when it is dropped.
+struct CloseOnDrop {
+    host: Arc<HostShared>,
+    reason: ServerError,
+}
+
+/// The future of `serve`.
+type HostFuture = Pin<Box<dyn Future<Output = ServerError>>>;
 
 /// Hosts that stop in the background because their handles were dropped.
 static DROPPED: Mutex<Vec<Weak<HostShared>>> = Mutex::new(Vec::new());
@@ -39,6 +52,15 @@ pub(crate) fn spawn<T: HostTransport + 'static, S: 'static>(
     open_storage: impl FnOnce(&HostShared) -> Result<S, Cause> + Send + 'static,
 ) -> Result<Arc<RunningHost>, ServerError> {
     let running = RunningHost(host.clone());
+    if let Executor::Virtual(time) = &running.0.options.executor {
+        let span = server_span(host.options.id);
+        time.spawn(move || {
+            let server = Box::pin(serve(host.clone(), open_transport, open_storage));
+            run_as_task(host, server, tasks).instrument(span)
+        });
+        return Ok(Arc::new(running));
+    }
+
     let spawned = spawn_thread(host.options.id, "", move || {
         let run = || run_tasks(&host, Box::pin(serve(host.clone(), open_transport, open_storage)), tasks);
         let reason = match catch_unwind(AssertUnwindSafe(run)) {
@@ -61,21 +83,36 @@ pub(crate) fn spawn<T: HostTransport + 'static, S: 'static>(
 /// Runs the host and its transport on this thread, and the tasks of clients on another one.
 fn run_tasks(
     host: &Arc<HostShared>,
-    server: Pin<Box<dyn Future<Output = ServerError>>>,
+    server: HostFuture,
     tasks: UnboundedReceiver<StartTask>,
 ) -> io::Result<ServerError> {
     let runtime = new_runtime()?;
     let clients = ClientThread::start(host.clone(), tasks)?;
-    let reason = runtime.block_on(async {
-        // The tasks of the transport run in this set, and end with it.
-        let server_tasks = LocalSet::new();
-        server_tasks.run_until(server_tasks.spawn_local(server)).await
-    });
+    let reason = runtime.block_on(run_with_transport(server));
     // Waits until the sockets of the clients are closed.
     drop(clients);
     // Does not wait for a slow name lookup.
     runtime.shutdown_background();
-    Ok(reason.unwrap_or(ServerError::Panicked))
+    Ok(reason)
+}
+
+/// On virtual time: runs the host, its transport and the tasks of clients, and then closes the host.
+async fn run_as_task(host: Arc<HostShared>, server: HostFuture, tasks: UnboundedReceiver<StartTask>) {
+    // The end of a test drops this task. The host and its groups refer to each other, so they would never be freed.
+    let mut end = CloseOnDrop { host, reason: ServerError::ShutDown };
+    let (stop_clients, stopped) = oneshot::channel();
+    let server = async {
+        let reason = run_with_transport(server).await;
+        drop(stop_clients);
+        reason
+    };
+    (end.reason, ()) = tokio::join!(server, client_thread::run_as_task(&end.host, tasks, stopped));
+}
+
+/// Runs the host, and the local tasks of its transport, which end with it.
+async fn run_with_transport(server: HostFuture) -> ServerError {
+    let tasks = LocalSet::new();
+    tasks.run_until(tasks.spawn_local(server)).await.unwrap_or(ServerError::Panicked)
 }
 
 /// Opens the transport and the storage, and runs the event loop. Returns the reason for which the host has stopped, or
@@ -85,7 +122,7 @@ async fn serve<T: HostTransport + 'static, S>(
     open_transport: impl FnOnce(HostInbox) -> Result<T, Cause>,
     open_storage: impl FnOnce(&HostShared) -> Result<S, Cause>,
 ) -> ServerError {
-    wait_for_dropped(host.options.id, Some(&host)).await;
+    wait_for_dropped(&host.options, Some(&host)).await;
 
     let transport = match open_transport(HostInbox(host.clone())) {
         Ok(transport) => transport,
@@ -112,13 +149,21 @@ async fn serve<T: HostTransport + 'static, S>(
 
 /// Waits until the dropped hosts with this id have stopped: they may still have the port and the files. `new` is the
 /// host that needs these, if the caller is one.
-pub(crate) async fn wait_for_dropped(id: NodeId, new: Option<&Arc<HostShared>>) {
+pub(crate) async fn wait_for_dropped(options: &RaftOptions, new: Option<&Arc<HostShared>>) {
     let dropped: Vec<Arc<HostShared>> = lock(&DROPPED).iter().filter_map(Weak::upgrade).collect();
     // `new` may have been dropped too. It waits only for earlier hosts, so that it never waits for itself, and two
     // hosts never wait for each other.
     let earlier = dropped.iter().take_while(|host| new.is_none_or(|new| !Arc::ptr_eq(host, new)));
-    for host in earlier.filter(|host| host.options.id == id) {
+    // A host with another clock belongs to another test, which must not affect a run on virtual time.
+    let is_same_server = |other: &RaftOptions| other.id == options.id && other.executor.shares_clock(&options.executor);
+    for host in earlier.filter(|host| is_same_server(&host.options)) {
         host.stopped().await;
+    }
+}
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        self.host.close(self.reason.clone());
     }
 }
 

@@ -11,6 +11,8 @@
 //!                 ───── response ────>
 //!   Worker::finished <─ task ───────── TaskQueue::run_next
 //! ```
+//!
+//! On virtual time, there is no thread that could block. `Worker::finished` runs the task itself, once its delay is over.
 
 use std::collections::VecDeque;
 use std::mem::{replace, take};
@@ -24,6 +26,7 @@ use raft_core::{Bytes, Replica, StateMachine, Storage, Transport};
 use tokio::sync::watch;
 
 use crate::error::ServerError;
+use crate::executor::Executor;
 use crate::inbox::Shared;
 use crate::inbox::machine::Serve;
 use crate::threads::lock;
@@ -64,6 +67,8 @@ struct State<T> {
 
 /// A message from the pool to the event loop.
 enum Output<T> {
+    /// On virtual time: the delay of the next task is over.
+    Due,
     Request(Request),
     Finished(T),
     Panicked,
@@ -108,15 +113,24 @@ impl<T: Send + 'static> Worker<T> {
 
     /// Returns the next finished task, if there is one. Keeps a request of the running task for `serve`. Fails if a
     /// task has panicked.
-    pub(crate) fn finished(&mut self) -> Result<Option<T>, ServerError> {
+    pub(crate) fn finished(
+        &mut self,
+        replica: &mut Replica<impl Storage, impl Transport, impl StateMachine>,
+    ) -> Result<Option<T>, ServerError> {
         // The counter spares an idle worker the lock.
         while self.unfinished > 0 {
-            match lock(&self.queue.state).outputs.as_mut().and_then(VecDeque::pop_front) {
+            let output = lock(&self.queue.state).outputs.as_mut().and_then(VecDeque::pop_front);
+            match output {
                 Some(Output::Finished(task)) => {
                     self.unfinished -= 1;
                     return Ok(Some(task));
                 }
                 Some(Output::Request(request)) => self.request = Some(request),
+                Some(Output::Due) => {
+                    self.queue.run_next(&mut |request| replica.serve(request));
+                    // The result waits for the next poll. As with threads, callers can see the new state before that.
+                    break;
+                }
                 Some(Output::Panicked) => return Err(ServerError::Panicked),
                 None => break,
             }
@@ -154,16 +168,24 @@ impl<T> Drop for Worker<T> {
 impl<T: Send + 'static> TaskQueue<T> {
     /// Asks the pool to run the next task.
     fn schedule(self: &Arc<Self>) {
+        if let Executor::Virtual(time) = &self.shared.options.executor {
+            // `Worker::join` blocks until the queue is dropped, so the timer must not keep it.
+            let queue = Arc::downgrade(self);
+            return time.after_delay(move || {
+                if let Some(queue) = queue.upgrade() {
+                    queue.send(Output::Due);
+                }
+            });
+        }
         let queue = self.clone();
-        self.pool.run(self.shared.options.group, Box::new(move || queue.run_next()));
+        self.pool.run(self.shared.options.group, Box::new(move || queue.run_next(&mut |request| queue.serve(request))));
     }
 
-    /// Runs one task on a thread of the pool. The next task goes to the end of the pool's queue, behind those of the
-    /// other groups.
-    fn run_next(self: &Arc<Self>) {
+    /// Runs one task. The next one goes to the end of the pool's queue, behind those of the other groups.
+    fn run_next(self: &Arc<Self>, serve: Serve<'_>) {
         // The queue is empty if the worker was dropped meanwhile.
         let Some(task) = lock(&self.state).inputs.pop_front() else { return };
-        let run = AssertUnwindSafe(|| Output::Finished((self.run)(task, &mut |request| self.serve(request))));
+        let run = AssertUnwindSafe(|| Output::Finished((self.run)(task, serve)));
         let Ok(output) = catch_unwind(run) else { return self.send(Output::Panicked) };
         self.send(output);
 

@@ -16,7 +16,7 @@ use tracing::warn;
 
 use crate::backup::file::{StreamEncoder, has_known_chain};
 use crate::backup::info::BackupInfo;
-use crate::backup::{BackupError, BackupSource, SNAPSHOT_PAUSE, copy_state, find_end, on_thread};
+use crate::backup::{BackupError, BackupSource, SNAPSHOT_PAUSE, copy_state, find_end, on_thread, save};
 use crate::error::Error;
 use crate::handle::raft::Raft;
 use crate::inbox::Inbox;
@@ -37,7 +37,9 @@ impl<A> Raft<A> {
     /// # Errors
     /// The file exists or cannot be written, or the leader does not respond in time. No file is left then.
     pub async fn backup(&self, path: impl AsRef<Path>) -> Result<BackupInfo, BackupError> {
-        LocalSource(self.inbox.clone()).save(path.as_ref()).await
+        let source = LocalSource(self.inbox.clone());
+        let path = path.as_ref().to_owned();
+        on_thread(self.inbox.options().executor.clone(), move || save(source, path)).await
     }
 }
 
@@ -50,7 +52,7 @@ impl Inbox {
     /// election timeouts.
     pub async fn stream_backup(&self, parts: mpsc::Sender<Vec<u8>>) -> Result<Digest, BackupError> {
         let source = LocalSource(self.clone());
-        on_thread(move || source.stream(parts)).await
+        on_thread(self.options().executor.clone(), move || source.stream(parts)).await
     }
 }
 

@@ -16,7 +16,7 @@ use std::io::Seek as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::task::Waker;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use raft_core::error::{SnapshotError, StorageError};
 use raft_core::recovery::force_new_cluster;
@@ -50,8 +50,8 @@ impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {
         let path = path.as_ref().to_owned();
         check_first(&options)?;
         // A server that this process has just dropped may still have the storage open.
-        wait_for_dropped(options.id, None).await;
-        on_thread(move || async move {
+        wait_for_dropped(&options, None).await;
+        on_thread(options.executor.clone(), move || async move {
             let backup = VerifiedBackup::open(&path, initial.machine())?;
             backup.check_group(options.group)?;
             backup.write(&mut storage, &options)
@@ -70,8 +70,8 @@ impl<A, S: OpenStorage, T> Builder<A, S, T> {
     pub async fn import(self, machine: impl StateMachine + Send + 'static) -> Result<(), BackupError> {
         let Self { options, mut storage, .. } = self;
         check_first(&options)?;
-        wait_for_dropped(options.id, None).await;
-        on_thread(move || async move {
+        wait_for_dropped(&options, None).await;
+        on_thread(options.executor.clone(), move || async move {
             create_storage(&mut storage, &options, |opened| {
                 Ok(write_state(opened, &options, &machine).map_err(storage_error)?)
             })
@@ -90,8 +90,8 @@ impl<A, S: OpenStorage, T> Builder<A, S, T> {
     pub async fn force_new_cluster(self) -> Result<Option<LogIndex>, ServerError> {
         let Self { options, mut storage, .. } = self;
         options.check()?;
-        wait_for_dropped(options.id, None).await;
-        on_thread(move || async move { force_storage(&mut storage, &options) }).await
+        wait_for_dropped(&options, None).await;
+        on_thread(options.executor.clone(), move || async move { force_storage(&mut storage, &options) }).await
     }
 }
 
@@ -291,8 +291,9 @@ fn alone(storage: &impl Storage, options: &RaftOptions) -> Configuration {
 /// for `force_storage`.
 fn begin_lineage(storage: &mut impl Storage, options: &RaftOptions) -> Result<Option<LogIndex>, StorageError> {
     let first = storage.persisted()?.next();
-    let unix = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    let last = force_new_cluster(storage, options.id, options.own_address().unwrap_or_default(), rand::random(), unix)?;
+    let unix = options.executor.unix_time();
+    let address = options.own_address().unwrap_or_default();
+    let last = force_new_cluster(storage, options.id, address, options.executor.random(), unix)?;
     // `force_new_cluster` has begun two writes.
     wait_until_durable(storage, first.next())?;
     Ok(last)

@@ -4,7 +4,7 @@
 //! (fault A5). The servers therefore stop before that *step* (one command, or the timers of an entry), and wait. An
 //! operator then decides to skip it. The decision goes through the log, so all states stay equal.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_core::error::Fault;
 use raft_core::machine::ApplyStep;
@@ -24,7 +24,7 @@ impl<A> Raft<A> {
     /// The step has not panicked, or a member may have applied it. The call waits for their reports until the timeout
     /// (default: 10 s).
     pub async fn skip(&self, step: ApplyStep) -> Result<(), Error> {
-        let start = Instant::now();
+        let start = self.inbox.shared.now();
         let timeout = self.inbox.timeout.unwrap_or(DECISION_TIMEOUT);
         loop {
             let result = self.inbox.change(ClusterRequest::Skip(step), timeout).await;
@@ -32,7 +32,7 @@ impl<A> Raft<A> {
             // once the new replica has started.
             let is_interrupted =
                 matches!(result, Err(Error::OutcomeUnknown | Error::Stopped(ServerError::Halted(Fault::Panicked(_)))));
-            if !is_interrupted || start.elapsed() >= timeout {
+            if !is_interrupted || self.inbox.shared.now() - start >= timeout {
                 return result;
             }
             // The interrupted request may have taken effect, even if this server does not start again.

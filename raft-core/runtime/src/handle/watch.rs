@@ -41,7 +41,7 @@ impl<A: Replicated> Raft<A> {
     /// #     type Reply = ();
     /// #     fn apply(&mut self, amount: u64) { self.0 += amount; }
     /// # }
-    /// # #[tokio::main(flavor = "current_thread")]
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), raft_runtime::Error> {
     /// # let cluster = raft_runtime::TestCluster::start(3, Counter::default).await;
     /// let mut count = cluster.server(1).watch(|counter| counter.0);

@@ -12,10 +12,9 @@
 //!                                                 one wake-up        one wake-up
 //! ```
 
-use std::cell::Cell;
+use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::{io, ptr};
 
 use raft_core::Bytes;
 use raft_core::machine::Position;
@@ -43,9 +42,9 @@ pub(crate) struct OutgoingReplies {
 /// Callers on the client thread, each with its reply.
 pub(crate) struct Replies<T>(Vec<(Waiting<T>, T)>);
 
-thread_local! {
-    /// Identifies the host whose clients this thread serves; null on other threads. The pointer is only compared.
-    static HOST: Cell<*const HostShared> = const { Cell::new(ptr::null()) };
+tokio::task_local! {
+    /// The address of the host whose clients the current thread serves; on virtual time, the current task.
+    static HOST: usize;
 }
 
 impl ClientThread {
@@ -59,7 +58,7 @@ impl ClientThread {
 
     /// Whether the caller runs on the client thread of the host of this group.
     pub(crate) fn is_current(group: &Shared) -> bool {
-        ptr::eq(HOST.get(), Arc::as_ptr(&group.host))
+        HOST.try_get() == Ok(Arc::as_ptr(&group.host).addr())
     }
 }
 
@@ -103,32 +102,38 @@ impl<T> Default for Replies<T> {
     }
 }
 
-/// The body of the thread: runs the closures from `tasks` until `stopped` completes.
-fn run(
-    runtime: Runtime,
-    host: &Arc<HostShared>,
-    mut tasks: UnboundedReceiver<StartTask>,
-    mut stopped: oneshot::Receiver<()>,
-) {
-    HOST.set(Arc::as_ptr(host));
-    runtime.block_on(async {
-        let serve = async {
-            spawn_local(check_periodically(host.clone()));
-            loop {
-                // The closures come first, so that the last replies reach their callers before the thread stops.
-                tokio::select! {
-                    biased;
-                    Some(start) = tasks.recv() => start(),
-                    _ = &mut stopped => break,
-                }
-            }
-            // Lets the tasks send their last responses.
-            sleep(LINGER).await;
-        };
-        LocalSet::new().run_until(serve).await;
-    });
+/// The body of the thread.
+fn run(runtime: Runtime, host: &Arc<HostShared>, tasks: UnboundedReceiver<StartTask>, stopped: oneshot::Receiver<()>) {
+    HOST.sync_scope(Arc::as_ptr(host).addr(), || runtime.block_on(serve(host, tasks, stopped)));
     // Does not wait for a query that hangs.
     runtime.shutdown_background();
+}
+
+/// Replaces the thread on virtual time.
+pub(crate) async fn run_as_task(
+    host: &Arc<HostShared>,
+    tasks: UnboundedReceiver<StartTask>,
+    stopped: oneshot::Receiver<()>,
+) {
+    HOST.scope(Arc::as_ptr(host).addr(), serve(host, tasks, stopped)).await;
+}
+
+/// Runs the closures from `tasks`, and the tasks that they spawn, until `stopped` completes.
+async fn serve(host: &Arc<HostShared>, mut tasks: UnboundedReceiver<StartTask>, mut stopped: oneshot::Receiver<()>) {
+    let start_tasks = async {
+        spawn_local(check_periodically(host.clone()));
+        loop {
+            // The closures come first, so that the last replies reach their callers before the thread stops.
+            tokio::select! {
+                biased;
+                Some(start) = tasks.recv() => start(),
+                _ = &mut stopped => break,
+            }
+        }
+        // Lets the tasks send their last responses.
+        sleep(LINGER).await;
+    };
+    LocalSet::new().run_until(start_tasks).await;
 }
 
 /// Hands the requests of one group over to the event loop, until the group stops. It runs on the client thread.

@@ -128,7 +128,7 @@ impl HostShared {
     pub(crate) fn new(options: RaftOptions, kind: HostKind) -> (Arc<Self>, mpsc::UnboundedReceiver<StartTask>) {
         let (client_tasks, started) = mpsc::unbounded_channel();
         let host = Self {
-            pools: Pools::new(options.id),
+            pools: Pools::new(options.id, &options.executor),
             options,
             kind,
             address: OnceLock::new(),
@@ -236,7 +236,7 @@ impl HostShared {
         self.woken.notify_one();
     }
 
-    /// Closes the pools and the remaining groups, and publishes `reason`. Call this after the event loop has ended, and
+    /// Closes the remaining groups and the pools, and publishes `reason`. Call this after the event loop has ended, and
     /// the transport is closed.
     pub(crate) fn close(&self, reason: ServerError) {
         self.stop();
@@ -244,10 +244,10 @@ impl HostShared {
         // published.
         let unstarted = std::mem::take(&mut lock(&self.work).opened);
         drop(unstarted);
-        self.pools.close();
         // Groups remain if the host could not start, has panicked, or has stopped together with its only group.
         let remaining: Vec<GroupId> = self.groups().iter_mut().map(|(group, _)| group).collect();
         remaining.into_iter().for_each(|group| self.close_group(group, reason.clone()));
+        self.pools.close();
         drop(self.end.set(reason));
     }
 

@@ -11,11 +11,12 @@
 use std::future::poll_fn;
 use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 use std::task::{Poll, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::task::yield_now;
 
 use crate::error::Error;
+use crate::executor::Executor;
 use crate::policy::read_scheduler::{Place, ReadScheduler};
 use crate::threads::lock;
 
@@ -27,6 +28,7 @@ pub(crate) struct Reads {
     pause_ended: Condvar,
     /// The error for reads that would have to wait after the replica has ended.
     end: OnceLock<Error>,
+    pub(super) executor: Executor,
 }
 
 /// The thread on which a read runs.
@@ -45,6 +47,10 @@ struct WaitingRead<'a> {
 }
 
 impl Reads {
+    pub(super) fn new(executor: Executor) -> Self {
+        Self { executor, ..Self::default() }
+    }
+
     /// Waits until the read may run, and returns the result of `try_lock`, which is `None` while the state is being
     /// changed. Fails once `check_wait` rejects the time that the read has waited.
     pub(crate) async fn wait<T>(
@@ -66,7 +72,7 @@ impl Reads {
             return state;
         }
 
-        let start = Instant::now();
+        let start = self.executor.now();
         let read = WaitingRead { reads: self, place: lock(&self.scheduler).join(client, start) };
         loop {
             // No timer renews a slice. The first waiting read does, after it has let the thread serve its sockets.
@@ -81,16 +87,16 @@ impl Reads {
             if let Some(error) = self.end.get() {
                 return Err(error.clone());
             }
-            check_wait(start.elapsed())?;
+            check_wait(self.executor.now() - start)?;
             read.sleep().await;
         }
     }
 
     /// Runs a read of a [shared thread](Reader::SharedThread), and counts its time.
     pub(crate) fn run_in_slice<R>(&self, read: impl FnOnce() -> R) -> R {
-        let start = Instant::now();
+        let start = self.executor.now();
         let result = read();
-        lock(&self.scheduler).count_read(start.elapsed());
+        lock(&self.scheduler).count_read(self.executor.now() - start);
         result
     }
 
@@ -98,17 +104,17 @@ impl Reads {
     /// would never learn of its end.
     pub(crate) fn run_task<R>(&self, task: impl FnOnce() -> R) -> R {
         let mut scheduler = lock(&self.scheduler);
-        let pause = scheduler.begin_pause(Instant::now());
+        let pause = scheduler.begin_pause(self.executor.now());
         // Tasks that follow each other without a gap would starve the reads.
         if let Some(pause) = pause {
             let paused = self.pause_ended.wait_timeout_while(scheduler, pause, |scheduler| scheduler.is_pause_needed());
             scheduler = paused.unwrap_or_else(PoisonError::into_inner).0;
         }
-        scheduler.begin_task(Instant::now());
+        scheduler.begin_task(self.executor.now());
         drop(scheduler);
 
         let result = task();
-        self.update(|scheduler| scheduler.end_task(Instant::now()));
+        self.update(|scheduler| scheduler.end_task(self.executor.now()));
         result
     }
 
@@ -170,6 +176,7 @@ impl Drop for WaitingRead<'_> {
 mod tests {
     use std::pin::pin;
     use std::task::Context;
+    use std::time::Instant;
 
     use super::*;
 

@@ -8,6 +8,8 @@
 //! If slow tasks have just filled a pool, the waiting ones may hang too. Each of them would need another second to be
 //! detected. So all replacements are available at once for a while, and the delay does not grow with the number of
 //! groups that hang.
+//!
+//! On virtual time, a pool has no threads. A timer runs each task instead.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -22,6 +24,7 @@ use tokio::sync::oneshot;
 use tracing::{Span, warn};
 
 use crate::error::ServerError;
+use crate::executor::Executor;
 use crate::threads::{lock, spawn_thread};
 
 /// One pool per kind of work, so that long tasks do not delay short ones.
@@ -45,6 +48,7 @@ pub(crate) struct Pool {
     name: &'static str,
     /// The most threads, without the replacements for slow ones.
     size_max: usize,
+    executor: Executor,
     state: Mutex<State>,
 }
 
@@ -78,14 +82,15 @@ struct Running {
 type Task = Box<dyn FnOnce() + Send>;
 
 impl Pools {
-    pub(crate) fn new(server: NodeId) -> Self {
+    pub(crate) fn new(server: NodeId, executor: &Executor) -> Self {
+        let pool = |name, size_max| Pool::new(server, name, size_max, executor.clone());
         let cores = thread::available_parallelism().map_or(1, usize::from).max(COMPUTING_THREADS_MIN);
         Self {
-            machine: Pool::new(server, "machine", cores),
-            decode: Pool::new(server, "decode", cores),
-            snapshot: Pool::new(server, "snapshot", cores),
-            storage: Pool::new(server, "storage", DISK_THREADS),
-            writer: Pool::new(server, "writer", DISK_THREADS),
+            machine: pool("machine", cores),
+            decode: pool("decode", cores),
+            snapshot: pool("snapshot", cores),
+            storage: pool("storage", DISK_THREADS),
+            writer: pool("writer", DISK_THREADS),
         }
     }
 
@@ -105,14 +110,14 @@ impl Pools {
 }
 
 impl Pool {
-    fn new(server: NodeId, name: &'static str, size_max: usize) -> Arc<Self> {
-        Arc::new(Self { server, name, size_max, state: Mutex::default() })
+    fn new(server: NodeId, name: &'static str, size_max: usize, executor: Executor) -> Arc<Self> {
+        Arc::new(Self { server, name, size_max, executor, state: Mutex::default() })
     }
 
     /// Returns a pool for the writes of a storage that has no host. Nobody would close it later, so it starts closed:
     /// its thread ends whenever it has no task.
     pub(crate) fn without_host(server: NodeId) -> Arc<Self> {
-        let pool = Self::new(server, "writer", 1);
+        let pool = Self::new(server, "writer", 1, Executor::Threads);
         pool.close();
         pool
     }
@@ -121,7 +126,11 @@ impl Pool {
     pub(crate) fn run(self: &Arc<Self>, group: GroupId, task: Task) {
         let mut state = lock(&self.state);
         state.queue.push_back((group, task));
-        if let Some(thread) = state.idle.pop() {
+        if let Executor::Virtual(time) = &self.executor {
+            drop(state);
+            let pool = self.clone();
+            time.after_delay(move || pool.run_next_in_place());
+        } else if let Some(thread) = state.idle.pop() {
             // The thread needs the lock as soon as it wakes.
             drop(state);
             thread.unpark();
@@ -154,6 +163,20 @@ impl Pool {
         state.queue.is_empty() && state.running.is_empty()
     }
 
+    /// On virtual time, runs all waiting tasks now. Call this before you block on one: its timer could not fire then.
+    pub(crate) fn skip_delays(&self) {
+        while self.executor.is_virtual() && !self.is_idle() {
+            self.run_next_in_place();
+        }
+    }
+
+    /// Runs the first waiting task on the calling thread.
+    fn run_next_in_place(&self) {
+        // `skip_delays` may have been faster than the timer.
+        let Some((_, task)) = lock(&self.state).queue.pop_front() else { return };
+        drop(catch_unwind(AssertUnwindSafe(task)));
+    }
+
     /// Marks the tasks that have become slow, and starts threads in their place.
     fn tick(self: &Arc<Self>, now: Instant, groups: usize) {
         let state = &mut *lock(&self.state);
@@ -178,6 +201,8 @@ impl Pool {
 
     /// Lets the threads end after the remaining tasks.
     fn close(&self) {
+        // On virtual time, the runtime may end next, and drop the timers.
+        self.skip_delays();
         let mut state = lock(&self.state);
         state.is_closed = true;
         state.idle.drain(..).for_each(|thread| thread.unpark());
@@ -291,7 +316,7 @@ mod tests {
 
     #[test]
     fn threads_that_hang_are_replaced_at_once_up_to_a_limit() {
-        let pool = Pool::new(NodeId(1), "test", 1);
+        let pool = Pool::new(NodeId(1), "test", 1, Executor::Threads);
         let gate = Arc::new(RwLock::new(()));
         let closed = gate.write().unwrap();
         let (begin, begun) = mpsc::channel();

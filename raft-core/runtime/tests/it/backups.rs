@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex};
 use raft_core::{Bytes, Digest, Entry, LogIndex, MemStorage, Message, NodeId, StateMachine as _, Storage};
 use raft_runtime::{
     BackendChange, BackupError, BackupInfo, BlockingBackend, BlockingStorage, Builder, Cause, OpenStorage, Raft,
-    RaftOptions, Replicated as _, ServerError, StorageContext,
+    Replicated as _, ServerError, StorageContext,
 };
 use raft_suite::short_hash;
 
-use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, status, three};
+use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, status, three, virtual_options};
 
 /// A database that fails after a number of commits.
 #[derive(Clone, Default)]
@@ -69,7 +69,7 @@ impl OpenStorage for Chained {
 }
 
 fn builder<S: OpenStorage>(id: u32, storage: S) -> Builder<Journal, S> {
-    Raft::builder(RaftOptions::new(id, [(1, "one"), (2, "two"), (3, "three")])).storage(storage)
+    Raft::builder(virtual_options(id, 3)).storage(storage)
 }
 
 async fn start(id: u32, storage: impl OpenStorage) -> Result<Raft<Journal>, ServerError> {
@@ -103,7 +103,7 @@ async fn continue_from(backup: &Path, storage: impl OpenStorage + Clone, number:
     (journal(&raft).await, path)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_backup_moves_between_storages_with_and_without_hash_chains() {
     let dir = tempfile::tempdir().unwrap();
     let known = |previous: &Digest, it: &Entry| previous.link(it.index, it.term, it.payload.kind(), it.payload.bytes());
@@ -119,7 +119,7 @@ async fn a_backup_moves_between_storages_with_and_without_hash_chains() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn m12_an_imported_state_does_not_have_the_index_of_a_first_no_op() {
     let storage = Chained(Arc::default(), short_hash);
     builder(1, storage.clone()).import(raft_typed::Typed::new(Journal::default())).await.unwrap();
@@ -127,7 +127,7 @@ async fn m12_an_imported_state_does_not_have_the_index_of_a_first_no_op() {
     assert_eq!(imported.snapshot_meta().unwrap().last_included_index, LogIndex(2));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn d16_no_server_starts_with_a_part_of_a_backup() {
     let dir = tempfile::tempdir().unwrap();
     let backup = back_up(dir.path(), true).await;
@@ -147,7 +147,7 @@ async fn d16_no_server_starts_with_a_part_of_a_backup() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn d16_a_refused_restore_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let backup = back_up(dir.path(), false).await;
@@ -165,7 +165,7 @@ async fn d16_a_refused_restore_changes_nothing() {
     assert!(*database.values.lock().unwrap() == before);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn d16_a_failed_backup_leaves_no_file_and_keeps_the_old_one() {
     let dir = tempfile::tempdir().unwrap();
     let (_cluster, _, follower) = three().await;
@@ -177,7 +177,7 @@ async fn d16_a_failed_backup_leaves_no_file_and_keeps_the_old_one() {
     assert_eq!(std::fs::read_to_string(dir.path().join("old")).unwrap(), "monday");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_without_a_leader_saves_what_it_has_applied() {
     let dir = tempfile::tempdir().unwrap();
     let [fresh, old] = ["fresh", "old"].map(|name| dir.path().join(name));

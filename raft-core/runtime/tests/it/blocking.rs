@@ -11,7 +11,7 @@ use crate::support::{Command, HangingRead, Journal, PATIENCE, next, status, wait
 #[tokio::test]
 async fn a6_a_kept_status_does_not_block_the_server() {
     let cluster = TestCluster::start(1, Journal::default).await;
-    let leader = cluster.leader().await;
+    let leader = cluster.leader().await.with_timeout(PATIENCE);
     let mut status = leader.status();
     let applied = leader.inbox().applied();
     let kept = [status.wait_for(Option::is_some).await.unwrap(), status.borrow()];
@@ -49,7 +49,7 @@ async fn a8_a_read_ends_although_a_command_hangs() {
     assert!(matches!(read, Ok(Err(Error::Stopped(ServerError::ShutDown)))), "{read:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a8_a_wait_for_a_status_ends_with_its_server() {
     let cluster = TestCluster::start(1, Journal::default).await;
     let mut status = cluster.server(1).status();

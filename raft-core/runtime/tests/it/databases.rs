@@ -14,8 +14,8 @@ use raft_runtime::{
 };
 use raft_typed::codec;
 
-use crate::hosts::{Disks, Network};
-use crate::support::{HangingRead, PATIENCE, TAIL_ENTRIES, next, status, wait_until};
+use crate::hosts::Disks;
+use crate::support::{HangingRead, PATIENCE, TAIL_ENTRIES, next, status, virtual_network, virtual_options, wait_until};
 
 /// The file of a database. Only one connection can have it open.
 #[derive(Default)]
@@ -192,7 +192,7 @@ async fn fill(raft: &Raft<OnDisk<Table>>) -> Vec<u64> {
     rows
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn s12_a_restart_applies_nothing_again_and_a_new_server_gets_a_snapshot() {
     let (mut cluster, file) = start(1).await;
     let rows = fill(&cluster.leader().await.with_timeout(PATIENCE)).await;
@@ -203,7 +203,7 @@ async fn s12_a_restart_applies_nothing_again_and_a_new_server_gets_a_snapshot() 
     assert_eq!([1, 2].map(|id| file(NodeId(id)).lock().unwrap().applied), [rows.len() as u64, 0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a1_a_database_that_replays_lost_transactions_differently_serves_nothing() {
     let (mut cluster, file) = start(1).await;
     let file = file(NodeId(1));
@@ -217,13 +217,13 @@ async fn a1_a_database_that_replays_lost_transactions_differently_serves_nothing
     assert_eq!(cluster.restart(1).await.with_timeout(PATIENCE).read(Table::rows).await.unwrap(), [100]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn s12_a_full_database_stops_only_its_server() {
     let (mut cluster, file) = start(3).await;
     let leader = cluster.leader().await.with_timeout(PATIENCE);
     let full = cluster.server(next(leader.id()));
     let mut rows = full.watch(Table::rows);
-    assert_eq!(rows.next().await.unwrap(), []);
+    assert_eq!(rows.next().await.unwrap(), [0_u64; 0]);
     file(full.id()).lock().unwrap().is_full = true;
     leader.write(1).await.unwrap();
     let result = rows.next().await;
@@ -247,7 +247,7 @@ async fn a6_the_reads_of_a_database_with_a_reader_run_beside_writes() {
     assert_eq!(cluster.restart(1).await.read_local(Table::rows).await.unwrap(), [1]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn d17_a_database_at_its_quota_accepts_only_deletes() {
     let file = SharedFile::default();
     let configure = |options: &mut RaftOptions| options.limits.max_state_bytes = Some(1000);
@@ -264,7 +264,7 @@ async fn d17_a_database_at_its_quota_accepts_only_deletes() {
     assert_eq!(raft.read(Table::rows).await.unwrap(), [3]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn s13_a_backup_of_a_database_begins_a_snapshot_and_is_restored() {
     let (cluster, _) = start(1).await;
     let dir = tempfile::tempdir().unwrap();
@@ -275,13 +275,13 @@ async fn s13_a_backup_of_a_database_begins_a_snapshot_and_is_restored() {
 
     let storage = KeptStorage::default();
     let file = SharedFile::default();
-    let builder = || Raft::builder(RaftOptions::new(1, [(1, "here")])).storage(storage.clone());
+    let builder = || Raft::builder(virtual_options(1, 1)).storage(storage.clone());
     builder().restore(&path, Table::on_disk(file.clone())).await.unwrap();
     let restored = builder().transport(|_| Ok(Vec::new())).start(Table::on_disk(file)).await.unwrap();
     assert_eq!(restored.with_timeout(PATIENCE).read(Table::rows).await.unwrap(), rows);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a5_a_database_rolls_back_and_applies_the_other_commands_once() {
     let (mut cluster, _) = start(3).await;
     let raft = cluster.leader().await.with_timeout(PATIENCE);
@@ -311,7 +311,7 @@ async fn a8_a_shutdown_reports_a_database_that_stays_busy() {
     assert!(matches!(raft.closed().await, ServerError::ShutDown));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a5_an_error_of_a_database_names_its_step_which_an_option_skips() {
     let fail = async |skip| {
         let file = SharedFile::default();
@@ -329,18 +329,18 @@ async fn a5_an_error_of_a_database_names_its_step_which_an_option_skips() {
     assert_eq!(raft.read(Table::rows).await.unwrap(), [2]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a5_a_database_whose_deadline_panics_continues() {
     let (mut cluster, _) = start(1).await;
     cluster.server(1).with_timeout(PATIENCE).write(ENDLESS).await.unwrap();
     let raft = cluster.restart(1).await.with_timeout(PATIENCE);
     raft.write(DELETE).await.unwrap();
-    assert_eq!(raft.read(Table::rows).await.unwrap(), []);
+    assert_eq!(raft.read(Table::rows).await.unwrap(), [0_u64; 0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_delete_clears_the_database_of_an_open_or_a_closed_group() {
-    let host = Network::default().start(1, &Disks::default(), Duration::from_millis(300)).await;
+    let host = virtual_network().start(1, &Disks::default()).await;
     for (id, is_closed) in [(1, false), (2, true)] {
         let file = SharedFile::default();
         let raft = host.create(id, [(1, 1)], Table::on_disk(file.clone())).await.unwrap();
@@ -354,9 +354,9 @@ async fn a_delete_clears_the_database_of_an_open_or_a_closed_group() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_delete_keeps_the_foreign_database_of_a_cancelled_open() {
-    let host = Network::default().start(1, &Disks::default(), Duration::from_millis(300)).await;
+    let host = virtual_network().start(1, &Disks::default()).await;
     let [own, foreign]: [SharedFile; 2] = Default::default();
     for (id, file) in [(1, &own), (2, &foreign)] {
         let raft = host.create(id, [(1, 1)], Table::on_disk(file.clone())).await.unwrap();
@@ -372,9 +372,9 @@ async fn a_delete_keeps_the_foreign_database_of_a_cancelled_open() {
     assert_eq!([own, foreign].map(|file| file.lock().unwrap().rows.len()), [0, 1]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn s12_only_one_of_two_groups_gets_a_shared_database() {
-    let host = Network::default().start(1, &Disks::default(), Duration::from_millis(300)).await;
+    let host = virtual_network().start(1, &Disks::default()).await;
     let file = SharedFile::default();
     let create = |id: u64| host.create(id, [(1, 1)], Table::on_disk(file.clone()));
     // This database allows only one connection at a time.
@@ -386,10 +386,10 @@ async fn s12_only_one_of_two_groups_gets_a_shared_database() {
     assert_eq!(file.lock().unwrap().rows.len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_delete_after_a_restart_leaves_a_database_only_on_request() {
     let disks = Disks::default();
-    let start = async || Network::default().start(1, &disks, Duration::from_millis(300)).await;
+    let start = async || virtual_network().start(1, &disks).await;
     let host = start().await;
     let [cleared, kept]: [SharedFile; 2] = Default::default();
     for (id, file) in [(1, &cleared), (2, &kept)] {

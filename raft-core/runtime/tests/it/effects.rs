@@ -1,12 +1,12 @@
 //! Watches, leadership and timers.
 
 use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_core::error::Refusal;
 use raft_runtime::{Application, Error, LogTime, Rejection, ServerError, TestCluster};
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, next, status, three, wait_until};
 
@@ -36,7 +36,7 @@ impl Application for Alarm {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a8_a_watch_of_nan_waits_for_an_entry() {
     let cluster = TestCluster::start(1, Journal::default).await;
     let raft = cluster.leader().await.with_timeout(PATIENCE);
@@ -48,7 +48,7 @@ async fn a8_a_watch_of_nan_waits_for_an_entry() {
     assert_eq!(timeout(PATIENCE, watch.next()).await.unwrap().unwrap().1, 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_yields_only_changes_and_ends_with_its_server() {
     let (_cluster, leader, follower) = three().await;
     let mut length = follower.watch(|journal| journal.0.len());
@@ -63,7 +63,7 @@ async fn a_watch_yields_only_changes_and_ends_with_its_server() {
     assert!(matches!(result, Err(Error::Stopped(ServerError::ShutDown))), "{result:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_sees_a_change_that_arrives_in_a_snapshot() {
     let mut cluster = TestCluster::start(1, Journal::default).await;
     let leader = cluster.leader().await.with_timeout(PATIENCE);
@@ -80,7 +80,7 @@ async fn a_watch_sees_a_change_that_arrives_in_a_snapshot() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_write_of_a_deposed_leader_is_refused() {
     let (cluster, leader, follower) = three().await;
     let first = leader.leadership().await.unwrap();
@@ -105,14 +105,14 @@ async fn the_write_of_a_deposed_leader_is_refused() {
     assert_eq!(journal(&follower).await, [1, 2]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_stops_ends_the_wait_for_its_leadership() {
     let (_cluster, _, follower) = three().await;
     let (result, _) = tokio::join!(follower.leadership(), follower.shutdown());
     assert!(matches!(result, Err(Error::Stopped(ServerError::ShutDown))), "{result:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_timer_fires_once_and_not_early_after_a_failover_and_a_restart() {
     let mut cluster = TestCluster::start(3, Alarm::default).await;
     let leader = cluster.leader().await.with_timeout(PATIENCE);
@@ -127,7 +127,7 @@ async fn a_timer_fires_once_and_not_early_after_a_failover_and_a_restart() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_test_advances_the_time_also_across_a_restart() {
     let mut cluster = TestCluster::start(1, Alarm::default).await;
     cluster.server(1).with_timeout(PATIENCE).write(Duration::from_secs(3600)).await.unwrap();
@@ -138,7 +138,7 @@ async fn a_test_advances_the_time_also_across_a_restart() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_advanced_time_reaches_a_state_without_a_timer_and_outlasts_the_leader() {
     let mut cluster = TestCluster::start(1, Alarm::default).await;
     let hour = Duration::from_secs(3600);

@@ -8,7 +8,7 @@ use raft_runtime::{Error, Raft, RaftOptions, Rejection, ServerError, StorageCont
 
 use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, status, three, wait_until};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_without_a_leader_is_not_applied() {
     let (cluster, _, follower) = three().await;
     isolate(&cluster, &follower).await;
@@ -19,7 +19,7 @@ async fn a_request_without_a_leader_is_not_applied() {
     assert_eq!(follower.write(Command::Push(2)).await.unwrap(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refused_request_is_not_applied() {
     let (_cluster, _, follower) = three().await;
     let result = follower.write(Command::PushPadded(1, Bytes::from(vec![0; 8 << 20]))).await;
@@ -29,7 +29,7 @@ async fn a_refused_request_is_not_applied() {
     assert_eq!(follower.write(Command::Push(2)).await.unwrap(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_in_the_log_of_an_isolated_leader_has_an_unknown_outcome() {
     let (cluster, leader, _) = three().await;
     cluster.partition([leader.id()]);
@@ -41,7 +41,7 @@ async fn a_write_in_the_log_of_an_isolated_leader_has_an_unknown_outcome() {
 }
 
 /// The follower sends its write, receives nothing for a while, and then needs a snapshot.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_that_arrives_within_a_snapshot_loses_its_reply() {
     let (cluster, leader, follower) = three().await;
     // Before its first write, a follower needs a response from the leader.
@@ -52,7 +52,7 @@ async fn a_write_that_arrives_within_a_snapshot_loses_its_reply() {
     let index = leader.inbox().inspect(|server| server.status().last_applied).await.unwrap();
     let compact = async || {
         for _ in 0..20 {
-            leader.write(Command::PushPadded(1, Bytes::from(vec![0; 100_000]))).await.unwrap();
+            leader.write(Command::Push(1)).await.unwrap();
         }
         leader.snapshot().await.unwrap();
         status(&leader).first_index > index
@@ -64,7 +64,7 @@ async fn a_write_that_arrives_within_a_snapshot_loses_its_reply() {
     assert_eq!(journal(&follower).await.iter().filter(|number| **number == 0).count(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stopped_server_refuses_all_requests() {
     let (cluster, _, follower) = three().await;
     isolate(&cluster, &follower).await;
@@ -86,14 +86,22 @@ async fn a_stopped_server_refuses_all_requests() {
 async fn a_timeout_holds_while_the_state_machine_is_busy() {
     let cluster = TestCluster::start(1, Journal::default).await;
     let raft = cluster.leader().await;
-    assert_eq!(journal(&raft).await, []);
-    let written = raft.with_timeout(SHORT * 10).write(Command::Sleep(SHORT * 40)).await;
-    assert!(matches!(written, Err(Error::OutcomeUnknown)), "{written:?}");
-    let read = raft.with_timeout(SHORT).read_local(|_| ()).await;
-    assert!(matches!(read, Err(Error::NotApplied(Rejection::Timeout))), "{read:?}");
+    let hasty = raft.with_timeout(SHORT);
+    // On a busy machine, a write can time out before it is in the log, and a read can run before the command.
+    wait_until("a write times out in the log", async || match hasty.write(Command::Sleep(10 * PATIENCE)).await {
+        Err(Error::OutcomeUnknown) => true,
+        Err(Error::NotApplied(Rejection::Timeout)) => false,
+        other => panic!("{other:?}"),
+    })
+    .await;
+    wait_until("a read times out", async || {
+        matches!(hasty.read_local(|_| ()).await, Err(Error::NotApplied(Rejection::Timeout)))
+    })
+    .await;
+    cluster.stop(1).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_query_that_panics_fails_alone() {
     let (_cluster, _, follower) = three().await;
     let (failed, other) = tokio::join!(follower.read::<()>(|_| panic!("my query")), follower.read(|it| it.0.len()));
@@ -103,7 +111,7 @@ async fn a_query_that_panics_fails_alone() {
     assert_eq!(follower.write(Command::Push(1)).await.unwrap(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn p5_a_command_that_panics_stops_the_server() {
     let cluster = TestCluster::start(1, Journal::default).await;
     let raft = cluster.leader().await.with_timeout(PATIENCE);

@@ -8,24 +8,26 @@ use raft_core::message::Body;
 use raft_core::{Message, NodeId};
 use raft_runtime::{
     Application, BackupError, Error, Group, GroupError, GroupId, Host, HostStorage as _, HostTransport, Raft,
-    RaftOptions, ServerError,
+    ServerError,
 };
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::hosts::{Disks, Network};
-use crate::support::{Command, HangingRead, Journal, PATIENCE, journal, status, wait_until};
+use crate::support::{
+    Command, HangingRead, Journal, PATIENCE, journal, status, virtual_network, virtual_options, wait_until,
+};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn groups_keep_their_own_states_through_snapshots_and_a_restart() {
-    let network = Network::default();
+    let network = virtual_network();
     let disks: [Disks; 3] = Default::default();
     for round in 1..=2 {
         let mut hosts = Vec::new();
         let mut replicas = Vec::new();
         for (id, disks) in (1..).zip(&disks) {
-            let host = network.start(id, disks, TIMEOUT).await;
+            let host = network.start(id, disks).await;
             assert_eq!(host.groups().len(), 4 * (round - 1));
             for group in 1..=4 {
                 replicas.push(if round == 1 {
@@ -53,12 +55,12 @@ async fn groups_keep_their_own_states_through_snapshots_and_a_restart() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_group_moves_away_is_deleted_and_can_only_join_again() {
-    let network = Network::default();
+    let network = virtual_network();
     let disks = Disks::default();
-    let first = network.start(1, &disks, TIMEOUT).await;
-    let second = network.start(2, &Disks::default(), TIMEOUT).await;
+    let first = network.start(1, &disks).await;
+    let second = network.start(2, &Disks::default()).await;
     let old = create(&first, 5, &[1]).await;
     let new = open(&second, 5).await;
     let incarnation = status(&old).incarnation;
@@ -70,38 +72,38 @@ async fn a_group_moves_away_is_deleted_and_can_only_join_again() {
     assert_eq!(first.groups(), []);
     first.shutdown().await.unwrap();
 
-    let first = network.start(1, &disks, TIMEOUT).await;
+    let first = network.start(1, &disks).await;
     assert!(matches!(refusal(&first, 5, 1).await, ServerError::Group(GroupError::Deleted { .. })));
     let returned = open(&first, 5).await;
     new.add_member(1, "1").await.unwrap();
     assert_eq!(journal(&returned).await, [1]);
     assert_ne!(status(&returned).incarnation, incarnation);
     first.shutdown().await.unwrap();
-    assert_eq!(journal(&open(&network.start(1, &disks, TIMEOUT).await, 5).await).await, [1]);
+    assert_eq!(journal(&open(&network.start(1, &disks).await, 5).await).await, [1]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn m12_open_continues_a_creation_but_never_begins_one() {
-    let network = Network::default();
+    let network = virtual_network();
     let disks = Disks::default();
-    let first = network.start(1, &disks, TIMEOUT).await;
+    let first = network.start(1, &disks).await;
     create(&first, 1, &[1, 2]).await;
     first.shutdown().await.unwrap();
-    let first = network.start(1, &disks, TIMEOUT).await;
+    let first = network.start(1, &disks).await;
     let [continued, empty] = [open(&first, 1).await, open(&first, 2).await];
-    let second = network.start(2, &Disks::default(), TIMEOUT).await;
+    let second = network.start(2, &Disks::default()).await;
     create(&second, 1, &[1, 2]).await;
     continued.write(Command::Push(1)).await.unwrap();
     assert_eq!((status(&empty).term.0, status(&empty).members), (0, Vec::new()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn c7_one_group_is_restored_or_recovered_only_after_the_other_hosts_have_closed_it() {
     let dir = tempfile::tempdir().unwrap();
     let backup = dir.path().join("backup");
-    let network = Network::default();
-    let first = network.start(1, &Disks::default(), TIMEOUT).await;
-    let second = network.start(2, &Disks::default(), TIMEOUT).await;
+    let network = virtual_network();
+    let first = network.start(1, &Disks::default()).await;
+    let second = network.start(2, &Disks::default()).await;
     let (own, other) = tokio::join!(create(&first, 1, &[1, 2]), create(&second, 1, &[1, 2]));
     own.write(Command::Push(1)).await.unwrap();
     own.backup(&backup).await.unwrap();
@@ -127,11 +129,11 @@ async fn c7_one_group_is_restored_or_recovered_only_after_the_other_hosts_have_c
     assert_eq!([journal(&added).await, journal(&copy.with_timeout(PATIENCE)).await], [[1], [1]]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_preferred_leader_changes_while_the_group_runs() {
-    let network = Network::default();
-    let first = network.start(1, &Disks::default(), TIMEOUT).await;
-    let second = network.start(2, &Disks::default(), TIMEOUT).await;
+    let network = virtual_network();
+    let first = network.start(1, &Disks::default()).await;
+    let second = network.start(2, &Disks::default()).await;
     let group = Group::new(1).prefer_leader(1);
     let replicas = [create(&first, group.clone(), &[1, 2]).await, create(&second, group, &[1, 2]).await];
     replicas[0].transfer_leadership(Some(NodeId(1))).await.unwrap();
@@ -139,12 +141,12 @@ async fn the_preferred_leader_changes_while_the_group_runs() {
     wait_until("server 2 leads", async || second.status().leading == 1).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn m7_each_write_on_a_server_that_is_removed_gets_a_true_answer() {
-    let network = Network::default();
+    let network = virtual_network();
     let mut replicas = Vec::new();
     for id in 1..=3 {
-        replicas.push(create(&network.start(id, &Disks::default(), 10 * TIMEOUT).await, 1, &[1, 2, 3]).await);
+        replicas.push(create(&network.start(id, &Disks::default()).await, 1, &[1, 2, 3]).await);
     }
     replicas[0].transfer_leadership(Some(NodeId(1))).await.unwrap();
     replicas[2].write(Command::Push(0)).await.unwrap();
@@ -167,7 +169,7 @@ async fn m7_each_write_on_a_server_that_is_removed_gets_a_true_answer() {
     assert_eq!(journal(&replicas[0]).await.len(), 1 + acknowledged);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn v1_a_group_can_begin_with_the_version_of_the_previous_release() {
     #[derive(Clone, serde::Serialize, serde::Deserialize)]
     struct Release<const VERSION: u32>;
@@ -180,7 +182,7 @@ async fn v1_a_group_can_begin_with_the_version_of_the_previous_release() {
         }
         fn apply(&mut self, (): ()) {}
     }
-    let host = Network::default().start(1, &Disks::default(), TIMEOUT).await;
+    let host = virtual_network().start(1, &Disks::default()).await;
     let group = |version| Group::new(1).type_name("Release").initial_version(version);
     let new = host.create(group(1), [(1, 1)], Release::<2>).await.unwrap().with_timeout(PATIENCE);
     new.write(()).await.unwrap();
@@ -189,7 +191,7 @@ async fn v1_a_group_can_begin_with_the_version_of_the_previous_release() {
     assert!(host.create(Group::new(2).initial_version(3), [(1, 1)], Release::<2>).await.is_err());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_mistake_has_its_error_and_changes_no_data() {
     #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
     struct Text(String);
@@ -199,7 +201,7 @@ async fn each_mistake_has_its_error_and_changes_no_data() {
         fn apply(&mut self, _: bool) {}
     }
     let disks = Disks::default();
-    let host = Network::default().start(1, &disks, TIMEOUT).await;
+    let host = virtual_network().start(1, &disks).await;
     let raft = create(&host, 1, &[1]).await;
     raft.write(Command::Push(1)).await.unwrap();
     assert!(matches!(refusal(&host, 1, 1).await, ServerError::Group(GroupError::AlreadyOpen { .. })));
@@ -220,7 +222,7 @@ async fn each_mistake_has_its_error_and_changes_no_data() {
     assert_eq!(journal(&host.get(1).unwrap().with_timeout(PATIENCE)).await, [1], "the group runs without a handle");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn another_type_with_the_same_encoding_is_refused() {
     #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
     struct Forgetful(Vec<u64>);
@@ -229,7 +231,7 @@ async fn another_type_with_the_same_encoding_is_refused() {
         type Reply = ();
         fn apply(&mut self, _: Command) {}
     }
-    let host = Network::default().start(1, &Disks::default(), TIMEOUT).await;
+    let host = virtual_network().start(1, &Disks::default()).await;
     let raft = create(&host, 1, &[1]).await;
     raft.write(Command::Push(1)).await.unwrap();
     raft.shutdown().await.unwrap();
@@ -238,9 +240,9 @@ async fn another_type_with_the_same_encoding_is_refused() {
     assert_eq!(journal(&open(&host, 1).await).await, [1]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn p5_a_panic_stops_only_its_group() {
-    let host = Network::default().start(1, &Disks::default(), TIMEOUT).await;
+    let host = virtual_network().start(1, &Disks::default()).await;
     let alone = |id: u64| create(&host, id, &[1]);
     let (in_apply, on_loop, healthy) = tokio::join!(alone(1), alone(2), alone(3));
     in_apply.write(Command::Panic).await.unwrap_err();
@@ -255,7 +257,7 @@ async fn p5_a_panic_stops_only_its_group() {
 /// On a small machine, these groups occupy all threads of the pool.
 #[tokio::test]
 async fn a6_groups_that_hang_stop_no_other_and_their_delete_times_out() {
-    let host = Network::default().start(1, &Disks::default(), Duration::from_millis(45)).await;
+    let host = Network::with_threads(Duration::from_millis(45)).start(1, &Disks::default()).await;
     let mut hanging = Vec::new();
     for id in 1..=4 {
         let raft = create(&host, id, &[1]).await;
@@ -280,7 +282,7 @@ async fn a6_groups_that_hang_stop_no_other_and_their_delete_times_out() {
 #[tokio::test]
 async fn a6_a_storage_that_hangs_while_it_opens_stops_no_other_group() {
     let disks = Disks::default();
-    let host = Network::default().start(1, &disks, TIMEOUT).await;
+    let host = Network::with_threads(Duration::from_millis(300)).start(1, &disks).await;
     let hang = hang_group_1(&disks);
     let meanwhile = async {
         create(&host, 2, &[1]).await.write(Command::Push(1)).await.unwrap();
@@ -294,7 +296,7 @@ async fn a8_a_shutdown_waits_for_an_open_or_a_delete_and_reports_one_that_hangs(
     let scenario = async |deletes| {
         let mut disks = Disks::default();
         let hang = hang_group_1(&disks);
-        let host = Network::default().start(1, &disks, Duration::from_millis(15)).await;
+        let host = Network::with_threads(Duration::from_millis(15)).start(1, &disks).await;
         if deletes {
             host.force_delete(1).await.unwrap_err();
             wait_until("the delete begins", async || !disks.open().unwrap().deleted.is_empty()).await;
@@ -309,7 +311,7 @@ async fn a8_a_shutdown_waits_for_an_open_or_a_delete_and_reports_one_that_hangs(
     tokio::join!(scenario(false), scenario(true));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn m12_no_message_creates_a_group_and_a_deleted_one_cannot_greet() {
     struct Recorder(UnboundedSender<(GroupId, Message)>);
     impl HostTransport for Recorder {
@@ -318,7 +320,7 @@ async fn m12_no_message_creates_a_group_and_a_deleted_one_cannot_greet() {
         }
     }
     let (sender, mut sent) = unbounded_channel();
-    let options = RaftOptions::new(1, [(1, "1"), (2, "2")]);
+    let options = virtual_options(1, 2);
     let host = Host::start(options, Disks::default(), |_| Ok(Recorder(sender))).await.unwrap();
     let mut next = async |is_wanted: fn(&Body) -> bool| loop {
         let (group, message) = timeout(PATIENCE, sent.recv()).await.unwrap().unwrap();
@@ -357,5 +359,3 @@ async fn open(host: &Host<Disks>, group: u64) -> Raft<Journal> {
 async fn refusal(host: &Host<Disks>, group: u64, member: u32) -> ServerError {
     host.create(group, [(member, member)], Journal::default()).await.unwrap_err()
 }
-
-const TIMEOUT: Duration = Duration::from_millis(300);

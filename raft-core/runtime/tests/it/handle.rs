@@ -6,9 +6,12 @@ use raft_core::status::{Readiness, RoleName};
 use raft_core::{LogIndex, MemStorage, NodeId};
 use raft_runtime::{Raft, RaftOptions, ServerError, StorageContext, TestCluster};
 
-use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, next, status, three, wait_until};
+use crate::support::{
+    Command, Journal, PATIENCE, SHORT, isolate, journal, next, paused_runtime, status, three, virtual_options,
+    wait_until,
+};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_writes_reads_and_compacts() {
     let (_cluster, leader, follower) = three().await;
     assert_eq!(follower.write(Command::Push(7)).await.unwrap(), 1);
@@ -22,7 +25,7 @@ async fn a_follower_writes_reads_and_compacts() {
     assert_eq!(follower.address(), Some(&*format!("memory:{}", follower.id())));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn p7_a_follower_reports_whether_it_is_ready_and_may_be_stopped() {
     let (cluster, _, follower) = three().await;
     wait_until("the follower is ready", async || status(&follower).readiness == Readiness::Ready).await;
@@ -32,11 +35,9 @@ async fn p7_a_follower_reports_whether_it_is_ready_and_may_be_stopped() {
     assert!(error.contains(&format!("server {} does not respond", next(follower.id()))), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_adds_promotes_and_removes_members() {
-    // A removed server stops only after many election timeouts, so these are shorter than those of `three`.
-    let mut cluster = TestCluster::start(3, Journal::default).await;
-    let follower = cluster.server(next(cluster.leader().await.id())).with_timeout(PATIENCE);
+    let (mut cluster, _, follower) = three().await;
     follower.write(Command::Push(1)).await.unwrap();
     let fourth = cluster.start_joining().await;
     let fifth = cluster.start_joining().await;
@@ -58,7 +59,7 @@ async fn a_follower_adds_promotes_and_removes_members() {
     assert!(matches!(tokio::time::timeout(PATIENCE, fourth.stopped()).await.unwrap(), ServerError::Removed));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a8_a_shutdown_completes_the_accepted_writes() {
     let (mut cluster, leader, follower) = three().await;
     for raft in [follower, leader] {
@@ -71,7 +72,7 @@ async fn a8_a_shutdown_completes_the_accepted_writes() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_transfers_the_leadership() {
     let (cluster, _, follower) = three().await;
     let target = next(follower.id());
@@ -83,7 +84,7 @@ async fn a_follower_transfers_the_leadership() {
     assert_ne!(cluster.leader().await.id(), follower.id());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a8_an_addition_succeeds_after_a_failed_one_and_when_it_is_repeated() {
     let mut cluster = TestCluster::start(1, Journal::default).await;
     let raft = cluster.leader().await;
@@ -93,7 +94,7 @@ async fn a8_an_addition_succeeds_after_a_failed_one_and_when_it_is_repeated() {
     assert_eq!(status(&raft).configuration.voters(), [raft.id(), new.id()]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_removes_the_leader() {
     let (cluster, leader, follower) = three().await;
     follower.remove_member(leader.id()).await.unwrap();
@@ -101,7 +102,7 @@ async fn a_follower_removes_the_leader() {
     assert_ne!(cluster.leader().await.id(), leader.id());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_isolated_server_reads_only_locally_and_catches_up() {
     let (cluster, old, follower) = three().await;
     old.write(Command::Push(1)).await.unwrap();
@@ -113,7 +114,7 @@ async fn an_isolated_server_reads_only_locally_and_catches_up() {
     assert_eq!(journal(&old).await, [1, 2]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn restarted_servers_keep_their_data_and_need_join_only_once() {
     let mut cluster = TestCluster::start(1, Journal::default).await;
     cluster.leader().await.write(Command::Push(1)).await.unwrap();
@@ -129,7 +130,7 @@ async fn restarted_servers_keep_their_data_and_need_join_only_once() {
     assert_eq!(journal(&cluster.server(1)).await, [1, 2, 3]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_first_initial_state_counts_on_all_servers() {
     let calls = Mutex::new(0..);
     let cluster = TestCluster::start(3, move || Journal(vec![calls.lock().unwrap().next().unwrap()])).await;
@@ -139,9 +140,15 @@ async fn the_first_initial_state_counts_on_all_servers() {
     }
 }
 
-/// The transport stands for a port that only one server can have.
 #[tokio::test]
 async fn a_server_starts_directly_after_a_shutdown_or_a_drop() {
+    start_again_and_again(RaftOptions::new(1, [(1, "here")])).await;
+    tokio::time::pause();
+    start_again_and_again(virtual_options(1, 1)).await;
+}
+
+/// The transport stands for a port that only one server can have.
+async fn start_again_and_again(options: RaftOptions) {
     struct Exclusive(#[allow(dead_code, reason = "it is only counted")] Arc<()>);
     impl raft_core::Transport for Exclusive {
         fn send(&mut self, _: raft_core::Message) {}
@@ -149,7 +156,7 @@ async fn a_server_starts_directly_after_a_shutdown_or_a_drop() {
     let users = Arc::new(());
     for round in 0..6 {
         let user = Arc::downgrade(&users);
-        let builder = Raft::builder(RaftOptions::new(1, [(1, "here")]))
+        let builder = Raft::builder(options.clone())
             .storage(|context: &StorageContext| Ok(MemStorage::new(context.configuration.clone())))
             .transport(move |_| match user.strong_count() {
                 1 => Ok(Exclusive(user.upgrade().unwrap())),
@@ -162,4 +169,25 @@ async fn a_server_starts_directly_after_a_shutdown_or_a_drop() {
             assert_eq!(Arc::strong_count(&users), 1);
         }
     }
+}
+
+/// With the caller's time, the write would begin in the server's future, and its timeout would not expire.
+#[tokio::test(start_paused = true)]
+async fn a_paused_clock_of_the_caller_does_not_reach_a_server_with_threads() {
+    let builder = Raft::builder(RaftOptions::new(1, [(1, "here"), (2, "nowhere")]))
+        .storage(|context: &StorageContext| Ok(MemStorage::new(context.configuration.clone())))
+        .transport(|_| Ok(Vec::new()));
+    let raft = builder.start(Journal::default()).await.unwrap();
+    tokio::time::advance(10 * PATIENCE).await;
+    let write = raft.with_timeout(SHORT).write(Command::Push(1));
+    tokio::time::resume();
+    tokio::time::timeout(PATIENCE, write).await.unwrap().unwrap_err();
+}
+
+#[test]
+fn the_end_of_a_test_closes_its_servers_on_virtual_time() {
+    let runtime = paused_runtime();
+    let (cluster, leader, _) = runtime.block_on(three());
+    drop((cluster, runtime));
+    assert_eq!(*leader.status().borrow(), None);
 }

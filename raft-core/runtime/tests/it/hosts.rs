@@ -12,9 +12,13 @@ use raft_runtime::{
     OpenStorage, RaftOptions, StorageContext, StoredGroups,
 };
 
-/// The hosts by their addresses.
-#[derive(Clone, Default)]
-pub(crate) struct Network(Arc<Mutex<BTreeMap<String, HostInbox>>>);
+#[derive(Clone)]
+pub(crate) struct Network {
+    /// The hosts by their addresses.
+    hosts: Arc<Mutex<BTreeMap<String, HostInbox>>>,
+    /// Each host gets a copy with its own id.
+    options: RaftOptions,
+}
 
 /// Sends only to the reported addresses, and only at a flush.
 struct Link {
@@ -34,13 +38,23 @@ pub(crate) struct Disks {
 pub(crate) struct Table(pub(crate) Arc<Mutex<BTreeMap<Vec<u8>, Bytes>>>);
 
 impl Network {
-    /// Starts one of the servers 1 to 4.
-    pub(crate) async fn start(&self, id: u32, disks: &Disks, election_timeout: Duration) -> Host<Disks> {
-        let mut options = RaftOptions::new(id, (1..=4).map(|id| (id, id)));
+    pub(crate) fn new(options: RaftOptions) -> Self {
+        Self { hosts: Arc::default(), options }
+    }
+
+    /// A network of the hosts 1 to 4, which have threads and the real clock.
+    pub(crate) fn with_threads(election_timeout: Duration) -> Self {
+        let mut options = RaftOptions::new(1, (1..=4).map(|id| (id, id)));
         options.election_timeout = election_timeout;
+        Self::new(options)
+    }
+
+    pub(crate) async fn start(&self, id: u32, disks: &Disks) -> Host<Disks> {
+        let mut options = self.options.clone();
+        options.id = NodeId(id);
         let network = self.clone();
         let connect = move |inbox| {
-            network.0.lock().unwrap().insert(id.to_string(), inbox);
+            network.hosts.lock().unwrap().insert(id.to_string(), inbox);
             Ok(Link { network, peers: BTreeMap::new(), queued: Vec::new() })
         };
         Host::start(options, disks.clone(), connect).await.unwrap()
@@ -50,7 +64,7 @@ impl Network {
 impl HostTransport for Link {
     fn send(&mut self, group: GroupId, message: Message) {
         let peer = self.peers.get(&group).and_then(|peers| peers.get(&message.to));
-        let inbox = peer.and_then(|peer| self.network.0.lock().unwrap().get(&peer.address).cloned());
+        let inbox = peer.and_then(|peer| self.network.hosts.lock().unwrap().get(&peer.address).cloned());
         self.queued.extend(inbox.map(|inbox| (inbox, group, message)));
     }
 

@@ -1,4 +1,4 @@
-//! Tests of the handle, with real threads and a real clock.
+//! Tests of the handle. They run on virtual time (`start_paused`), unless threads are their subject.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "tests fail by panicking")]
 
 mod backups;
@@ -9,6 +9,7 @@ mod errors;
 mod groups;
 mod handle;
 mod hosts;
+mod random_faults;
 mod support;
 mod versions;
 mod writes;

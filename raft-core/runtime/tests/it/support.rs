@@ -1,14 +1,18 @@
 //! An application, and helpers for its clusters.
 
+use std::cell::Cell;
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_core::status::Status;
 use raft_core::{Bytes, NodeId};
-use raft_runtime::{Application, Raft, Replicated, TestCluster};
+use raft_runtime::{Application, Raft, RaftOptions, Replicated, TestCluster};
 use serde::{Deserialize, Serialize};
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::hosts::Network;
 
 /// The numbers of all commands, in the order in which they were applied.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -60,14 +64,35 @@ impl HangingRead {
 
 /// Three servers, with their leader and a follower. They have the initial state, and their requests have much time.
 pub(crate) async fn three() -> (TestCluster<Journal>, Raft<Journal>, Raft<Journal>) {
-    // Some tests need a leader that stays on a busy machine.
-    let timeout = Duration::from_secs(1);
-    let cluster =
-        TestCluster::start_with(3, |_| Journal::default(), |options| options.election_timeout = timeout).await;
+    let cluster = TestCluster::start(3, Journal::default).await;
     let leader = cluster.leader().await.with_timeout(PATIENCE);
     let follower = cluster.server(next(leader.id())).with_timeout(PATIENCE);
-    assert_eq!(journal(&follower).await, []);
+    assert_eq!(journal(&follower).await, [0_u64; 0]);
     (cluster, leader, follower)
+}
+
+/// The seed of this process. `.cargo/config.toml` sets it.
+pub(crate) fn seed() -> u64 {
+    std::env::var("RAFT_TEST_SEED").map_or(0, |seed| seed.parse().unwrap())
+}
+
+pub(crate) fn paused_runtime() -> Runtime {
+    Builder::new_current_thread().enable_time().start_paused(true).build().unwrap()
+}
+
+/// Options for one of the servers 1 to `servers`, on virtual time. Their addresses are their ids.
+pub(crate) fn virtual_options(id: u32, servers: u32) -> RaftOptions {
+    // Two starts on the same data must not draw the same boot id, so each call of a test has another seed.
+    thread_local!(static CALLS: Cell<u64> = const { Cell::new(0) });
+    CALLS.set(CALLS.get() + 1);
+    let mut options = RaftOptions::new(id, (1..=servers).map(|id| (id, id)));
+    options.use_virtual_time(seed() + CALLS.get());
+    options
+}
+
+/// A network of the hosts 1 to 4, on virtual time.
+pub(crate) fn virtual_network() -> Network {
+    Network::new(virtual_options(1, 4))
 }
 
 /// The next one of the servers 1, 2 and 3.
@@ -99,8 +124,11 @@ pub(crate) async fn isolate(cluster: &TestCluster<Journal>, raft: &Raft<Journal>
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
+/// A handle without a timeout of its own waits this long for progress.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// For requests that cannot succeed.
 pub(crate) const SHORT: Duration = Duration::from_millis(100);
 
-/// A log keeps this number of entries before its snapshot.
-pub(crate) const TAIL_ENTRIES: u64 = 4096;
+/// On virtual time, a log keeps this number of entries before its snapshot.
+pub(crate) const TAIL_ENTRIES: u64 = 16;

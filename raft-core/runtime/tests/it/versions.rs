@@ -49,7 +49,7 @@ impl Application for SortedJournal {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn v2_a_new_command_is_refused_until_all_servers_are_upgraded_and_its_version_is_active() {
     let (mut cluster, leader, _) = three().await;
     leader.write(Command::Push(3)).await.unwrap();
@@ -83,7 +83,7 @@ async fn v2_a_new_command_is_refused_until_all_servers_are_upgraded_and_its_vers
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a3_an_unused_field_halts_no_old_server_and_allows_a_rollback() {
     let (mut cluster, leader, follower) = three().await;
     let new = cluster.restart_as(follower.id(), SortedJournal::default()).await.with_timeout(PATIENCE);
@@ -96,7 +96,7 @@ async fn a3_an_unused_field_halts_no_old_server_and_allows_a_rollback() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a3_a_command_that_version_of_forgets_halts_no_old_server() {
     let (mut cluster, leader, follower) = three().await;
     leader.write(Command::Push(1)).await.unwrap();
@@ -116,7 +116,7 @@ async fn a3_a_command_that_version_of_forgets_halts_no_old_server() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a1_a_release_that_changes_the_past_serves_nothing_and_the_previous_one_starts_again() {
     let alone = TestCluster::start(1, Journal::default).await;
     let (group, _, follower) = three().await;
@@ -125,11 +125,11 @@ async fn a1_a_release_that_changes_the_past_serves_nothing_and_the_previous_one_
         let changed = cluster.restart_as(id, SortedJournal::default()).await;
         assert!(changed.read_local(|_| ()).await.is_err());
         assert!(matches!(changed.stopped().await, ServerError::Halted(Fault::ReplayDiffers { .. })));
-        assert_eq!(journal(&cluster.restart(id).await).await, []);
+        assert_eq!(journal(&cluster.restart(id).await).await, [0_u64; 0]);
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a2_no_server_answers_once_all_states_are_known_to_differ() {
     let mut cluster = TestCluster::start(3, Journal::default).await;
     cluster.server(1).with_timeout(PATIENCE).write(Command::Randomize).await.unwrap();

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use raft_core::Bytes;
-use raft_runtime::TestCluster;
+use raft_runtime::{RaftOptions, TestCluster};
+use tokio::time::Instant;
 
-use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, next, three, wait_until};
+use crate::support::{Command, DEFAULT_TIMEOUT, Journal, PATIENCE, SHORT, isolate, journal, next, three, wait_until};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn writes_apply_in_the_order_of_their_calls() {
     let (_cluster, leader, follower) = three().await;
     for (raft, numbers) in [(&leader, 0..500), (&follower, 500..1000)] {
@@ -19,7 +20,7 @@ async fn writes_apply_in_the_order_of_their_calls() {
     assert_eq!(journal(&leader).await, (0..1000).collect::<Vec<_>>());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn writes_apply_once_and_in_order_although_the_leader_crashes() {
     let (cluster, leader, follower) = three().await;
     let mut writes: Vec<_> = (0..100).map(|number| follower.write(Command::Push(number))).collect();
@@ -31,13 +32,13 @@ async fn writes_apply_once_and_in_order_although_the_leader_crashes() {
     assert_eq!(journal(&follower).await, (0..200).collect::<Vec<_>>());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cancelled_write_never_applies_after_a_later_one() {
     let (_cluster, _, follower) = three().await;
     for number in (0..200).step_by(2) {
         let cancelled = follower.write(Command::Push(number));
         // Cancels the write at different stages of its way.
-        std::thread::sleep(Duration::from_micros(number * 2));
+        tokio::time::sleep(Duration::from_millis(number / 20)).await;
         drop(cancelled);
         follower.write(Command::Push(number + 1)).await.unwrap();
     }
@@ -46,16 +47,19 @@ async fn a_cancelled_write_never_applies_after_a_later_one() {
     assert_eq!(applied.iter().filter(|number| *number % 2 == 1).count(), 100);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_burst_of_large_writes_is_slow_but_succeeds() {
-    let cluster = TestCluster::start(3, Journal::default).await;
-    // This handle has the default timeout.
+    // Bytes take no virtual time. The burst is slow because a server has room for only one of its writes.
+    let padding = Bytes::from(vec![7; 1000]);
+    let configure = |options: &mut RaftOptions| options.limits.max_queued_bytes = padding.len();
+    let cluster = TestCluster::start_with(3, |_| Journal::default(), configure).await;
     let follower = cluster.server(next(cluster.leader().await.id()));
-    let padding = Bytes::from(vec![7; 500_000]);
-    let writes: Vec<_> = (0..200).map(|number| follower.write(Command::PushPadded(number, padding.clone()))).collect();
+    let start = Instant::now();
+    let writes: Vec<_> = (0..1200).map(|number| follower.write(Command::PushPadded(number, padding.clone()))).collect();
     for (write, length) in writes.into_iter().zip(1..) {
         assert_eq!(write.await.unwrap(), length);
     }
+    assert!(start.elapsed() > DEFAULT_TIMEOUT, "the burst takes only {:?}", start.elapsed());
 }
 
 /// The batch takes longer than the default timeout, and the last write waits behind it.
@@ -70,7 +74,7 @@ async fn a_slow_batch_counts_as_progress() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cancelled_writes_without_a_leader_do_not_pile_up() {
     let (cluster, _, follower) = three().await;
     isolate(&cluster, &follower).await;
@@ -89,7 +93,7 @@ async fn cancelled_writes_without_a_leader_do_not_pile_up() {
 async fn a_reader_does_not_starve_behind_slow_commands() {
     let cluster = TestCluster::start(1, Journal::default).await;
     let raft = cluster.leader().await.with_timeout(PATIENCE);
-    assert_eq!(journal(&raft).await, []);
+    assert_eq!(journal(&raft).await, [0_u64; 0]);
     // The two writers alternate, so that a batch is always waiting.
     let write = async || loop {
         raft.write(Command::Sleep(SHORT / 5)).await.unwrap();

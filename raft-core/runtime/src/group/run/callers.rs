@@ -59,8 +59,7 @@ pub(super) enum Caller {
 }
 
 impl Callers {
-    pub(super) fn new() -> Self {
-        let now = Instant::now();
+    pub(super) fn new(now: Instant) -> Self {
         Self {
             requests: Slab::new(),
             unconfirmed: Vec::new(),

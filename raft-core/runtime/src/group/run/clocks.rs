@@ -8,14 +8,16 @@
 //! has ended (fault R4). The ticks then follow a clock that also runs while the machine is suspended, and missed ticks
 //! come before every other event.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
+use crate::executor::Executor;
 use crate::options::{ELECTION_TICKS, RaftOptions};
 use crate::threads::clocks::uptime;
 
 /// The clocks of one run.
 #[derive(Debug)]
 pub(super) struct Clocks {
+    executor: Executor,
     /// The zero of the monotonic time.
     start: Instant,
     /// Is added to both clocks: see [`TestCluster::advance`](crate::TestCluster::advance).
@@ -39,25 +41,26 @@ struct LeaseClock {
 
 impl Clocks {
     pub(super) fn new(options: &RaftOptions) -> Self {
-        let lease = options.lease_drift.map(|_| LeaseClock::new(options.tick()));
-        Self { start: Instant::now(), offset: Duration::ZERO, lease }
+        let executor = options.executor.clone();
+        let lease = options.lease_drift.map(|_| LeaseClock::new(options.tick(), lease_time(&executor)));
+        Self { start: executor.now(), executor, offset: Duration::ZERO, lease }
     }
 
     /// The monotonic time and the Unix time, for [`Replica::set_time`](raft_core::Replica::set_time).
     pub(super) fn read(&self, now: Instant) -> [Duration; 2] {
-        let unix = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let unix = self.executor.unix_time();
         [now - self.start, unix].map(|time| time.saturating_add(self.offset))
     }
 
     /// The number of ticks since the last call. `None` without leader leases: the ticks of the event loop count then.
     pub(super) fn lease_ticks(&mut self) -> Option<u64> {
-        self.lease.as_mut().map(|lease| lease.ticks_until(uptime()))
+        self.lease.as_mut().map(|lease| lease.ticks_until(lease_time(&self.executor)))
     }
 }
 
 impl LeaseClock {
-    fn new(tick: Duration) -> Self {
-        Self { tick, ticks_max: 2 * u64::from(ELECTION_TICKS), start: uptime(), ticks: 0 }
+    fn new(tick: Duration, start: Duration) -> Self {
+        Self { tick, ticks_max: 2 * u64::from(ELECTION_TICKS), start, ticks: 0 }
     }
 
     /// Advances to the uptime `now`, and returns the number of new ticks, at most `ticks_max`.
@@ -67,6 +70,14 @@ impl LeaseClock {
         let missed = ticks.saturating_sub(self.ticks);
         self.ticks = self.ticks.max(ticks);
         missed.min(self.ticks_max)
+    }
+}
+
+/// Returns the uptime of the machine, or what replaces it on virtual time.
+fn lease_time(executor: &Executor) -> Duration {
+    match executor {
+        Executor::Threads => uptime(),
+        Executor::Virtual(time) => time.elapsed(),
     }
 }
 

@@ -135,7 +135,9 @@ impl<B> Drop for Writer<B> {
     fn drop(&mut self) {
         // Wait until the channel closes, which is when the last task has dropped the committer. No task uses the
         // backend after that, so the caller can open the database again.
-        self.committer = None;
+        if let Some(committer) = self.committer.take() {
+            committer.context.writers.skip_delays();
+        }
         self.results.iter().for_each(drop);
     }
 }

@@ -11,9 +11,17 @@ pub(crate) struct SeededBug {
     /// The wrong behaviour and its consequence.
     pub(crate) effect: &'static str,
     pub(crate) edits: Vec<Edit>,
-    /// If the bug breaks no rule of the simulator: the test of this package that notices it.
-    pub(crate) test: Option<&'static str>,
+    /// If the bug breaks no rule of the simulator: the test that notices it.
+    pub(crate) test: Option<NoticingTest>,
     current_file: &'static str,
+}
+
+/// A test in the program `it` of a package.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NoticingTest {
+    /// The folder of the package, relative to the root of the repository.
+    pub(crate) package: &'static str,
+    pub(crate) name: &'static str,
 }
 
 /// Replaces `find`, which occurs exactly once in `file`, in the body of a function that is not `const`.
@@ -44,12 +52,18 @@ impl SeededBug {
         self
     }
 
-    fn noticed_by(self, test: &'static str) -> Self {
-        Self { test: Some(test), ..self }
+    fn noticed_by(self, name: &'static str) -> Self {
+        Self { test: Some(NoticingTest { package: "raft-kv/sim", name }), ..self }
+    }
+
+    /// The simulator does not run the runtime, which has a random test instead.
+    fn noticed_on_virtual_time(self) -> Self {
+        let name = "random_faults::each_call_ends_with_a_true_and_linearizable_result";
+        Self { test: Some(NoticingTest { package: "raft-core/runtime", name }), ..self }
     }
 }
 
-/// All bugs, in the order of the faults.
+/// All bugs, in the order of the faults. Those of the runtime come last.
 pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
     vec![
         SeededBug::new("Canary", "canary")
@@ -731,6 +745,30 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("After a failed transfer or a short leadership, the preferred leader never asks again.")
             .in_file("raft-core/src/replica/members/preferred.rs")
             .replace("if own.fit_ticks >= wait &&", "if own.requests == 0 && own.fit_ticks >= wait &&"),
+        SeededBug::new("ReadJoinsEarlierConfirmation", "R2")
+            .effect("The runtime adds a new read to a confirmation that has already begun: a stale read.")
+            .in_file("raft-core/runtime/src/group/run/callers.rs")
+            .replace(
+                "Some(self.insert(Caller::Reads(reads)))",
+                "for (_, it) in &mut self.requests { if let Caller::Reads(it) = it { it.extend(reads); return None; } }
+                Some(self.insert(Caller::Reads(reads)))",
+            )
+            .noticed_on_virtual_time(),
+        SeededBug::new("AppliedWriteReportedAsNotApplied", "C9")
+            .effect("A write that times out while it is being applied is reported as not applied.")
+            .in_file("raft-core/runtime/src/group/run/callers.rs")
+            .replace("write.finish(Err(Error::OutcomeUnknown));", "limits.expire(write);")
+            .noticed_on_virtual_time(),
+        SeededBug::new("DeferredWriteOvertaken", "C9")
+            .effect("A small write passes an earlier one that waits for room: writes apply out of order.")
+            .in_file("raft-core/runtime/src/group/run/inputs.rs")
+            .replace("!self.inputs.has_deferred && self.has_room_for(write)", "self.has_room_for(write)")
+            .noticed_on_virtual_time(),
+        SeededBug::new("RefusedReadForgotten", "A8")
+            .effect("A read whose confirmation fails is never repeated, and gets no answer.")
+            .in_file("raft-core/runtime/src/group/run/callers.rs")
+            .replace("self.unconfirmed.append(&mut self.refused);", "")
+            .noticed_on_virtual_time(),
     ]
 });
 
@@ -764,8 +802,8 @@ mod tests {
     #[test]
     fn the_tests_that_notice_bugs_exist() {
         for test in SEEDED_BUGS.iter().filter_map(|bug| bug.test) {
-            let (module, name) = test.rsplit_once("::").unwrap();
-            let file = format!("raft-kv/sim/tests/it/{}.rs", module.replace("::", "/"));
+            let (module, name) = test.name.rsplit_once("::").unwrap();
+            let file = format!("{}/tests/it/{}.rs", test.package, module.replace("::", "/"));
             let text = std::fs::read_to_string(repository().join(&file)).unwrap_or_default();
             assert!(text.contains(&format!("fn {name}(")), "{file} has no test {name}");
         }

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
 
-use super::bugs::SeededBug;
+use super::bugs::{NoticingTest, SeededBug};
 use super::search::{BugFound, Search};
 use super::switches;
 
@@ -29,7 +29,7 @@ impl ScratchCopy {
             }
             write_if_changed(&scratch.root.join(file), &contents).map_err(|error| format!("copy {file}: {error}"))?;
         }
-        output(scratch.cargo("build").arg("--release"))?;
+        output(scratch.cargo("build", "raft-kv/sim").arg("--release"))?;
         Ok(scratch)
     }
 
@@ -45,21 +45,22 @@ impl ScratchCopy {
         Search::parse(&output(&mut run)?)
     }
 
-    fn run_test(&self, bug: &SeededBug, test: &'static str) -> Result<Search, String> {
-        let mut run = self.cargo("test");
-        run.args(["--test", "it", "--", "--exact", test]);
+    fn run_test(&self, bug: &SeededBug, NoticingTest { package, name }: NoticingTest) -> Result<Search, String> {
+        let mut run = self.cargo("test", package);
+        run.args(["--test", "it", "--", "--exact", name]);
         // The test must pass without the bug.
         if !output(run.env_remove(switches::VARIABLE))?.contains("running 1 test") {
-            return Err(format!("raft-sim has no test {test}"));
+            return Err(format!("{package} has no test {name}"));
         }
         let with_bug = output(run.env(switches::VARIABLE, bug.name));
-        Ok(Search { seeds: 0, finding: with_bug.is_err().then_some(BugFound::Test(test)) })
+        Ok(Search { seeds: 0, finding: with_bug.is_err().then_some(BugFound::Test(name)) })
     }
 
-    fn cargo(&self, command: &str) -> Command {
+    /// A command of Cargo for the package in this folder.
+    fn cargo(&self, command: &str, package: &str) -> Command {
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        cargo.current_dir(&self.root).env("CARGO_TARGET_DIR", self.root.join("target"));
-        cargo.args([command, "--locked", "--quiet", "--package", "raft-kv-sim"]);
+        cargo.current_dir(self.root.join(package)).env("CARGO_TARGET_DIR", self.root.join("target"));
+        cargo.args([command, "--locked", "--quiet"]);
         cargo
     }
 }
