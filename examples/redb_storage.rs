@@ -1,7 +1,7 @@
 //! A storage of your own: three servers that keep their logs in redb, an embedded database.
 //!
 //! ```sh
-//! cargo run --example redb_storage     # each run continues the count of the previous one
+//! cargo run --features redb --example redb_storage     # each run continues the count of the previous one
 //! ```
 //!
 //! The calls of redb block. [`BlockingStorage`] commits on a thread of its own, and all writes that wait share one

@@ -2,11 +2,11 @@
 //! release of SQLite. Pass random numbers and dates as parameters.
 //!
 //! ```sh
-//! cargo run --example sqlite 1      # 2 and 3 in other terminals
+//! cargo run --features sqlite --example sqlite 1      # 2 and 3 in other terminals
 //! curl localhost:7511/execute --json '{"sql": "CREATE TABLE notes (text)"}'
 //! curl localhost:7512/execute --json '{"sql": "INSERT INTO notes VALUES (?) RETURNING rowid", "params": ["hello"]}'
 //! curl localhost:7513/query --json '{"sql": "SELECT * FROM notes"}'      # [["hello"]]
-//! cargo run --example sqlite 4      # waits for: curl localhost:7511/members/4 -X PUT
+//! cargo run --features sqlite --example sqlite 4      # waits for: curl localhost:7511/members/4 -X PUT
 //! ```
 
 use std::fs::{self, File};

@@ -36,7 +36,7 @@ jobs:
       - run: rustup toolchain install 1.95 --profile minimal --component clippy && rustup default 1.95
       - uses: Swatinem/rust-cache@v2
       - run: cargo clippy --locked --workspace --all-targets --all-features -- -D warnings
-      - run: ulimit -n 10240 && cargo test --locked --no-fail-fast
+      - run: ulimit -n 10240 && cargo test-all --locked --no-fail-fast
 
   full:
     if: github.event_name == 'push'

@@ -116,7 +116,7 @@ fn each_failed_leader_is_replaced() {
         })
         .collect();
     times.sort_unstable();
-    // To measure: `cargo test --release --test e2e each_failed -- --nocapture` on an idle machine.
+    // To measure: `cargo test-all --release --test e2e each_failed -- --nocapture` on an idle machine.
     println!("time from the crash of a leader to the reply to the next write: {times:?}");
 }
 

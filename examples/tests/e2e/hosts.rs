@@ -1,6 +1,6 @@
 //! A cluster on several machines. Each is a network namespace with its own address and host name.
 //!
-//! Needs root, `ip` and `nft`: `cargo test --test e2e hosts -- --ignored`
+//! Needs root, `ip` and `nft`: `cargo test-all --test e2e hosts -- --ignored`
 
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;

@@ -3,7 +3,7 @@
 //! Each has a snapshot and later entries. This command replaces those of the current version:
 //!
 //! ```text
-//! WRITE_RELEASE=1 cargo test --test e2e releases::
+//! WRITE_RELEASE=1 cargo test-all --test e2e releases::
 //! ```
 
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! cargo build --example sqlite
-//! KILLS=200 cargo test --test e2e sqlite -- --ignored --nocapture
+//! KILLS=200 cargo test-all --test e2e sqlite -- --ignored --nocapture
 //! ```
 
 use std::collections::BTreeSet;
