@@ -169,7 +169,7 @@ impl Oracle {
         }
     }
 
-    /// See [`Workload::IS_TYPED`](crate::workload::Workload::IS_TYPED).
+    /// See [`Workload::is_typed`](crate::workload::Workload::is_typed).
     pub(crate) fn typed(self, is_typed: bool) -> Self {
         Self { is_typed, ..self }
     }
