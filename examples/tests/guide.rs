@@ -221,7 +221,8 @@ async fn a_backup_becomes_a_new_cluster() -> Result<(), Cause> {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 async fn two_groups_share_their_servers() -> Result<(), Cause> {
     let dir = tempfile::tempdir()?;
-    let servers = [1, 2, 3].map(|id| (id, format!("127.200.{}.{id}:7000", std::process::id() % 250)));
+    let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+    let servers = [1, 2, 3].map(|id| (id, format!("127.200.{}.{id}:{port}", std::process::id() % 250)));
     let open = |id: u32| open_theater(Options::new(id, servers.clone(), dir.path().join(id.to_string())), true);
     let (first, second, _third) = tokio::try_join!(open(1), open(2), open(3))?;
     let time = Duration::from_secs(60);

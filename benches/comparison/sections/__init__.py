@@ -37,7 +37,7 @@ PAGE_SECTIONS = by_name(
     Section("redis", redis.measure, 70, runs=5, peers=redis.peers),
     Section("sizes", grpc.sizes, 720, runs=1, peers=grpc.peers),
     Section("failover", grpc.failover, 25),
-    Section("sqlite", sqlite.measure, 90, runs=1, targets="--example sqlite"),
+    Section("sqlite", sqlite.measure, 90, runs=1, targets="--features raftkv/sqlite --example sqlite"),
     Section("group-costs", groups.costs, 70, runs=1, targets="--example groups"),
     Section("group-failures", groups.failures, 70, runs=1, targets="--example groups"),
 )
