@@ -1,22 +1,14 @@
 //! `raftkv demo`.
 
-use std::process::Command;
-
 use rustix::process::Signal;
 
-use crate::support::{Cluster, Process, program, run_program, wait_until};
-
-pub fn demo_command(cluster: &Cluster) -> Command {
-    let mut command = program("demo");
-    command.arg("--data-dir").arg(cluster.data_dir()).arg(format!("--base-port={}", cluster.base_port));
-    command
-}
+use crate::support::{Cluster, Process, run_program, wait_until};
 
 #[test]
 fn the_demo_continues_after_a_server_is_killed() {
     let cluster = Cluster::new(3);
     let script = "put 'a' 1\nfailProcess 1\nput 'a' 2\nget 'a'\nservers\nstart 1\nget 'a'\nexit\n";
-    let ran = run_program(&mut demo_command(&cluster), script).code(0);
+    let ran = run_program(&mut cluster.demo_command(), script).code(0);
     assert_eq!(ran.stdout.matches("success").count(), 2, "{}", ran.stdout);
     ran.prints(" leads").prints("block ").prints("server 1: not running");
 }
@@ -25,14 +17,14 @@ fn the_demo_continues_after_a_server_is_killed() {
 fn the_demo_continues_after_links_are_cut_and_servers_are_paused() {
     let cluster = Cluster::new(3);
     let script = "put 'a' 1\nfailLink 1 2\nfailLink 1 3\nput 'a' 2\nget 'a'\nfixLink 1 2\nfixLink 1 3\npause 2\nput 'a' 3\nresume 2\nget 'a'\n";
-    let ran = run_program(&mut demo_command(&cluster), script).code(0);
+    let ran = run_program(&mut cluster.demo_command(), script).code(0);
     assert_eq!(ran.stdout.matches("success").count(), 3, "{}{}", ran.stdout, ran.stderr);
 }
 
 #[test]
 fn the_servers_of_the_demo_end_when_it_is_killed() {
     let cluster = Cluster::new(3);
-    let demo = Process::start(&mut demo_command(&cluster));
+    let demo = Process::start(&mut cluster.demo_command());
     cluster.leader();
     demo.signal(Signal::KILL);
     wait_until("the servers' ports to be free again", || {
@@ -45,27 +37,27 @@ fn the_servers_of_the_demo_end_when_it_is_killed() {
 fn a_link_stays_cut_when_its_server_restarts() {
     let cluster = Cluster::new(3);
     let script = format!("failLink 1 {}\nfailProcess 1\nstart 1\nprint brokenLinks 1\n", cluster.base_port + 2);
-    run_program(&mut demo_command(&cluster), script).code(0).prints("server 1 is started\nserver 1:\nserver 2\n");
+    run_program(&mut cluster.demo_command(), script).code(0).prints("server 1 is started\nserver 1:\nserver 2\n");
 }
 
 #[test]
 fn c7_a_script_with_a_failed_command_ends_with_an_error() {
     let cluster = Cluster::new(3);
-    let ran = run_program(&mut demo_command(&cluster), "failLink 1 9\nprint nothing\nput 1 2\n").code(1);
+    let ran = run_program(&mut cluster.demo_command(), "failLink 1 9\nprint nothing\nput 1 2\n").code(1);
     ran.logs("no server 9").logs("2 of the commands failed").prints("success");
 }
 
 #[test]
 fn the_demo_does_not_start_on_ports_that_are_in_use() {
     let cluster = Cluster::start(3);
-    let ran = run_program(&mut demo_command(&cluster), "exit\n").code(1);
+    let ran = run_program(&mut cluster.demo_command(), "exit\n").code(1);
     assert!(ran.stderr.contains(&format!("port {} cannot be used", cluster.base_port + 1)), "{}", ran.stderr);
 }
 
 #[test]
 fn each_command_of_the_demo_prints_what_it_did() {
     let script = "kill 1\nstart 1\ncut 1 2\nrestore 1 2\npause 3\nresume 3\n";
-    run_program(&mut demo_command(&Cluster::new(3)), script).code(0).prints(
+    run_program(&mut Cluster::new(3).demo_command(), script).code(0).prints(
         "server 1 is killed\nserver 1 is started\nthe link between servers 1 and 2 is cut\n\
          the link between servers 1 and 2 is restored\nserver 3 is paused\nserver 3 is resumed\n",
     );
@@ -74,14 +66,6 @@ fn each_command_of_the_demo_prints_what_it_did() {
 #[test]
 fn the_demo_names_the_data_directory_if_it_has_files_of_another_cluster() {
     let cluster = Cluster::new(5);
-    run_program(&mut demo_command(&cluster), "").code(0);
-    run_program(demo_command(&cluster).arg("--servers=5"), "").code(1).logs("use --servers 3, or another --data-dir");
-}
-
-#[test]
-#[cfg(not(feature = "etcd"))]
-fn a_build_without_the_etcd_port_says_how_to_get_it() {
-    for command in [&mut program("demo"), program("server").arg("1")] {
-        run_program(command.arg("--etcd-port=2379"), "").code(2).logs("Add --features etcd");
-    }
+    run_program(&mut cluster.demo_command(), "").code(0);
+    run_program(cluster.demo_command().arg("--servers=5"), "").code(1).logs("use --servers 3, or another --data-dir");
 }

@@ -30,7 +30,6 @@ mod members;
 mod moves;
 mod narrow_links;
 mod prompt;
-mod readme;
 mod redis_clients;
 mod redis_differential;
 mod redis_keys;
@@ -41,9 +40,9 @@ mod resources;
 mod revisions;
 mod routes;
 mod sessions;
+#[path = "../support/mod.rs"]
 mod support;
 mod tls;
-mod transcripts;
 mod unauthenticated;
 mod upgrade;
 mod users;

@@ -4,14 +4,13 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
-use crate::demo::demo_command;
 use crate::support::{Cluster, Process, run_program, wait_until};
 
 #[test]
 fn help_fits_one_screen_and_begins_with_the_first_commands_to_learn() {
     let cluster = Cluster::start(1);
     let client = |script| cluster.script(1, &["-o", "repr"], script).code(0);
-    let demo = run_program(&mut demo_command(&Cluster::new(3)), "help\n").code(0).stdout;
+    let demo = run_program(&mut Cluster::new(3).demo_command(), "help\n").code(0).stdout;
     let server = cluster.server(1).console("help", |line| line.starts_with("exit")).join("\n");
     for help in [&demo[demo.find("get <").unwrap()..], &client("help\n").stdout, &server] {
         assert!(help.lines().count() <= 22 && help.lines().all(|line| line.len() < 80), "{help}");

@@ -5,7 +5,6 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::demo::demo_command;
 use crate::support::{Cluster, Process, free_ports, http, run_program, wait_for, wait_until};
 
 struct Demo {
@@ -19,7 +18,7 @@ impl Demo {
         let cluster = Cluster::new(servers);
         let port = free_ports(1) + 1;
         let process =
-            Process::start(demo_command(&cluster).args([format!("--servers={servers}"), format!("--http={port}")]));
+            Process::start(cluster.demo_command().args([format!("--servers={servers}"), format!("--http={port}")]));
         wait_until("the page", || process.output().contains(&format!("watch it at http://127.0.0.1:{port}")));
         Self { process, _cluster: cluster, port }
     }

@@ -4,7 +4,6 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use super::*;
-use crate::demo::demo_command;
 use crate::support::{Process, wait_until};
 
 #[tokio::test]
@@ -145,7 +144,7 @@ async fn the_member_list_has_the_etcd_port_of_each_server() {
 async fn the_demo_has_an_etcd_port_per_server() {
     let cluster = Cluster::new(3);
     let first = free_ports(3) + 1;
-    let demo = Process::start(demo_command(&cluster).arg(format!("--etcd-port={first}")));
+    let demo = Process::start(cluster.demo_command().arg(format!("--etcd-port={first}")));
     wait_until("a leader", || demo.output().iter().any(|line| line.contains(" leads ")));
     for port in first..first + 3 {
         wait_until("the port to open", || TcpStream::connect(("127.0.0.1", port)).is_ok());

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::os::unix::process::ExitStatusExt as _;
 
-use crate::demo::demo_command;
 use crate::support::{Cluster, Process, run_program, wait_until};
 
 /// A command, the terminal in which it is typed, and the lines after it.
@@ -76,7 +75,7 @@ fn the_transcript_of_the_demo_is_real() {
     shown.extend(steps.iter().flat_map(|step| &step.shown));
     let script: String = steps.iter().map(|step| format!("{}\n", step.command)).collect();
     let cluster = Cluster::new(servers);
-    let ran = run_program(demo_command(&cluster).arg(format!("--servers={servers}")), script).code(0);
+    let ran = run_program(cluster.demo_command().arg(format!("--servers={servers}")), script).code(0);
     let directory = cluster.data_dir().display().to_string();
     let printed: Vec<String> = ran.stdout.lines().map(|line| line.replace(&directory, "./data")).collect();
     assert!(matches(&shown, &printed), "{ran:?}");

@@ -131,6 +131,12 @@ impl Cluster {
         command
     }
 
+    pub fn demo_command(&self) -> Command {
+        let mut command = program("demo");
+        command.arg("--data-dir").arg(self.data_dir()).arg(format!("--base-port={}", self.base_port));
+        command
+    }
+
     pub fn create_certificates(&mut self, clients: u16) {
         let counts = [format!("--servers={}", self.initial_members), format!("--clients={clients}")];
         run_program(program("server").arg("certs").arg(self.certificates()).args(counts).args(&self.peers), "").code(0);
