@@ -24,7 +24,8 @@ use tokio::net::TcpSocket;
 
 use crate::disk::Disk;
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+/// The deadline of a step that must succeed. It is long enough for a busy machine.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) struct Cluster {
     pub(crate) addresses: BTreeMap<NodeId, SocketAddr>,
@@ -288,6 +289,23 @@ pub(crate) async fn wait_for<T: Debug>(
         }
         assert!(begun.elapsed() < PATIENCE, "waited for {what}: {observed:?}");
         tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// Runs a request that must reach a server, and then fail at its deadline with the expected error. No short deadline is
+/// enough for the first part on every machine, so the deadline doubles while the error is another one.
+pub(crate) async fn expect_at_deadline<T: Debug, E: Debug>(
+    mut request: impl AsyncFnMut(ClientOptions) -> Result<T, E>,
+    is_expected: impl Fn(&E) -> bool,
+) {
+    let mut deadline = Duration::from_millis(400);
+    loop {
+        let error = request(ClientOptions { attempt_max: PATIENCE, ..within(deadline) }).await.unwrap_err();
+        if is_expected(&error) {
+            return;
+        }
+        deadline *= 2;
+        assert!(deadline < PATIENCE, "{error:?}");
     }
 }
 

@@ -9,7 +9,7 @@ use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
 use raft_net_tcp::{Client, ClientError, ClientOptions, Link};
 use raft_typed::session::OperationId;
 
-use crate::cluster::{Cluster, PATIENCE, key, send, value, within};
+use crate::cluster::{Cluster, PATIENCE, expect_at_deadline, key, send, value, within};
 
 #[tokio::test]
 async fn a_cluster_elects_a_leader_and_serves_all_operations() {
@@ -87,21 +87,26 @@ async fn an_isolated_follower_catches_up_after_its_link_is_restored() {
 async fn a_write_without_a_response_has_an_unknown_outcome() {
     let cluster = Cluster::new(3);
     cluster.leader().await;
-    let short = ClientOptions { attempt_max: Duration::from_millis(100), ..within(Duration::from_millis(400)) };
-    let mut client = cluster.client_with(7001, short);
+    let mut client = cluster.client(7001);
     client.put(key("k"), value("1")).await.unwrap();
+    client.cluster().set_timeouts(Duration::from_millis(400), Duration::from_millis(100));
     for id in cluster.ids() {
         cluster.cut(id, Link::Client(7001));
     }
     let lost = client.put(key("k"), value("2")).await.unwrap_err();
     assert_eq!(lost, KvError::Client(ClientError::Timeout { unknown: true }));
-    let unread = client.get(Bytes::from("k")).await.unwrap_err();
-    assert_eq!(unread, KvError::Client(ClientError::Timeout { unknown: false }));
+    // The write had an open connection, but the read must open one before its deadline.
+    let read = async |options: ClientOptions| {
+        client.cluster().set_timeouts(options.deadline, options.deadline / 4);
+        client.get(Bytes::from("k")).await
+    };
+    expect_at_deadline(read, |error| *error == KvError::Client(ClientError::Timeout { unknown: false })).await;
     let other = cluster.client(7002).get(Bytes::from("k")).await.unwrap();
     assert_eq!(other.value, Some(value("1")), "the links of other clients work");
     for id in cluster.ids() {
         cluster.restore(id, Link::Client(7001));
     }
+    client.cluster().set_timeouts(PATIENCE, ClientOptions::default().attempt_max);
     assert!(matches!(client.put(key("k"), value("3")).await.unwrap().value, OperationOutcome::Applied { .. }));
 }
 

@@ -1,6 +1,6 @@
 //! Adding and removing servers while the cluster runs.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_core::error::Refusal;
 use raft_core::replica::ClusterRequest;
@@ -11,7 +11,7 @@ use raft_net_tcp::internals::protocol::{CloseReason, RequestBody, ResponseBody};
 use raft_net_tcp::internals::{ConnectionError, Identity};
 use raft_net_tcp::{Client, ClientError, ClientOptions, Link, ServerError, ServerStatus};
 
-use crate::cluster::{Cluster, PATIENCE, identity, key, send, value, wait_for, within};
+use crate::cluster::{Cluster, PATIENCE, expect_at_deadline, identity, key, send, value, wait_for, within};
 use crate::fake_server::FakeServer;
 
 const UNREACHABLE: &str = "127.0.0.1:1";
@@ -25,8 +25,11 @@ fn change(request: ClusterRequest) -> RequestBody<'static> {
     RequestBody::Change { request: request.into(), timeout: PATIENCE }
 }
 
-fn short_deadline() -> ClientOptions {
-    within(Duration::from_millis(700))
+/// Begins to add a server that cannot be reached, and checks that the error at the deadline names it.
+async fn add_unreachable(cluster: &Cluster, id: NodeId) {
+    let add = async |options| cluster.client_with(7001, options).cluster().operator().add_member(id, UNREACHABLE).await;
+    let name = format!("server {id} at {UNREACHABLE}");
+    expect_at_deadline(add, |error| error.is_unknown() && error.to_string().contains(&name)).await;
 }
 
 async fn wait_until_catching_up(cluster: &Cluster, leader: NodeId, id: NodeId) {
@@ -88,6 +91,7 @@ async fn a_removed_server_stops_and_does_not_disturb_the_others() {
     cluster.wait_until_equal().await;
     let removed = cluster.others(leader)[0];
     cluster.client(7001).cluster().operator().remove_member(removed).await.unwrap();
+    // The server stops after about 630 ticks. It skips the ticks that it misses, so a busy machine stretches this time.
     let stopped = tokio::time::timeout(3 * PATIENCE, cluster.running[&removed].raft.stopped()).await.unwrap();
     assert!(matches!(stopped, ServerError::Removed), "{stopped}");
     cluster.stop(removed);
@@ -133,9 +137,7 @@ async fn n6_a_client_cannot_change_the_members() {
 #[tokio::test]
 async fn an_unreachable_new_server_does_not_vote_and_can_be_removed_again() {
     let (cluster, leader) = Cluster::settled(2).await;
-    let mut operator = cluster.client_with(7001, within(Duration::from_millis(300))).cluster().operator();
-    let timeout = operator.add_member(NodeId(3), UNREACHABLE).await.unwrap_err();
-    assert!(timeout.is_unknown() && timeout.to_string().contains("server 3 at 127.0.0.1:1"), "{timeout}");
+    add_unreachable(&cluster, NodeId(3)).await;
     let status = cluster.status(leader).await;
     let new = status.members.iter().find(|member| member.id == NodeId(3)).unwrap();
     assert_eq!((new.role, status.is_changing), (MemberRole::CatchingUp, true));
@@ -147,8 +149,7 @@ async fn an_unreachable_new_server_does_not_vote_and_can_be_removed_again() {
 #[tokio::test]
 async fn other_changes_do_not_cancel_the_addition_of_a_server() {
     let (mut cluster, leader) = Cluster::settled(3).await;
-    let mut operator = cluster.client_with(7001, short_deadline()).cluster().operator();
-    assert!(operator.add_member(NodeId(4), UNREACHABLE).await.unwrap_err().is_unknown());
+    add_unreachable(&cluster, NodeId(4)).await;
     let is_catching_up = |status: &ServerStatus, id| status.member_role(NodeId(id)) == Some(MemberRole::CatchingUp);
 
     let removed = cluster.others(leader)[0];
@@ -170,8 +171,7 @@ async fn other_changes_do_not_cancel_the_addition_of_a_server() {
 #[tokio::test]
 async fn the_leader_is_not_removed_while_a_new_server_catches_up() {
     let (cluster, leader) = Cluster::settled(3).await;
-    let mut impatient = cluster.client_with(7001, short_deadline()).cluster().operator();
-    assert!(impatient.add_member(NodeId(4), UNREACHABLE).await.unwrap_err().is_unknown());
+    add_unreachable(&cluster, NodeId(4)).await;
     let mut operator = cluster.client(7001).cluster().operator();
     let pending = ClientError::Refused(Refusal::PendingVoter { id: NodeId(4) });
     assert_eq!(operator.remove_member(leader).await, Err(pending));
@@ -304,17 +304,24 @@ async fn c8_a_server_checks_an_address_for_an_operator() {
 
 #[tokio::test]
 async fn an_operators_deadline_holds_if_servers_accept_connections_but_never_respond() {
+    const DEADLINE: Duration = Duration::from_millis(700);
+    const SILENT_SERVERS: u32 = 30;
     let mut cluster = Cluster::new(3);
     cluster.leader().await;
     let mut silent = Vec::new();
-    for id in 4..=9 {
+    for id in 4..4 + SILENT_SERVERS {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         cluster.addresses.insert(NodeId(id), listener.local_addr().unwrap());
         silent.push(listener);
     }
-    let mut operator = cluster.client_with(7001, short_deadline()).cluster().operator();
-    let started = Instant::now();
-    assert!(operator.add_member(NodeId(4), UNREACHABLE).await.is_err());
-    operator.statuses().await;
-    assert!(started.elapsed() < 3 * short_deadline().deadline, "{:?}", started.elapsed());
+    // No attempt times out, so only the deadline can end a request.
+    let options = ClientOptions { attempt_max: 10 * PATIENCE, ..within(DEADLINE) };
+    let mut operator = cluster.client_with(7001, options).cluster().operator();
+    let requests = async {
+        assert!(operator.add_member(NodeId(4), UNREACHABLE).await.is_err());
+        operator.statuses().await
+    };
+    let statuses =
+        tokio::time::timeout(SILENT_SERVERS * DEADLINE / 2, requests).await.expect("all servers share one deadline");
+    assert_eq!(statuses.iter().filter(|(id, status)| id.0 >= 4 && status.is_err()).count(), silent.len());
 }

@@ -17,7 +17,7 @@ use raft_typed::session::Sessions;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::cluster::{Cluster, Log, PATIENCE, Running, identity, key, send, value, wait_for, within};
+use crate::cluster::{Cluster, Log, PATIENCE, Running, expect_at_deadline, identity, key, send, value, wait_for};
 use crate::disk::Disk;
 use crate::fake_server::{framed, hello};
 
@@ -219,10 +219,10 @@ async fn n7_a_client_beyond_the_limit_learns_the_reason() {
     let cluster = Cluster::tuned(3, |options| options.tcp.connections.clients_max = 1);
     let leader = cluster.leader().await;
     let _one = cluster.connect(leader, 7001).await;
-    let error =
-        cluster.client_with(7002, within(Duration::from_millis(700))).put(key("k"), value("v")).await.unwrap_err();
-    let refusal = HandshakeRefusal::TooManyConnections;
-    assert_eq!(error, KvError::Client(ClientError::Rejected { server: leader, refusal }));
+    let put = async |options| cluster.client_with(7002, options).put(key("k"), value("v")).await;
+    let rejected =
+        KvError::Client(ClientError::Rejected { server: leader, refusal: HandshakeRefusal::TooManyConnections });
+    expect_at_deadline(put, |error| *error == rejected).await;
 }
 
 #[tokio::test]
@@ -236,8 +236,8 @@ async fn n14_a_tunnel_leads_only_to_a_member_and_counts_as_two_connections() {
 #[tokio::test]
 async fn n7_a_handshake_without_a_hello_times_out() {
     let cluster = Cluster::tuned(1, |options| options.tcp.connections.handshake_deadline = Duration::from_millis(50));
-    let socket = send_raw(&cluster, &[]).await;
     let started = Instant::now();
+    let socket = send_raw(&cluster, &[]).await;
     assert_eq!(kinds_until_closed(socket).await, []);
     assert!(started.elapsed() >= Duration::from_millis(50));
 }

@@ -58,12 +58,14 @@ async fn faulty_server(log: &Log) -> (Raft<Raw<Faulty>>, Client) {
     let raft = log.capture(|| builder.spawn(Raw(Faulty))).unwrap();
     raft.started().await.unwrap();
     let address: std::net::SocketAddr = raft.address().unwrap().parse().unwrap();
-    (raft, Client::new([(NodeId(1), address)], within(Duration::from_secs(2))))
+    (raft, Client::new([(NodeId(1), address)], within(PATIENCE)))
 }
 
 #[tokio::test]
 async fn p5_a_panic_of_the_state_machine_ends_the_server_with_an_error() {
     let (raft, mut client) = faulty_server(&Log::default()).await;
+    // The client repeats a refused command until its deadline.
+    client.set_timeouts(Duration::from_secs(2), PATIENCE);
     let (remote, embedded) = tokio::join!(client.submit(b"panic"), raft.write(b"panic".into()));
     assert!(remote.is_err() && embedded.is_err());
     assert!(raft.stopped().await.panicked_step().is_some());

@@ -13,6 +13,7 @@ use raft_typed::session::DIRECT_PREFIX;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::PATIENCE;
 use crate::embedding::{options, wait_for_status};
 
 /// Counts its commands, which have the type `C`.
@@ -68,7 +69,7 @@ async fn start<C>(options: &Options) -> Result<Raft<Tally<C>>, ServerError>
 where
     C: Serialize + DeserializeOwned + Clone + Send + Sync + 'static,
 {
-    raft_net_tcp::start(options.clone(), Tally(0, PhantomData)).await
+    Ok(raft_net_tcp::start(options.clone(), Tally(0, PhantomData)).await?.with_timeout(PATIENCE))
 }
 
 /// The files with data.
@@ -107,7 +108,7 @@ async fn a8_v1_a_running_server_stops_at_a_command_of_another_version() {
     assert!(matches!(fault, Fault::Unreadable(_)), "{fault}");
     let error = old.read(|tally| tally.0).await.unwrap_err().to_string();
     assert!(error.starts_with(&fault.to_string()), "{error}");
-    let cause = tokio::time::timeout(crate::cluster::PATIENCE, old.stopped()).await.unwrap();
+    let cause = tokio::time::timeout(PATIENCE, old.stopped()).await.unwrap();
     assert_eq!(cause.to_string(), fault.to_string());
     old.shutdown().await.unwrap();
     assert_eq!(start::<NotedDeposit>(&options[2]).await.unwrap().read(|tally| tally.0).await.unwrap(), 1);
