@@ -181,8 +181,9 @@ async fn n4_waiting_for_another_clients_handshake_counts_towards_the_deadline() 
 
 #[tokio::test]
 async fn large_responses_reach_all_clients_of_a_connection() {
-    let cluster = Cluster::new(1);
-    let large = value(&"v".repeat(1_000_000));
+    // The send queue holds only eight of the 64 responses.
+    let cluster = Cluster::tuned(1, |options| options.tcp.connections.client_queue_bytes_max = 128 << 10);
+    let large = value(&"v".repeat(16_000));
     cluster.client(7100).put(key("k"), large.clone()).await.unwrap();
     let mut first = cluster.client(7001);
     let mut reads = JoinSet::new();

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
+use raft_core::NodeId;
 use raft_kv::literal::Literal;
 use raft_kv::log::LogOptions;
-use raft_kv::store::{Comparison, Condition, EventDetail, Field, Key, KeyRange, Operation, OperationOutcome, Value};
+use raft_kv::store::{
+    Comparison, Condition, EventDetail, Field, HistoryLimits, Key, KeyRange, Operation, OperationOutcome, Value,
+};
 use raft_net_kv::KvError;
 use raft_net_tcp::Link;
 use tempfile::TempDir;
@@ -21,6 +24,9 @@ fn start() -> (Cluster, TempDir) {
 async fn a_revision_that_is_larger_than_a_response_arrives_as_a_whole() {
     let (cluster, _dir) = start();
     let mut client = cluster.client(1);
+    // By default, the history keeps a revision of this size for only a second.
+    let limits = Some(HistoryLimits { bytes: 64 << 20, ..HistoryLimits::DEFAULT });
+    client.write(Operation::LimitHistory { server: NodeId(1), limits }).await.unwrap();
     let large = Value::of_bytes(&vec![7; 1 << 20]);
     let keys = ["a", "b", "c", "d", "e"].map(key);
     for key in &keys {
