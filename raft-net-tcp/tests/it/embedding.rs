@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use raft_core::error::Refusal;
@@ -10,7 +11,7 @@ use raft_net_tcp::{Application, Client, ClientError, Error, Options, Queries, Qu
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use crate::cluster::{PATIENCE, within};
+use crate::cluster::{PATIENCE, block_on, wait_for, within};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Counter {
@@ -67,7 +68,16 @@ pub(crate) fn options(test: u8, ids: &[u32], dir: &tempfile::TempDir) -> Vec<Opt
 }
 
 async fn start(options: &Options) -> Raft<Counter> {
-    raft_net_tcp::start(options.clone(), Counter::default()).await.unwrap()
+    raft_net_tcp::start(options.clone(), Counter::default()).await.unwrap().with_timeout(PATIENCE)
+}
+
+/// Keeps a server from applying entries until the result is dropped, with a read that holds its state.
+fn block_applying(raft: Raft<Counter>) -> mpsc::SyncSender<()> {
+    let (sender, receiver) = mpsc::sync_channel(0);
+    std::thread::spawn(move || block_on(raft.read_local(move |_| receiver.iter().count())));
+    // The channel has no buffer, so this waits until the read runs.
+    sender.send(()).unwrap();
+    sender
 }
 
 pub(crate) async fn wait_for_status<A>(raft: &Raft<A>, condition: impl Fn(&Status) -> bool) -> Status {
@@ -181,7 +191,7 @@ async fn p5_a_panic_of_the_application_is_an_error_for_every_caller() {
 async fn a5_a_client_or_an_option_skips_a_command_and_its_retry_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = options(45, &[1], &dir).remove(0);
-    let raft = start(&options).await.with_timeout(PATIENCE);
+    let raft = start(&options).await;
     let client = Client::new([(raft.id(), raft.address().unwrap())], within(PATIENCE));
     let mut writer = RaftClient::<Counter>::from(client.clone());
     writer.write(&CounterCommand::Add(10)).await.unwrap();
@@ -195,7 +205,7 @@ async fn a5_a_client_or_an_option_skips_a_command_and_its_retry_is_refused() {
     let advice = raft.stopped().await.to_string();
     options.raft.skip = raft_net_tcp::ApplyStep::parse(advice.split_once("RAFT_SKIP=").unwrap().1);
     raft.shutdown().await.unwrap();
-    let raft = start(&options).await.with_timeout(PATIENCE);
+    let raft = start(&options).await;
     wait_for_status(&raft, |status| status.skipped.steps.len() == 2).await;
     assert_eq!(raft.read(|counter| counter.count).await.unwrap(), 11);
 }
@@ -227,12 +237,23 @@ async fn c1_a_remote_client_with_one_address_writes_exactly_once_while_that_serv
     let follower = servers.iter().find(|server| Some(server.id()) != leader).unwrap();
     let mut counter = RaftClient::<Counter>::new(follower.address().unwrap(), within(PATIENCE));
     assert_eq!(counter.write(&CounterCommand::Add(1)).await, Ok(1));
+
+    // The follower forwards the second write, but stops before it can reply. So the client must repeat an applied write.
+    let blocked = block_applying(follower.clone());
     let writes = async {
         for count in 2..=100 {
             assert_eq!(counter.write(&CounterCommand::Add(1)).await, Ok(count));
         }
+        drop(blocked);
     };
-    tokio::join!(writes, follower.shutdown()).1.unwrap();
+    let stop_follower = async {
+        let other = servers.iter().find(|server| server.id() != follower.id()).unwrap();
+        let count = async || other.read(|counter| counter.count).await.unwrap();
+        wait_for("the second write", count, |count| *count >= 2).await;
+        follower.shutdown().await.unwrap();
+    };
+    tokio::join!(writes, stop_follower);
+
     assert!(matches!(counter.read(&DividedBy(0)).await, Err(ClientError::Panicked { .. })));
     assert_eq!(counter.read(&DividedBy(4)).await, Ok(25));
     assert_eq!(counter.clone().write(&CounterCommand::Add(1)).await, Ok(101));
@@ -243,7 +264,7 @@ async fn c1_a_remote_client_with_one_address_writes_exactly_once_while_that_serv
 async fn a8_a_snapshot_returns_when_its_file_is_in_place() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options::new(1, [(1, "127.0.0.1:0")], dir.path());
-    let raft = start(&options).await.with_timeout(PATIENCE);
+    let raft = start(&options).await;
     let files = || Vec::from_iter(std::fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().file_name()));
     raft.write(CounterCommand::Add(1)).await.unwrap();
     for _ in 0..5 {
@@ -259,14 +280,14 @@ async fn a8_a_snapshot_returns_when_its_file_is_in_place() {
 async fn a7_a_longer_list_changes_no_members_and_creates_no_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let original = options(47, &[1], &dir).remove(0);
-    start(&original).await.with_timeout(PATIENCE).write(CounterCommand::Add(100)).await.unwrap();
+    start(&original).await.write(CounterCommand::Add(100)).await.unwrap();
     let longer = options(47, &[1, 2, 3], &dir);
     let (two, _three) = tokio::join!(start(&longer[1]), start(&longer[2]));
     let written = two.with_timeout(Duration::from_secs(3)).write(CounterCommand::Add(1)).await;
     assert!(matches!(written, Err(Error::NotApplied(_))), "{written:?}");
-    let one = start(&longer[0]).await.with_timeout(PATIENCE);
+    let one = start(&longer[0]).await;
     assert_eq!(one.write(CounterCommand::Add(0)).await.unwrap(), 100);
     assert_eq!(one.status().borrow().as_ref().unwrap().members.len(), 1);
     one.add_member(2, two.address().unwrap()).await.unwrap();
-    assert_eq!(two.with_timeout(PATIENCE).write(CounterCommand::Add(1)).await.unwrap(), 101);
+    assert_eq!(two.write(CounterCommand::Add(1)).await.unwrap(), 101);
 }
