@@ -76,7 +76,7 @@ fn n9_a_certificate_decides_who_may_do_what() {
     assert_eq!(members("client-1"), members("operator"));
     let add = ["add", "3", &format!("127.0.0.1:{}", cluster.base_port + 3)];
     cluster.client(1, &add).ok();
-    let refused = cluster.client(1, &[&["--timeout=2s", &cluster.tls_option("client-1")], &add[..]].concat());
+    let refused = cluster.client(1, &[&[cluster.tls_option("client-1").as_str()], &add[..]].concat());
     assert!(refused.stdout.contains("does not permit"), "{}", refused.stdout);
 
     let other = Cluster::new(1);

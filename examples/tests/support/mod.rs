@@ -1,9 +1,9 @@
 //! A cluster of real server processes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpStream;
+use std::net::{TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -216,7 +216,8 @@ impl Cluster {
 
     pub fn client_command(&self, id: u16) -> Command {
         let mut command = self.command(Vec::new(), "client", id);
-        command.args(["-o", "json"]);
+        // The default timeout is too short for a busy machine. A command that must time out overrides this one.
+        command.args(["-o", "json", "--timeout=30s"]);
         if self.tls {
             command.arg(self.tls_option("operator"));
         }
@@ -440,9 +441,14 @@ pub fn run_program(command: &mut Command, input: impl AsRef<[u8]>) -> ProgramOut
 /// Sends an HTTP request, for example `GET /`. The response can be read from the result.
 pub fn http(port: u16, request: &str, origin: &str, body: &str) -> std::io::Result<TcpStream> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-    write!(stream, "{request} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nOrigin: {origin}\r\nConnection: close\r\n")?;
-    write!(stream, "Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
+    stream.write_all(http_request(port, request, origin, body).as_bytes())?;
     Ok(stream)
+}
+
+/// The text that [`http`] sends.
+pub fn http_request(port: u16, request: &str, origin: &str, body: &str) -> String {
+    let head = format!("{request} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nOrigin: {origin}\r\nConnection: close\r\n");
+    format!("{head}Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
 /// The duration of a long test.
@@ -483,8 +489,21 @@ pub fn free_ports(count: u16) -> u16 {
     let free = |port: u16| std::net::TcpListener::bind(("127.0.0.1", port)).is_ok();
     (0..1_000)
         .map(|_| 10_000 + (start + USED.fetch_add(COUNT_MAX, Ordering::Relaxed)) % 20_000)
-        .find(|base| (1..=count).all(|id| free(base + id)))
+        .find(|base| reserve_ports(*base) && (1..=count).all(|id| free(base + id)))
         .expect("free ports")
+}
+
+/// Keeps other test processes away from the ports after `base`, which look free until their servers have started. The UDP
+/// port `base` serves as a lock. Returns `false` if it is taken.
+fn reserve_ports(base: u16) -> bool {
+    // Each lock needs a file descriptor. The servers behind older locks have long been started.
+    const LOCKS_MAX: usize = 64;
+    static LOCKS: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
+    let Ok(lock) = UdpSocket::bind(("127.0.0.1", base)) else { return false };
+    let mut locks = LOCKS.lock().unwrap();
+    locks.push_front(lock);
+    locks.truncate(LOCKS_MAX);
+    true
 }
 
 fn collect(stream: impl std::io::Read + Send + 'static) -> Lines {
