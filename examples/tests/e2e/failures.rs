@@ -4,9 +4,16 @@ use std::io::Write as _;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use raft_core::GroupId;
+use raft_kv::log::ClusterId;
+use raft_kv::store::{Key, KvQuery};
+use raft_net_tcp::internals::handshake::Role;
+use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
+use raft_net_tcp::internals::{ClientConnection, Identity};
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::time::timeout;
 
-use crate::support::{Cluster, Process, wait_for, wait_until};
+use crate::support::{Cluster, DEADLINE, Process, random_below, wait_for, wait_until};
 
 #[test]
 fn no_write_is_lost_when_all_servers_are_killed_and_restarted() {
@@ -132,17 +139,49 @@ fn a_leader_that_stops_transfers_leadership_first() {
     assert!(leader.is_some_and(|leader| leader["server"] != old), "there is no new leader: {now:?}");
 }
 
-#[test]
-fn a_paused_leader_serves_no_stale_read_when_it_resumes() {
-    let cluster = Cluster::storing(3, "'a'", "1");
+#[tokio::test]
+async fn a_paused_leader_serves_no_stale_read_when_it_resumes() {
+    // An isolated leader steps down after it has run for an election timeout. It must receive the read before that.
+    let cluster = Cluster::start_with(3, &["--election-timeout-ms=2000"]);
+    cluster.client(1, &["put", "b'a'", "1"]).ok();
     let old = cluster.leader();
+    let set_links = |command: &str| {
+        for other in (1..=3).filter(|id| *id != old) {
+            let port = cluster.base_port + other;
+            cluster.server(old).console(format!("{command} {port}"), |line| line.starts_with("the link"));
+        }
+    };
+    let mut connection = connect(&cluster, old).await;
+    let get = KvQuery::Get { key: Key::of_bytes(b"a").canonical }.encode();
+    connection.enqueue(RequestBody::Query(&get)).unwrap();
+    let response = timeout(DEADLINE, connection.receive()).await.unwrap().unwrap();
+    assert!(matches!(response.body, ResponseBody::Answered { .. }), "{response:?}");
+
+    // The leader is replaced during its pause. With working links, it would receive the new term as soon as it resumes.
+    set_links("failLink");
     cluster.server(old).signal(Signal::STOP);
-    cluster.client(1, &["--timeout=30s", "put", "'a'", "2"]).ok();
+    cluster.client(1, &["put", "b'a'", "2"]).ok();
+
+    // It resumes as a leader with the old value, and with a read in its socket.
+    connection.enqueue(RequestBody::Query(&get)).unwrap();
+    connection.flush().await.unwrap();
     cluster.server(old).signal(Signal::CONT);
-    assert_eq!(cluster.client(2, &["get", "'a'"]).ok()["result"], "2", "no stale read after SIGCONT");
+    let response = timeout(DEADLINE, connection.receive()).await.unwrap().unwrap();
+    assert!(matches!(response.body, ResponseBody::Refused(_)), "a stale read: {response:?}");
+
+    set_links("fixLink");
+    assert_eq!(cluster.client(2, &["get", "b'a'"]).ok()["result"], "2");
     cluster.converged();
     let chain = cluster.server(old).console("print depth", |_| true);
     assert_eq!(chain.len(), 1);
+}
+
+/// Opens a connection to one server. Unlike a client, it never turns to another one.
+async fn connect(cluster: &Cluster, id: u16) -> ClientConnection {
+    let cluster_id = ClusterId::from_name("example").0;
+    let identity = Identity { cluster: cluster_id, group: GroupId(0), client: 2, role: Role::Client, tls: None };
+    let address = format!("127.0.0.1:{}", cluster.base_port + id);
+    ClientConnection::connect(&address, None, &identity, DEADLINE).await.unwrap()
 }
 
 /// Two clients increment the counter with `cas`: exactly one of them succeeds for each value.
@@ -177,32 +216,29 @@ fn c1_no_increment_of_a_counter_is_applied_twice() {
 fn p2_acknowledged_writes_survive_crashes_of_the_leader() {
     let runs = std::env::var("RUNS").ok().and_then(|runs| runs.parse().ok()).unwrap_or(1);
     for run in 1..=runs {
-        one_run(run, if runs > 1 { Duration::from_secs(2) } else { Duration::from_millis(700) });
+        one_run(run);
     }
 }
 
-fn one_run(run: u32, crash_interval: Duration) {
+fn one_run(run: u32) {
     const WRITES: u64 = 200;
+    const CRASHES: u64 = 5;
     let mut cluster = Cluster::start(3);
     let client = Process::start(cluster.client_command(1).args(["--keep-going", "--timeout=30s"]));
-    // Spread the writes over the crashes.
-    let pause = crash_interval * 5 / WRITES as u32;
-    let writer = std::thread::spawn(move || {
-        for n in 0..WRITES {
-            client.send(format!("put {n} 'value {n}'"));
-            std::thread::park_timeout(pause);
-        }
-        client
-    });
-    let mut crashes = 0;
-    while !writer.is_finished() {
-        std::thread::park_timeout(crash_interval);
+    let acknowledgements = || client.output().iter().filter(|line| line.contains(r#""ok":true"#)).count();
+    let writes_per_crash = WRITES / CRASHES;
+    for first in (0..CRASHES).map(|crash| crash * writes_per_crash) {
+        // Each leader crashes after some writes of a burst are acknowledged, while the client sends the others.
         let leader = cluster.leader();
+        let goal = acknowledgements() + 1 + random_below(writes_per_crash / 2) as usize;
+        let end = first + writes_per_crash;
+        (first..end).for_each(|n| client.send(format!("put {n} 'value {n}'")));
+        wait_until("acknowledged writes", || acknowledgements() >= goal);
         cluster.kill(leader);
         cluster.start_server(leader);
-        crashes += 1;
+        wait_until("the remaining answers", || client.output().len() as u64 == end);
     }
-    let answers = writer.join().unwrap().answers();
+    let answers = client.answers();
     assert_eq!(answers.len() as u64, WRITES);
     let acknowledged: Vec<u64> = (0..WRITES).filter(|n| answers[*n as usize]["ok"] == true).collect();
     cluster.assert_stored("--timeout=30s", acknowledged.iter().map(|n| (n.to_string(), format!("'value {n}'"))));
@@ -219,7 +255,7 @@ fn one_run(run: u32, crash_interval: Duration) {
         assert!(distinct.len() <= 1, "write {n} keeps its number in all attempts: {numbers:?}");
     }
     println!(
-        "run {run}: {crashes} crashes, {} of {WRITES} acknowledged, three equal chains of {end} blocks",
+        "run {run}: {CRASHES} crashes, {} of {WRITES} acknowledged, three equal chains of {end} blocks",
         acknowledged.len()
     );
 }
