@@ -118,6 +118,24 @@ fn the_chain_of_a_killed_server_is_verified_shown_and_exported() {
     assert!(!ran.stdout.contains("block 2 "), "{}", ran.stdout);
     let ran = chain(&["show", text(&dir), "--from", "99999"]);
     assert!(ran.status.success() && ran.stdout.is_empty() && ran.stderr.contains("the last block is "));
+
+    // Each exported hash covers the content of its block, and the hash before it.
+    let genesis = Genesis::new(ClusterId::from_name("example"), Configuration::new([NodeId(1)]));
+    let log = BlockLog::open(FileDisk::open(&dir, || ()).unwrap(), genesis, LogOptions::default()).unwrap();
+    for (exported, height) in blocks[1..].iter().zip(1..) {
+        let block = log.block(LogIndex(height)).unwrap();
+        let hash =
+            |prev: Digest, payload: &[u8]| format!("{:.64}", prev.link(block.height, block.term, block.kind, payload));
+        assert_eq!(exported["hash"], hash(block.prev_hash, &block.payload));
+        assert_ne!(exported["hash"], hash(Digest([1; 32]), &block.payload), "another predecessor");
+        assert_ne!(exported["hash"], hash(block.prev_hash, &[&block.payload[..], b"!"].concat()), "another content");
+    }
+    log.into_disk().shutdown().unwrap();
+
+    // The verification finds a changed value.
+    let segment = segment(&dir, 0);
+    flip(&segment, std::fs::read(&segment).unwrap().windows(3).position(|bytes| bytes == b"new").unwrap());
+    chain(&["verify", text(&dir)]).code(1).prints("invalid checksum");
 }
 
 #[test]
