@@ -1,9 +1,10 @@
 //! The small programs that embed the library, as a reader would start them.
 
-use std::path::PathBuf;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::{Process, http, run_program, wait_for, wait_until};
+use crate::support::{Process, http, random_below, run_program, wait_for, wait_until};
 
 mod accounts;
 mod sqlite;
@@ -15,14 +16,37 @@ fn example(name: &str) -> PathBuf {
     path
 }
 
-fn start_three(name: &str, dir: &tempfile::TempDir) -> [Process; 3] {
-    ["1", "2", "3"].map(|id| Process::start(Command::new(example(name)).arg(id).current_dir(dir)))
+fn start_three(program: &Path, dir: &tempfile::TempDir) -> [Process; 3] {
+    ["1", "2", "3"].map(|id| Process::start(Command::new(program).arg(id).current_dir(dir)))
+}
+
+/// Returns a copy of the counter with free ports in place of 7101 to 7103. The README's program has no option for them, and
+/// a reader may be running it.
+fn counter_with_free_ports(dir: &Path) -> PathBuf {
+    // An address without its last digit, which is the id. The replacement must have the same length.
+    const PREFIX: &[u8] = b"127.0.0.1:710";
+    let free = std::iter::repeat_with(|| format!("127.0.0.1:{}", 300 + random_below(300)))
+        .find(|prefix| (1..=3).all(|id| TcpListener::bind(format!("{prefix}{id}")).is_ok()))
+        .unwrap();
+    let mut bytes = std::fs::read(example("counter")).unwrap();
+    let mut at = 0;
+    for _ in 1..=3 {
+        at += bytes[at..].windows(PREFIX.len()).position(|window| window == PREFIX).expect("three addresses");
+        bytes[at..at + PREFIX.len()].copy_from_slice(free.as_bytes());
+    }
+    // A file cannot be executed while it is open for writing, and the children of other tests could inherit it from us.
+    run_program(Command::new("sh").args(["-c", "cat > counter && chmod +x counter"]).current_dir(dir), bytes).code(0);
+    dir.join("counter")
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "changes a program, which invalidates its signature")]
 fn the_counter_is_the_same_on_three_servers() {
     let dir = tempfile::tempdir().unwrap();
-    for (server, (amount, sum)) in start_three("counter", &dir).iter().zip([("5", 5), ("-2", 3), ("10", 13)]) {
+    let servers = start_three(&counter_with_free_ports(dir.path()), &dir);
+    // On a busy machine, a write may time out before the first election.
+    wait_until("a leader", || servers[0].console("0", |_| true) == ["the counter is 0"]);
+    for (server, (amount, sum)) in servers.iter().zip([("5", 5), ("-2", 3), ("10", 13)]) {
         assert_eq!(server.console(amount, |_| true), [format!("the counter is {sum}")]);
     }
 }
@@ -38,7 +62,7 @@ fn request(port: u16, request: &str, body: &str) -> Option<String> {
 #[ignore = "needs cargo build --features all-tests --examples"]
 fn the_job_queue_survives_the_loss_of_a_server() {
     let dir = tempfile::tempdir().unwrap();
-    let mut servers = start_three("job_queue", &dir);
+    let mut servers = start_three(&example("job_queue"), &dir);
     let jobs = |port| wait_for("the job queue", || request(port, "GET /jobs/video", ""));
     let [cut, encode] = [r#"{"id":1,"queue":"video","task":"cut"}"#, r#"{"id":2,"queue":"video","task":"encode"}"#];
     for port in 7301..=7303 {
