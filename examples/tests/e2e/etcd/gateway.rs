@@ -1,11 +1,12 @@
 //! The JSON gateway, as Patroni uses it.
 
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
 
 use serde_json::{Value, json};
 
 use super::EtcdCluster;
-use crate::support::http;
+use crate::support::{http, http_request};
 
 /// Returns the status, and the messages of the chunked body.
 fn request(cluster: &EtcdCluster, request: &str, body: &Value) -> (u16, impl Iterator<Item = Value> + use<>) {
@@ -70,13 +71,22 @@ fn p8_abandoned_writes_neither_block_the_cluster_nor_delay_a_renewal() {
         );
     }
     let entries = || post("maintenance/status", json!({}))["raftIndex"].as_str().unwrap().parse::<u64>().unwrap();
-    let before = entries();
     let txn = json!({"success": [
         {"request_delete_range": {"key": "jobs", "range_end": "jobt"}},
         {"request_put": {"key": "aw==", "lease": 8}},
     ]});
-    let send = |_| http(cluster.port(1), "POST /v3/kv/txn", "null", &txn.to_string()).unwrap();
-    let flood: Vec<_> = (0..400).map(send).collect();
+    // A server that applies such Txns accepts connections slowly, and would work through the flood while it still arrives. So each
+    // request lacks its last byte until the server has accepted a later connection.
+    let text = http_request(cluster.port(1), "POST /v3/kv/txn", "null", &txn.to_string());
+    let (beginning, last_byte) = text.as_bytes().split_at(text.len() - 1);
+    let begin = |_| {
+        let mut stream = TcpStream::connect(("127.0.0.1", cluster.port(1))).unwrap();
+        stream.write_all(beginning).unwrap();
+        stream
+    };
+    let mut flood: Vec<_> = (0..400).map(begin).collect();
+    let before = entries();
+    flood.iter_mut().for_each(|stream| stream.write_all(last_byte).unwrap());
     assert_eq!(post("lease/keepalive", json!({"ID": "7"}))["result"]["TTL"], "600");
     drop(flood);
     assert_eq!(post("kv/txn", txn)["code"], 5);

@@ -45,24 +45,29 @@ async fn p6_a_transaction_that_only_reads_does_not_enter_the_log() {
 
 #[tokio::test]
 async fn p9_a_large_range_can_be_read_and_deleted_at_once() {
+    // The keys must exceed the work limit of a command, 8 MiB, and each counts as its length plus 256 bytes. With short keys,
+    // a debug build on a busy machine would need more than the server's timeout to delete them.
+    const KEY_BYTES: usize = 2000;
+    let padding = "-".repeat(KEY_BYTES);
     let cluster = EtcdCluster::start(1, &[]);
     let etcd = cluster.connect(1).await;
     for batch in 0..250 {
-        let put = |n| RequestOp { request_put: Some(put(&format!("k{batch:03}{n:03}"), "v")), ..Default::default() };
+        let put =
+            |n| RequestOp { request_put: Some(put(&format!("k{batch:03}{n:03}{padding}"), "v")), ..Default::default() };
         etcd.0
-            .call::<()>(TXN, &TxnRequest { success: (0..128).map(put).collect(), ..Default::default() })
+            .call::<()>(TXN, &TxnRequest { success: (0..16).map(put).collect(), ..Default::default() })
             .await
             .unwrap();
     }
     let all = etcd.range(RangeRequest { sort_order: SortOrder::Descend as i32, ..prefix("k") }).await;
-    assert!(all.count == 32_000 && all.kvs.len() == 32_000 && all.kvs.is_sorted_by(|a, b| a.key > b.key));
-    let page = etcd.range(RangeRequest { limit: 10_000, revision: 201, ..prefix("k") }).await;
-    assert_eq!((page.kvs.len(), page.count, page.more, page.header.unwrap().revision), (10_000, 25_600, true, 251));
+    assert!(all.count == 4000 && all.kvs.len() == 4000 && all.kvs.is_sorted_by(|a, b| a.key > b.key));
+    let page = etcd.range(RangeRequest { limit: 1250, revision: 201, ..prefix("k") }).await;
+    assert_eq!((page.kvs.len(), page.count, page.more, page.header.unwrap().revision), (1250, 3200, true, 251));
 
     let RangeRequest { key, range_end, .. } = prefix("k");
     let response: DeleteRangeResponse =
         etcd.0.call(DELETE, &DeleteRangeRequest { key, range_end, prev_kv: true }).await.unwrap();
-    assert_eq!((response.deleted, response.header.unwrap().revision), (32_000, 252));
+    assert_eq!((response.deleted, response.header.unwrap().revision), (4000, 252));
     assert!(response.prev_kvs.iter().eq(all.kvs.iter().rev()));
 }
 

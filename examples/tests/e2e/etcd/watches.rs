@@ -5,6 +5,7 @@ use std::time::Instant;
 use rustix::process::Signal;
 
 use super::*;
+use crate::support::DEADLINE;
 
 /// Returns the revisions of the events, up to `last`.
 async fn revisions_until(call: &mut EtcdCall, last: i64) -> Vec<i64> {
@@ -44,43 +45,61 @@ async fn a_watch_continues_across_a_failover_and_fails_without_a_leader() {
 
 #[tokio::test]
 async fn watches_on_followers_do_not_wait_for_heartbeats() {
-    let cluster = EtcdCluster::start(3, &["--election-timeout-ms=3000"]);
+    const ELECTION_TIMEOUT: Duration = Duration::from_secs(6);
+    const TICKS_PER_TIMEOUT: u32 = 15;
+    let cluster = EtcdCluster::start(3, &[format!("--election-timeout-ms={}", ELECTION_TIMEOUT.as_millis()).leak()]);
+    // For its first election timeout, a server gets each commit at once even without a watch.
+    let first_timeout = tokio::time::sleep(ELECTION_TIMEOUT);
     let [leader, one, other] = cluster.roles();
     let writer = cluster.connect(leader).await;
     let mut watches =
         [cluster.connect(one).await.watch("k", 0).await, cluster.connect(other).await.watch("k", 0).await];
-    let mut delays = Vec::new();
-    for _ in 0..11 {
-        let revision = writer.put("k", "v").await;
-        let start = Instant::now();
-        for watch in &mut watches {
-            revisions_until(watch, revision).await;
+    first_timeout.await;
+
+    // Each write follows the event of the one before. So one period with more events than ticks proves that an event needs no
+    // tick, and hence no heartbeat. Slower periods prove nothing: the machine may be busy.
+    let begun = Instant::now();
+    loop {
+        let period = Instant::now();
+        for _ in 0..TICKS_PER_TIMEOUT + 5 {
+            let revision = writer.put("k", "v").await;
+            for watch in &mut watches {
+                revisions_until(watch, revision).await;
+            }
         }
-        delays.push(start.elapsed());
+        if period.elapsed() < ELECTION_TIMEOUT {
+            break;
+        }
+        assert!(begun.elapsed() < DEADLINE, "the events never outnumber the ticks");
     }
-    delays.sort();
-    assert!(delays[5] < Duration::from_millis(100), "a tick has 200 ms: {delays:?}");
 }
 
 #[tokio::test]
 async fn a_watch_continues_after_its_server_has_installed_a_snapshot() {
     let cluster = EtcdCluster::start(3, &["--snapshot-mib=1"]);
-    let [leader, follower, _] = cluster.roles();
+    let [leader, follower, other] = cluster.roles();
     let writer = cluster.connect(leader).await;
     let mut watch = cluster.connect(follower).await.watch("k", 0).await;
     let mut expected = vec![writer.put("k", "v").await];
-    let peers = [1, 2, 3].into_iter().filter(|id| *id != follower).map(|id| cluster.servers.base_port + id);
+    let peers = [leader, other].map(|id| cluster.servers.server(id));
     let set_links = |command: &str| {
-        for port in peers.clone() {
-            cluster.servers.server(follower).console(format!("{command} {port}"), |line| line.contains("the link"));
+        for peer in peers {
+            peer.console(format!("{command} {}", cluster.servers.base_port + follower), |line| {
+                line.contains("the link")
+            });
         }
     };
+    // A server that runs without a leader for a few seconds ends its watches, so the follower pauses while it is cut off.
+    cluster.servers.server(follower).signal(Signal::STOP);
     set_links("failLink");
-    for _ in 0..24 {
-        writer.put("filler", &"v".repeat(500_000)).await;
+    for _ in 0..2 {
         expected.push(writer.put("k", "v").await);
+        // This is more than the 1 MiB of entries that a compaction keeps.
+        writer.put("filler", &"v".repeat(1_100_000)).await;
     }
+    peers.iter().for_each(|peer| peer.wait_for_log("compacted the log"));
     set_links("fixLink");
+    cluster.servers.server(follower).signal(Signal::CONT);
     expected.push(writer.put("k", "v").await);
     assert_eq!(revisions_until(&mut watch, *expected.last().unwrap()).await, expected);
     cluster.servers.server(follower).wait_for_log("received a snapshot");
