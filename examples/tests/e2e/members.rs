@@ -5,7 +5,7 @@ use raft_core::error::{PeerFault, Refusal};
 use raft_core::status::{MemberRole, Notice};
 use serde_json::Value;
 
-use crate::support::{Cluster, ProgramOutput, run_program, wait_for, wait_until};
+use crate::support::{Cluster, DEADLINE, ProgramOutput, run_program, wait_for, wait_until};
 
 fn address(cluster: &Cluster, id: u16) -> String {
     format!("127.0.0.1:{}", cluster.base_port + id)
@@ -238,11 +238,18 @@ fn errors_of_membership_commands_name_the_cause() {
     assert!(taken.contains("the address of server 2"), "{taken}");
 
     let new_address = address(&cluster, 4);
-    let begun = std::time::Instant::now();
-    let waiting = error(&["--timeout=1s", "add", "4", &new_address], 4);
-    assert!(waiting.contains(&format!("server 4 at {new_address}")), "{waiting}");
+    // Only the leader can name the obstacle, so it must give up before the client does. On a busy machine, a short timeout
+    // may end before the request has reached the leader, so the timeout doubles.
+    let mut seconds = 1;
+    let waiting = loop {
+        let ran = cluster.client(9, &[&format!("--timeout={seconds}s"), "add", "4", &new_address]);
+        if ran.status.code() == Some(4) && ran.error().contains(&format!("server 4 at {new_address}")) {
+            break ran.error();
+        }
+        seconds *= 2;
+        assert!(!ran.status.success() && seconds < DEADLINE.as_secs(), "{ran:?}");
+    };
     assert!(waiting.contains("remove 4"), "the error says how to undo the change: {waiting}");
-    assert!(begun.elapsed() < std::time::Duration::from_secs(3), "{:?}", begun.elapsed());
 
     // The next leader does not continue the change.
     let leader = cluster.leader();

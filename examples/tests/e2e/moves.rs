@@ -4,10 +4,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use raft_net_tcp::ServerError;
 
-use crate::support::{Process, ProgramOutput, free_ports, program, run_program, wait_for, wait_until};
+use crate::support::{
+    DEADLINE, Process, ProgramOutput, free_ports, program, run_program, wait_for, wait_until, wait_within,
+};
 
 /// The machines, as an operator sees them.
 struct Site {
@@ -52,18 +55,25 @@ fn m10_m11_no_write_is_lost_while_a_cluster_grows_moves_and_replaces_its_servers
         let _new = site.start(3, "d", &["--join"]);
         site.add(3, 7);
         site.wait_for_writes();
+        wait_for_own_stop(&mut old);
         old.wait_for_log(&ServerError::Replaced.to_string());
-        assert!(old.wait().success() && site.files(3, "c").join("seal").exists(), "{old:?}");
+        assert!(site.files(3, "c").join("seal").exists(), "{old:?}");
 
         // The remaining majority needs the new machine, and a list without the founder.
         site.client(&["remove", "1"]).ok();
         site.set_list(&[(2, 5), (3, 7)]);
-        assert!(founder.wait().success(), "{founder:?}");
+        wait_for_own_stop(&mut founder);
         drop(second);
         let _second = site.start(2, "b", &[]);
         site.wait_for_writes();
         site.assert_stored();
     });
+}
+
+/// Waits until a former member stops. That takes about 630 ticks, and a server on a busy machine skips the ticks that it misses.
+fn wait_for_own_stop(server: &mut Process) {
+    let status = wait_within(5 * DEADLINE, "a former member to stop", || server.child.try_wait().unwrap());
+    assert!(status.success(), "{server:?}");
 }
 
 impl Site {
@@ -110,12 +120,24 @@ impl Site {
         self.client(&["add", &id.to_string(), &self.address(port)]).ok();
     }
 
-    /// Each write has a key of its own. It has a short timeout, so that the next one uses a changed list.
+    /// Each write has a key of its own. The client restarts only for a new list, because TLS handshakes are slow in a debug build.
     fn write_until_done(&self) {
-        for number in (0..).take_while(|_| !self.is_done.load(Ordering::Relaxed)) {
-            let put = ["--timeout=2s".into(), "put".into(), format!("{number}"), format!("{number}")];
-            if run_program(self.command("client", "operator").args(put), "").status.success() {
-                self.acknowledged.lock().unwrap().push(number);
+        const PAUSE: Duration = Duration::from_millis(100);
+        let is_done = || self.is_done.load(Ordering::Relaxed);
+        let mut numbers = 0..;
+        while !is_done() {
+            let list = self.list.lock().unwrap().clone();
+            let is_outdated = || *self.list.lock().unwrap() != list || is_done();
+            let client =
+                Process::start(self.command("client", "operator").args(["-o=json", "--timeout=30s", "--keep-going"]));
+            for number in numbers.by_ref().take_while(|_| !is_outdated()) {
+                client.send(format!("put {number} {number}"));
+                wait_until("an answer", || !client.output().is_empty() || is_outdated());
+                let answer = client.output().pop();
+                if answer.is_some_and(|line| line.contains(r#""ok":true"#)) {
+                    self.acknowledged.lock().unwrap().push(number);
+                }
+                std::thread::park_timeout(PAUSE);
             }
         }
     }
@@ -137,7 +159,7 @@ impl Site {
                 )
             })
             .collect();
-        let read = || run_program(self.command("client", "operator").arg("-o=json"), &gets);
+        let read = || run_program(self.command("client", "operator").args(["-o=json", "--timeout=30s"]), &gets);
         let lines = wait_for("all reads", || Some(read()).filter(|output| output.status.success())).lines();
         let found: Vec<u32> = lines.iter().filter_map(|line| line["result"].as_str()?.parse().ok()).collect();
         assert_eq!(found, acknowledged);

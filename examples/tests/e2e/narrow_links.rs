@@ -107,7 +107,9 @@ fn s14_a_snapshot_crosses_a_narrow_link_once() {
     wait_until("a snapshot with all writes", || {
         // This fails for server 3.
         linked.cluster.client(1, &["snapshot"]);
-        linked.cluster.server(1).log_line_count(&format!("snapshot of entry {goal},")) > 0
+        // Digest entries may follow the writes at any time, and the snapshot then includes them.
+        let has_snapshot = |index| linked.cluster.server(1).log_line_count(&format!("snapshot of entry {index},")) > 0;
+        (goal..=linked.number(1, "applied")).any(has_snapshot)
     });
     linked.link.set_kbit_per_second(10_000);
     let before = linked.link.bytes();

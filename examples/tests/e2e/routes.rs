@@ -15,25 +15,31 @@ fn ports(cluster: &Cluster, ids: impl IntoIterator<Item = u16>) -> Vec<u16> {
 }
 
 fn run_all_commands(cluster: &mut Cluster, options: &[&str]) {
+    // Whatever its timeout, `status` reports a server as unreachable if it takes a second to respond.
+    wait_until("the status of all three servers", || {
+        let ran = cluster.script(1, options, "status\n");
+        let statuses = ran.lines()[0]["result"].as_array().cloned().unwrap_or_default();
+        ran.status.success() && statuses.len() == 3 && statuses.iter().all(|status| status["role"].is_string())
+    });
     cluster.start_server(4);
     let backup = cluster.dir.path().join("backup");
     let new = cluster.base_port + 4;
     let script = format!(
-        "status\nput 1 2\nget 1\nscan\nmembers\nactivate 1\nadd 4 127.0.0.1:{new} learner\npromote 4\n\
+        "put 1 2\nget 1\nscan\nmembers\nactivate 1\nadd 4 127.0.0.1:{new} learner\npromote 4\n\
          transfer 4\nremove 4\nsnapshot\nbackup {}\n",
         backup.display()
     );
     let lines = cluster.script(1, options, &script).code(0).lines();
     assert_eq!(lines.len(), script.lines().count());
-    let statuses = lines[0]["result"].as_array().unwrap();
-    assert!(statuses.len() == 3 && statuses.iter().all(|status| status["role"].is_string()), "{statuses:?}");
-    assert_eq!(lines[2]["result"], "2");
+    assert_eq!(lines[1]["result"], "2");
 }
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn c8_every_command_works_through_a_load_balancer_with_tls() {
     let mut cluster = Cluster::with_spare_ports(3, 4);
+    // A transfer must end within an election timeout, and TLS handshakes are slow in a debug build.
+    cluster.options = vec!["--election-timeout-ms=1500"];
     cluster.create_certificates(1);
     run_program(program("server").arg("certs").arg(cluster.certificates()).arg("--servers=4"), "").code(0);
     cluster.start_all();
