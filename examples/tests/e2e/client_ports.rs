@@ -16,7 +16,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, SupportedProtocolVersion};
 
-use crate::support::{Cluster, free_ports, http, run_program, wait_until};
+use crate::support::{Cluster, Proxy, free_ports, http, run_program, wait_until};
 
 /// One server with `--tls` and both ports. Beside its certificates are those of a foreign authority.
 struct Ports {
@@ -250,6 +250,23 @@ fn each_member_advertises_its_own_urls() {
         let mut members = String::new();
         http(port + 1, "POST /v3/cluster/member/list", "", "{}").unwrap().read_to_string(&mut members).unwrap();
         [&first, &second, r#"["https://a:1","http://[::1]:2"]"#].iter().all(|url| members.contains(url))
+    });
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
+fn the_member_list_has_the_urls_of_a_distant_member() {
+    let mut cluster = Cluster::new(2);
+    let port = free_ports(2);
+    // A handshake and a request take longer than one call waits for the members.
+    let distant = Proxy::with_round_trip(Duration::from_millis(400)).forward([cluster.base_port + 2]);
+    let peers = format!("--peers=1=127.0.0.1:{},2={distant}", cluster.base_port + 1);
+    cluster.own_options.insert(1, vec![format!("--etcd-port={}", port + 1), peers]);
+    cluster.own_options.insert(2, vec![format!("--etcd-port={}", port + 2)]);
+    (1..=2).for_each(|id| cluster.start_server(id));
+    wait_until("the URL of server 2", || {
+        let members = http(port + 1, "POST /v3/cluster/member/list", "", "{}").and_then(std::io::read_to_string);
+        members.unwrap().contains(&format!("http://127.0.0.1:{}", port + 2))
     });
 }
 

@@ -4,8 +4,9 @@
 //! whether this server has a leader and has caught up. It also collects the *client URLs* of the members, at which
 //! their etcd ports can be reached. `cluster/changes.rs` has the calls that change the members.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -15,7 +16,7 @@ use raft_core::status::{MemberRole, MemberStatus, Readiness};
 use raft_net_tcp::{Client, ClientOptions, Error, Inbox, Rejection, StatusWatch};
 use raft_typed::codec;
 use tokio::sync::{Mutex, watch};
-use tokio::task::spawn_local;
+use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -46,8 +47,8 @@ pub(super) struct ClusterView {
 /// A cache of the client URLs of the members.
 struct MemberUrls {
     /// A member that does not respond keeps its last URLs.
-    by_member: BTreeMap<NodeId, Vec<String>>,
-    /// When the last round of requests ended.
+    by_member: Rc<RefCell<BTreeMap<NodeId, Vec<String>>>>,
+    /// When the wait for the last round of requests ended.
     asked: Option<Instant>,
 }
 
@@ -103,7 +104,7 @@ impl ClusterView {
         let id = inbox.options().id;
         let (sender, is_leaderless) = watch::channel(false);
         spawn_local(follow_leader(inbox.status(), inbox.options().election_timeout * LEADERLESS_TIMEOUTS, sender));
-        let urls = Mutex::new(MemberUrls { by_member: [(id, urls)].into(), asked: None });
+        let urls = Mutex::new(MemberUrls { by_member: Rc::new(RefCell::new([(id, urls)].into())), asked: None });
         Self {
             id,
             inbox: inbox.clone(),
@@ -159,18 +160,27 @@ impl ClusterView {
         let mut urls = self.urls.lock().await;
         if urls.asked.is_none_or(|asked| asked.elapsed() >= ASK_INTERVAL) {
             let others = members.iter().filter(|member| member.id != self.id);
-            let answers = join_all(others.map(|member| self.ask_for_urls(member))).await;
-            urls.by_member.extend(answers.into_iter().flatten());
+            let requests = others.filter_map(|member| self.ask_for_urls(member, &urls));
+            // The requests continue after this wait, so that a later call has the URLs of a distant or busy member.
+            drop(timeout(ASK_WAIT, join_all(requests)).await);
             urls.asked = Some(Instant::now());
         }
-        urls.by_member.clone()
+        urls.by_member.borrow().clone()
     }
 
-    /// Asks one member for its client URLs, over our own protocol. Returns `None` if that fails.
-    async fn ask_for_urls(&self, member: &MemberStatus) -> Option<(NodeId, Vec<String>)> {
-        let mut client = Client::new([(member.id, member.address.as_ref()?)], self.peers.clone());
-        let response = client.ask(member.id, &codec::encode(&StoreRequest::EtcdUrls)).await.ok()?;
-        Some((member.id, codec::decode(&response).ok()?))
+    /// Starts a task that asks one member for its client URLs, over our own protocol, and stores them in `cache`. Returns
+    /// `None` if the member has no address.
+    fn ask_for_urls(&self, member: &MemberStatus, cache: &MemberUrls) -> Option<JoinHandle<()>> {
+        let id = member.id;
+        let mut client = Client::new([(id, member.address.as_ref()?)], self.peers.clone());
+        let by_member = Rc::clone(&cache.by_member);
+        Some(spawn_local(async move {
+            if let Ok(response) = client.ask(id, &codec::encode(&StoreRequest::EtcdUrls)).await
+                && let Ok(urls) = codec::decode(&response)
+            {
+                by_member.borrow_mut().insert(id, urls);
+            }
+        }))
     }
 }
 
@@ -214,6 +224,8 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(5);
 /// cause.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The deadline of a request to another member. It is short, because a member that is down delays MemberList by this
-/// time.
-const ASK_TIME_MAX: Duration = Duration::from_millis(500);
+/// The deadline of a request to another member. With TLS it needs four round trips, which may each take a second.
+const ASK_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// How long MemberList waits for the other members. It is short, because a member that is down causes this delay.
+const ASK_WAIT: Duration = Duration::from_millis(500);
