@@ -40,6 +40,9 @@ pub struct DemoArgs {
     /// Port of the live page [default: 9000 if the input is a terminal]
     #[arg(long, value_name = "PORT")]
     http: Option<u16>,
+    /// Maximum time per command at the prompt, such as 10s or 500ms. Without a unit: seconds
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = command::time, hide_short_help = true)]
+    timeout: Duration,
 }
 
 const FAULT_HELP: &str = "\
@@ -70,7 +73,8 @@ const COMMANDS: [&str; 11] =
 /// A commit takes two message delays. A client that retried sooner would put each write into two blocks.
 const ATTEMPT_MAX: Duration = Duration::from_millis(3 * crate::server::DELAY_MS_MAX);
 
-const ELECTION_DEADLINE: Duration = Duration::from_secs(10);
+/// Long enough for a busy machine. A server that fails to start ends the wait at once.
+const ELECTION_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Runs the demo until its input ends. A script continues after a command that fails, because it may show a failure, but the
 /// demo then ends with an error.
@@ -78,11 +82,11 @@ pub fn run(args: &DemoArgs) -> Result<(), String> {
     if !args.shared.peers.is_empty() {
         return Err("the demo starts all servers on this machine: use --servers and --base-port, not --peers".into());
     }
-    let mut client = KvClient::new(
-        args.shared.client(CLIENT_MAX, ClientOptions { attempt_max: ATTEMPT_MAX, ..ClientOptions::default() })?,
-    );
+    let options = ClientOptions { deadline: args.timeout, attempt_max: ATTEMPT_MAX, ..ClientOptions::default() };
+    let mut client = KvClient::new(args.shared.client(CLIENT_MAX, options)?);
     let runtime = crate::runtime()?;
-    let mut processes = ServerProcesses::start(&args.shared, &args.data_dir, args.resp_base_port, args.etcd_port)?;
+    let mut processes =
+        ServerProcesses::start(&args.shared, &args.data_dir, args.resp_base_port, args.etcd_port, args.timeout)?;
     let leader = runtime.block_on(wait_for_leader(&mut client, &mut processes))?;
     let SharedArgs { servers, base_port, .. } = args.shared;
     let [first, last] = [1, servers].map(|id| base_port.saturating_add(id));

@@ -33,6 +33,8 @@ pub struct ServerProcesses {
     resp_base_port: Option<u16>,
     /// The port of server 1 for etcd clients. The others follow it.
     etcd_port: Option<u16>,
+    /// The longest wait for a line from the console of a server.
+    console_timeout: Duration,
     /// The artificial delay of each message.
     pub(crate) delay_ms: u16,
     /// By id. [`running`](Self::running) removes those that have ended.
@@ -48,6 +50,7 @@ struct ChildServer {
     output: Receiver<String>,
     /// Commands whose output has not been read completely.
     unanswered: usize,
+    console_timeout: Duration,
 }
 
 /// First argument with which the demo runs itself as a server.
@@ -84,6 +87,7 @@ impl ServerProcesses {
         data_dir: &Path,
         resp_base_port: Option<u16>,
         etcd_port: Option<u16>,
+        console_timeout: Duration,
     ) -> Result<Self, String> {
         if resp_base_port.is_some_and(|base| base.checked_add(shared.servers).is_none()) {
             return Err("--resp-base-port is too high: a port would be above 65535".into());
@@ -107,6 +111,7 @@ impl ServerProcesses {
             data_dir: data_dir.into(),
             resp_base_port,
             etcd_port,
+            console_timeout,
             delay_ms: 0,
             servers: BTreeMap::new(),
             cut: BTreeSet::new(),
@@ -123,7 +128,7 @@ impl ServerProcesses {
             return Err(format!("server {id} is already running"));
         }
         let child = self.spawn(id).map_err(|error| format!("server {id} cannot be started: {error}"))?;
-        self.servers.insert(id, ChildServer::new(child));
+        self.servers.insert(id, ChildServer::new(child, self.console_timeout));
         // The new process does not know which links are cut.
         for (a, b) in self.cut.clone().into_iter().filter(|(a, b)| *a == id || *b == id) {
             self.send_link_command(id, "failLink", if a == id { b } else { a });
@@ -269,13 +274,13 @@ impl ServerProcesses {
 }
 
 impl ChildServer {
-    fn new(mut child: Child) -> Self {
+    fn new(mut child: Child, console_timeout: Duration) -> Self {
         let (sender, output) = channel();
         if let Some(stdout) = child.stdout.take() {
             let mut lines = BufReader::new(stdout).lines().map_while(Result::ok);
             std::thread::spawn(move || lines.try_for_each(|line| sender.send(line)));
         }
-        Self { child, is_paused: false, output, unanswered: 0 }
+        Self { child, is_paused: false, output, unanswered: 0, console_timeout }
     }
 
     fn send(&mut self, command: &str) {
@@ -288,10 +293,9 @@ impl ChildServer {
 
     /// Waits for the output of the last command.
     fn last_output(&mut self) -> Option<String> {
-        const LINE_DEADLINE: Duration = Duration::from_secs(5);
         let mut lines = Vec::new();
         while self.unanswered > 0 {
-            match self.output.recv_timeout(LINE_DEADLINE).ok()? {
+            match self.output.recv_timeout(self.console_timeout).ok()? {
                 line if line.is_empty() => self.unanswered -= 1,
                 line if self.unanswered == 1 => lines.push(line),
                 _ => {}

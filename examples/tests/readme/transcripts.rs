@@ -5,6 +5,9 @@ use std::os::unix::process::ExitStatusExt as _;
 
 use crate::support::{Cluster, Process, run_program, wait_until};
 
+/// A command may have to wait for an election, which outlasts the default timeouts on a busy machine.
+const TIMEOUT: &str = "--timeout=60s";
+
 /// A command, the terminal in which it is typed, and the lines after it.
 struct Step {
     terminal: &'static str,
@@ -49,7 +52,7 @@ fn stable(line: &str) -> String {
 fn the_transcript_of_the_servers_and_clients_is_real() {
     let (servers, _, steps) = transcript(2);
     let mut cluster = Cluster::start(servers);
-    let client = |id| (id, Process::start(cluster.client_command(id).args(["-o", "repr"])));
+    let client = |id| (id, Process::start(cluster.client_command(id).args(["-o", "repr", TIMEOUT])));
     let clients = BTreeMap::from([1, 2].map(client));
     for Step { terminal, command, shown } in steps {
         let (program, id) = terminal.split_once(' ').unwrap();
@@ -75,7 +78,7 @@ fn the_transcript_of_the_demo_is_real() {
     shown.extend(steps.iter().flat_map(|step| &step.shown));
     let script: String = steps.iter().map(|step| format!("{}\n", step.command)).collect();
     let cluster = Cluster::new(servers);
-    let ran = run_program(cluster.demo_command().arg(format!("--servers={servers}")), script).code(0);
+    let ran = run_program(cluster.demo_command().arg(format!("--servers={servers}")).arg(TIMEOUT), script).code(0);
     let directory = cluster.data_dir().display().to_string();
     let printed: Vec<String> = ran.stdout.lines().map(|line| line.replace(&directory, "./data")).collect();
     assert!(matches(&shown, &printed), "{ran:?}");
