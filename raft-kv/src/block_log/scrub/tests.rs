@@ -83,28 +83,28 @@ fn s13_a_wrong_hash_before_the_newest_segments_is_left_to_the_scrub() {
     assert!(matches!(&outcome, ScrubOutcome::Damaged { what, .. } if what.contains("does not link")), "{outcome:?}");
 }
 
-/// Runs in a separate process.
+/// The scrub runs in a separate process. That writes no log, because a writer thread may free its descriptors late.
 #[test]
 fn d2_a_lack_of_file_descriptors_is_not_damage() {
     const NAME: &str = "block_log::scrub::tests::d2_a_lack_of_file_descriptors_is_not_damage";
-    const IS_SHORT: &str = "RAFT_KV_TEST_SHORT_OF_FILES";
-    if std::env::var_os(IS_SHORT).is_none() {
+    const DIRECTORY: &str = "RAFT_KV_TEST_SCRUBBED_DIRECTORY";
+    let Some(dir) = std::env::var_os(DIRECTORY).map(std::path::PathBuf::from) else {
+        let dir = TestDir::new(segments_of(900));
+        append(&mut dir.open().unwrap(), 12);
         let mut short = std::process::Command::new("sh");
         let short = short.args(["-c", "ulimit -n 40 && exec \"$0\" --exact \"$1\""]);
-        let short = short.arg(std::env::current_exe().unwrap()).arg(NAME).env(IS_SHORT, "yes");
+        let short = short.arg(std::env::current_exe().unwrap()).arg(NAME).env(DIRECTORY, dir.path());
         let output = short.output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
         return;
-    }
-    let dir = TestDir::new(segments_of(900));
-    append(&mut dir.open().unwrap(), 12);
+    };
     let mut open: Vec<_> = std::iter::from_fn(|| std::fs::File::open("/dev/null").ok()).collect();
     open.pop();
-    let scrubbed = scrub(dir.path(), |_| true);
+    let scrubbed = scrub(&dir, |_| true);
     drop(open);
     let is_short = matches!(&scrubbed, Ok(ScrubOutcome::Unread { error: DiskError::Exhausted { .. }, .. }));
     assert!(is_short, "{scrubbed:?}");
-    assert!(matches!(scrub(dir.path(), |_| true), Ok(ScrubOutcome::Intact(_))));
+    assert!(matches!(scrub(&dir, |_| true), Ok(ScrubOutcome::Intact(_))));
 }
 
 #[test]
