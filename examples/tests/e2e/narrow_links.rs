@@ -87,10 +87,11 @@ fn p7_a_rolling_restart_waits_until_the_restarted_server_has_caught_up() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn n12_large_values_on_a_narrow_link_are_written_without_an_election() {
-    let linked = LinkedCluster::start(&[1, 2, 3], &[]);
+    // With the default timeout, a busy machine can cause an election too.
+    let linked = LinkedCluster::start(&[1, 2, 3], &["--election-timeout-ms=1500"]);
     let term = linked.number(1, "term");
     // One value needs more than two election timeouts.
-    linked.link.set_kbit_per_second(10_000);
+    linked.link.set_kbit_per_second(2_000);
     linked.write(0..2, 1_000_000);
     assert_eq!(linked.cluster.converged()["term"], term);
     assert!(linked.link.bytes() < 5_000_000, "{} bytes were sent, where 4 MB are needed", linked.link.bytes());

@@ -10,7 +10,7 @@ use std::time::Duration;
 use redis::{Connection, RedisResult, cmd, pipe};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::support::{Cluster, wait_for, wait_until};
+use crate::support::{Cluster, DEADLINE, wait_for, wait_until};
 
 pub fn cluster() -> Cluster {
     let mut cluster = Cluster::new(3);
@@ -21,8 +21,8 @@ pub fn cluster() -> Cluster {
 
 pub fn connect(port: u16) -> RedisResult<Connection> {
     let client = redis::Client::open(format!("redis://127.0.0.1:{port}/"))?;
-    let connection = client.get_connection_with_timeout(Duration::from_secs(5))?;
-    connection.set_read_timeout(Some(Duration::from_secs(20)))?;
+    let connection = client.get_connection_with_timeout(DEADLINE)?;
+    connection.set_read_timeout(Some(DEADLINE))?;
     Ok(connection)
 }
 
@@ -259,7 +259,7 @@ fn c1_each_increment_is_applied_once_while_leaders_are_killed() {
 /// Returns `len` bytes of the reply, or everything until the connection closes.
 fn exchange(port: u16, sent: &[u8], len: Option<usize>) -> Vec<u8> {
     let mut socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    socket.set_read_timeout(Some(DEADLINE)).unwrap();
     socket.write_all(sent).unwrap();
     let mut found = vec![0; len.unwrap_or_default()];
     match len {
@@ -315,7 +315,7 @@ fn n5_replies_to_a_pipeline_of_large_reads_are_sent_in_parts() {
     cmd("SET").arg("k").arg("v".repeat(1_000_000)).exec(&mut connect(port).unwrap()).unwrap();
     let before = memory_kib(&cluster);
     let mut socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    socket.set_read_timeout(Some(DEADLINE)).unwrap();
     socket.write_all("GET k\r\n".repeat(200).as_bytes()).unwrap();
     // The end of the input must not discard replies.
     socket.shutdown(Shutdown::Write).unwrap();
@@ -341,11 +341,18 @@ fn n7_four_thousand_connected_redis_clients_are_served() {
     let cluster = cluster();
     let port = cluster.redis_port(1);
     let before = memory_kib(&cluster);
-    let mut open: Vec<TcpStream> = (0..count).map(|_| TcpStream::connect(("127.0.0.1", port)).unwrap()).collect();
+    let mut open = Vec::new();
+    for number in 0..count {
+        // The server closes connections if too many wait for their admission. A reply shows that it has caught up.
+        if number % 200 == 0 {
+            cmd("PING").exec(&mut connect(port).unwrap()).unwrap();
+        }
+        open.push(TcpStream::connect(("127.0.0.1", port)).unwrap());
+    }
     cluster.client(1, &["put", "1", "2"]).ok();
     open.iter_mut().for_each(|client| client.write_all(b"SET k v\r\n").unwrap());
     for client in &mut open {
-        client.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        client.set_read_timeout(Some(DEADLINE)).unwrap();
         let mut reply = [0; 5];
         client.read_exact(&mut reply).unwrap();
         assert_eq!(&reply, b"+OK\r\n");

@@ -97,20 +97,23 @@ fn exec_notices_a_watched_key_that_was_created_and_deleted_again() {
 fn p9_keys_and_flushdb_work_on_any_number_of_keys() {
     let (cluster, mut redis) = single_server();
     cluster.client(1, &["put", "'a str'", "1"]).ok();
-    let names: Vec<String> = (0..36_000).map(|number| format!("k{number:05}")).collect();
-    for names in names.chunks(1024) {
+    // The keys exceed the work limit of a command, 8 MiB: each counts as its length plus 256 bytes. With short keys, a
+    // debug build on a busy machine would need more than the server's timeout to delete them.
+    let padding = "-".repeat(2000);
+    let names: Vec<String> = (0..4000).map(|number| format!("k{number:04}{padding}")).collect();
+    for names in names.chunks(250) {
         cmd("MSET").arg(Vec::from_iter(names.iter().map(|name| (name, 1)))).exec(&mut redis).unwrap();
     }
     assert!(cmd("KEYS").arg("*").query::<Vec<String>>(&mut redis).unwrap() == names);
-    assert_eq!(cmd("KEYS").arg("k*999").query::<Vec<String>>(&mut redis).unwrap().len(), 36);
+    assert_eq!(cmd("KEYS").arg("k??99*").query::<Vec<String>>(&mut redis).unwrap().len(), 40);
     let picked: BTreeSet<String> = (0..20).map(|_| cmd("RANDOMKEY").query(&mut redis).unwrap()).collect();
     assert!(picked.len() == 20 && picked.iter().all(|name| names.contains(name)), "{picked:?}");
     let error = error_of_exec(pipe().cmd("KEYS").arg("*"), &mut redis);
     assert!(error.contains("outside of MULTI"), "{error}");
-    assert_eq!(cmd("DBSIZE").query(&mut redis), Ok(36_001));
+    assert_eq!(cmd("DBSIZE").query(&mut redis), Ok(4001));
     let revision = || cluster.client(1, &["history"]).ok()["revision"].as_u64().unwrap();
     let before = revision();
-    assert_eq!(pipe().atomic().cmd("FLUSHALL").ignore().exists("k00000").query(&mut redis), Ok((false,)));
+    assert_eq!(pipe().atomic().cmd("FLUSHALL").ignore().exists(&names[0]).query(&mut redis), Ok((false,)));
     assert_eq!(revision(), before + 1);
     assert_eq!(cmd("DBSIZE").query(&mut redis), Ok(1), "only the key that is not bytes");
 }
