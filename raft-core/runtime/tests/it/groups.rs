@@ -8,7 +8,7 @@ use raft_core::message::Body;
 use raft_core::{Message, NodeId};
 use raft_runtime::{
     Application, BackupError, Error, Group, GroupError, GroupId, Host, HostStorage as _, HostTransport, Raft,
-    ServerError,
+    RaftOptions, ServerError,
 };
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
@@ -257,7 +257,7 @@ async fn p5_a_panic_stops_only_its_group() {
 /// On a small machine, these groups occupy all threads of the pool.
 #[tokio::test]
 async fn a6_groups_that_hang_stop_no_other_and_their_delete_times_out() {
-    let host = Network::with_threads(Duration::from_millis(45)).start(1, &Disks::default()).await;
+    let host = network_with_threads(Duration::from_millis(45)).start(1, &Disks::default()).await;
     let mut hanging = Vec::new();
     for id in 1..=4 {
         let raft = create(&host, id, &[1]).await;
@@ -282,7 +282,7 @@ async fn a6_groups_that_hang_stop_no_other_and_their_delete_times_out() {
 #[tokio::test]
 async fn a6_a_storage_that_hangs_while_it_opens_stops_no_other_group() {
     let disks = Disks::default();
-    let host = Network::with_threads(Duration::from_millis(300)).start(1, &disks).await;
+    let host = network_with_threads(Duration::from_millis(300)).start(1, &disks).await;
     let hang = hang_group_1(&disks);
     let meanwhile = async {
         create(&host, 2, &[1]).await.write(Command::Push(1)).await.unwrap();
@@ -296,7 +296,7 @@ async fn a8_a_shutdown_waits_for_an_open_or_a_delete_and_reports_one_that_hangs(
     let scenario = async |deletes| {
         let mut disks = Disks::default();
         let hang = hang_group_1(&disks);
-        let host = Network::with_threads(Duration::from_millis(15)).start(1, &disks).await;
+        let host = network_with_threads(Duration::from_millis(15)).start(1, &disks).await;
         if deletes {
             host.force_delete(1).await.unwrap_err();
             wait_until("the delete begins", async || !disks.open().unwrap().deleted.is_empty()).await;
@@ -336,6 +336,13 @@ async fn m12_no_message_creates_a_group_and_a_deleted_one_cannot_greet() {
     host.inbox().receive(GroupId(1), greeting);
     assert_eq!(next(|body| matches!(body, Body::Recovery(_))).await.0, GroupId(1));
     assert_eq!(host.groups(), []);
+}
+
+/// A network of one host, which has threads and the real clock.
+fn network_with_threads(election_timeout: Duration) -> Network {
+    let mut options = RaftOptions::new(1, [(1, 1)]);
+    options.election_timeout = election_timeout;
+    Network::new(options)
 }
 
 /// The storage hangs until the result is dropped.

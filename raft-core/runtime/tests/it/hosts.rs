@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use raft_core::config::PeerAddress;
 use raft_core::{Bytes, Message, NodeId};
@@ -40,13 +39,6 @@ pub(crate) struct Table(pub(crate) Arc<Mutex<BTreeMap<Vec<u8>, Bytes>>>);
 impl Network {
     pub(crate) fn new(options: RaftOptions) -> Self {
         Self { hosts: Arc::default(), options }
-    }
-
-    /// A network of the hosts 1 to 4, which have threads and the real clock.
-    pub(crate) fn with_threads(election_timeout: Duration) -> Self {
-        let mut options = RaftOptions::new(1, (1..=4).map(|id| (id, id)));
-        options.election_timeout = election_timeout;
-        Self::new(options)
     }
 
     pub(crate) async fn start(&self, id: u32, disks: &Disks) -> Host<Disks> {
