@@ -8,10 +8,20 @@
 //! curl localhost:7513/query --json '{"sql": "SELECT * FROM notes"}'      # [["hello"]]
 //! cargo run --features sqlite --example sqlite 4      # waits for: curl localhost:7511/members/4 -X PUT
 //! ```
+//!
+//! To begin with an existing file instead, import it on server 1. The others then wait until you add them:
+//!
+//! ```sh
+//! mkdir -p data/sqlite-1 && sqlite3 existing.db '.backup data/sqlite-1/data.db'
+//! cargo run --features sqlite --example sqlite 1 import
+//! cargo run --features sqlite --example sqlite 1
+//! cargo run --features sqlite --example sqlite 2 join      # waits for: curl localhost:7511/members/2 -X PUT
+//! ```
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek as _, Write};
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -30,15 +40,26 @@ use tokio::task::block_in_place;
 use twox_hash::XxHash3_128;
 
 #[tokio::main]
-async fn main() -> Result<(), Cause> {
+async fn main() -> ExitCode {
     tracing_subscriber::fmt().with_writer(io::stderr).init();
+    let Err(error) = serve().await else { return ExitCode::SUCCESS };
+    eprintln!("error: {error}");
+    ExitCode::FAILURE
+}
+
+async fn serve() -> Result<(), Cause> {
     let id: u32 = std::env::args().nth(1).ok_or("which server? 1, 2 or 3, or 4 to join")?.parse()?;
     let dir = format!("data/sqlite-{id}");
     let mut options = Options::new(id, [1, 2, 3].map(|id| (id, address(id))), format!("{dir}/log"));
     if let Ok(bytes) = std::env::var("COMPACT_EVERY_BYTES") {
         options.raft.limits.snapshot_every_bytes = Some(bytes.parse()?);
     }
-    let options = if id > 3 { options.join(address(id)) } else { options };
+    let options = match std::env::args().nth(2).as_deref() {
+        None if id <= 3 => options,
+        None | Some("join") => options.join(address(id)),
+        Some("import") => return import(options, dir).await,
+        Some(other) => return Err(format!("expected import or join, found {other}").into()),
+    };
     let raft = raft_net_tcp::start(options, OnDisk::new(move || Sqlite::open(dir.as_ref()))).await?;
 
     let routes = Router::new()
@@ -48,6 +69,30 @@ async fn main() -> Result<(), Cause> {
         .with_state(raft);
     let listener = TcpListener::bind(format!("127.0.0.1:751{id}")).await?;
     Ok(axum::serve(listener, routes).await?)
+}
+
+/// Makes the existing database in `dir` the state of a new cluster.
+async fn import(options: Options, dir: String) -> Result<(), Cause> {
+    check_importable(&open_reader(dir.as_ref())?)?;
+    options.import(OnDisk::new(move || Sqlite::open(dir.as_ref())), &[]).await?;
+    println!("imported: start this server, and add the others");
+    Ok(())
+}
+
+/// Refuses a file that this example cannot replicate.
+fn check_importable(existing: &Connection) -> Result<(), Cause> {
+    // A restore changes neither the page size nor the encoding of the other servers' files.
+    let other_format = "SELECT 1 FROM pragma_page_size, pragma_encoding WHERE page_size != 4096 OR encoding != 'UTF-8'";
+    if existing.prepare(other_format)?.exists([])? {
+        return Err("the file needs pages of 4096 bytes, and UTF-8: sqlite3 old.db .dump | sqlite3 data.db".into());
+    }
+    let mut schema = existing.prepare("SELECT sql FROM sqlite_schema WHERE sql NOT NULL")?;
+    for sql in schema.query_map([], |row| row.get::<_, String>(0))? {
+        if let Some(word) = find_keyword(&sql?, &["ROLLBACK", "DEFERRED"]) {
+            return Err(format!("{word} could fail a whole batch: remove it from the schema").into());
+        }
+    }
+    Ok(())
 }
 
 /// Runs a statement on all servers.
@@ -148,13 +193,16 @@ impl Database for Sqlite {
         Ok(select.query_map([], |row| row.try_into())?.collect::<Result<_, _>>()?)
     }
 
+    fn has_data(&self) -> Result<bool, Cause> {
+        Ok(lock(&self.writer).prepare("SELECT 1 FROM sqlite_schema WHERE name != 'raft_records'")?.exists([])?)
+    }
+
     fn begin(&mut self) -> Result<(), Cause> {
         Ok(lock(&self.writer).execute_batch("BEGIN IMMEDIATE")?)
     }
 
     fn apply(&mut self, statement: Statement) -> Result<Self::Reply, Cause> {
-        let mut words = statement.sql.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
-        if let Some(word) = words.find(|word| KEYWORDS.iter().any(|keyword| keyword.eq_ignore_ascii_case(word))) {
+        if let Some(word) = find_keyword(&statement.sql, &KEYWORDS) {
             return Ok(Err(format!("{word} is not supported: if it is text, pass it as a parameter")));
         }
 
@@ -253,6 +301,11 @@ fn collect_rows(connection: &Connection, Statement { sql, params }: &Statement) 
     let params = rusqlite::params_from_iter(params.iter().map(to_sql));
     let cells = |row: &Row<'_>| (0..columns).map(|column| row.get(column).map(to_json)).collect();
     prepared.query_map(params, cells)?.collect()
+}
+
+fn find_keyword<'a>(sql: &'a str, keywords: &[&str]) -> Option<&'a str> {
+    let mut words = sql.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+    words.find(|word| keywords.iter().any(|keyword| keyword.eq_ignore_ascii_case(word)))
 }
 
 fn is_deterministic(error: &rusqlite::Error) -> bool {
@@ -369,8 +422,9 @@ fn lock(connection: &Mutex<Connection>) -> MutexGuard<'_, Connection> {
 
 const CREATE_METADATA_TABLE: &str = "CREATE TABLE IF NOT EXISTS raft_records (key INTEGER PRIMARY KEY, value BLOB)";
 
-/// Words that no statement may contain. The first three can fail the transaction of the whole batch. EXPLAIN returns page numbers.
-const KEYWORDS: [&str; 4] = ["ROLLBACK", "DEFERRED", "AUTOINCREMENT", "EXPLAIN"];
+/// Words that no statement may contain. The first four can fail the transaction of the whole batch. EXPLAIN returns
+/// page numbers.
+const KEYWORDS: [&str; 5] = ["ROLLBACK", "DEFERRED", "AUTOINCREMENT", "sqlite_sequence", "EXPLAIN"];
 
 /// Functions whose results may differ between servers.
 const NONDETERMINISTIC: &str = "random randomblob changes total_changes last_insert_rowid current_date current_time

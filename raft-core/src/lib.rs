@@ -204,7 +204,9 @@ pub mod error {
 /// The types that an implementation of [`StateMachine`] uses.
 pub mod machine {
     pub use crate::traits::snapshot_stream::{FrozenState, SnapshotReader, SnapshotWriter};
-    pub use crate::traits::state_machine::{CheckCommand, CommandNeeds, DurableState, MachineUsage, Position};
+    pub use crate::traits::state_machine::{
+        CheckCommand, CommandNeeds, DatabaseContent, DurableState, MachineUsage, Position,
+    };
     pub use crate::types::entry::skip::{ApplyStep, MachineCall};
     pub use crate::types::log_time::{LogTime, TimeGap};
     pub use crate::types::version::Versions;

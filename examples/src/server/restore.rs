@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use raft_core::NodeId;
 use raft_kv::KvMachine;
 use raft_kv::store::{ImportError, StoreStatus};
-use raft_net_tcp::{BackupError, Options};
+use raft_net_tcp::{BackupError, Options, Raw};
 use raft_typed::session::{SessionLimits, Sessions};
 
 use super::{ADD_OTHERS, KvStore, ServerArgs, explain};
@@ -37,7 +37,7 @@ pub(super) async fn run(
         Ok(machine) => {
             let StoreStatus { keys, revision, .. } = machine.status();
             print_line(&format!("the checksum is correct; writing {keys} keys"));
-            let imported = options.import(Sessions::new(machine, SessionLimits::default()), assume_stopped).await;
+            let imported = options.import(Raw(Sessions::new(machine, SessionLimits::default())), assume_stopped).await;
             imported.map(|()| format!("revision {revision} of etcd"))
         }
         Err(ImportError::OtherFormat) => {

@@ -14,7 +14,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raft_core::error::{Fault, RestoreError, UnreadableEntry};
+use raft_core::error::{Fault, RestoreError, SnapshotError, UnreadableEntry};
 use raft_core::storage::{HardState, SnapshotChunk, SnapshotMeta};
 use raft_core::{Digest, Entry, GroupId, LogIndex, NodeId, Storage, Term};
 use tokio::sync::oneshot;
@@ -65,7 +65,7 @@ pub trait BackupSource: Send + Sized + 'static {
     }
 }
 
-/// Why a backup cannot be created or restored.
+/// Why a backup cannot be created or restored, or a state imported.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
@@ -128,14 +128,17 @@ pub enum BackupError {
     },
     /// This is not the listed server with the lowest id. Each restored server is a cluster of its own, so only that one
     /// may be restored.
-    #[error("restore the backup on server {first} only. The other servers then join it with empty directories")]
+    #[error("restore or import on server {first} only. The other servers then join it with empty directories")]
     NotFirst {
         /// The server to restore.
         first: NodeId,
     },
-    /// The storage has data. A restore never replaces any.
-    #[error("the storage is not empty: delete it, or restore the backup into another one")]
+    /// The storage has data. A restore or an import never replaces any.
+    #[error("the storage is not empty. If an earlier call was complete, start the server; otherwise use a new storage")]
     NotEmpty,
+    /// The snapshot of an imported state cannot be written, or is not read back to the same state.
+    #[error("the state cannot be imported: {0}")]
+    Snapshot(#[from] SnapshotError),
     /// The options are invalid, or the new storage cannot be written.
     #[error(transparent)]
     Server(#[from] ServerError),

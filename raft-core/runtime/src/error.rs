@@ -147,8 +147,8 @@ pub enum ServerError {
     /// The storage cannot be opened or repaired.
     #[error("{0}")]
     Storage(Arc<dyn std::error::Error + Send + Sync>),
-    /// The storage has only a part of a backup, because its restore was interrupted.
-    #[error("a restore was interrupted: delete the storage, and restore the backup again")]
+    /// The storage has only a part of its data, because a restore or an import was interrupted.
+    #[error("an import or a restore was interrupted: repeat it. Before a restore, delete the storage")]
     RestoreInterrupted,
     /// A forced recovery has found no log.
     #[error("the storage is empty: recover another server, or restore a backup")]

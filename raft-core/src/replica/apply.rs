@@ -8,6 +8,7 @@
 //! | `applier.rs` | calls the state machine for one entry or snapshot |
 //! | `decoding.rs` | checks that this program can decode an entry |
 //! | `database.rs` | loads the state at the start, from a snapshot or a database |
+//! | `import.rs` | makes existing data the state of a new log |
 //! | `comparison.rs` | decides when the servers compare the digests of their states |
 //! | `digests.rs` | checks this server's state against the results in the log |
 //! | `panics.rs` | lets an operator skip a step in which the state machine panics |
@@ -18,6 +19,7 @@ pub(crate) mod comparison;
 pub(crate) mod database;
 pub(crate) mod decoding;
 pub(crate) mod digests;
+pub(crate) mod import;
 pub(crate) mod machine_task;
 pub(crate) mod panics;
 pub(crate) mod replay;

@@ -128,12 +128,16 @@ impl FrozenState {
         Self::verified_stream(write, verify)
     }
 
-    /// Passes the snapshot to `sink` in chunks, without its verification.
+    /// Passes the snapshot to `sink` in chunks. Returns its verification, which takes the stored bytes.
     ///
     /// # Errors
     /// The state cannot be encoded, or `sink` has failed.
-    pub fn write_to(self, mut sink: impl FnMut(Bytes) -> Result<(), SnapshotError>) -> Result<(), SnapshotError> {
-        SnapshotWriter::run(self.write, &mut sink)
+    pub fn write_to(
+        self,
+        sink: &mut dyn FnMut(Bytes) -> Result<(), SnapshotError>,
+    ) -> Result<impl FnOnce(&mut SnapshotReader<'_>) -> Result<(), RestoreError> + use<>, SnapshotError> {
+        SnapshotWriter::run(self.write, sink)?;
+        Ok(self.verify)
     }
 
     /// Encodes and verifies the whole snapshot in memory, for tests and tools.
@@ -141,9 +145,8 @@ impl FrozenState {
     /// # Errors
     /// The state cannot be encoded, or the result is refused by its verification.
     pub fn into_bytes(self) -> Result<Bytes, SnapshotError> {
-        let Self { write, verify } = self;
         let mut all = Vec::new();
-        SnapshotWriter::run(write, &mut |chunk| {
+        let verify = self.write_to(&mut |chunk| {
             all.extend_from_slice(&chunk);
             Ok(())
         })?;

@@ -98,14 +98,23 @@ pub enum StartError {
     /// The database of the state machine was written together with another log, so the entries of this log do not
     /// continue it (fault S12).
     #[error(
-        "the database belongs to another log. Both are unchanged: give each server and each group a database of its own, \
-         or delete both and let this server join the cluster"
+        "the database belongs to another log. Both are unchanged: check their paths, and give each server and each \
+         group a database of its own. If other servers have the data, delete both and let this server join them"
     )]
     ForeignDatabase,
+    /// The database of the state machine has data that came from no log, so the other servers lack them (fault A9).
+    #[error(
+        "the database has data that are not replicated, and is unchanged. To begin a new cluster with them, call \
+         `import` on its first server. All other servers need an empty database"
+    )]
+    UnreplicatedData,
+    /// The database for an [import](crate::replica::Import) is empty. Opening a wrong path usually creates such a one.
+    #[error("the database has no data to import: check its path. An empty database needs no import")]
+    NothingToImport,
     /// The database of the state machine lacks entries that the log no longer has, so it cannot catch up.
     #[error(
         "the database ends at entry {applied}, but the log was compacted up to entry {compacted}: use the right path of \
-         the database, or delete both and let this server join the cluster"
+         the database. If other servers have the data, delete both and let this server join them"
     )]
     DatabaseBehind {
         /// The last entry in the database.

@@ -74,7 +74,8 @@ pub fn check_database<H: DatabaseHarness>(harness: H) -> Result<(), Violation> {
         restore(run, 0, &snapshot)
     })?;
     run.test("a reader", Clause::Reader, |run| reader(run, &snapshot))?;
-    run.test("clear", Clause::Clear, clear)
+    run.test("clear", Clause::Clear, clear)?;
+    run.test("data from before the replication", Clause::ExistingData, existing_data)
 }
 
 /// Returns `false` if the batches have fewer steps.
@@ -162,6 +163,25 @@ fn clear<H: DatabaseHarness>(run: &mut Run<H>) -> Result<(), Violation> {
     run.flush()?;
     run.reopen(Some(LOST_WRITES_MAX))?;
     run.apply_remaining()
+}
+
+fn existing_data<H: DatabaseHarness>(run: &mut Run<H>) -> Result<(), Violation> {
+    let expect = |run: &mut Run<H>, when: &str, expected: bool| {
+        let found = run.call("has_data", |database| database.has_data())?;
+        ensure(found == expected, || Violation::new(Clause::ExistingData, format!("has_data {when}"), expected, found))
+    };
+    expect(run, "of a new database", false)?;
+    run.open()?;
+    expect(run, "of a new database that is opened again", false)?;
+
+    run.change(&Countdown::never())?;
+    run.call("commit", |database| database.commit(std::iter::empty()))?;
+    run.flush()?;
+    run.open()?;
+    expect(run, "after a batch without metadata rows", true)?;
+
+    run.clear()?;
+    expect(run, "after `clear`", false)
 }
 
 const SNAPSHOT_BATCH: u8 = 2;

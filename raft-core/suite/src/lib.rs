@@ -129,6 +129,8 @@ pub enum Clause {
     Checksum,
     /// A reader has the committed data.
     Reader,
+    /// A database tells existing data from the content of a new one.
+    ExistingData,
 }
 
 /// A broken rule.
@@ -212,6 +214,7 @@ impl Clause {
             }
             Self::Clear => "`Database::clear`: no data, metadata row or migration remains",
             Self::Checksum => "`Database::checksum`: it covers the data with the open transaction, and nothing else",
+            Self::ExistingData => "`Database::has_data`: it is true if the database has data that a new one lacks",
             Self::Reader => "`Database::reader`: it has the data of the last `commit` or `restore`",
         }
     }

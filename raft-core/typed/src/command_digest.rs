@@ -30,6 +30,14 @@ impl CommandDigest {
         Self { hash: 0, buffer: Vec::new() }
     }
 
+    /// Returns the digest of an imported state. The import counts as its first command, so no initial state replaces
+    /// the data, and the servers compare them from the beginning.
+    pub(super) fn of_import() -> Self {
+        let mut digest = Self::new();
+        digest.record(b"import", &[]);
+        digest
+    }
+
     /// Whether no command has been recorded yet.
     pub(super) const fn is_empty(&self) -> bool {
         self.hash == 0

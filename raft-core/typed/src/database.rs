@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::error::{DatabaseError, DecodeError, RestoreError, SnapshotError};
 use raft_core::machine::{
-    CommandNeeds, DurableState, FrozenState, LogTime, MachineUsage, Position, SnapshotReader, Versions,
+    CommandNeeds, DatabaseContent, DurableState, FrozenState, LogTime, MachineUsage, Position, SnapshotReader, Versions,
 };
 use raft_core::{Digest, LogIndex, StateMachine};
 use serde::Serialize;
@@ -49,7 +49,7 @@ pub type MetadataRow = (u32, Vec<u8>);
 /// clients. The library calls:
 ///
 /// ```text
-///   at the start                  metadata_rows
+///   at the start                  metadata_rows; then has_data, if there are none
 ///   for each transaction          begin; then migrate, advance and apply; then commit
 ///   before the log is compacted   flush
 ///   for a new or lagging server   snapshot on the leader, restore on that server
@@ -87,6 +87,12 @@ pub trait Database: Sized + Send + Sync + 'static {
     /// Returns all stored metadata rows, in any order. A new database has none.
     fn metadata_rows(&self) -> Result<Vec<MetadataRow>, Cause>;
 
+    /// Whether the database has any data that a new one lacks, such as rows from before it was replicated. A schema or
+    /// rows that each new database gets do not count. Called only if there are no metadata rows.
+    ///
+    /// A server refuses to start on such data, because the other servers lack them. Import them instead.
+    fn has_data(&self) -> Result<bool, Cause>;
+
     /// Begins a transaction.
     fn begin(&mut self) -> Result<(), Cause>;
 
@@ -113,7 +119,7 @@ pub trait Database: Sized + Send + Sync + 'static {
     ) -> Result<(), Cause>;
 
     /// Atomically returns to the content of a new database, without metadata rows. A server calls this when it has
-    /// discarded its damaged log, and copies the state from the others.
+    /// discarded its damaged log, and copies the state from the others. A host calls it to delete a group.
     fn clear(&mut self) -> Result<(), Cause>;
 
     /// Opens a second instance on the same data, once per start. It gets all reads and queries, which then run beside
@@ -209,7 +215,8 @@ enum Connection<D> {
 impl<D: Database> OnDisk<D> {
     /// Creates the state machine without opening the database.
     ///
-    /// `open` opens or creates the database. The server calls it when it starts, and again after a repair of its log.
+    /// `open` opens or creates the database. The server calls it several times: to check the database, to start, and
+    /// after a repair of its log. It drops the previous instance first.
     pub fn new(open: impl Fn() -> Result<D, Cause> + Send + Sync + 'static) -> Self {
         Self::closed(Arc::new(open))
     }
@@ -241,15 +248,23 @@ impl<D: Database> OnDisk<D> {
         Self { open, connection: Connection::Closed, command_digest, sessions, stored_sessions }
     }
 
-    /// Loads the sessions and the command digest from the metadata rows. Returns the stored position in the log; `None`
-    /// for a new database.
-    fn load(&mut self) -> Result<Option<Bytes>, DatabaseError> {
+    /// Loads the sessions and the command digest from the metadata rows. Returns the content of the database.
+    fn load(&mut self) -> Result<DatabaseContent, DatabaseError> {
         let loaded = self.connection.call(|database| Ok(metadata::decode(database.metadata_rows()?)?))?;
         let (head, sessions, stored_sessions) = loaded;
         self.sessions = sessions;
         self.stored_sessions = stored_sessions;
-        self.command_digest.hash = head.as_ref().map_or(0, |head| head.command_digest);
-        Ok(head.map(|head| head.position))
+        if let Some(head) = head {
+            self.command_digest.hash = head.command_digest;
+            Ok(DatabaseContent::Replicated(head.position))
+        } else if self.connection.call(|database| database.has_data())? {
+            // Only an import continues with such a database.
+            self.command_digest = CommandDigest::of_import();
+            Ok(DatabaseContent::Unreplicated)
+        } else {
+            self.command_digest = CommandDigest::new();
+            Ok(DatabaseContent::Empty)
+        }
     }
 
     /// Returns the rows of the changed sessions, and the head row with `position`. They count as stored from now on, so
@@ -419,8 +434,8 @@ impl<D: Database> StateMachine for OnDisk<D> {
 }
 
 impl<D: Database> DurableState for OnDisk<D> {
-    /// Opens the database, and returns its position. If it is already open, this only reads its metadata rows again.
-    fn open(&mut self) -> Result<Option<Bytes>, DatabaseError> {
+    /// Opens the database. If it is already open, this only reads its metadata rows again.
+    fn open(&mut self) -> Result<DatabaseContent, DatabaseError> {
         if matches!(self.connection, Connection::Closed) {
             let database = (self.open)().map_err(|cause| DatabaseError { what: cause.to_string() })?;
             self.connection = Connection::new(database);

@@ -263,7 +263,7 @@ pub fn encode_initial_state<A: Application>(state: &A) -> Result<Vec<u8>, TypedE
     let mut encoded = Vec::new();
     state::write(state, &mut encoded).map_err(|error| TypedError::Encode(error.to_string()))?;
     if encoded.len() > ENCODED_BYTES_MAX {
-        return Err(TypedError::Encode(TOO_LARGE.into()));
+        return Err(TypedError::Encode(format!("{TOO_LARGE}: `import` it once, and pass an empty state to `start`")));
     }
     state::check_copy::<A>(&mut &encoded[..]).map_err(TypedError::Encode)?;
     Ok([&[INITIAL_STATE], &encoded[..]].concat())

@@ -14,6 +14,7 @@ use raft_core::error::DatabaseError;
 use super::{
     Application, Database, OnDisk, Query, Typed, TypedError, decode, encode_command_after, encode_initial_state,
 };
+use crate::command_digest::CommandDigest;
 use crate::session::{DIRECT_PREFIX, SessionLimits, Sessions};
 
 /// Connects the types of a server's handle with a [`StateMachine`], which works with bytes. You do not implement this
@@ -33,6 +34,9 @@ pub trait Replicated: Send + 'static {
 
     /// Returns a new state machine, in the state before the first command.
     fn machine(&self) -> Self::Machine;
+
+    /// Returns a state machine with the data of this value, for an import.
+    fn into_imported(self) -> Self::Machine;
 
     /// Returns the state within the state machine; `None` if its database is closed.
     fn state(machine: &Self::Machine) -> Option<&Self::State>;
@@ -81,6 +85,11 @@ impl<A: Application + Sync> Replicated for A {
         Sessions::new(Typed::without_initial_state(self.clone()), SessionLimits::default())
     }
 
+    fn into_imported(self) -> Self::Machine {
+        let machine = Typed { command_digest: CommandDigest::of_import(), ..Typed::new(self) };
+        Sessions::new(machine, SessionLimits::default())
+    }
+
     fn state(machine: &Self::Machine) -> Option<&A> {
         Some(machine.machine().application())
     }
@@ -116,6 +125,10 @@ impl<D: Database> Replicated for OnDisk<D> {
         self.unopened()
     }
 
+    fn into_imported(self) -> Self {
+        self
+    }
+
     fn state(machine: &Self) -> Option<&D> {
         machine.database()
     }
@@ -147,6 +160,10 @@ impl<M: StateMachine + Clone + Send + Sync + 'static> Replicated for Raw<M> {
 
     fn machine(&self) -> M {
         self.0.clone()
+    }
+
+    fn into_imported(self) -> M {
+        self.0
     }
 
     fn state(machine: &M) -> Option<&M> {

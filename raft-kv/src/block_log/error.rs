@@ -48,7 +48,10 @@ pub enum OpenError {
         place: String,
     },
     /// A restore needs an empty directory.
-    #[error("{place} is not empty, it contains {file}: move its files away, or choose another directory")]
+    #[error(
+        "{place} is not empty, it contains {file}. If an earlier import or restore was complete, start the server. \
+         Otherwise move its files away, or choose another directory"
+    )]
     NotEmpty {
         /// The directory.
         place: String,
@@ -56,7 +59,7 @@ pub enum OpenError {
         file: String,
     },
     /// The directory has only a part of a backup (fault D16).
-    #[error("{place} is incomplete, because a restore was interrupted: restore the backup again")]
+    #[error("{place} is incomplete, because an import or a restore was interrupted: repeat it")]
     RestoreInterrupted {
         /// The directory.
         place: String,

@@ -15,15 +15,14 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::{example, request};
-use crate::support::{Process, random_below, wait_for, wait_until};
+use crate::support::{Process, random_below, run_program, wait_for, wait_until};
 
 #[test]
 #[ignore = "needs cargo build --features all-tests --examples"]
 fn s12_each_acknowledged_row_exists_once_after_kills() {
     let kills: u64 = std::env::var("KILLS").map_or(15, |kills| kills.parse().unwrap());
     let dir = tempfile::tempdir().unwrap();
-    let mut servers = Vec::from([1, 2, 3].map(|id| start(dir.path(), id)));
-    wait_for("the table", || send(1, "execute", "CREATE TABLE IF NOT EXISTS rows (number, filler)"));
+    let mut servers = adopt_existing_file(dir.path());
     let load = Arc::new(Load::default());
     let writers = [1, 2, 3, 1, 2, 3].map(|id| {
         let load = load.clone();
@@ -70,7 +69,8 @@ fn s12_each_acknowledged_row_exists_once_after_kills() {
     let distinct = BTreeSet::from_iter(rows.iter().copied());
     assert_eq!(distinct.len(), rows.len(), "rows exist twice");
     assert_eq!(acknowledged.difference(&distinct).next(), None, "an acknowledged row is lost");
-    assert!(kills < 5 || (compactions > 0 && transfers > 1), "{compactions} compactions, {transfers} transfers");
+    assert!(distinct.contains(&IMPORTED_ROW), "the imported row is lost");
+    assert!(kills < 5 || (compactions > 0 && transfers > 3), "{compactions} compactions, {transfers} transfers");
     let rows = rows.len();
     let acknowledged = acknowledged.len();
     println!(
@@ -108,6 +108,22 @@ impl Load {
     }
 }
 
+/// Makes three servers of a file with one row.
+fn adopt_existing_file(dir: &Path) -> Vec<Process> {
+    std::fs::create_dir_all(dir.join("data/sqlite-1")).unwrap();
+    let existing = format!("CREATE TABLE rows (number, filler); INSERT INTO rows VALUES ({IMPORTED_ROW}, '')");
+    rusqlite::Connection::open(dir.join("data/sqlite-1/data.db")).unwrap().execute_batch(&existing).unwrap();
+    let run = |words: &[&str]| run_program(Command::new(example("sqlite")).args(words).current_dir(dir), "");
+    run(&["1"]).code(1).logs("call `import`");
+    run(&["1", "import"]).code(0);
+
+    let servers = Vec::from([1, 2, 3].map(|id| start(dir, id)));
+    for id in [2, 3] {
+        wait_for("a server to join", || request(7511, &format!("PUT /members/{id}"), ""));
+    }
+    servers
+}
+
 fn start(dir: &Path, id: usize) -> Process {
     let mut command = Command::new(example("sqlite"));
     Process::start(
@@ -126,6 +142,8 @@ fn stored_rows(dir: &Path, id: u16) -> Vec<i64> {
     let mut select = database.prepare("SELECT number FROM rows ORDER BY rowid").unwrap();
     select.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect()
 }
+
+const IMPORTED_ROW: i64 = -1;
 
 const ROW_BYTES: u64 = 250;
 

@@ -6,7 +6,8 @@
 use std::sync::{Arc, Mutex};
 
 use raft_core::StateMachine;
-use raft_core::error::DatabaseError;
+use raft_core::error::{DatabaseError, StartError};
+use raft_core::machine::DatabaseContent;
 use raft_typed::Replicated;
 
 use crate::error::ServerError;
@@ -59,6 +60,17 @@ impl AnyApplication {
         // The threads of a pool use the value, which need not be `Sync`.
         let factory = Arc::new(Mutex::new(initial));
         Ok(Self { application_type: ApplicationType::of::<A>(), initial_command, factory })
+    }
+}
+
+/// Refuses a database with data that need an import. May block.
+///
+/// The replica refuses it too, but only after its storage was created. The import would then find a log in its way.
+pub(crate) fn refuse_unreplicated(machine: &mut dyn StateMachine) -> Result<(), ServerError> {
+    match machine.durable().map(|database| database.open()) {
+        Some(Ok(DatabaseContent::Unreplicated)) => Err(StartError::UnreplicatedData.into()),
+        // An error may pass, for example once the storage has created its directory. Otherwise the replica reports it.
+        _ => Ok(()),
     }
 }
 

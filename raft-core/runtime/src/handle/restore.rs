@@ -1,7 +1,7 @@
 //! Prepares the storage of a stopped server, so that it begins a new cluster with old data. There are three ways:
 //!
 //! * A *restore* copies a backup into an empty storage.
-//! * An *import* writes the state of a state machine into an empty storage, as a snapshot.
+//! * An *import* makes existing data the snapshot of an empty storage.
 //! * A *forced recovery* keeps the server's own log, and drops the other members.
 //!
 //! Each makes this server the only member, and begins a new *lineage*: the log gets a new random identity, so that the
@@ -18,9 +18,10 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use raft_core::error::{SnapshotError, StorageError};
+use raft_core::error::{RestoreError, SnapshotError, StorageError};
+use raft_core::machine::{FrozenState, SnapshotReader};
 use raft_core::recovery::force_new_cluster;
-use raft_core::replica::ApplyState;
+use raft_core::replica::Import;
 use raft_core::storage::{HardState, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Bytes, Configuration, Entry, GroupId, LogIndex, Payload, StateMachine, Storage, Term};
 use raft_typed::Replicated;
@@ -30,6 +31,7 @@ use crate::backup::info::Contents;
 use crate::backup::{BackupError, check_not_restoring, on_thread};
 use crate::error::{Cause, ServerError};
 use crate::event_loop::thread::wait_for_dropped;
+use crate::group::application::refuse_unreplicated;
 use crate::handle::builder::Builder;
 use crate::options::RaftOptions;
 use crate::storage::{OpenStorage, StorageContext};
@@ -45,6 +47,9 @@ impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {
     /// # Errors
     /// The storage is not empty, the backup is incomplete or of another group or state machine, or another listed
     /// server has a lower id. Nothing was changed then. If a write fails, no server starts with the storage.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the restore may continue on its thread.
     pub async fn restore(self, path: impl AsRef<Path>, initial: A) -> Result<LogIndex, BackupError> {
         let Self { options, mut storage, .. } = self;
         let path = path.as_ref().to_owned();
@@ -58,27 +63,39 @@ impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {
         })
         .await
     }
-}
 
-impl<A, S: OpenStorage, T> Builder<A, S, T> {
-    /// Like [`restore`](Self::restore), but for data from another system. The state of `machine` becomes a snapshot of
-    /// entry 2, with its newest version and a log time of 0. The server must then start with the same type of state
-    /// machine.
+    /// Creates the storage of this server with `existing` as its first snapshot, of any size. At its next start, the
+    /// server is the only member of a new cluster. Add the others with empty storages.
+    ///
+    /// `existing` has the type that [`start`](Self::start) takes. Like an initial state, it has version 1, and is
+    /// migrated from there. A [`Database`](crate::Database) keeps its data, and gets its metadata rows. Afterwards, pass
+    /// the same database to `start`, or an empty state if that is in memory.
+    ///
+    /// After a crash, repeat the import. No server starts with an incomplete one.
     ///
     /// # Errors
-    /// As for a restore.
-    pub async fn import(self, machine: impl StateMachine + Send + 'static) -> Result<(), BackupError> {
+    /// The storage is [not empty](BackupError::NotEmpty), as after a complete import. Another listed server has a lower
+    /// id. The database is empty, or belongs to a cluster. The state has no valid [snapshot](BackupError::Snapshot).
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the import may continue on its thread.
+    pub async fn import(self, existing: A) -> Result<(), BackupError> {
         let Self { options, mut storage, .. } = self;
         check_first(&options)?;
         wait_for_dropped(&options, None).await;
         on_thread(options.executor.clone(), move || async move {
+            let import =
+                Import::prepare(existing.into_imported(), options.initial_version).map_err(ServerError::from)?;
             create_storage(&mut storage, &options, |opened| {
-                Ok(write_state(opened, &options, &machine).map_err(storage_error)?)
+                let (meta, state) = import.commit(opened, alone(opened, &options)).map_err(ServerError::from)?;
+                Ok(write_state(opened, &meta, state)?)
             })
         })
         .await
     }
+}
 
+impl<A, S: OpenStorage, T> Builder<A, S, T> {
     /// Makes this server, which must be stopped, the only member of its cluster, after a majority of the servers is
     /// lost for good. Returns its last entry, or `None` if it is already the only member. Later writes of the old
     /// cluster are lost.
@@ -87,6 +104,9 @@ impl<A, S: OpenStorage, T> Builder<A, S, T> {
     ///
     /// # Errors
     /// The storage is empty, or cannot be read or written.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the recovery may continue on its thread.
     pub async fn force_new_cluster(self) -> Result<Option<LogIndex>, ServerError> {
         let Self { options, mut storage, .. } = self;
         options.check()?;
@@ -107,6 +127,7 @@ pub(crate) struct VerifiedBackup {
 impl VerifiedBackup {
     /// Reads and checks the whole file. `machine` is used for a test restore of its snapshot.
     pub(crate) fn open(path: &Path, mut machine: impl StateMachine) -> Result<Self, BackupError> {
+        refuse_unreplicated(&mut machine)?;
         let file = File::open(path)?;
         let Contents { end, members, .. } = Contents::check(&file, &mut machine)?;
         Ok(Self { file, end, members })
@@ -177,8 +198,8 @@ fn create_storage<S: OpenStorage>(
 ) -> Result<(), BackupError> {
     let context = StorageContext::new(options, Waker::noop().clone());
     let mut storage = open.begin_restore(&context).map_err(storage_error)?;
-    // A storage without entries may still have voted, and a vote must not be overwritten.
-    if storage.last_index() > LogIndex(0) || storage.hard_state().map_err(storage_error)?.current_term > Term(0) {
+    // A storage that a server has used has a term. One in term 0 has at most the remains of an interrupted attempt.
+    if storage.hard_state().map_err(storage_error)?.current_term > Term(0) {
         return Err(BackupError::NotEmpty);
     }
 
@@ -191,6 +212,10 @@ fn create_storage<S: OpenStorage>(
 
 /// Copies the snapshot and the entries of a backup into the storage. `verified` is the end mark from the earlier check.
 fn write_backup(storage: &mut impl Storage, file: &File, verified: EndMark) -> Result<(), BackupError> {
+    // The entries of a backup have fixed indexes, so they cannot follow those of an interrupted attempt.
+    if storage.last_index() > LogIndex(0) {
+        return Err(BackupError::NotEmpty);
+    }
     // Whether the storage computes the same hashes for entries as the one from which the backup was made.
     let is_same_chain = verified.hash.is_some() && has_known_chain(storage);
     let end = read(file, |section| {
@@ -205,30 +230,26 @@ fn write_backup(storage: &mut impl Storage, file: &File, verified: EndMark) -> R
     if end == verified { Ok(()) } else { Err(damaged("it has changed during the restore")) }
 }
 
-/// Writes the state of `machine` as the snapshot of an empty storage.
-fn write_state(storage: &mut impl Storage, options: &RaftOptions, machine: &impl StateMachine) -> Result<(), Cause> {
-    let state = Some(machine.digest());
-    let meta = SnapshotMeta {
-        // A server that joins may still have a no-op at index 1, and would mistake it for this state.
-        last_included_index: LogIndex(2),
-        last_included_term: Term(1),
-        // So the hashes of all later entries depend on the imported data.
-        digest: state,
-        configuration: alone(storage, options),
-        state,
-        apply_state: ApplyState::of_version(machine.versions().newest),
-    };
-
-    let mut offset = 0_u64;
+/// Writes `state` as the snapshot of the storage, and verifies it. The user may delete the source after the import.
+fn write_state(storage: &mut impl Storage, meta: &SnapshotMeta, state: FrozenState) -> Result<(), SnapshotError> {
+    let mut written = 0;
     let mut append = |data: Bytes, done| {
-        let chunk = SnapshotChunk { meta: meta.clone(), offset, data, done };
-        offset = offset.saturating_add(chunk.data.len() as u64);
-        write_chunk(storage, chunk.into())
+        let chunk = SnapshotChunk { meta: meta.clone(), offset: written, data, done };
+        written += chunk.data.len() as u64;
+        write_chunk(storage, chunk.into()).map_err(|error| SnapshotError::Failed { what: error.to_string() })
     };
-    let failed = |error: StorageError| SnapshotError::Failed { what: error.to_string() };
-    machine.snapshot().write_to(|data| append(data, false).map_err(failed))?;
+    let verify = state.write_to(&mut |data| append(data, false))?;
     // Only now is the end known, so an empty chunk marks it.
-    Ok(append(Bytes::new(), true)?)
+    append(Bytes::new(), true)?;
+
+    let mut verified = 0;
+    let mut stored = SnapshotReader::new(|| {
+        let chunk = storage.snapshot_chunk(meta.last_included_index, verified, READ_BYTES);
+        let chunk = chunk.map_err(|error| RestoreError { what: error.to_string() })?;
+        verified += chunk.len() as u64;
+        Ok(chunk)
+    });
+    Ok(verify(&mut stored)?)
 }
 
 /// Writes one chunk of a snapshot, and installs the snapshot after its last one.
@@ -317,6 +338,9 @@ fn wait_until_durable(storage: &mut impl Storage, id: WriteId) -> Result<(), Sto
 fn storage_error(cause: impl Into<Cause>) -> ServerError {
     ServerError::Storage(cause.into().into())
 }
+
+/// The size of a read when a snapshot is verified. It equals that of the written chunks.
+const READ_BYTES: usize = 1 << 20;
 
 /// The sleep between two polls of the storage. Each write may wait this much longer than necessary.
 const WRITE_PAUSE: Duration = Duration::from_millis(1);

@@ -16,9 +16,9 @@ use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, status
 
 /// A database that fails after a number of commits.
 #[derive(Clone, Default)]
-struct Database {
-    values: Arc<Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>,
-    commits_left: Arc<Mutex<Option<u32>>>,
+pub(crate) struct Database {
+    pub(crate) values: Arc<Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>,
+    pub(crate) commits_left: Arc<Mutex<Option<u32>>>,
 }
 
 impl BlockingBackend for Database {
@@ -122,7 +122,7 @@ async fn a_backup_moves_between_storages_with_and_without_hash_chains() {
 #[tokio::test(start_paused = true)]
 async fn m12_an_imported_state_does_not_have_the_index_of_a_first_no_op() {
     let storage = Chained(Arc::default(), short_hash);
-    builder(1, storage.clone()).import(raft_typed::Typed::new(Journal::default())).await.unwrap();
+    builder(1, storage.clone()).import(Journal::default()).await.unwrap();
     let imported = storage.0.lock().unwrap().take().unwrap();
     assert_eq!(imported.snapshot_meta().unwrap().last_included_index, LogIndex(2));
 }

@@ -19,9 +19,9 @@ use crate::support::{HangingRead, PATIENCE, TAIL_ENTRIES, next, status, virtual_
 
 /// The file of a database. Only one connection can have it open.
 #[derive(Default)]
-struct File {
-    rows: Vec<u64>,
-    metadata_rows: BTreeMap<u32, Vec<u8>>,
+pub(crate) struct File {
+    pub(crate) rows: Vec<u64>,
+    pub(crate) metadata_rows: BTreeMap<u32, Vec<u8>>,
     is_open: bool,
     is_full: bool,
     has_reader: bool,
@@ -42,15 +42,15 @@ const INVALID: u64 = u64::MAX - 2;
 /// The row for which `next_deadline` panics.
 const ENDLESS: u64 = u64::MAX - 3;
 
-type SharedFile = Arc<Mutex<File>>;
+pub(crate) type SharedFile = Arc<Mutex<File>>;
 
-struct Table {
+pub(crate) struct Table {
     file: SharedFile,
     uncommitted: Vec<u64>,
 }
 
 impl Table {
-    fn on_disk(file: SharedFile) -> OnDisk<Self> {
+    pub(crate) fn on_disk(file: SharedFile) -> OnDisk<Self> {
         OnDisk::new(move || {
             if std::mem::replace(&mut file.lock().unwrap().is_open, true) {
                 return Err("it is locked".into());
@@ -59,7 +59,7 @@ impl Table {
         })
     }
 
-    fn rows(&self) -> Vec<u64> {
+    pub(crate) fn rows(&self) -> Vec<u64> {
         self.file.lock().unwrap().rows.clone()
     }
 }
@@ -70,6 +70,10 @@ impl Database for Table {
 
     fn metadata_rows(&self) -> Result<Vec<MetadataRow>, Cause> {
         Ok(self.file.lock().unwrap().metadata_rows.clone().into_iter().collect())
+    }
+
+    fn has_data(&self) -> Result<bool, Cause> {
+        Ok(!self.rows().is_empty())
     }
 
     fn begin(&mut self) -> Result<(), Cause> {

@@ -9,6 +9,7 @@ mod errors;
 mod groups;
 mod handle;
 mod hosts;
+mod imports;
 mod random_faults;
 mod support;
 mod versions;

@@ -14,6 +14,7 @@
 //! | of another log | the server was reset | clears the database |
 //! | | an operator has mixed up the files, or two groups share a database | does not start |
 //! | missing | the database is new | stores position 0, so that no other log can use the database |
+//! | | it has data from before the replication | does not start: they need an import (`import.rs`) |
 
 use alloc::vec::Vec;
 
@@ -25,7 +26,7 @@ use crate::node::Node;
 use crate::replica::Replica;
 use crate::replica::disk::free_space::length_of;
 use crate::traits::snapshot_stream::CHUNK_BYTES;
-use crate::traits::state_machine::StateMachine;
+use crate::traits::state_machine::{DatabaseContent, StateMachine};
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::entry::apply_state::ApplyState;
@@ -60,6 +61,32 @@ impl StoredPosition {
         Self::new(node, meta.last_included_index, meta.last_included_term, &meta.apply_state)
     }
 
+    /// Returns the position of an imported state. Its log gets a lineage only at the end of the import.
+    pub(super) fn of_import(meta: &SnapshotMeta, incarnation: Incarnation) -> Self {
+        Self {
+            index: meta.last_included_index,
+            term: meta.last_included_term,
+            incarnation,
+            lineage: LineageId::UNKNOWN,
+            applied_bytes: 0,
+            apply_state: meta.apply_state.clone(),
+        }
+    }
+
+    /// Whether an import has stored this position, and no server has applied an entry since. A server with an
+    /// incarnation applies none before it has a lineage.
+    pub(super) fn is_of_import(&self) -> bool {
+        self.index > LogIndex(0) && self.incarnation.is_known() && !self.lineage.is_known()
+    }
+
+    /// Whether a database with this position is left from the log that `node` has discarded in a reset. The cluster
+    /// that it rejoins then has all its data. A wrong path may lead to the database of another cluster instead.
+    fn precedes_reset<S: Storage>(&self, node: &Node<S>) -> bool {
+        let Some(former) = node.config().rejoin else { return false };
+        let is_in_cluster = self.lineage == former.lineage || self.index == LogIndex(0);
+        is_in_cluster && self.incarnation != node.incarnation()
+    }
+
     /// Whether a database with this position was built from the log of `node`.
     fn belongs_to<S: Storage>(&self, node: &Node<S>) -> bool {
         // This ignores the lineage, because a forced recovery keeps the log, but changes the lineage. The term of a
@@ -71,7 +98,7 @@ impl StoredPosition {
     }
 
     /// Encodes the position: `FORMAT`, five little-endian numbers of 8 bytes, and the apply state.
-    fn to_bytes(&self) -> Bytes {
+    pub(super) fn to_bytes(&self) -> Bytes {
         let mut bytes = Vec::from([FORMAT]);
         for field in [self.index.0, self.term.0, self.incarnation.0, self.lineage.0] {
             bytes.put_u64_le(field);
@@ -82,7 +109,7 @@ impl StoredPosition {
     }
 
     /// Decodes a position. Returns `None` if it has another format, or is incomplete.
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+    pub(super) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let mut bytes = bytes.strip_prefix(&[FORMAT])?;
         let mut field = || bytes.try_get_u64_le().ok();
         let index = LogIndex(field()?);
@@ -151,17 +178,18 @@ pub(crate) fn load_state<S: Storage, M: StateMachine>(
 /// empty database, are at position 0.
 fn open_database<S: Storage>(node: &Node<S>, machine: &mut impl StateMachine) -> Result<StoredPosition, StartError> {
     let Some(database) = machine.durable() else { return Ok(StoredPosition::default()) };
-    if let Some(bytes) = database.open()? {
-        match StoredPosition::from_bytes(&bytes) {
+    match database.open()? {
+        DatabaseContent::Empty => {}
+        DatabaseContent::Unreplicated => return Err(StartError::UnreplicatedData),
+        DatabaseContent::Replicated(bytes) => match StoredPosition::from_bytes(&bytes) {
             Some(position) if position.belongs_to(node) => return Ok(position),
-            // This server has reset its storage, and the database is from the discarded log.
-            Some(position) if node.config().rejoin.is_some() && position.incarnation != node.incarnation() => {
+            Some(position) if position.precedes_reset(node) => {
                 database.clear()?;
                 // Once the server has rejoined, it would refuse the old content that a power failure brings back.
                 database.flush()?;
             }
             _ => return Err(StartError::ForeignDatabase),
-        }
+        },
     }
 
     let position = StoredPosition::new(node, LogIndex(0), Term(0), &ApplyState::new());

@@ -85,7 +85,7 @@ impl ApplyState {
 
     /// Returns the value for a state of this version that no log has produced, such as an imported one.
     #[must_use]
-    pub fn of_version(version: u32) -> Self {
+    pub(crate) fn of_version(version: u32) -> Self {
         Self { version, ..Self::new() }
     }
 

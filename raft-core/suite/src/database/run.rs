@@ -290,7 +290,9 @@ impl<H: DatabaseHarness> Run<H> {
         Ok(BatchResult { replies, content: self.content(), data, checksum: self.checksum()? })
     }
 
-    fn open(&mut self) -> Result<(), Violation> {
+    /// Drops the database if it is open, and opens it.
+    pub(super) fn open(&mut self) -> Result<(), Violation> {
+        self.database = None;
         self.steps.push("open".into());
         let opened = self.harness.open(self.number);
         self.database = Some(opened.map_err(|cause| Violation::new(self.clause, "open", "Ok", cause))?);

@@ -135,6 +135,9 @@ fn s12_each_database_fault_is_detected_and_named() {
         (DatabaseFault::ConstantChecksum, Clause::Checksum, "different data"),
         (DatabaseFault::ChecksumOfCommittedData, Clause::Checksum, "before and after `commit`"),
         (DatabaseFault::ChecksumInMemory, Clause::Checksum, "after a crash"),
+        (DatabaseFault::NeverHasData, Clause::ExistingData, "without metadata rows"),
+        (DatabaseFault::AlwaysHasData, Clause::ExistingData, "of a new database"),
+        (DatabaseFault::TakesMetadataForData, Clause::ExistingData, "without metadata rows"),
         (DatabaseFault::StaleReader, Clause::Reader, "after `commit`"),
     ] {
         let Err(violation) = check_database(TableHarness::new(Some(fault))) else { panic!("{fault:?} passes") };

@@ -34,6 +34,9 @@ pub enum DatabaseFault {
     ChecksumOfCommittedData,
     ChecksumInMemory,
     StaleReader,
+    NeverHasData,
+    AlwaysHasData,
+    TakesMetadataForData,
 }
 
 use DatabaseFault::*;
@@ -130,6 +133,15 @@ impl Database for Table {
 
     fn metadata_rows(&self) -> Result<Vec<MetadataRow>, Cause> {
         Ok(self.current.metadata_rows.clone().into_iter().collect())
+    }
+
+    fn has_data(&self) -> Result<bool, Cause> {
+        Ok(match self.fault {
+            Some(NeverHasData) => false,
+            Some(AlwaysHasData) => true,
+            Some(TakesMetadataForData) => !self.current.metadata_rows.is_empty(),
+            _ => !self.current.data.rows.is_empty(),
+        })
     }
 
     fn begin(&mut self) -> Result<(), Cause> {

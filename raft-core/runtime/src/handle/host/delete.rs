@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use raft_core::GroupId;
 use raft_core::error::{DatabaseError, StartError};
+use raft_core::machine::DatabaseContent;
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 use tracing::info;
@@ -155,8 +156,10 @@ impl LastOpen {
         let mut machine = self.factory.machine();
         // A state in memory has nothing to clear.
         let Some(database) = machine.durable() else { return Ok(()) };
-        database.open()?;
-        database.clear()?;
+        // A repeated delete may find data that the application has put there since.
+        if database.open()? != DatabaseContent::Unreplicated {
+            database.clear()?;
+        }
         database.flush()
     }
 }
