@@ -90,6 +90,7 @@
 //! digest, and halts. A new field of a reply is therefore an `Option`, which is `None` until then: fields that are
 //! `None` are not compared.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -121,7 +122,8 @@ use value::{encoder, receive, send};
 /// panics, the servers name the entry, and wait until an operator skips the command or starts a corrected release.
 ///
 /// A snapshot begins with a `clone`, during which no command is applied. To make it cheap for a large state, use
-/// persistent collections, such as those of the crate `imbl`. A state that outgrows the memory is a [`Database`].
+/// persistent collections, such as those of the crate `imbl`. Later commands must not change the clone, so the state
+/// must not contain an `Arc<Mutex<_>>`. A state that outgrows the memory is a [`Database`].
 pub trait Application: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// A change.
     type Command: Serialize + DeserializeOwned;
@@ -195,10 +197,13 @@ pub trait Application: Clone + Serialize + DeserializeOwned + Send + 'static {
 /// The state machine of an [`Application`].
 ///
 /// Another thread encodes a snapshot from a clone of the state. The snapshot replaces the log only if it decodes to the
-/// same state.
+/// state that was cloned.
 #[derive(Clone, Debug)]
 pub struct Typed<A> {
     application: A,
+    /// The first hash of `application` since its last change. A snapshot follows a digest, and reuses its hash, so that
+    /// commands wait for only one pass over the state.
+    state_hash: OnceLock<u64>,
     /// A hash of all applied commands and their replies. It is empty until the first command or the initial state.
     command_digest: CommandDigest,
     /// Whether the first command must be an [initial state](encode_initial_state).
@@ -261,7 +266,8 @@ pub fn encode_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<Ve
 /// command in the log has an effect. The state must not be larger than 2 MiB.
 pub fn encode_initial_state<A: Application>(state: &A) -> Result<Vec<u8>, TypedError> {
     let mut encoded = Vec::new();
-    state::write(state, &mut encoded).map_err(|error| TypedError::Encode(error.to_string()))?;
+    state::write(state, state::state_hash(state), &mut encoded)
+        .map_err(|error| TypedError::Encode(error.to_string()))?;
     if encoded.len() > ENCODED_BYTES_MAX {
         return Err(TypedError::Encode(format!("{TOO_LARGE}: `import` it once, and pass an empty state to `start`")));
     }
@@ -287,7 +293,14 @@ impl<A: Application> Typed<A> {
     /// with an [initial state](encode_initial_state), that one replaces it.
     pub const fn new(application: A) -> Self {
         let time = LogTime { now: Duration::ZERO, unix: Duration::ZERO, gap: None };
-        Self { application, command_digest: CommandDigest::new(), needs_initial_state: false, version: 1, time }
+        Self {
+            application,
+            state_hash: OnceLock::new(),
+            command_digest: CommandDigest::new(),
+            needs_initial_state: false,
+            version: 1,
+            time,
+        }
     }
 
     /// Creates a machine that takes its [initial state](encode_initial_state) from the log. That state is the same on
@@ -331,6 +344,7 @@ impl<A: Application> Typed<A> {
 
 impl<A: Application> StateMachine for Typed<A> {
     fn apply(&mut self, _at: &Position, command: &[u8]) -> Bytes {
+        self.state_hash.take();
         if let [INITIAL_STATE, state @ ..] = command {
             self.apply_initial_state(command, state);
             return Bytes::new();
@@ -363,13 +377,15 @@ impl<A: Application> StateMachine for Typed<A> {
     }
 
     fn snapshot(&self) -> FrozenState {
-        let frozen = state::freeze(self.application.clone());
+        let hash = *self.state_hash.get_or_init(|| state::state_hash(&self.application));
+        let frozen = state::freeze(self.application.clone(), hash);
         state::with_header(frozen, &(self.command_digest.hash, self.version))
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
         let (command_digest, version) = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
         self.application = state::read(snapshot).map_err(|error| RestoreError { what: error.to_string() })?;
+        self.state_hash.take();
         self.command_digest.hash = command_digest;
         self.version = version;
         Ok(())
@@ -378,7 +394,12 @@ impl<A: Application> StateMachine for Typed<A> {
     /// Combines the command digest with a hash of the state. This reads the whole state.
     fn digest(&self) -> Digest {
         // Servers with different placeholders have not diverged.
-        let state = if self.lacks_initial_state() { 0 } else { state::state_hash(&self.application) };
+        if self.lacks_initial_state() {
+            return command_digest::digest(self.command_digest.hash, 0);
+        }
+        // A stored hash would hide damaged memory, so each digest computes a new one.
+        let state = state::state_hash(&self.application);
+        self.state_hash.get_or_init(|| state);
         command_digest::digest(self.command_digest.hash, state.into())
     }
 
@@ -387,11 +408,13 @@ impl<A: Application> StateMachine for Typed<A> {
     }
 
     fn migrate(&mut self, version: u32) {
+        self.state_hash.take();
         self.version = version;
         self.application.migrate(version);
     }
 
     fn advance(&mut self, _index: LogIndex, time: LogTime) {
+        self.state_hash.take();
         self.time = time;
         self.application.advance(time);
     }
@@ -455,6 +478,7 @@ const TOO_LARGE: &str = "it is larger than 2 MiB";
 mod tests {
 
     use std::collections::{BTreeMap, HashMap};
+    use std::sync::{Arc, Mutex};
 
     use raft_core::Term;
     use raft_core::error::SnapshotError;
@@ -653,6 +677,24 @@ mod tests {
         assert!(Typed::new(state).snapshot().into_bytes().unwrap_err().to_string().contains("another state"));
         let unordered = (0..1000).map(|key| (key, f64::NAN)).collect();
         assert!(Typed::new(Lossy { unordered, ..Lossy::default() }).snapshot().into_bytes().is_ok());
+    }
+
+    #[test]
+    fn s11_a_snapshot_that_a_later_command_has_entered_is_refused() {
+        #[derive(Clone, Default, Serialize, Deserialize)]
+        struct Shared(Arc<Mutex<u64>>);
+        impl Application for Shared {
+            type Command = ();
+            type Reply = ();
+            fn apply(&mut self, (): ()) {
+                *self.0.lock().unwrap() += 1;
+            }
+        }
+        let mut machine = Typed::new(Shared::default());
+        let overtaken = machine.snapshot();
+        machine.apply(&at(1), &encode(&()).unwrap());
+        assert!(overtaken.into_bytes().unwrap_err().to_string().contains("Arc<Mutex<_>>"));
+        assert!(machine.snapshot().into_bytes().is_ok(), "no command follows this one");
     }
 
     #[test]

@@ -10,8 +10,8 @@
 //! have, because they are unused until their version is active. This allows a rollback after the new release has taken
 //! a snapshot.
 //!
-//! The two hashes describe the original state. A snapshot replaces the log, so [`check_copy`] first decodes it, and
-//! compares the result with them (fault S11).
+//! The two hashes describe the state at the snapshot's entry. A snapshot replaces the log, so [`check_copy`] first
+//! decodes it, and compares the result with them (fault S11).
 
 use std::io::{Read, Write};
 
@@ -34,10 +34,20 @@ pub(super) fn state_hash<A: Application>(state: &A) -> u64 {
     hash_pair(value_hash(state), state.checksum())
 }
 
-/// Returns a snapshot that another thread encodes from `state`, and then verifies with [`check_copy`].
-pub(super) fn freeze<A: Application>(state: A) -> FrozenState {
+/// Returns a snapshot that another thread encodes from `clone`, and then verifies with [`check_copy`]. `hash` is that of
+/// the original when it was cloned.
+pub(super) fn freeze<A: Application>(clone: A, hash: u64) -> FrozenState {
     FrozenState::verified_stream(
-        move |out| write(&state, out).map_err(|error| SnapshotError::Failed { what: error.to_string() }),
+        move |out| {
+            write(&clone, hash, out).map_err(|error| SnapshotError::Failed { what: error.to_string() })?;
+            // `check_copy` would refuse this too, but could not tell it from a mistake in the serde attributes.
+            if state_hash(&clone) != hash {
+                let what = "the clone of the state has changed. Probably a field such as an `Arc<Mutex<_>>` shares its \
+                            data with the original: let the state own its data, or let `clone` copy them";
+                return Err(SnapshotError::Failed { what: what.into() });
+            }
+            Ok(())
+        },
         |stored| check_copy::<A>(stored).map_err(|what| RestoreError { what }),
     )
 }
@@ -51,8 +61,8 @@ pub(super) fn with_header(state: FrozenState, header: &impl Serialize) -> Frozen
     })
 }
 
-/// Writes `state` in the format above.
-pub(super) fn write<A: Application>(state: &A, mut out: impl Write) -> Result {
+/// Writes `state` in the format above, with the [`state_hash`] that it must have.
+pub(super) fn write<A: Application>(state: &A, hash: u64, mut out: impl Write) -> Result {
     out.write_all([FORMAT, A::VERSION.to_le_bytes()].as_flattened())?;
 
     // Some types only read `Some(None)` in the form that JSON gives it. See `flatten_options`.
@@ -64,7 +74,7 @@ pub(super) fn write<A: Application>(state: &A, mut out: impl Write) -> Result {
         Ok(out.write_all(chunk)?)
     })?;
 
-    Ok(out.write_all([state_hash(state).to_le_bytes(), types.to_le_bytes()].as_flattened())?)
+    Ok(out.write_all([hash.to_le_bytes(), types.to_le_bytes()].as_flattened())?)
 }
 
 /// Decodes a state. Fails if that would lose fields, unless a newer release has written them.

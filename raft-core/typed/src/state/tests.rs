@@ -76,7 +76,7 @@ fn order_counts<T: Serialize>(state: impl Fn(Vec<u8>) -> T) -> bool {
 #[test]
 fn a2_the_order_of_a_set_the_bits_of_nan_and_a_snapshot_change_no_hash() {
     let mut stored = Vec::new();
-    super::write(&sets(7), &mut stored).unwrap();
+    super::write(&sets(7), super::state_hash(&sets(7)), &mut stored).unwrap();
     super::check_copy::<Sets>(&mut &stored[..]).unwrap();
     for state in [sets(7), super::read(&mut &stored[..]).unwrap()] {
         assert_eq!(value_hash(&state), value_hash(&sets(0)));

@@ -49,7 +49,7 @@ fn assert_comes_back<T: Clone + Debug + PartialEq + Serialize + DeserializeOwned
     assert_eq!(decode(&encode_command(&value).unwrap()).as_ref(), Ok(&value));
     assert_eq!(crate::decode(&encode(&value).unwrap()).as_ref(), Ok(&value));
     let mut stored = Vec::new();
-    state::write(&value, &mut stored).unwrap();
+    state::write(&value, state::state_hash(&value), &mut stored).unwrap();
     state::check_copy::<Plain<T>>(&mut &stored[..]).unwrap();
     assert_eq!(state::read::<Plain<T>>(&mut &stored[..]).unwrap(), value);
 }
