@@ -142,6 +142,7 @@ marks! {
     ReplyLost "A received snapshot covers a batch of this server (S7)."
     UnknownOutcome "A client receives an unknown outcome, because its command was cancelled after it was sent."
     Migrated "A state machine migrates its state to a new version."
+    UpgradeDiffers "A leader refuses an activation, because the members have different states (V4)."
     VersionRefused "A command in the log is skipped, because its version is not active (V2)."
     WriteFenced "A command in the log is skipped, because its origin no longer leads."
     TimerEntry "A leader appends an entry without commands, for a timer."

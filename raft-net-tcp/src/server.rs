@@ -314,9 +314,9 @@ impl Endpoint {
                 handshake::send(&mut socket, FrameKind::Hello, &response).await?;
                 // Only the dialer measures the round trip.
                 let round_trip = Duration::ZERO;
-                let process = hello.process;
+                let handshake::Hello { process, version, .. } = hello;
                 // Dropping the handle lets the reading task run on its own.
-                drop(self.serve_peer(lane, ServerConnection { socket, frames, server, process, round_trip }));
+                drop(self.serve_peer(lane, ServerConnection { socket, frames, server, process, version, round_trip }));
             }
             // Our hello names this process, which is all that a probe asks for.
             Ok(Admitted::Probe) => handshake::send(&mut socket, FrameKind::Hello, &response).await?,

@@ -26,7 +26,7 @@
 //! | 19 | acknowledged writes stay | An acknowledged write remains on every disk that had it, until the operator erases the disk. |
 //! | 20 | writes apply once and in order | A submitted command applies at most once: never if it was refused, and surely if it was acknowledged. The commands of one process apply in the order of the calls. A fenced command applies only in its term. |
 //! | 21 | log time | An entry has the same time and version on all servers. Log time never goes back, and never advances faster than the fastest clock of a leader. When all faults have ended, timers fire. |
-//! | 22 | versions | A leader activates a version only if all members have run a release that supports it. Until then, no server stops because of its release. |
+//! | 22 | versions | A leader activates a version only if all members have run a release that supports it, and have the same state under it. Until then, no server stops because of its release. |
 //! | 23 | readiness | A ready server has applied everything that was committed before it started. When all faults have ended, all members become ready. |
 //! | 24 | transfers continue | While a follower accepts the chunks of a snapshot, its leader begins no other one, unless the operator requests it. |
 //! | 25 | routing | A message reaches only its own group. A closed or deleted group responds to greetings, and to nothing else (`world/group.rs`). |

@@ -61,6 +61,7 @@ mod skips;
 mod stall;
 mod stop_check;
 mod trials;
+mod upgrade_check;
 mod versions;
 
 use addresses::Addresses;
@@ -73,6 +74,7 @@ use skips::PanicReports;
 use stall::TaskTimer;
 use stop_check::StopCheck;
 use trials::Trial;
+use upgrade_check::UpgradeCheck;
 use versions::VersionReports;
 
 /// The state of this module and its submodules. It is not stored, so a restart clears it.
@@ -86,6 +88,8 @@ pub(super) struct Members {
     last_token: Token,
     addresses: Addresses,
     versions: VersionReports,
+    /// Leader only: the last comparison of the states before an activation.
+    upgrade_check: Option<UpgradeCheck>,
     /// The batch of this server that an older release must decode before it enters the log.
     trial: Option<Trial>,
     panics: PanicReports,
@@ -117,6 +121,7 @@ impl Members {
             last_token: Token { boot_id: boot_id.unwrap_or_default(), sequence: 0 },
             addresses: Addresses::new(node),
             versions: VersionReports::default(),
+            upgrade_check: None,
             trial: None,
             panics: PanicReports::default(),
             deferred: None,
@@ -271,7 +276,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Content::Address | Content::Trial(..) => {}
             // Every cluster message carries the sender's versions, so one without further content is the response.
             Content::AskVersions => self.send_cluster_message(from, None, Content::Address),
-            Content::Tried(..) | Content::Blocked(_) | Content::Shortage(_) | Content::Health(_) if is_other_disk => {}
+            Content::Tried(..)
+            | Content::Blocked(_)
+            | Content::Shortage(_)
+            | Content::Health(_)
+            | Content::WholeDigest(..)
+                if is_other_disk => {}
             Content::Tried(token, failed) => self.on_tried(from, *token, failed),
             // The settings or the lineages differ. The node responds with a greeting.
             _ if !agrees => self.handle(Event::Message(message)),
@@ -282,6 +292,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Content::Response(response) => self.on_response(from, response),
             Content::AskDigest(index) => self.on_ask_digest(from, *index),
             Content::AskDigestEntry(index) => self.on_ask_digest_entry(*index),
+            Content::AskWholeDigest(index) => self.on_ask_whole_digest(from, *index),
+            Content::WholeDigest(index, digest) => self.on_whole_digest(from, body.versions, *index, *digest),
             Content::AskHealth(token) => self.on_ask_health(from, *token),
             Content::Health(health) => {
                 self.on_health(from, health);

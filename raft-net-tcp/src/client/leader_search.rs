@@ -240,6 +240,7 @@ impl Client {
             | Refusal::NoCommitInTerm
             | Refusal::StatesDiffer { .. }
             | Refusal::UnknownVersions { .. }
+            | Refusal::UnknownState { .. }
             | Refusal::VoterUnreachable { .. } => search.last_error = ClientError::Refused(refusal),
             // `target` is about to lead. The pause below gives it time for its election.
             Refusal::TransferInProgress { target } => {

@@ -107,7 +107,7 @@ impl Client {
     /// an [`operator`](Self::operator).
     ///
     /// # Errors
-    /// A member does not support the version, or does not respond. The error names it.
+    /// A member does not support the version, does not respond, or has another state. The error names it.
     pub async fn activate(&mut self, version: u32) -> Result<(), ClientError> {
         self.decide(ClusterRequest::Activate { version }).await
     }

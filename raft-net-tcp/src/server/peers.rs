@@ -33,7 +33,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use metrics::{Counter, counter, histogram};
 use raft_core::config::{AddressSource, PeerAddress};
-use raft_core::message::MessageKind;
+use raft_core::message::{Body, MessageKind};
 use raft_core::{GroupId, Message, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::task::AbortHandle;
@@ -45,7 +45,7 @@ use super::options::ConnectionLimits;
 use super::peer_clock::{PeerClock, least_offset};
 use crate::link::Link;
 use crate::wire::frame::FrameKind;
-use crate::wire::handshake::{Lane, Role};
+use crate::wire::handshake::{Lane, PROTOCOL_OF_RELEASE_0_1, Role};
 use crate::wire::protocol::CloseReason;
 
 /// The connections of this server to all others.
@@ -122,6 +122,8 @@ pub(super) enum Loss {
 pub(super) struct PeerConnection {
     pub(super) open: OpenConnection,
     pub(super) backlog: Backlog,
+    /// The protocol version from the handshake.
+    pub(super) version: u32,
     /// The task that reads from it. It is aborted with the connection, unless it has closed it itself.
     pub(super) reader: Option<AbortHandle>,
 }
@@ -502,6 +504,14 @@ impl Peer {
 impl Process {
     /// Chooses the lane for a message, and queues it there. Returns `false` if the message is lost.
     fn send(&mut self, group: GroupId, message: Message) -> bool {
+        // The peer would close the connection. No loss is reported, because the peer is reachable, and the request
+        // that needs this message waits for its upgrade.
+        if self.main.version == PROTOCOL_OF_RELEASE_0_1
+            && matches!(&message.body, Body::Cluster(body) if body.needs_release_0_2())
+        {
+            return true;
+        }
+
         let carries_data = message.body.carries_data();
         // Data must keep its order, so only the other messages may overtake a backlog.
         let should_overtake = self.busy_checks > 0 && !carries_data;
@@ -663,7 +673,16 @@ mod tests {
         std::mem::forget(reading);
         let queue = SendQueue::new(Duration::ZERO, PEER_FRAME_BYTES_MAX, BUDGET);
         let open = OpenConnection::new(writing, queue, Instant::now());
-        peers.connect(id, lane, PeerConnection { open, backlog: Backlog::new(2 * BUDGET), reader: None });
+        peers.connect(
+            id,
+            lane,
+            PeerConnection {
+                open,
+                backlog: Backlog::new(2 * BUDGET),
+                version: crate::wire::handshake::PROTOCOL_VERSION,
+                reader: None,
+            },
+        );
         far
     }
 

@@ -27,7 +27,7 @@ use super::service::{ClientService, PlainService, ServiceError};
 use super::{GroupEndpoint, TcpState};
 use crate::client::connection::{ClientConnection, Identity};
 use crate::sync::lock;
-use crate::wire::handshake::{ClientIdentity, Role};
+use crate::wire::handshake::{ClientIdentity, PROTOCOL_OF_RELEASE_0_1, Role};
 use crate::wire::protocol::{CloseReason, RequestBody, Response, ResponseBody};
 use crate::wire::status::ServerStatus;
 
@@ -135,7 +135,7 @@ impl GroupEndpoint {
             RequestBody::Scrub => pending(number, scrub(self.inbox.clone())),
             RequestBody::Change { request, timeout } => match self.redirection(OnFollower::Redirect) {
                 Some(refusal) => immediate(number, ResponseBody::Refused(refusal)),
-                None => pending(number, self.clone().change(*request, timeout)),
+                None => pending(number, self.clone().change(*request, timeout, from.client)),
             },
             RequestBody::CheckAddress { id, address } => pending(number, self.check_address(id, address.into())),
             RequestBody::CheckStoppable { id } => pending(number, check_stoppable(self.inbox.clone(), id)),
@@ -202,7 +202,12 @@ impl GroupEndpoint {
     }
 
     /// Changes the members, the leader or the version, and waits for at most `timeout` until that is complete.
-    async fn change(self, request: ClusterRequest, timeout: Duration) -> Result<ResponseBody, Error> {
+    async fn change(
+        self,
+        request: ClusterRequest,
+        timeout: Duration,
+        client: ClientIdentity,
+    ) -> Result<ResponseBody, Error> {
         let start = Instant::now();
         let this = self.policy.this;
         let is_about_this_server =
@@ -222,6 +227,12 @@ impl GroupEndpoint {
                 Err(_) => Ok(ResponseBody::Unknown),
             },
             Err(Error::OutcomeUnknown) => Ok(self.explain_unfinished_change(start, timeout).await),
+            // The client could not decode the refusal, but it can show a text.
+            Err(Error::NotApplied(Rejection::Refused(refusal)))
+                if client.version == PROTOCOL_OF_RELEASE_0_1 && refusal.needs_release_0_2() =>
+            {
+                Ok(ResponseBody::Denied(refusal.to_string()))
+            }
             // This server was removed while the request waited, so the client continues with another one. If the
             // request is about this server, "not a member" is its real result.
             Err(Error::NotApplied(Rejection::Refused(Refusal::NoMember { id })))

@@ -29,11 +29,14 @@ use crate::tls::{self, PeerCertificate, Socket, Stream, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
-pub const PROTOCOL_VERSION: u32 = 25;
+pub const PROTOCOL_VERSION: u32 = 26;
 
 /// The oldest version that this program speaks too, so that a cluster can be upgraded server by server. A connection
 /// has the version of its dialer, which dials again with that of an older acceptor.
-pub const OLDEST_PROTOCOL_VERSION: u32 = 25;
+pub const OLDEST_PROTOCOL_VERSION: u32 = PROTOCOL_OF_RELEASE_0_1;
+
+/// This version lacks some messages and refusals. All others have the same bytes.
+pub(crate) const PROTOCOL_OF_RELEASE_0_1: u32 = 25;
 
 /// The first frame in each direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -203,6 +206,8 @@ pub(crate) enum Lane {
 pub(crate) struct ClientIdentity {
     pub(crate) id: u64,
     pub(crate) is_admin: bool,
+    /// The protocol version of its connection.
+    pub(crate) version: u32,
     /// The owner of its certificate. `None` without TLS.
     pub(crate) owner: Option<CertificateOwner>,
     /// The fingerprint of its certificate, to which its sessions belong. `None` without TLS.
@@ -236,6 +241,7 @@ impl HandshakePolicy {
         }
         match hello.role {
             Role::Client | Role::Admin | Role::Tunnel(_) => Ok(PeerIdentity::Client(ClientIdentity {
+                version: hello.version,
                 id: hello.sender,
                 is_admin: hello.role == Role::Admin,
                 owner: certificate.map(|it| it.owner),
@@ -313,6 +319,8 @@ pub(crate) struct ServerConnection {
     pub(crate) server: NodeId,
     /// The process in that hello.
     pub(crate) process: u64,
+    /// The protocol version of the connection.
+    pub(crate) version: u32,
     /// The time between the two hellos. Only the dialer measures it.
     pub(crate) round_trip: Duration,
 }
@@ -363,7 +371,14 @@ pub(crate) async fn establish(
     let response = timeout(STEP_TIME_MAX, dial(&mut socket, &mut frames, &hello)).await;
     let Hello { sender: id, process, .. } = response.map_err(|_| HandshakeError::Deadline)??;
     let server = u32::try_from(id).map_err(|_| HandshakeError::Refusing(HandshakeRefusal::UnknownServer { id }))?;
-    Ok(ServerConnection { socket, frames, server: NodeId(server), process, round_trip: sent.elapsed() })
+    Ok(ServerConnection {
+        socket,
+        frames,
+        server: NodeId(server),
+        process,
+        version: hello.version,
+        round_trip: sent.elapsed(),
+    })
 }
 
 /// Exchanges the hellos as the dialer. Returns the acceptor's hello, or refuses it if it is not the expected one.
@@ -461,8 +476,15 @@ mod tests {
 
     #[test]
     fn a_valid_hello_is_accepted() {
-        let client =
-            |id, is_admin| PeerIdentity::Client(ClientIdentity { id, is_admin, owner: None, fingerprint: None });
+        let client = |id, is_admin| {
+            PeerIdentity::Client(ClientIdentity {
+                id,
+                is_admin,
+                version: PROTOCOL_VERSION,
+                owner: None,
+                fingerprint: None,
+            })
+        };
         assert_eq!(admit(&hello(Role::Server)), Ok(PeerIdentity::Server(NodeId(2), Lane::Main)));
         assert_eq!(admit(&hello(Role::Control)), Ok(PeerIdentity::Server(NodeId(2), Lane::Control)));
         assert_eq!(admit(&Hello { sender: 7001, ..hello(Role::Client) }), Ok(client(7001, false)));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raft_core::error::{Fault, Refusal};
 use raft_core::{Bytes, NodeId};
-use raft_runtime::{Application, Error, Rejection, ServerError, TestCluster};
+use raft_runtime::{Application, Error, Raft, Rejection, ServerError, TestCluster};
 use serde::{Deserialize, Serialize};
 
 use crate::support::{Command, Journal, PATIENCE, SHORT, journal, status, three, wait_until};
@@ -143,4 +143,85 @@ async fn a2_no_server_answers_once_all_states_are_known_to_differ() {
         assert!(is_refused(server.write(Command::Push(1)).await.map(drop)));
     }
     assert!(is_refused(cluster.restart(1).await.read_local(|_| ()).await));
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Account {
+    balance: u64,
+}
+
+/// The next release of the account. With `IS_EARLY`, it counts the deposits before `migrate`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct CountingAccount<const IS_EARLY: bool> {
+    balance: u64,
+    deposits: Option<u64>,
+}
+
+impl Application for Account {
+    type Command = u64;
+    type Reply = ();
+
+    fn apply(&mut self, amount: u64) {
+        self.balance += amount;
+    }
+}
+
+impl<const IS_EARLY: bool> Application for CountingAccount<IS_EARLY> {
+    type Command = u64;
+    type Reply = ();
+
+    const VERSION: u32 = 2;
+
+    fn apply(&mut self, amount: u64) {
+        self.balance += amount;
+        if IS_EARLY || self.deposits.is_some() {
+            *self.deposits.get_or_insert(0) += 1;
+        }
+    }
+
+    fn version_of(_: &u64) -> u32 {
+        1
+    }
+
+    fn migrate(&mut self, _version: u32) {
+        self.deposits.get_or_insert(0);
+    }
+}
+
+/// Starts this release on one server after the other. Each deposits 1, and takes a snapshot. Returns server 3.
+async fn install<A: Application<Command = u64> + Default + Sync>(cluster: &mut TestCluster<Account>) -> Raft<A> {
+    let mut install_on = async |id: u32| {
+        let raft = cluster.restart_as(id, A::default()).await.with_timeout(PATIENCE);
+        raft.write(1).await.unwrap();
+        raft.snapshot().await.unwrap();
+        raft
+    };
+    install_on(1).await;
+    install_on(2).await;
+    install_on(3).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn v4_a_field_that_is_filled_early_only_refuses_the_activation() {
+    let mut cluster = TestCluster::start(3, Account::default).await;
+    install::<Account>(&mut cluster).await;
+    let early = install::<CountingAccount<true>>(&mut cluster).await;
+    let result = early.activate(2).await;
+    assert!(matches!(result, Err(Error::NotApplied(Rejection::Refused(Refusal::UpgradeDiffers { .. })))), "{result:?}");
+
+    // All servers continue, also after the next comparison.
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    for id in 1..=3 {
+        cluster.server(id).write(1).await.unwrap();
+    }
+
+    // This is the way out that the refusal names.
+    install::<Account>(&mut cluster).await;
+    let corrected = install::<CountingAccount<false>>(&mut cluster).await;
+    tokio::select! {
+        biased;
+        result = corrected.activate(2) => result.unwrap(),
+        () = async { while corrected.write(0).await.is_ok() {} } => panic!("a write fails"),
+    }
+    assert_eq!(corrected.read(|account| account.balance).await.unwrap(), 15);
 }

@@ -11,6 +11,7 @@ impl RunPlan {
     /// Upgrades the servers in any order, and rolls some back, often after a snapshot. The operator asks for the activation of
     /// `version` at any time, also too early.
     pub(crate) fn add_upgrade(&mut self, version: u32) {
+        let mistakes = &mut rng(self.seed, "faulty upgrade");
         let rng = &mut rng(self.seed, "upgrade");
         let duration = self.shape.duration;
         let end = if chance(rng, 100) { Time::secs(1) } else { between(rng, Time::ZERO, duration) };
@@ -24,6 +25,12 @@ impl RunPlan {
             }
             if id.0 <= self.shape.voters || chance(rng, 500) {
                 faults.push(InjectedFault::Upgrade { target, down: down(rng) });
+            }
+            // Most plans have no such server, so that they still activate the version.
+            if let Some(&InjectedFault::Upgrade { target, down }) = faults.first()
+                && chance(mistakes, 100)
+            {
+                faults.splice(..1, [InjectedFault::FaultyUpgrade { target, down }]);
             }
             let mut times: Vec<Time> = faults.iter().map(|_| between(rng, Time::ZERO, end)).collect();
             times.sort_unstable();

@@ -53,6 +53,8 @@ pub enum InjectedFault {
     ChangedApply { target: FaultTarget, down: Time },
     /// The server restarts with the new release. Skipped without an [old one](crate::Simulation::old_release).
     Upgrade { target: FaultTarget, down: Time },
+    /// Like the first `Upgrade` of a server, but the release fills a new field too early, until it is rolled back.
+    FaultyUpgrade { target: FaultTarget, down: Time },
     /// The server restarts with the old release. Skipped once a leader has begun to activate the new version.
     Rollback { target: FaultTarget, down: Time },
     /// The database of the state machine has an I/O error. The server halts until a supervisor restarts it.
@@ -178,6 +180,7 @@ impl InjectedFault {
             Self::AlteredState { .. } => "altered state",
             Self::ChangedApply { .. } => "changed apply",
             Self::Upgrade { .. } => "upgrade",
+            Self::FaultyUpgrade { .. } => "faulty upgrade",
             Self::Rollback { .. } => "rollback",
             Self::FailedDatabase { .. } => "failed database",
             Self::Disconnect { .. } => "disconnect",
@@ -225,6 +228,7 @@ impl InjectedFault {
             | Self::PlannedRestart { down: lasts, .. }
             | Self::ChangedApply { down: lasts, .. }
             | Self::Upgrade { down: lasts, .. }
+            | Self::FaultyUpgrade { down: lasts, .. }
             | Self::Rollback { down: lasts, .. }
             | Self::FailedWrite { down: lasts, .. }
             | Self::BitRot { down: lasts, .. }
@@ -270,6 +274,7 @@ impl InjectedFault {
             | Self::Drift { .. }
             | Self::Jump { .. }
             | Self::Upgrade { .. }
+            | Self::FaultyUpgrade { .. }
             | Self::Rollback { .. }
             | Self::FailedDatabase { .. }
             | Self::AlteredState { .. }
@@ -311,6 +316,7 @@ impl InjectedFault {
             | Self::Jump { target, .. }
             | Self::AlteredState { target }
             | Self::Upgrade { target, .. }
+            | Self::FaultyUpgrade { target, .. }
             | Self::Rollback { target, .. }
             | Self::FailedDatabase { target, .. }
             | Self::Isolate { target, .. }

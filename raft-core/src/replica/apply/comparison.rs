@@ -29,7 +29,7 @@ use crate::types::event::Event;
 use crate::types::message::StateReport;
 use crate::types::message::cluster_request::Content;
 use crate::types::notice::Notice;
-use crate::types::{LogIndex, NodeId};
+use crate::types::{Digest, LogIndex, NodeId};
 
 /// The state of the comparisons on this server. All times are ticks.
 #[derive(Debug, Default)]
@@ -40,6 +40,10 @@ pub(crate) struct Comparisons {
     asked: BTreeSet<LogIndex>,
     /// The last digest that this server has computed, kept for a repeated request.
     last_report: Option<StateReport>,
+    /// The last entry whose whole digest the leader has asked for (`members/upgrade_check.rs`).
+    whole_asked: Option<LogIndex>,
+    /// That digest, once it is computed.
+    whole: Option<Digest>,
     /// The time at which the task for the latest digest was taken.
     digest_began: u64,
     /// No routine comparison begins before this time.
@@ -161,10 +165,37 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// Handles the leader's request for the whole digest after the entry at `index`. The first request orders the
+    /// digest, and a repetition gets the response once a task has computed it.
+    pub(crate) fn on_ask_whole_digest(&mut self, from: NodeId, index: LogIndex) {
+        let Comparisons { asked, whole_asked, whole, .. } = &mut self.comparisons;
+        // The request is from a former leader, or from an earlier check.
+        if self.node.leader() != Some(from) || Some(index) < *whole_asked {
+            return;
+        }
+
+        if Some(index) > *whole_asked {
+            if asked.len() < ASKED_MAX {
+                asked.insert(index);
+                *whole_asked = Some(index);
+                *whole = None;
+            }
+        } else if !asked.contains(&index) {
+            // Without a digest, `next_digest` has dropped the request, because the state had passed the entry.
+            let digest = *whole;
+            if from == self.node.id() {
+                self.on_whole_digest(from, self.facts.versions, index, digest);
+            } else {
+                self.send_cluster_message(from, None, Content::WholeDigest(index, digest));
+            }
+        }
+    }
+
     /// Drops the comparison and the requests of the previous leader.
     pub(crate) fn forget_comparisons(&mut self) {
         self.comparisons.latest = None;
         self.comparisons.asked.clear();
+        self.comparisons.whole_asked = None;
         // A new leader gets the whole time to record a digest.
         if self.node.leader().is_some() {
             self.comparisons.waited = 0;
@@ -188,8 +219,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.comparisons.digest_began = self.node.now();
     }
 
-    /// Passes a computed digest to the node, which reports it to the leader, and begins the pause.
-    pub(super) fn finish_digest(&mut self, report: StateReport) {
+    /// Passes a computed digest to the node, which reports it to the leader, and begins the pause. `whole` has both
+    /// halves, also during an upgrade.
+    pub(super) fn finish_digest(&mut self, report: StateReport, whole: Digest) {
         let now = self.node.now();
         let ticks = now.saturating_sub(self.comparisons.digest_began);
         // A task that is shorter than a tick includes one with a probability in proportion to its time. So the pause is
@@ -198,6 +230,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.comparisons.pause_end = now.saturating_add(ticks.saturating_add(1).saturating_mul(PAUSE_FACTOR));
         }
 
+        if self.comparisons.whole_asked == Some(report.digest.index) {
+            self.comparisons.whole = Some(whole);
+        }
         self.comparisons.asked.remove(&report.digest.index);
         self.comparisons.last_report = Some(report);
         self.events.push_back(Event::StateDigested(report));

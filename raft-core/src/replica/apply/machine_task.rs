@@ -70,7 +70,8 @@ enum TaskWork {
     Restored(Event),
     /// A digest to compute. The current state is that after this entry.
     Digest(LogIndex),
-    Digested(StateReport),
+    /// The report with the comparable part of the digest, and the whole digest.
+    Digested(StateReport, Digest),
 }
 
 /// Work that the node has ordered, and that no task has taken yet.
@@ -97,7 +98,7 @@ impl<M: StateMachine> MachineTask<M> {
 
         let work = core::mem::replace(&mut self.work, TaskWork::None);
         match work {
-            TaskWork::None | TaskWork::Applied(_) | TaskWork::Restored(_) | TaskWork::Digested(_) => {}
+            TaskWork::None | TaskWork::Applied(_) | TaskWork::Restored(_) | TaskWork::Digested(..) => {}
             TaskWork::Digest(index) => self.work = self.digest(index),
             TaskWork::Apply(entries, commit) => self.work = TaskWork::Applied(self.apply(entries, commit)),
             TaskWork::Restore(meta, position) => {
@@ -136,7 +137,10 @@ impl<M: StateMachine> MachineTask<M> {
     /// Computes the digest of the state after the entry at `index`, for the report to the leader.
     fn digest(&mut self, index: LogIndex) -> TaskWork {
         match (self.applier.digest(index), &mut self.applier.digests) {
-            (Ok(state), Some(digests)) => TaskWork::Digested(digests.report(StateDigest { index, state })),
+            (Ok(whole), Some(digests)) => {
+                let state = whole.comparable(self.applier.facts.versions, self.applier.version);
+                TaskWork::Digested(digests.report(StateDigest { index, state }), whole)
+            }
             (Ok(_), None) => TaskWork::None,
             (Err(fault), _) => TaskWork::Applied(fault.into()),
         }
@@ -235,7 +239,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             // A fault comes first, so that the node appends no report of a wrong state.
             TaskWork::Applied(fault) => self.events.push_front(fault),
             TaskWork::Restored(event) => self.events.push_back(event),
-            TaskWork::Digested(report) => self.finish_digest(report),
+            TaskWork::Digested(report, whole) => self.finish_digest(report, whole),
             // There was no such work, or the task has not run.
             TaskWork::None | TaskWork::Apply(..) | TaskWork::Restore(..) | TaskWork::Digest(_) => {}
         }

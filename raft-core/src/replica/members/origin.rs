@@ -185,7 +185,7 @@ impl OpenRequest {
         match reason {
             Refusal::ChangeInProgress | Refusal::NoCommitInTerm | Refusal::TransferInProgress { .. } => true,
             // The leader still lacks the report of a server.
-            Refusal::UnknownVersions { .. } | Refusal::NotPanicked { .. } => true,
+            Refusal::UnknownVersions { .. } | Refusal::UnknownState { .. } | Refusal::NotPanicked { .. } => true,
             // The report of a member may be from just before its upgrade.
             Refusal::UnsupportedVersion { .. } => matches!(self.attempt.change, ClusterRequest::Activate { .. }),
             // A new leader may not have received responses from all voters yet.

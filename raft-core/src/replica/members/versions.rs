@@ -169,7 +169,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         newest > self.active_version().max(oldest)
     }
 
-    /// Checks on the leader that all members support `version`.
+    /// Checks on the leader that all members support `version`, and have the same state.
     pub(super) fn check_activation(&self, version: u32) -> Result<(), Refusal> {
         if version <= self.active_version() {
             return Err(Refusal::Unchanged);
@@ -181,6 +181,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if !self.has_free_space() {
             return Err(Refusal::DiskFull);
         }
+        self.check_equal_states()?;
 
         // The node must accept the entry, which is an empty batch. The proposal itself is not empty (`false`).
         let entry_bytes = Entry::counted_bytes_of(&[0; Batch::HEADER_LEN]);
@@ -208,8 +209,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Makes sure that the retry of a request finds a new report, if the request was refused for the versions of a
-    /// server.
+    /// Makes sure that the retry of a request finds a new report, if the request was refused for the versions or the
+    /// state of a server.
     pub(super) fn ask_again(&mut self, request: &ClusterRequest, refusal: Refusal) {
         match refusal {
             // The operator may upgrade the new member before its report expires.
@@ -225,6 +226,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 }
             }
             Refusal::UnknownVersions { id } => self.ask_for_versions_of(id, request),
+            Refusal::UnknownState { .. } => self.ask_for_whole_digests(),
             _ => {}
         }
     }

@@ -212,6 +212,35 @@ pub enum Refusal {
         /// The member.
         id: NodeId,
     },
+    /// An activation waits until the leader has compared the states of all members.
+    #[error(
+        "server {id} has not reported the digest of its state yet: retry with more time. It must have caught up, and \
+         run release 0.2 of the library or a later one"
+    )]
+    UnknownState {
+        /// The first such member.
+        id: NodeId,
+    },
+    /// Two members have different states under the new release. After the activation, that would stop them (fault V4).
+    #[error(
+        "servers {other} and {id} have different states, so the previous version stays active. Probably the new release \
+         fills a new field before `migrate`. Start the previous release on all servers, take a snapshot on each, and \
+         then install a corrected release. In a database, undo the early changes instead of taking a snapshot"
+    )]
+    UpgradeDiffers {
+        /// One of them.
+        id: NodeId,
+        /// The other one.
+        other: NodeId,
+    },
+}
+
+impl Refusal {
+    /// Whether release 0.1 of this library cannot decode this refusal.
+    #[must_use]
+    pub const fn needs_release_0_2(self) -> bool {
+        matches!(self, Self::UnknownState { .. } | Self::UpgradeDiffers { .. })
+    }
 }
 
 /// Returns the end of the text of [`Refusal::NeededForQuorum`].

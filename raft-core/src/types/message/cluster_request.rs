@@ -20,7 +20,7 @@ use crate::types::error::{Obstacle, Refusal};
 use crate::types::event::MembershipChange;
 use crate::types::quorum::Configuration;
 use crate::types::version::Versions;
-use crate::types::{LogIndex, NodeId, Term};
+use crate::types::{Digest, LogIndex, NodeId, Term};
 
 /// A change of the members, the leader or the version: see [`Replica::request`](crate::Replica::request).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,8 +57,8 @@ pub enum ClusterRequest {
         /// The next leader. `None`: any other voter.
         target: Option<NodeId>,
     },
-    /// Activates a [version](crate::StateMachine::versions) of the state machine, once all members support it. This
-    /// cannot be undone.
+    /// Activates a [version](crate::StateMachine::versions) of the state machine, once all members support it and
+    /// have the same state. This cannot be undone.
     Activate {
         /// The version.
         version: u32,
@@ -117,6 +117,10 @@ pub(crate) enum Content {
     Trial(Token, Bytes),
     /// The response to `Trial`: the positions of the commands that the sender cannot decode.
     Tried(Token, Vec<usize>),
+    /// The leader asks for both halves of the digest after this entry (`replica/members/upgrade_check.rs`).
+    AskWholeDigest(LogIndex),
+    /// The response to `AskWholeDigest`. It has no digest if the sender has passed the entry.
+    WholeDigest(LogIndex, Option<Digest>),
 }
 
 /// The state of a server, for the check whether another one may be stopped (`replica/members/stop_check.rs`), and for a
@@ -184,6 +188,19 @@ pub(crate) enum Verdict {
     Overtaken,
     /// The leader would not begin the change now. `Unchanged` may also mean that an earlier copy has completed it.
     Refused(Refusal),
+}
+
+impl ClusterMessage {
+    /// Whether release 0.1 of this library cannot decode this message. A transport that would then lose its connection
+    /// should drop the message instead.
+    #[must_use]
+    pub const fn needs_release_0_2(&self) -> bool {
+        match &self.content {
+            Content::AskWholeDigest(_) | Content::WholeDigest(..) => true,
+            Content::Response(Response { verdict: Verdict::Refused(refusal), .. }) => refusal.needs_release_0_2(),
+            _ => false,
+        }
+    }
 }
 
 impl ClusterRequest {
@@ -256,6 +273,8 @@ impl fmt::Display for ClusterMessage {
             Content::Health(health) => write!(f, "health {}", health.token.sequence),
             Content::AskDigest(index) => write!(f, "digest after {index}?"),
             Content::AskDigestEntry(index) => write!(f, "record a digest after {index}"),
+            Content::AskWholeDigest(index) => write!(f, "whole digest after {index}?"),
+            Content::WholeDigest(index, _) => write!(f, "whole digest after {index}"),
             Content::Address => f.write_str("address"),
             Content::Request(Attempt { token, change, version }) => {
                 let phase = if version.is_some() { "" } else { "check " };

@@ -628,6 +628,10 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A leader activates a version that only it supports: the other members stop.")
             .in_file("raft-core/src/replica/members/versions.rs")
             .replace(".try_for_each(|id| self.check_support(id, version))?;", ".for_each(drop);"),
+        SeededBug::new("ActivatedWithOtherStates", "V4")
+            .effect("A leader compares only commands and replies before an activation: the cluster stops after it.")
+            .in_file("raft-core/src/replica/members/upgrade_check.rs")
+            .replace("if digest != expected {", "if digest.command_half() != expected.command_half() {"),
         SeededBug::new("StateDigestIgnored", "I12")
             .effect("A server whose state differs from the majority's continues: it answers from a wrong state.")
             .in_file("raft-core/src/node/extensions/state_digest.rs")

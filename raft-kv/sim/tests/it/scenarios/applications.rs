@@ -32,6 +32,30 @@ fn v2_a_version_is_activated_only_after_the_last_upgrade_and_a_rollback_works_un
 }
 
 #[test]
+fn v4_an_activation_under_writes_is_refused_until_the_faulty_release_is_replaced() {
+    let upgrade = |id| InjectedFault::Upgrade { target: server(id), down: DOWN };
+    let activate = InjectedFault::Request { target: server(2), change: ClusterRequest::Activate { version: 2 } };
+    let faults = [
+        upgrade(1),
+        upgrade(2),
+        InjectedFault::FaultyUpgrade { target: server(3), down: DOWN },
+        activate.clone(),
+        activate.clone(),
+        InjectedFault::Rollback { target: server(3), down: DOWN },
+        upgrade(3),
+        activate,
+    ];
+    let mut plan = faults.into_iter().zip(1..).fold(world(3), |plan, (fault, at)| plan.with(Time::secs(at), fault));
+    plan.shape.limits.state_digest_every = Some(64);
+    for application in ["jobs in memory", "jobs on disk"] {
+        let observed = run_application(application, plan.clone());
+        assert!(!observed.notices(NodeId(2), "activate version 2: Refused(UpgradeDiffers").is_empty());
+        let activations: Vec<_> = (1..=3).flat_map(|id| observed.notices(NodeId(id), "activates version 2")).collect();
+        assert!(matches!(activations[..], [(at, _)] if at > Time::secs(7)), "{activations:?}");
+    }
+}
+
+#[test]
 fn s12_an_io_error_halts_one_server_which_then_continues_from_its_database() {
     let plan = compacting(world(3)).with(Time::secs(3), InjectedFault::FailedDatabase { target: server(2), calls: 1 });
     let observed = run_application("jobs on disk", plan);
