@@ -83,7 +83,7 @@ async fn send_queued(url: String, mut queued: mpsc::Receiver<Message>) {
 }
 
 async fn start(options: RaftOptions) -> Result<Raft<Counter>, Cause> {
-    let in_memory = |context: &StorageContext| Ok(MemStorage::new(context.configuration.clone()));
+    let in_memory = |context: &StorageContext| Ok(MemStorage::new(context.configuration.clone(), context.incarnation));
     Ok(Raft::builder(options).storage(in_memory).transport(Http::new).start(Counter::default()).await?)
 }
 

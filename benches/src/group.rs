@@ -7,7 +7,7 @@ use std::hint::black_box;
 use raft_core::error::StorageError;
 use raft_core::message::Body;
 use raft_core::status::RoleName;
-use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId};
+use raft_core::storage::{HardState, Incarnation, SnapshotMeta, Write, WriteId};
 use raft_core::{
     Action, Bytes, Config, Configuration, Digest, Entry, Event, LogIndex, Message, Node, NodeId, Storage, Term,
 };
@@ -18,6 +18,9 @@ struct DiscardingStorage(SnapshotMeta);
 impl Storage for DiscardingStorage {
     fn hard_state(&self) -> Result<HardState, StorageError> {
         Ok(HardState::default())
+    }
+    fn incarnation(&self) -> Incarnation {
+        Incarnation::UNKNOWN
     }
     fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError> {
         Ok(self.0.clone())

@@ -3,6 +3,7 @@
 //! panicking.
 
 use bytes::BytesMut;
+use raft_core::storage::Incarnation;
 use raft_core::{Action, Config, Digest, Event, GroupId, LogIndex, MemStorage, Message, Node, NodeId, Storage};
 use raft_net_tcp::internals::frame::{
     BufferUse, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, WireFrame, encode_into,
@@ -86,7 +87,7 @@ pub(crate) fn step_all(node: &mut Node<impl Storage>, event: Event) -> Vec<Messa
 }
 
 fn node(id: u32) -> Node<MemStorage> {
-    Node::new(Config::new(NodeId(id)), MemStorage::new(members())).expect("a new node")
+    Node::new(Config::new(NodeId(id)), MemStorage::new(members(), Incarnation::UNKNOWN)).expect("a new node")
 }
 
 /// Corrects the checksum of each frame, up to the first invalid length.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;
 
 use raft_core::status::RoleName;
+use raft_core::storage::Incarnation;
 use raft_core::{
     Action, Bytes, Config, Configuration, Event, LogIndex, MemStorage, Message, Node, NodeId, Payload, Storage,
 };
@@ -74,19 +75,20 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 fn run() -> Result<BTreeMap<NodeId, Server>, Box<dyn Error>> {
     let ids = [1, 2, 3].map(NodeId);
+    // The fixed seed repeats the run. A real server needs new random numbers at each start.
+    let mut random = ChaCha8Rng::seed_from_u64(1);
     let mut servers = BTreeMap::new();
     for id in ids {
-        let node = Node::new(Config::new(id), MemStorage::new(Configuration::new(ids)))?;
+        let node = Node::new(Config::new(id), MemStorage::new(Configuration::new(ids), Incarnation(random.random())))?;
         servers.insert(id, Server { id, node, applied: Vec::new() });
     }
     let mut commands = ["a", "b", "c"].into_iter();
     let mut network = Vec::new();
-    let mut random = ChaCha8Rng::seed_from_u64(1);
     // The default election timeout is 15 ticks, so this leaves time for several elections.
     for _ in 0..200 {
         for server in servers.values_mut() {
             server.handle(Event::Tick, &mut network)?;
-            if server.node.role() == RoleName::Leader {
+            if server.node.role() == RoleName::Leader && server.node.commit_index() > LogIndex(0) {
                 let Some(command) = commands.next() else { continue };
                 server.handle(Event::Propose(vec![command.into()]), &mut network)?;
             }

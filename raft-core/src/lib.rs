@@ -19,9 +19,11 @@
 //! once it is durable.**
 //!
 //! ```
+//! use raft_core::storage::Incarnation;
 //! use raft_core::{Action, Config, Configuration, Event, MemStorage, Node, NodeId, Storage};
 //!
-//! let mut node = Node::new(Config::new(NodeId(1)), MemStorage::new(Configuration::new([NodeId(1)])))?;
+//! let disk = Incarnation(1); // another number for each new storage
+//! let mut node = Node::new(Config::new(NodeId(1)), MemStorage::new(Configuration::new([NodeId(1)]), disk))?;
 //! let mut applied = Vec::new();
 //! let mut events = vec![Event::Campaign, Event::Propose(vec!["hello".into()])];
 //! while !events.is_empty() {
@@ -52,7 +54,7 @@
 //!         }
 //!     }
 //! }
-//! assert_eq!(applied.len(), 2, "the leader's no-op and the proposal");
+//! assert_eq!(applied.len(), 3, "the leader's no-op, the members with their disks, and the proposal");
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!

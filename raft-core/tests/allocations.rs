@@ -12,6 +12,7 @@ use raft_core::host::Scheduler;
 use raft_core::machine::{FrozenState, MachineUsage, Position, SnapshotReader};
 use raft_core::message::ReadId;
 use raft_core::replica::Limits;
+use raft_core::storage::Incarnation;
 use raft_core::{
     Action, Bytes, Config, Configuration, Digest, Event, GroupId, MemStorage, Node, NodeId, Replica, StateMachine,
     Storage,
@@ -159,7 +160,7 @@ fn an_idle_group_allocates_nothing() {
     let mut hosts = ids.map(|id| {
         let addresses = ids.map(|id| (id, format!("host{id}"))).into();
         let config = Config { boot_id: Some(1), addresses, ..Config::new(id) };
-        let storage = MemStorage::new(Configuration::new(ids));
+        let storage = MemStorage::new(Configuration::new(ids), Incarnation::UNKNOWN);
         let mut replica = Replica::new(config, Limits::default(), storage, Vec::new(), Stateless).unwrap();
         replica.prefer_as_leader((id == NodeId(2)).then_some(20));
         (Scheduler::default(), replica)

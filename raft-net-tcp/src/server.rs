@@ -84,7 +84,7 @@ pub use service::{ClientService, ServiceError, ServiceFuture};
 /// # async fn example<Jobs: Application + Clone + Default + Send + Sync + 'static>() -> Result<(), Box<dyn std::error::Error>> {
 /// let tcp = Tcp::new(TcpOptions::default());
 /// let raft = Raft::builder(RaftOptions::new(1, [(1, "127.0.0.1:8001"), (2, "127.0.0.1:8002")]))
-///     .storage(|context: &StorageContext| Ok(MemStorage::new(context.configuration.clone())))
+///     .storage(|context: &StorageContext| Ok(MemStorage::new(context.configuration.clone(), context.incarnation)))
 ///     .transport(move |inbox| tcp.open(inbox))
 ///     .start(Jobs::default())
 ///     .await?;

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use raft_core::replica::{Batch, Commands};
 use raft_core::status::{Notice, RoleName};
-use raft_core::storage::{SnapshotChunk, WriteId};
+use raft_core::storage::{Incarnation, SnapshotChunk, WriteId};
 use raft_core::{
     Action, Config, Configuration, Digest, Event, GroupId, LogIndex, MemStorage, Message, Node, NodeId, Payload,
     Storage,
@@ -28,7 +28,7 @@ pub(crate) fn cluster(cell: Cell, chained: bool) -> RoundCluster<RaftCoreReplica
     let ids = || (1..).map(NodeId).take(cell.replicas);
     let tail_entries = if chained { KEPT / cell.batch as u64 } else { KEPT };
     let replica = |id| {
-        let memory = MemStorage::new(Configuration::new(ids()));
+        let memory = MemStorage::new(Configuration::new(ids()), Incarnation::UNKNOWN);
         let memory = if chained { memory.with_hash_chain(raft_kv::log::link) } else { memory };
         // Send each batch in one message, as raft-rs does.
         let config = Config { tail_entries, max_append_bytes: usize::MAX, ..Config::new(id) };

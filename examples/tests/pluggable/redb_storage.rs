@@ -6,6 +6,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use raft_core::Configuration;
+use raft_core::storage::Incarnation;
 use raft_runtime::{BlockingBackend as _, BlockingStorage, RaftOptions, StorageContext};
 use raft_suite::StorageHarness;
 use redb::{BackendError, Database, StorageBackend};
@@ -54,7 +55,7 @@ impl Harness {
 impl StorageHarness for Harness {
     type Storage = BlockingStorage<Redb>;
 
-    fn create(&mut self, genesis: Configuration) -> Self::Storage {
+    fn create(&mut self, genesis: Configuration, _: Incarnation) -> Self::Storage {
         self.open(Vec::new(), genesis).unwrap()
     }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use raft_core::error::StorageError;
-use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::storage::{HardState, Incarnation, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Bytes, Configuration, Digest, Entry, LogIndex, MemStorage, Payload, Storage, Term};
 use raft_suite::{BufferedStorage, ClusterStorage};
 
@@ -92,6 +92,7 @@ impl Storage for ModelDisk {
     delegate::delegate! {
         to self.storage {
             fn hard_state(&self) -> Result<HardState, StorageError>;
+            fn incarnation(&self) -> Incarnation;
             fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError>;
             fn first_index(&self) -> LogIndex;
             fn last_index(&self) -> LogIndex;

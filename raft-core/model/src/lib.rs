@@ -35,6 +35,7 @@ use bytes::Bytes;
 use raft_core::config::MembershipChange;
 use raft_core::message::Body;
 use raft_core::status::RoleName;
+use raft_core::storage::Incarnation;
 use raft_core::{Configuration, Event, MemStorage, Message, NodeId};
 use stateright::{Model, Property};
 
@@ -135,7 +136,7 @@ impl Model for ClusterModel {
     fn init_states(&self) -> Vec<ClusterState> {
         let servers = [1, 2, 3].map(|id| {
             let genesis = Configuration::new(self.initial_voters.iter().copied().map(NodeId));
-            Arc::new(ModelServer::new(start(id, ModelDisk::new(MemStorage::new(genesis)))))
+            Arc::new(ModelServer::new(start(id, ModelDisk::new(MemStorage::new(genesis, Incarnation::UNKNOWN)))))
         });
         vec![ClusterState { servers, network: Vec::new(), remaining: self.bounds, past: ClusterPast::default() }]
     }

@@ -94,7 +94,7 @@ impl SimStorage {
         }
         device.check_reads().map_err(|error| error.to_string())?;
         if !device.is_created {
-            device.storage = MemStorage::new(configuration).with_incarnation(incarnation).into();
+            device.storage = MemStorage::new(configuration, incarnation).into();
             device.is_created = true;
         }
         device.reopen(0);
@@ -165,7 +165,7 @@ impl Device {
 
 impl SimulatedDisk for SimStorage {
     fn new(name: String) -> Self {
-        let device = Device::new(name, MemStorage::new(Configuration::new([])));
+        let device = Device::new(name, MemStorage::new(Configuration::new([]), Incarnation::UNKNOWN));
         Self { device: Rc::new(RefCell::new(device)) }
     }
 
@@ -293,8 +293,8 @@ mod tests {
     impl StorageHarness for Harness {
         type Storage = SimStorage;
 
-        fn create(&mut self, genesis: Configuration) -> SimStorage {
-            SimStorage::new(String::from("disk")).open(genesis, Incarnation(1)).unwrap()
+        fn create(&mut self, genesis: Configuration, incarnation: Incarnation) -> SimStorage {
+            SimStorage::new(String::from("disk")).open(genesis, incarnation).unwrap()
         }
 
         fn advance(&mut self, storage: &mut SimStorage) {

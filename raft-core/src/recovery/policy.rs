@@ -165,10 +165,10 @@ mod tests {
     use super::*;
     use crate::node::Node;
     use crate::traits::storage::MemStorage;
-    use crate::types::NodeId;
     use crate::types::config::Config;
     use crate::types::quorum::Configuration;
     use crate::types::version::PendingUpgrade;
+    use crate::types::{Incarnation, NodeId};
 
     fn damaged(place: &str) -> StorageError {
         StorageError::Damaged { place: place.into(), what: "wrong checksum".into() }
@@ -184,7 +184,8 @@ mod tests {
     }
 
     fn status(last_index: u64) -> Status {
-        let node = Node::new(Config::new(NodeId(1)), MemStorage::new(Configuration::new([NodeId(1)])));
+        let node =
+            Node::new(Config::new(NodeId(1)), MemStorage::new(Configuration::new([NodeId(1)]), Incarnation::UNKNOWN));
         Status { last_index: LogIndex(last_index), ..node.unwrap().status() }
     }
 

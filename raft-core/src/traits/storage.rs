@@ -5,8 +5,8 @@
 //! [`Storage::persisted`] later reports which writes are durable. A node holds back each message until the writes that
 //! it depends on are.
 //!
-//! The methods with a default are optional. They add the detection of lost disks and damaged logs, and the handling of
-//! a full disk. `raft-suite` tests an implementation against the contract.
+//! The methods with a default are optional. They add the detection of damaged logs, and the handling of a full disk.
+//! `raft-suite` tests an implementation against the contract.
 
 use alloc::format;
 use alloc::string::String;
@@ -73,12 +73,12 @@ pub trait Storage {
     /// The storage cannot be read.
     fn hard_state(&self) -> Result<HardState, StorageError>;
 
-    /// Returns the random identifier of this disk, chosen when the storage is created. It reveals a server that has
-    /// lost its disk and forgotten its votes (fault M10). The id of a new cluster's lineage is derived from it, so that
-    /// two clusters never mix (fault M12). Default: unknown, which disables both checks.
-    fn incarnation(&self) -> Incarnation {
-        Incarnation::UNKNOWN
-    }
+    /// Returns the random identifier of this disk. Draw it when the storage is created, and store it with the log.
+    ///
+    /// It reveals a server that has lost its disk, and with it votes and acknowledged entries (fault M10). The id of a
+    /// new cluster's lineage is derived from it, so that two clusters never mix (fault M12).
+    /// [`Incarnation::UNKNOWN`] disables both checks, and leaves the protocol of the paper.
+    fn incarnation(&self) -> Incarnation;
 
     /// Returns the description of the installed snapshot. In a new storage, this is the
     /// [genesis](SnapshotMeta::genesis).

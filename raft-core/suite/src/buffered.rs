@@ -72,7 +72,7 @@ fn link_log(storage: MemStorage) -> MemStorage {
     if entries.is_empty() || storage.digest(first).unwrap().is_some() {
         return storage;
     }
-    let mut linked = MemStorage::new(storage.snapshot_meta().unwrap().configuration);
+    let mut linked = MemStorage::new(storage.snapshot_meta().unwrap().configuration, storage.incarnation());
     let hard_state = WriteOp::HardState(storage.hard_state().unwrap());
     let mut digest = GENESIS;
     let link = |entry| {
@@ -83,7 +83,7 @@ fn link_log(storage: MemStorage) -> MemStorage {
     for (op, id) in [hard_state, append].into_iter().zip(1..) {
         linked.write(Write { id: WriteId(id), op }).unwrap();
     }
-    linked.with_incarnation(storage.incarnation()).reopen()
+    linked.reopen()
 }
 
 const GENESIS: Digest = Digest([0; 32]);

@@ -163,7 +163,7 @@ impl<S: ClusterStorage + From<MemStorage>, O: StepObserver<S> + Default> Cluster
             let mut config =
                 Config { seed, max_inflight: 4, boot_id: Some(1), discovery_ticks: 0, ..Config::new(NodeId(id)) };
             modify(&mut config);
-            cluster.add(config, MemStorage::new(initial.clone()).with_incarnation(incarnation(id)));
+            cluster.add(config, MemStorage::new(initial.clone(), incarnation(id)));
         }
         cluster
     }
@@ -171,7 +171,7 @@ impl<S: ClusterStorage + From<MemStorage>, O: StepObserver<S> + Default> Cluster
     /// Replaces the disk of a node by an empty one.
     pub fn wipe(&mut self, id: u32, incarnation: u64) {
         let initial = self.node(id).storage().snapshot_meta().unwrap().configuration;
-        self.restart(id, MemStorage::new(initial).with_incarnation(Incarnation(incarnation)).into());
+        self.restart(id, MemStorage::new(initial, Incarnation(incarnation)).into());
     }
 
     /// Like [`wipe`](Self::wipe), but the node waits until it is added to the cluster.

@@ -77,6 +77,8 @@ fn assert_conforms(result: Result<(), Violation>) {
 pub enum Clause {
     /// A new storage is empty.
     New,
+    /// Each storage has an [incarnation](raft_core::Storage::incarnation) of its own, and keeps it.
+    Incarnation,
     /// Storage contract 1: writes are ordered.
     Order,
     /// Storage contract 2: reported writes are durable.
@@ -179,6 +181,7 @@ impl Clause {
     pub const fn rule(self) -> &'static str {
         match self {
             Self::New => "the storage contract: a new storage has term 0, no vote, no entries and the genesis snapshot",
+            Self::Incarnation => "`Storage::incarnation`: each new storage has another one, which survives a crash",
             Self::Order => "storage contract 1: a write that does not continue the state is refused as OutOfOrder",
             Self::Reports => "storage contract 2: a write that `persisted` reports survives a crash",
             Self::Crash => "storage contract 3: a crash leaves the effects of a prefix of the writes",

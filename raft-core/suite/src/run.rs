@@ -155,7 +155,11 @@ impl<'a, H: StorageHarness> StorageRun<'a, H> {
         let unfinished = receiving.map(|(snapshot, _)| snapshot.meta.last_included_index).collect();
         let Self { harness, storage, steps, .. } = self;
         let failed = |error| Violation::new(Clause::Crash, "opening the storage after a crash", "no error", error);
+        let before = storage.incarnation();
         let mut storage = harness.crash(storage, point).map_err(failed)?;
+        ensure(storage.incarnation() == before, || {
+            Violation::new(Clause::Incarnation, "incarnation() after a crash", before.0, storage.incarnation().0)
+        })?;
         let found = ExpectedState::read(&storage, Clause::Crash)?;
         if !possible.contains(&found) {
             return Err(explain_loss(&found, &possible, &earlier));

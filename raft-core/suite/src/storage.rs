@@ -1,7 +1,7 @@
 //! The suite for storages, except the crash tests.
 
 use raft_core::error::StorageError;
-use raft_core::storage::{SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::storage::{Incarnation, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
@@ -12,14 +12,14 @@ use super::run::StorageRun;
 use super::snapshot::check_snapshots;
 use super::{Clause, Violation, ensure};
 
-/// Gives the suite access to a storage. Any `FnMut(Configuration) -> impl Storage` is a harness without crashes and
-/// failures.
+/// Gives the suite access to a storage. Any `FnMut(Configuration, Incarnation) -> impl Storage` is a harness without
+/// crashes and failures.
 pub trait StorageHarness {
     /// The storage to check.
     type Storage: Storage;
 
-    /// Creates an empty storage for a new cluster.
-    fn create(&mut self, genesis: Configuration) -> Self::Storage;
+    /// Creates an empty storage for a new cluster, with this incarnation or a random one.
+    fn create(&mut self, genesis: Configuration, incarnation: Incarnation) -> Self::Storage;
 
     /// Gives the storage time to complete writes. Default: does nothing, for storages whose writes are durable when
     /// `write` returns.
@@ -56,11 +56,11 @@ pub trait StorageHarness {
     }
 }
 
-impl<S: Storage, F: FnMut(Configuration) -> S> StorageHarness for F {
+impl<S: Storage, F: FnMut(Configuration, Incarnation) -> S> StorageHarness for F {
     type Storage = S;
 
-    fn create(&mut self, genesis: Configuration) -> S {
-        self(genesis)
+    fn create(&mut self, genesis: Configuration, incarnation: Incarnation) -> S {
+        self(genesis, incarnation)
     }
 }
 
@@ -69,6 +69,7 @@ impl<S: Storage, F: FnMut(Configuration) -> S> StorageHarness for F {
 /// # Errors
 /// The first rule that the storage breaks.
 pub fn check_storage(mut harness: impl StorageHarness) -> Result<(), Violation> {
+    check_incarnations(&mut harness).map_err(|violation| violation.in_test("two new storages"))?;
     check_links(&mut harness).map_err(|violation| violation.in_test("digests of different entries"))?;
     check_order(&mut harness)?;
     check_limits(&mut harness)?;
@@ -83,7 +84,7 @@ pub fn check_storage(mut harness: impl StorageHarness) -> Result<(), Violation> 
 
 pub(super) fn create<H: StorageHarness>(harness: &mut H) -> Result<StorageRun<'_, H>, Violation> {
     let configuration = Configuration::new([1, 2, 3].map(NodeId));
-    let mut storage = harness.create(configuration.clone());
+    let mut storage = harness.create(configuration.clone(), Incarnation(1));
     let found = ExpectedState::read(&storage, Clause::New)?;
     let genesis = SnapshotMeta { digest: found.snapshot.meta.digest, ..SnapshotMeta::genesis(configuration) };
     let empty = ExpectedState::new(genesis);
@@ -107,6 +108,16 @@ pub(super) fn run_test<'h, H: StorageHarness>(
     part: impl FnOnce(&mut StorageRun<'h, H>) -> Result<(), Violation>,
 ) -> Result<(), Violation> {
     create(harness).and_then(|mut run| run.traced(part)).map_err(|violation| violation.in_test(name))
+}
+
+/// A server that has lost its disk must not pass for the member that it was (fault M10).
+fn check_incarnations(harness: &mut impl StorageHarness) -> Result<(), Violation> {
+    let members = Configuration::new([1, 2, 3].map(NodeId));
+    let [first, second] = [1, 2].map(|number| harness.create(members.clone(), Incarnation(number)).incarnation());
+    ensure(first.is_known() && second.is_known() && first != second, || {
+        let found = format_args!("{first:?} and {second:?}");
+        Violation::new(Clause::Incarnation, "incarnation()", "two different numbers, and no 0", found)
+    })
 }
 
 /// `link` must always or never return a digest, which must depend on every field of the entry and on the previous

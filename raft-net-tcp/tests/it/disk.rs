@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, OnceLock};
 
 use raft_core::error::StorageError;
-use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId};
+use raft_core::storage::{HardState, Incarnation, SnapshotMeta, Write, WriteId};
 use raft_core::{Bytes, Digest, Entry, LogIndex, MemStorage, Storage, Term};
 use raft_net_tcp::{Cause, OpenStorage, StorageContext};
 
@@ -14,7 +14,11 @@ impl OpenStorage for Disk {
     type Storage = Self;
 
     fn open(&mut self, context: &StorageContext) -> Result<Self, Cause> {
-        let mut storage = self.0.get_or_init(|| MemStorage::new(context.configuration.clone()).into()).lock().unwrap();
+        let mut storage = self
+            .0
+            .get_or_init(|| MemStorage::new(context.configuration.clone(), context.incarnation).into())
+            .lock()
+            .unwrap();
         *storage = storage.clone().reopen();
         Ok(self.clone())
     }
@@ -24,6 +28,7 @@ impl Storage for Disk {
     delegate::delegate! {
         to self.0.get().unwrap().lock().unwrap() {
             fn hard_state(&self) -> Result<HardState, StorageError>;
+            fn incarnation(&self) -> Incarnation;
             fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError>;
             fn first_index(&self) -> LogIndex;
             fn last_index(&self) -> LogIndex;

@@ -59,7 +59,7 @@ impl OpenStorage for Chained {
     type Storage = MemStorage;
 
     fn open(&mut self, context: &StorageContext) -> Result<MemStorage, Cause> {
-        let new = MemStorage::new(context.configuration.clone()).with_incarnation(context.incarnation);
+        let new = MemStorage::new(context.configuration.clone(), context.incarnation);
         Ok(self.0.lock().unwrap().clone().map_or(new.with_hash_chain(self.1), MemStorage::reopen))
     }
 

@@ -168,7 +168,7 @@ impl OpenStorage for KeptStorage {
             .lock()
             .unwrap()
             .take()
-            .map_or_else(|| MemStorage::new(context.configuration.clone()), MemStorage::reopen))
+            .map_or_else(|| MemStorage::new(context.configuration.clone(), context.incarnation), MemStorage::reopen))
     }
 
     fn finish_restore(&mut self, storage: MemStorage) -> Result<(), Cause> {

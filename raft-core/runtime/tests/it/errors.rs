@@ -131,7 +131,7 @@ async fn a_start_error_keeps_its_cause() {
     let Err(ServerError::Storage(cause)) = started.await else { panic!("another result") };
     assert_eq!(kind(&*cause), Some(io::ErrorKind::StorageFull));
     let started = builder()
-        .storage(|context: &StorageContext| Ok(MemStorage::new(context.configuration.clone())))
+        .storage(|context: &StorageContext| Ok(MemStorage::new(context.configuration.clone(), context.incarnation)))
         .transport(|_| Err::<Vec<Message>, _>(io::Error::from(io::ErrorKind::AddrInUse).into()))
         .start(Journal::default());
     let Err(ServerError::Transport(cause)) = started.await else { panic!("another result") };

@@ -157,7 +157,7 @@ async fn start_again_and_again(options: RaftOptions) {
     for round in 0..6 {
         let user = Arc::downgrade(&users);
         let builder = Raft::builder(options.clone())
-            .storage(|context: &StorageContext| Ok(MemStorage::new(context.configuration.clone())))
+            .storage(|context: &StorageContext| Ok(MemStorage::new(context.configuration.clone(), context.incarnation)))
             .transport(move |_| match user.strong_count() {
                 1 => Ok(Exclusive(user.upgrade().unwrap())),
                 _ => Err("the previous server still runs".into()),
@@ -175,7 +175,7 @@ async fn start_again_and_again(options: RaftOptions) {
 #[tokio::test(start_paused = true)]
 async fn a_paused_clock_of_the_caller_does_not_reach_a_server_with_threads() {
     let builder = Raft::builder(RaftOptions::new(1, [(1, "here"), (2, "nowhere")]))
-        .storage(|context: &StorageContext| Ok(MemStorage::new(context.configuration.clone())))
+        .storage(|context: &StorageContext| Ok(MemStorage::new(context.configuration.clone(), context.incarnation)))
         .transport(|_| Ok(Vec::new()));
     let raft = builder.start(Journal::default()).await.unwrap();
     tokio::time::advance(10 * PATIENCE).await;

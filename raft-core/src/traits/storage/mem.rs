@@ -70,9 +70,10 @@ impl SharedEntries {
 }
 
 impl MemStorage {
-    /// An empty storage of a new cluster.
+    /// Creates an empty storage with these initial members. `incarnation` must be a new random number each time: by it,
+    /// the other servers [notice](Storage::incarnation) that a restart has erased this storage.
     #[must_use]
-    pub const fn new(configuration: Configuration) -> Self {
+    pub const fn new(configuration: Configuration, incarnation: Incarnation) -> Self {
         let snapshot = Snapshot { meta: SnapshotMeta::genesis(configuration), state: Bytes::new() };
         Self {
             hard_state: HardState {
@@ -86,16 +87,10 @@ impl MemStorage {
             slices: VecDeque::new(),
             receiving: None,
             persisted: WriteId(0),
-            incarnation: Incarnation::UNKNOWN,
+            incarnation,
             address_book: Bytes::new(),
             link: None,
         }
-    }
-
-    /// Sets the incarnation, which must be unique.
-    #[must_use]
-    pub fn with_incarnation(self, incarnation: Incarnation) -> Self {
-        Self { incarnation, ..self }
     }
 
     /// Chains the entries of a new, empty storage by digests: see [`Storage::link`].
@@ -108,16 +103,12 @@ impl MemStorage {
         self
     }
 
-    /// A storage with a log, as after a restart.
+    /// Gives a new storage a log, as after a restart.
     ///
     /// # Errors
     /// The indexes are not 1, 2, 3, …, or a term decreases, or a term is above that of the hard state.
-    pub fn with_log(
-        configuration: Configuration,
-        hard_state: HardState,
-        entries: Vec<Entry>,
-    ) -> Result<Self, StorageError> {
-        let mut storage = Self { hard_state, ..Self::new(configuration) };
+    pub fn with_log(self, hard_state: HardState, entries: Vec<Entry>) -> Result<Self, StorageError> {
+        let mut storage = Self { hard_state, ..self };
         if let Some(last) = entries.last() {
             check_term(last.term, hard_state)?;
         }
@@ -125,14 +116,14 @@ impl MemStorage {
         Ok(storage)
     }
 
-    /// A storage with a snapshot and no later entries.
+    /// Gives a new storage a snapshot and no later entries.
     ///
     /// # Errors
     /// The term of the snapshot is above that of the hard state.
-    pub fn with_snapshot(hard_state: HardState, snapshot: Snapshot) -> Result<Self, StorageError> {
+    pub fn with_snapshot(self, hard_state: HardState, snapshot: Snapshot) -> Result<Self, StorageError> {
         check_term(snapshot.meta.last_included_term, hard_state)?;
         let before = snapshot.meta.last_entry();
-        Ok(Self { hard_state, snapshot, before, ..Self::new(Configuration::new([])) })
+        Ok(Self { hard_state, snapshot, before, ..self })
     }
 
     /// Returns the storage as after a restart: write ids begin again, and an unfinished snapshot is lost.

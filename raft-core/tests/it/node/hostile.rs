@@ -16,7 +16,7 @@ use raft_core::{
 };
 use raft_suite::BufferedStorage;
 
-use crate::support::cluster::storage;
+use crate::support::cluster::storage_on;
 
 fn index() -> impl Strategy<Value = LogIndex> {
     prop_oneof![20 => 0_u64..9, 1 => Just(u64::MAX), 1 => Just(u64::MAX - 1)].prop_map(LogIndex)
@@ -224,7 +224,7 @@ proptest! {
     fn n2_no_message_of_a_peer_causes_a_panic(terms in prop::collection::vec(1_u64..4, 0..6), events in prop::collection::vec(event(), 1..60), linked: bool) {
         let mut terms = terms;
         terms.sort_unstable();
-        let storage = storage(3, &terms, 0).with_incarnation(Incarnation(1));
+        let storage = storage_on(Incarnation(1), 3, &terms, 0);
         let config = Config { tail_entries: 1, max_chunk_bytes: 2, max_inflight: 2, ..Config::new(NodeId(1)) };
         if linked {
             run_events(Node::new(config, BufferedStorage::from(storage)).unwrap(), events);

@@ -15,7 +15,7 @@ fn config(id: u32) -> Config {
 }
 
 fn disk(voters: u32, incarnation: u64) -> MemStorage {
-    MemStorage::new(Configuration::new((1..=voters).map(NodeId))).with_incarnation(Incarnation(incarnation))
+    MemStorage::new(Configuration::new((1..=voters).map(NodeId)), Incarnation(incarnation))
 }
 
 /// Three new servers.

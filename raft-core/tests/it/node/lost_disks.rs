@@ -7,7 +7,7 @@ use raft_core::status::{Notice, RoleName};
 use raft_core::storage::Incarnation;
 use raft_core::{Action, Config, Configuration, Event, LogIndex, Message, NodeId, Term};
 
-use crate::support::cluster::{Cluster, all_entries, change, configurations, elected, started, storage};
+use crate::support::cluster::{Cluster, all_entries, change, configurations, elected, started, storage, storage_on};
 use crate::support::messages::{
     accepted, append_entries, from_disk, heartbeat_response, message, pre_vote_response, request_vote, sent_to, vote,
 };
@@ -402,7 +402,7 @@ fn cluster_with_a_disk_recorded_late() -> Cluster {
             discovery_ticks: 0,
             ..Config::new(NodeId(id))
         };
-        cluster.add(config, storage(3, &[], 0).with_incarnation(Incarnation(u64::from(id) * 10)));
+        cluster.add(config, storage_on(Incarnation(u64::from(id) * 10), 3, &[], 0));
     }
     cluster.isolate(3);
     cluster.elect(1);

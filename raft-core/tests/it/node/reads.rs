@@ -10,7 +10,7 @@ use raft_core::storage::Incarnation;
 use raft_core::{Action, Config, Event, LogIndex, Message, NodeId, Term};
 
 use crate::support::cluster::{
-    Cluster, ELECTION_TIMEOUT, HEARTBEAT_INTERVAL, change, commit_on, elected, elected_with_spares, storage,
+    Cluster, ELECTION_TIMEOUT, HEARTBEAT_INTERVAL, change, commit_on, elected, elected_with_spares, storage, storage_on,
 };
 use crate::support::messages::{
     heartbeat, heartbeat_of_round, heartbeat_response, message, pre_vote_response, send, sent_to, vote,
@@ -585,7 +585,7 @@ fn r4_m10_a_replaced_disk_does_not_count_for_a_lease() {
     for id in 1..=3 {
         let lease = Some(LeaderLease { drift_ticks: 1 });
         let config = Config { seed: id.into(), lease, ..Config::new(NodeId(id)) };
-        cluster.add(config, storage(3, &[], 0).with_incarnation(Incarnation(u64::from(id) * 10)));
+        cluster.add(config, storage_on(Incarnation(u64::from(id) * 10), 3, &[], 0));
     }
     cluster.run(ELECTION_TIMEOUT);
     cluster.elect(1);

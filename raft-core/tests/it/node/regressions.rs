@@ -3,7 +3,7 @@
 use raft_core::error::{Refusal, StartError, StorageError};
 use raft_core::message::{Body, ReadId};
 use raft_core::status::{Notice, RoleName};
-use raft_core::storage::HardState;
+use raft_core::storage::{HardState, Incarnation};
 use raft_core::{Action, Config, Configuration, Entry, Event, LogIndex, MemStorage, Node, NodeId, Payload, Term};
 use raft_suite::short_hash;
 
@@ -72,7 +72,7 @@ fn a_log_with_a_higher_term_than_the_hard_state_is_reported_as_damaged() {
 #[test]
 fn the_longest_election_timeout_is_valid() {
     let config = Config { election_timeout_ticks: u32::MAX, ..Config::new(NodeId(1)) };
-    assert!(Node::new(config, MemStorage::new(Configuration::new([NodeId(1)]))).is_ok());
+    assert!(Node::new(config, MemStorage::new(Configuration::new([NodeId(1)]), Incarnation::UNKNOWN)).is_ok());
 }
 
 #[test]
@@ -250,7 +250,8 @@ fn an_invalid_configuration_entry_is_reported_as_damaged() {
     let hard_state = HardState { current_term: Term(1), ..HardState::default() };
     let payload = Payload::Configuration(vec![0xff; 12].into());
     let log = vec![Entry { index: LogIndex(1), term: Term(1), payload }];
-    let storage = MemStorage::with_log(Configuration::new([NodeId(1)]), hard_state, log).unwrap();
+    let storage =
+        MemStorage::new(Configuration::new([NodeId(1)]), Incarnation::UNKNOWN).with_log(hard_state, log).unwrap();
     assert!(Node::new(Config::new(NodeId(1)), storage).is_err());
 }
 
@@ -273,7 +274,7 @@ fn a_membership_change_is_answered_even_if_the_storage_then_fails() {
     let mut solo = SingleNode::leader(Config::new(NodeId(1)), &[1, 2]);
     solo.step(message(3, 1, 3, accepted(1)));
     solo.step(Event::Unreachable(NodeId(3)));
-    *solo.node.storage_mut() = MemStorage::new(Configuration::new((1..=3).map(NodeId)));
+    *solo.node.storage_mut() = MemStorage::new(Configuration::new((1..=3).map(NodeId)), Incarnation::UNKNOWN);
     let actions = solo.node.step(change(&[1, 2, 3], &[4], false));
     let answer = Action::Notice(Notice::MembershipAppended { index: LogIndex(4), term: Term(3) });
     assert!(matches!(&actions[..], [.., last, Action::Halt(_)] if *last == answer), "{actions:?}");

@@ -133,7 +133,7 @@ fn s5_a_snapshot_that_does_not_match_an_applied_entry_is_refused() {
     assert_eq!((solo.node.status().snapshot_index, solo.terms()), (LogIndex(2), vec![2, 2]));
     // A node that halts because of the snapshot refuses it, and so does a halted node.
     let mut unreadable = SingleNode::follower(&[1, 1, 2, 2], 3);
-    *unreadable.node.storage_mut() = MemStorage::new(three());
+    *unreadable.node.storage_mut() = MemStorage::new(three(), Incarnation::UNKNOWN);
     let actions = unreadable.write_snapshot(right.clone());
     assert!(
         matches!(actions[..], [Action::Notice(Notice::SnapshotRefused(Refusal::Halted)), Action::Halt(_)]),

@@ -80,7 +80,7 @@ fn s6_a_leader_needs_a_majority_of_each_half() {
     {
         let mut cluster = Cluster::empty();
         cluster.observer.trust_other_nodes();
-        cluster.add(Config::new(NodeId(1)), MemStorage::new(joint.clone()));
+        cluster.add(Config::new(NodeId(1)), MemStorage::new(joint.clone(), Incarnation::UNKNOWN));
         cluster.step(1, Event::Campaign);
         for id in 2..=5 {
             cluster.step(1, message(id, 1, 0, pre_vote_response(1, true)));
@@ -100,7 +100,7 @@ fn s6_a_server_of_either_half_can_become_leader() {
         let joint = Configuration::joint([3, 4, 5].map(NodeId), [1, 2, 3].map(NodeId), []);
         let mut cluster = Cluster::empty();
         for id in 1..=5 {
-            cluster.add(Config::new(NodeId(id)), MemStorage::new(joint.clone()));
+            cluster.add(Config::new(NodeId(id)), MemStorage::new(joint.clone(), Incarnation::UNKNOWN));
         }
         cluster.elect(id);
         assert_eq!(cluster.commit(id), 2, "its no-op, and the final configuration that it appends itself");

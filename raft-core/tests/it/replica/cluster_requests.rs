@@ -383,7 +383,7 @@ fn n10_a_follower_no_longer_reports_other_initial_members_once_the_cluster_exist
     let mut servers = Servers::stopped(|_| Sum::default());
     let longer_list = Configuration::new([1, 2, 3, 4].map(NodeId));
     servers.start(2, None, |_| ());
-    servers.start(3, Some(MemStorage::new(longer_list).with_incarnation(Incarnation(33))), |_| ());
+    servers.start(3, Some(MemStorage::new(longer_list, Incarnation(33))), |_| ());
     servers.run(10);
     assert_eq!(servers[2].status().refused.len(), 1);
     servers.stop(3);

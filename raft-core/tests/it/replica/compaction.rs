@@ -6,7 +6,7 @@ use raft_core::message::Body;
 use raft_core::recovery::force_new_cluster;
 use raft_core::replica::{Limits, Outcome, RequestId};
 use raft_core::status::{Notice, RoleName};
-use raft_core::storage::{Snapshot, SnapshotChunk, SnapshotMeta};
+use raft_core::storage::{Incarnation, Snapshot, SnapshotChunk, SnapshotMeta};
 use raft_core::{
     Bytes, Config, Digest, LogIndex, MemStorage, Message, NodeId, Replica, StateMachine, Storage as _, Term,
 };
@@ -153,11 +153,12 @@ fn a_snapshot_can_be_requested() {
 /// A storage with a snapshot of entry 50.
 fn with_snapshot(state: &[u8], digest: Digest) -> MemStorage {
     let snapshot = Snapshot { meta: SnapshotMeta { state: Some(digest), ..meta(50, 9) }, state: state.to_vec().into() };
-    MemStorage::with_snapshot(
-        raft_core::storage::HardState { current_term: Term(9), ..raft_core::storage::HardState::default() },
-        snapshot,
-    )
-    .unwrap()
+    MemStorage::new(snapshot.meta.configuration.clone(), Incarnation::UNKNOWN)
+        .with_snapshot(
+            raft_core::storage::HardState { current_term: Term(9), ..raft_core::storage::HardState::default() },
+            snapshot,
+        )
+        .unwrap()
 }
 
 /// A whole snapshot in one chunk, from the leader of term 9.

@@ -4,7 +4,7 @@ use raft_core::error::{DatabaseError, Fault, StartError};
 use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::status::Notice;
-use raft_core::storage::{Snapshot, SnapshotMeta};
+use raft_core::storage::{Incarnation, Snapshot, SnapshotMeta};
 use raft_core::{Digest, LogIndex, MemStorage, NodeId, Storage};
 use raft_typed::session::{DIRECT_PREFIX, OperationId, SessionCommand, session_id};
 use raft_typed::{OnDisk, decode, encode};
@@ -373,7 +373,9 @@ fn s5_a_restored_database_with_a_wrong_digest_is_refused_at_every_start() {
     let storage = databases.servers.stop(3);
     let meta = SnapshotMeta { state: Some(Digest([7; 32])), ..storage.snapshot_meta().unwrap() };
     let state = storage.snapshot_chunk(meta.last_included_index, 0, usize::MAX).unwrap();
-    let forged = MemStorage::with_snapshot(storage.hard_state().unwrap(), Snapshot { meta, state }).unwrap();
+    let forged = MemStorage::new(meta.configuration.clone(), Incarnation::UNKNOWN)
+        .with_snapshot(storage.hard_state().unwrap(), Snapshot { meta, state })
+        .unwrap();
     *databases.disks[3].lock() = Disk::default();
     for attempt in 0..2 {
         let error = databases.start(3, forged.clone()).err();

@@ -13,7 +13,7 @@ use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{HardState, Incarnation, LineageId};
 use raft_core::{Config, Configuration, Entry, LogIndex, MemStorage, NodeId, Payload, Replica, Term};
 
-use crate::support::cluster::storage;
+use crate::support::cluster::storage_on;
 use crate::support::servers::{Server, Servers, replica, transfer};
 use crate::support::sum::Sum;
 
@@ -117,7 +117,8 @@ fn recovery(id: u32, size: u32, files: Files) -> Recovery {
 /// A server that gets no ticks, and so stays a follower.
 fn follower(id: u32, terms: &[u64]) -> Server {
     let hard_state = HardState { current_term: Term(2), ..HardState::default() };
-    let storage = MemStorage::with_log(Configuration::new([1, 2, 3].map(NodeId)), hard_state, entries(terms));
+    let storage = MemStorage::new(Configuration::new([1, 2, 3].map(NodeId)), Incarnation::UNKNOWN)
+        .with_log(hard_state, entries(terms));
     replica(config(id), Limits::default(), storage.unwrap()).unwrap()
 }
 
@@ -350,7 +351,7 @@ fn m13_a_leader_of_another_lineage_permits_no_reset() {
 
 #[test]
 fn m12_empty_servers_create_no_cluster_while_a_damaged_one_waits() {
-    let disk = |id: u32| storage(3, &[], 0).with_incarnation(Incarnation(id.into()));
+    let disk = |id: u32| storage_on(Incarnation(id.into()), 3, &[], 0);
     let empty = |id| replica(config(id), Limits::default(), disk(id)).unwrap();
     let mut servers = Servers::with_damaged([empty(1), empty(2)], recovery(3, 3, files((4, 6))));
     let has_leader = |servers: &Servers| servers.running.values().any(|server| server.status().leader.is_some());

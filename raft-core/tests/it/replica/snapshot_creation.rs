@@ -8,7 +8,7 @@ use raft_core::machine::{FrozenState, Position, SnapshotReader};
 use raft_core::message::Body;
 use raft_core::replica::{Limits, Outcome, Reply, RequestId};
 use raft_core::status::{Notice, SnapshotProgress};
-use raft_core::storage::{SnapshotMeta, WriteOp};
+use raft_core::storage::{Incarnation, SnapshotMeta, WriteOp};
 use raft_core::{
     Action, Bytes, Config, Configuration, Digest, Entry, Event, LogIndex, MemStorage, Message, NodeId, Payload,
     Replica, StateMachine, Storage, Term,
@@ -365,7 +365,7 @@ fn server_with_state(bytes: &[u8], chunk: usize) -> ChunkedServer {
     let mut config = crate::support::servers::booted(Config::new(NodeId(1)));
     config.max_chunk_bytes = chunk;
     config.tail_entries = 0;
-    let storage = MemStorage::new(Configuration::new([NodeId(1)]));
+    let storage = MemStorage::new(Configuration::new([NodeId(1)]), Incarnation::UNKNOWN);
     let mut server = Replica::new(config, Limits::default(), storage, Vec::new(), ChunkedMachine::default()).unwrap();
     server.campaign();
     poll_and_run(&mut server);

@@ -5,6 +5,7 @@ use raft_core::error::RestoreError;
 use raft_core::machine::{FrozenState, Position, SnapshotReader};
 use raft_core::replica::{Limits, RequestId};
 use raft_core::status::RoleName;
+use raft_core::storage::Incarnation;
 use raft_core::{Config, Configuration, Digest, MemStorage, Message, NodeId, Replica, StateMachine};
 
 use crate::support::servers::poll_and_run;
@@ -69,7 +70,7 @@ fn follower_returns(is_refusing: bool, restore_rounds: u64, tail_entries: u64) -
         Replica::new(
             crate::support::servers::booted(config),
             limits,
-            MemStorage::new(voters.clone()),
+            MemStorage::new(voters.clone(), Incarnation::UNKNOWN),
             Vec::new(),
             machine,
         )
@@ -141,7 +142,7 @@ fn s10_the_log_is_limited_in_bytes() {
     const ENTRY: usize = 20_000;
     const INTERVAL: usize = 1 << 20;
     let limits = Limits { snapshot_every_bytes: Some(INTERVAL), ..Limits::default() };
-    let storage = MemStorage::new(Configuration::new([NodeId(1)]));
+    let storage = MemStorage::new(Configuration::new([NodeId(1)]), Incarnation::UNKNOWN);
     let mut server: Server = Replica::new(
         crate::support::servers::booted(Config::new(NodeId(1))),
         limits,

@@ -3,7 +3,7 @@
 use raft_core::error::{Fault, Refusal, StartError, StorageError, UnreadableEntry};
 use raft_core::replica::{Batch, Limits, Outcome};
 use raft_core::status::{Notice, RoleName};
-use raft_core::storage::HardState;
+use raft_core::storage::{HardState, Incarnation};
 use raft_core::{Bytes, Config, Configuration, Entry, LogIndex, MemStorage, NodeId, Payload, Storage, Term};
 
 use crate::support::messages::{append_entries, message, receive};
@@ -82,7 +82,8 @@ fn v1_a_server_does_not_start_with_a_log_that_it_cannot_decode() {
     for (payload, what) in unreadable_batches().into_iter().chain(others) {
         let hard_state = HardState { current_term: Term(1), ..HardState::default() };
         let log = vec![entry(1, Payload::Noop), entry(2, payload)];
-        let storage = MemStorage::with_log(Configuration::new([NodeId(1)]), hard_state, log).unwrap();
+        let storage =
+            MemStorage::new(Configuration::new([NodeId(1)]), Incarnation::UNKNOWN).with_log(hard_state, log).unwrap();
         let error = replica(Config::new(NodeId(1)), Limits::default(), storage).err();
         assert_eq!(error, Some(StartError::Unreadable(UnreadableEntry { index: LogIndex(2), what: what.into() })));
     }

@@ -7,7 +7,7 @@ use raft_core::storage::Incarnation;
 use raft_core::{Config, NodeId};
 
 use super::notation::number;
-use crate::support::cluster::{Cluster, storage};
+use crate::support::cluster::{Cluster, storage, storage_on};
 
 pub struct Setup {
     nodes: u32,
@@ -60,7 +60,7 @@ impl Setup {
             let (terms, term) = self.logs.get(&id).cloned().unwrap_or_default();
             let incarnation = Incarnation(if self.incarnations { u64::from(id) * 10 } else { 0 });
             let config = Config { id: NodeId(id), seed, discovery_ticks: 0, ..self.config.clone() };
-            cluster.add(config, storage(self.voters, &terms, term).with_incarnation(incarnation));
+            cluster.add(config, storage_on(incarnation, self.voters, &terms, term));
         }
         if self.voters > self.nodes {
             cluster.observer.trust_other_nodes();

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use raft_core::storage::Incarnation;
 use raft_core::{Configuration, MemStorage, Message, NodeId, Transport};
 use raft_suite::{StorageHarness, TransportHarness, check_storage, check_transport};
 
@@ -18,8 +19,8 @@ struct ReopenedMemStorage;
 impl StorageHarness for ReopenedMemStorage {
     type Storage = MemStorage;
 
-    fn create(&mut self, genesis: Configuration) -> MemStorage {
-        MemStorage::new(genesis)
+    fn create(&mut self, genesis: Configuration, incarnation: Incarnation) -> MemStorage {
+        MemStorage::new(genesis, incarnation)
     }
 
     fn crash_points(&self, _: &MemStorage) -> u64 {

@@ -1,7 +1,7 @@
 //! The cluster of these tests, which checks the safety properties after each step, and short constructors.
 
 use raft_core::config::MembershipChange;
-use raft_core::storage::HardState;
+use raft_core::storage::{HardState, Incarnation};
 use raft_core::{
     Bytes, Config, Configuration, Digest, Entry, Event, LogIndex, MemStorage, NodeId, Payload, Storage as _, Term,
 };
@@ -47,9 +47,14 @@ pub fn with_logs(logs: &[&[u64]], term: u64) -> Cluster {
 
 /// A storage with entries of these terms. Its current term is that of its last entry, and at least `term`.
 pub fn storage(voters: u32, terms: &[u64], term: u64) -> MemStorage {
+    storage_on(Incarnation::UNKNOWN, voters, terms, term)
+}
+
+/// Like [`storage`], on this disk.
+pub fn storage_on(disk: Incarnation, voters: u32, terms: &[u64], term: u64) -> MemStorage {
     let hard_state =
         HardState { current_term: Term(terms.last().copied().unwrap_or(0).max(term)), ..HardState::default() };
-    MemStorage::with_log(Configuration::new((1..=voters).map(NodeId)), hard_state, entries(terms)).unwrap()
+    MemStorage::new(Configuration::new((1..=voters).map(NodeId)), disk).with_log(hard_state, entries(terms)).unwrap()
 }
 
 /// The active configuration of a node.

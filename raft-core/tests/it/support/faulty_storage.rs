@@ -2,7 +2,7 @@
 //! that it can simulate every crash.
 
 use raft_core::error::StorageError;
-use raft_core::storage::{HardState, Snapshot, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::storage::{HardState, Incarnation, Snapshot, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Bytes, Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
 use raft_suite::{Clause, StorageHarness, short_hash};
 
@@ -13,6 +13,9 @@ use StorageFault::*;
 pub enum StorageFault {
     NoFault,
     NewWithVote,
+    HasNoIncarnation,
+    ConstantIncarnation,
+    ForgetsItsIncarnation,
     AcceptsGaps,
     AcceptsDecreasingTerms,
     AcceptsAnyId,
@@ -62,6 +65,7 @@ pub enum StorageFault {
 /// Every fault, grouped by the clause that it violates.
 pub const FAULTS: &[(Clause, &[StorageFault])] = &[
     (Clause::New, &[NewWithVote]),
+    (Clause::Incarnation, &[HasNoIncarnation, ConstantIncarnation, ForgetsItsIncarnation]),
     (Clause::Order, &[AcceptsAnyId, AcceptsGaps, AcceptsDecreasingTerms, KeepsHalfOfARefusedAppend]),
     (Clause::Order, &[AcceptsAnyTruncation, TruncatesCoveredEntries]),
     (Clause::Order, &[AcceptsChunksInAnyOrder, MixesSnapshots, AcceptsOldSnapshots]),
@@ -92,6 +96,7 @@ struct StorageState {
 #[derive(Clone, Debug)]
 pub struct FaultyStorage {
     fault: StorageFault,
+    incarnation: Incarnation,
     /// The content when the storage was opened, and then after each write.
     states: Vec<StorageState>,
     /// The last durable write since the storage was opened.
@@ -111,11 +116,21 @@ pub struct FaultyHarness {
 }
 
 impl FaultyStorage {
-    fn open(fault: StorageFault, entry: StorageState) -> Self {
+    fn open(fault: StorageFault, incarnation: Incarnation, entry: StorageState) -> Self {
         let states = vec![entry];
         let before_crash = None;
         let first_ever = Vec::new();
-        Self { fault, states, durable: 0, before_crash, first_id: 0, fails: false, failure_reported: false, first_ever }
+        Self {
+            fault,
+            incarnation,
+            states,
+            durable: 0,
+            before_crash,
+            first_id: 0,
+            fails: false,
+            failure_reported: false,
+            first_ever,
+        }
     }
 
     fn current(&self) -> &StorageState {
@@ -280,6 +295,15 @@ impl Storage for FaultyStorage {
         Ok(self.current().hard_state)
     }
 
+    fn incarnation(&self) -> Incarnation {
+        match self.fault {
+            HasNoIncarnation => Incarnation::UNKNOWN,
+            ConstantIncarnation => Incarnation(7),
+            ForgetsItsIncarnation if self.before_crash.is_some() => Incarnation(7),
+            _ => self.incarnation,
+        }
+    }
+
     fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError> {
         Ok(self.current().snapshot.meta.clone())
     }
@@ -407,14 +431,14 @@ impl Storage for FaultyStorage {
 impl StorageHarness for FaultyHarness {
     type Storage = FaultyStorage;
 
-    fn create(&mut self, genesis: Configuration) -> FaultyStorage {
+    fn create(&mut self, genesis: Configuration, incarnation: Incarnation) -> FaultyStorage {
         let voted_for = (self.fault == NewWithVote).then_some(NodeId(1));
         let hard_state = HardState { current_term: Term(0), voted_for, ..HardState::default() };
         let meta = SnapshotMeta { digest: self.links.then_some(Digest([9; 32])), ..SnapshotMeta::genesis(genesis) };
         let before = (LogIndex(0), Term(0), meta.digest);
         let snapshot = Snapshot { meta, state: Bytes::new() };
         let state = StorageState { hard_state, snapshot, before, entries: Vec::new(), receiving: None };
-        FaultyStorage::open(self.fault, state)
+        FaultyStorage::open(self.fault, incarnation, state)
     }
 
     fn advance(&mut self, storage: &mut FaultyStorage) {
@@ -431,7 +455,7 @@ impl StorageHarness for FaultyHarness {
         if storage.is(DoesNotOpen) && point == 1 {
             return Err(String::from("a torn tail"));
         }
-        let mut opened = FaultyStorage::open(storage.fault, storage.after_crash(point as usize));
+        let mut opened = FaultyStorage::open(storage.fault, storage.incarnation, storage.after_crash(point as usize));
         opened.before_crash = Some(storage.states[0].clone());
         opened.first_id = if storage.is(ContinuesIds) { storage.durable as u64 } else { 0 };
         opened.first_ever = opened.current().entries.iter().map(|(e, digest)| (e.index, e.term, *digest)).collect();

@@ -410,7 +410,7 @@ pub fn replica(config: Config, limits: Limits, storage: MemStorage) -> Result<Se
 }
 
 pub fn empty_storage(incarnation: u64) -> MemStorage {
-    MemStorage::new(Configuration::new([1, 2, 3].map(NodeId))).with_incarnation(Incarnation(incarnation))
+    MemStorage::new(Configuration::new([1, 2, 3].map(NodeId)), Incarnation(incarnation))
 }
 
 pub fn address(id: u32) -> String {

@@ -58,9 +58,9 @@ struct Suite {
 impl StorageHarness for Suite {
     type Storage = Log;
 
-    fn create(&mut self, genesis: Configuration) -> Log {
+    fn create(&mut self, genesis: Configuration, incarnation: Incarnation) -> Log {
         assert_eq!(genesis, members());
-        LogRun::new(SHORT).log
+        BlockLog::create(SimDisk::new(String::from("disk 1")), self::genesis(), incarnation, SHORT).unwrap()
     }
 
     fn advance(&mut self, log: &mut Log) {

@@ -15,9 +15,9 @@ struct InMemory {
 impl StorageHarness for InMemory {
     type Storage = BlockLog<MemDisk>;
 
-    fn create(&mut self, genesis: Configuration) -> Self::Storage {
+    fn create(&mut self, genesis: Configuration, incarnation: Incarnation) -> Self::Storage {
         assert_eq!(genesis, servers());
-        create(self.options)
+        open_or_create(MemDisk::new(), incarnation, self.options).unwrap()
     }
 
     fn advance(&mut self, log: &mut Self::Storage) {
@@ -68,9 +68,9 @@ struct OnRecoveringDisk;
 impl StorageHarness for OnRecoveringDisk {
     type Storage = BlockLog<TracedDisk>;
 
-    fn create(&mut self, genesis: Configuration) -> Self::Storage {
+    fn create(&mut self, genesis: Configuration, incarnation: Incarnation) -> Self::Storage {
         assert_eq!(genesis, servers());
-        create_on(TracedDisk::default(), segments_of(700))
+        open_or_create(TracedDisk::default(), incarnation, segments_of(700)).unwrap()
     }
 
     fn advance(&mut self, log: &mut Self::Storage) {
@@ -107,10 +107,11 @@ struct OnFiles(Vec<TestDir>);
 impl StorageHarness for OnFiles {
     type Storage = BlockLog<FileDisk>;
 
-    fn create(&mut self, genesis: Configuration) -> Self::Storage {
+    fn create(&mut self, genesis: Configuration, incarnation: Incarnation) -> Self::Storage {
         assert_eq!(genesis, servers());
         self.0.push(TestDir::new(segments_of(2000)));
-        self.0.last().unwrap().open().unwrap()
+        let disk = FileDisk::open(self.0.last().unwrap().path(), || ()).unwrap();
+        open_or_create(disk, incarnation, segments_of(2000)).unwrap()
     }
 
     fn advance(&mut self, _: &mut Self::Storage) {

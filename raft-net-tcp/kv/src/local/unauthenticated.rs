@@ -68,7 +68,7 @@ mod tests {
     #[tokio::test]
     async fn n14_the_writes_of_unauthenticated_clients_stay_out_of_the_log_and_their_watches_end() {
         let raft = Raft::builder(RaftOptions::new(1, [(1, "127.0.0.1:0")]))
-            .storage(|context: &StorageContext| Ok(MemStorage::new(context.configuration.clone())))
+            .storage(|context: &StorageContext| Ok(MemStorage::new(context.configuration.clone(), context.incarnation)))
             .transport(|inbox| Tcp::new(TcpOptions::default()).open(inbox))
             .start(Raw(StoreMachine::default()))
             .await

@@ -4,7 +4,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
-use raft_core::storage::{SnapshotChunk, WriteOp};
+use raft_core::storage::{Incarnation, SnapshotChunk, WriteOp};
 use raft_core::{Configuration, NodeId, Payload};
 use raft_suite::StorageHarness;
 
@@ -76,7 +76,7 @@ struct Harness(GatedBackend);
 impl StorageHarness for Harness {
     type Storage = Gated;
 
-    fn create(&mut self, genesis: Configuration) -> Gated {
+    fn create(&mut self, genesis: Configuration, _: Incarnation) -> Gated {
         self.0 = GatedBackend::default();
         self.0.open(genesis, "test").unwrap()
     }

@@ -40,6 +40,9 @@ fn link(prev: &Digest, entry: &Entry) -> Digest {
 }
 
 impl Storage for PlainLog {
+    fn incarnation(&self) -> crate::types::Incarnation {
+        crate::types::Incarnation::UNKNOWN
+    }
     fn hard_state(&self) -> Result<HardState, StorageError> {
         Ok(HardState::default())
     }
