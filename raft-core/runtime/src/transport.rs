@@ -81,17 +81,6 @@ impl SharedTransport {
     /// Replays the calls in the outbox of a group, and empties it.
     pub(crate) fn send(&mut self, group: GroupId, outbox: &mut Outbox) {
         self.needs_flush |= !outbox.0.is_empty();
-
-        // A replica reports its peers after the step that has changed them. But the first message to a new member needs
-        // its address. So add the new addresses first, and keep the old ones for the messages to removed members.
-        for call in &outbox.0 {
-            if let Call::SetPeers(newer) = call {
-                let mut peers = self.peers.remove(&group).unwrap_or_default();
-                peers.extend(newer.clone());
-                self.set_peers(group, peers);
-            }
-        }
-
         for call in outbox.0.drain(..) {
             match call {
                 Call::Send(message) => self.transport.send(group, message),

@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 
+use raft_core::config::PeerAddress;
 use raft_core::message::Body;
 use raft_core::{Message, NodeId, Transport};
 use smallvec::SmallVec;
@@ -205,13 +206,15 @@ pub type Arrivals = SmallVec<[Time; COPIES_MAX]>;
 pub struct Outbox {
     sender: NodeId,
     messages: Vec<Message>,
+    /// The network delivers by id, so these are only checked.
+    pub(crate) peers: BTreeMap<NodeId, PeerAddress>,
 }
 
 impl Outbox {
     /// Creates the outbox of a server.
     #[must_use]
     pub const fn new(sender: NodeId) -> Self {
-        Self { sender, messages: Vec::new() }
+        Self { sender, messages: Vec::new(), peers: BTreeMap::new() }
     }
 
     /// Removes and returns all messages in order.
@@ -233,6 +236,10 @@ impl Outbox {
 impl Transport for Outbox {
     fn send(&mut self, message: Message) {
         self.messages.push(Message { from: self.sender, ..message });
+    }
+
+    fn set_peers(&mut self, peers: &BTreeMap<NodeId, PeerAddress>) {
+        self.peers.clone_from(peers);
     }
 }
 

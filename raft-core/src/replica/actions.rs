@@ -89,7 +89,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Performs one action of the node. Work of the state machine is only queued, for a later task.
     fn perform(&mut self, action: Action) {
         match action {
-            Action::Send(message) => self.transport.send(message),
+            Action::Send(message) => self.send(message),
             Action::Persist(write) => {
                 self.begun = write.id;
                 self.panics.record_write(&write.op);

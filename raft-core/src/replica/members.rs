@@ -401,7 +401,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // An empty server names no lineage, so that it can ask to be added to any.
         let lineage = if self.node.may_change_lineage() { LineageId::UNKNOWN } else { self.node.lineage() };
         let body = Body::Cluster(Box::new(ClusterMessage { contact, versions: self.facts.versions, content }));
-        self.transport.send(Message { lineage, ..self.node.message(to, Term(0), body) });
+        self.send(Message { lineage, ..self.node.message(to, Term(0), body) });
     }
 
     /// Returns `true` in one tick per heartbeat interval, in any role.

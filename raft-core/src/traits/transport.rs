@@ -33,8 +33,8 @@ pub trait Transport {
     /// Sends `message` to the server `message.to`, or drops it.
     fn send(&mut self, message: Message);
 
-    /// Reports that no more messages follow for now. A transport that collects messages sends them here. Default: does
-    /// nothing.
+    /// Reports that no more messages follow for now: at the end of each [`Replica::poll`](crate::Replica::poll). A
+    /// transport that collects messages sends them here. Default: does nothing.
     fn flush(&mut self) {}
 
     /// Reports that this server no longer leads, so its queued [data](crate::message::Body::carries_data) is useless. A
@@ -44,6 +44,8 @@ pub trait Transport {
 
     /// Reports the other servers and their addresses: at the start, and after each change. Messages that were sent
     /// before should still arrive, because a server learns of its removal from the last one. Default: does nothing.
+    ///
+    /// The first addresses come from [`Config::addresses`](crate::Config::addresses), so list the servers there.
     fn set_peers(&mut self, peers: &BTreeMap<NodeId, PeerAddress>) {
         let _ = peers;
     }

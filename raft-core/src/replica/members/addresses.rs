@@ -1,4 +1,4 @@
-//! The addresses of the other servers, which the event loop passes to the transport.
+//! The addresses of the other servers, which the replica passes to its transport.
 //!
 //! An address has three possible sources: the list with which this server was started, the `add` in the log, and a
 //! message. The [`AddressBook`] chooses between the list and the log, and is kept in the storage.
@@ -21,6 +21,7 @@ use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::action::RoleName;
 use crate::types::address_book::{AddressBook, AddressSource, PeerAddress};
+use crate::types::message::Message;
 use crate::types::message::cluster_request::{Contact, Content};
 use crate::types::notice::Notice;
 use crate::types::readiness::Readiness;
@@ -36,6 +37,20 @@ pub(super) struct Addresses {
     unstored: Option<Bytes>,
     pub(super) contacts: Contacts,
     has_reported_missing: bool,
+    /// The peers that the transport has received last.
+    in_transport: BTreeMap<NodeId, PeerAddress>,
+    /// The state from which they were computed. `None` if the book or the members have changed since.
+    computed_from: Option<PeerSources>,
+}
+
+/// The state on which the peers depend. Unlike the peers, it needs no allocation, so it can be compared before each
+/// message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct PeerSources {
+    configuration_index: LogIndex,
+    leader: Option<NodeId>,
+    contact_changes: u64,
+    is_rejoining: bool,
 }
 
 impl Addresses {
@@ -55,17 +70,77 @@ impl Addresses {
             // complete by then.
             unstored = Some(book.to_bytes());
         }
-        Self { book, updated_with: None, unstored, contacts: Contacts::default(), has_reported_missing: false }
+        Self {
+            book,
+            updated_with: None,
+            unstored,
+            contacts: Contacts::default(),
+            has_reported_missing: false,
+            in_transport: BTreeMap::new(),
+            computed_from: None,
+        }
+    }
+
+    /// Makes the replica compute the peers again.
+    pub(super) const fn invalidate_peers(&mut self) {
+        self.computed_from = None;
     }
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The addresses of all other servers to which this one may send: the members, the leader, and up to 16 servers
-    /// that have recently contacted it or were removed. Pass them to the transport whenever they have changed after a
-    /// tick or a notice.
+    /// that have recently contacted it or were removed. The replica passes them to [`Transport::set_peers`].
     #[must_use]
     pub fn peers(&self) -> BTreeMap<NodeId, PeerAddress> {
         self.peer_ids().into_iter().filter_map(|id| Some((id, self.address_of(id)?))).collect()
+    }
+
+    /// Passes a message to the transport, which first gets the addresses of new peers.
+    #[inline]
+    pub(in crate::replica) fn send(&mut self, message: Message) {
+        if self.may_have_other_peers() {
+            // The former peers stay until the flush, because a removed member learns of that from its last message.
+            let mut peers = self.members.addresses.in_transport.clone();
+            peers.extend(self.peers());
+            self.set_peers(peers);
+            self.members.addresses.invalidate_peers();
+        }
+        self.transport.send(message);
+    }
+
+    /// Lets the transport send its messages, and then updates its peers.
+    pub(in crate::replica) fn flush_transport(&mut self) {
+        self.transport.flush();
+        if self.may_have_other_peers() {
+            self.set_peers(self.peers());
+            self.members.addresses.computed_from = Some(self.peer_sources());
+        }
+    }
+
+    /// Gives the transport its first peers, even if there are none: it may have those of an earlier replica.
+    pub(in crate::replica) fn set_initial_peers(&mut self) {
+        self.members.addresses.in_transport = self.peers();
+        self.transport.set_peers(&self.members.addresses.in_transport);
+    }
+
+    fn set_peers(&mut self, peers: BTreeMap<NodeId, PeerAddress>) {
+        if peers != self.members.addresses.in_transport {
+            self.transport.set_peers(&peers);
+            self.members.addresses.in_transport = peers;
+        }
+    }
+
+    fn may_have_other_peers(&self) -> bool {
+        self.members.addresses.computed_from != Some(self.peer_sources())
+    }
+
+    fn peer_sources(&self) -> PeerSources {
+        PeerSources {
+            configuration_index: self.node.configuration_index(),
+            leader: self.node.leader(),
+            contact_changes: self.members.addresses.contacts.changes,
+            is_rejoining: self.is_rejoining(),
+        }
     }
 
     /// Returns the ids of all other servers to which this one may send, in ascending order.
@@ -126,6 +201,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if is_due && (self.node.has_committed_in_term() || self.readiness() == Readiness::Ready) {
             let own = &mut self.members.addresses;
             own.book.update(self.node.configuration(), commit_index);
+            own.invalidate_peers();
             own.updated_with = Some(index);
             own.unstored = Some(own.book.to_bytes());
         }
@@ -197,6 +273,8 @@ pub(super) struct Contacts {
     known: BTreeMap<NodeId, (Contact, u64)>,
     /// The leader at the last tick. Its contact is never dropped.
     leader: Option<NodeId>,
+    /// The number of contacts that were inserted or have expired.
+    changes: u64,
 }
 
 impl Contacts {
@@ -213,6 +291,7 @@ impl Contacts {
             return;
         }
         self.known.insert(contact.id, (Contact { added_at, ..contact.clone() }, now));
+        self.changes += 1;
 
         if self.known.len() > CONTACTS_MAX {
             let others = self.known.iter().filter(|(id, _)| Some(**id) != self.leader);
@@ -236,7 +315,8 @@ impl Contacts {
         if let Some(leader) = leader {
             self.confirm(leader, now);
         }
-        self.known.retain(|_, (_, confirmed)| now.saturating_sub(*confirmed) < lifetime);
+        let expired = self.known.extract_if(.., |_, (_, confirmed)| now.saturating_sub(*confirmed) >= lifetime);
+        self.changes += expired.count() as u64;
     }
 }
 

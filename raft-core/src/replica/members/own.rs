@@ -62,6 +62,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Reacts to a new configuration in the log.
     pub(in crate::replica) fn on_membership_changed(&mut self, members: &Configuration) {
+        // The configuration may have replaced another one at the same index.
+        self.members.addresses.invalidate_peers();
         self.members.was_member |= records_own_disk(members, &self.node);
         self.keep_contacts_of_departing();
     }
