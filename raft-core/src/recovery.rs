@@ -32,7 +32,6 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::String;
 use core::fmt;
-use core::time::Duration;
 
 use crate::types::address_book::{AddressBook, PeerAddress};
 use crate::types::config::Config;
@@ -62,8 +61,6 @@ pub use crate::types::config::FormerMembership;
 /// until there is an [outcome](Self::take_outcome). It waits for the other servers without a time limit.
 pub struct Recovery<S: ?Sized = dyn DamagedStorage> {
     config: Config,
-    /// The length of one tick.
-    tick: Duration,
     storage: Box<S>,
     /// The lineage of the last run, or else the one that the storage shows. It may stay unknown.
     lineage: LineageId,
@@ -151,11 +148,11 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
     /// Prepares a repair, which becomes a reset if it is impossible. The work begins with the first tick.
     ///
     /// `peers` are those of the last run. Without any, the server asks the members in its
-    /// [address book](DamagedStorage::address_book), or all [listed servers](Config::addresses). `tick` is the length
-    /// of a tick. [`Config::boot_id`] or [`Config::seed`] must differ from that of earlier recoveries, so that
-    /// responses to them are recognized.
+    /// [address book](DamagedStorage::address_book), or all [listed servers](Config::addresses).
+    /// [`Config::boot_id`] or [`Config::seed`] must differ from that of earlier recoveries, so that responses to them
+    /// are recognized.
     #[must_use]
-    pub fn new(config: Config, tick: Duration, mut peers: BTreeMap<NodeId, PeerAddress>, storage: Box<S>) -> Self {
+    pub fn new(config: Config, mut peers: BTreeMap<NodeId, PeerAddress>, storage: Box<S>) -> Self {
         if peers.is_empty() {
             peers = AddressBook::open(&storage.address_book(), &config.addresses).probable_members();
         }
@@ -163,7 +160,6 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
 
         Self {
             config,
-            tick,
             lineage: LineageId::UNKNOWN,
             incarnation: Incarnation::UNKNOWN,
             storage,

@@ -147,6 +147,7 @@ impl RaftOptions {
         let lease = |drift| LeaderLease { drift_ticks: self.ticks(drift).saturating_add(1).min(ELECTION_TICKS) };
         let own = address.map(|address| (self.id, address.to_owned()));
         let mut config = Config {
+            tick: self.tick(),
             election_timeout_ticks: ELECTION_TICKS,
             heartbeat_ticks: HEARTBEAT_TICKS,
             seed: self.executor.random(),

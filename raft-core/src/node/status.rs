@@ -3,9 +3,11 @@
 //! `Status` is a copy of a server's state for operators, metrics and tests. A `Node` fills in the fields that the
 //! protocol has, and a `Replica` adds those about its state machine, its members and its readiness.
 
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
+use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -86,6 +88,9 @@ pub struct Status {
     pub promotion: Option<MembershipChange>,
     /// Leader only: the progress of the others.
     pub followers: Vec<(NodeId, Progress)>,
+    /// Leader only: how long ago each follower has last responded, in whole [ticks](crate::Config::tick). `None` if it
+    /// has not responded since the election.
+    pub since_response: BTreeMap<NodeId, Option<Duration>>,
     /// Whether there is enough disk space for all commands.
     pub has_free_space: bool,
     /// The [size](crate::machine::MachineUsage::size) of the state, if a [`Replica`](crate::Replica) has it.
@@ -165,6 +170,8 @@ impl<S: Storage> Node<S> {
     #[must_use]
     pub fn status(&self) -> Status {
         let leader = self.as_leader();
+        let followers = leader.map_or(&[][..], |leader| leader.followers());
+        let since = |tick: u64| self.config.tick.saturating_mul(u32::try_from(self.now - tick).unwrap_or(u32::MAX));
         Status {
             id: self.config.id,
             incarnation: self.identity.incarnation,
@@ -195,7 +202,8 @@ impl<S: Storage> Node<S> {
             transfer: leader.and_then(|leader| leader.transfer).map(|transfer| transfer.target),
             lease: self.lease_remaining(),
             promotion: leader.and_then(|leader| leader.promotion.as_ref()).map(|promotion| promotion.change.clone()),
-            followers: leader.map_or_else(Vec::new, |leader| leader.followers().to_vec()),
+            followers: followers.to_vec(),
+            since_response: followers.iter().map(|(id, progress)| (*id, progress.last_response.map(since))).collect(),
             has_free_space: self.storage.has_free_space(),
             state_bytes: None,
             growth_refusal: None,

@@ -63,7 +63,7 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
             "the log must be reset ({reason}): waiting for {seconds} s, because this is reset {next} within a day"
         ));
 
-        let ticks = remaining.as_nanos().checked_div(self.tick.as_nanos()).unwrap_or(0);
+        let ticks = remaining.as_nanos().checked_div(self.config.tick.as_nanos()).unwrap_or(0);
         let until = self.now.saturating_add(u64::try_from(ticks).unwrap_or(u64::MAX));
         self.phase = Phase::ResetDelay { reason, until };
         Ok(())

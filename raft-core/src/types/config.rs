@@ -6,6 +6,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
+use core::time::Duration;
 
 use crate::types::entry::skip::{ApplyStep, MachinePanic};
 use crate::types::error::ConfigError;
@@ -17,6 +18,9 @@ use crate::types::{LineageId, NodeId};
 pub struct Config {
     /// This server.
     pub id: NodeId,
+    /// The time between two ticks. The protocol only counts them: this converts ticks for the status, and for the delay
+    /// of a reset. Default: 20 ms.
+    pub tick: Duration,
     /// The election timeout T. Default: 15.
     ///
     /// A follower that receives nothing from a leader for a random time in `[T, 1.75 T)` starts an election. The upper
@@ -139,6 +143,7 @@ impl Config {
     pub fn new(id: NodeId) -> Self {
         Self {
             id,
+            tick: Duration::from_millis(20),
             election_timeout_ticks: 15,
             heartbeat_ticks: 3,
             max_append_bytes: 512 << 10,

@@ -191,3 +191,16 @@ fn the_end_of_a_test_closes_its_servers_on_virtual_time() {
     drop((cluster, runtime));
     assert_eq!(*leader.status().borrow(), None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_status_of_a_leader_has_the_time_since_each_response() {
+    let (cluster, leader, follower) = three().await;
+    follower.write(Command::Push(1)).await.unwrap();
+    cluster.stop(follower.id()).await;
+    tokio::time::sleep(Duration::from_millis(10_500)).await;
+    let since_response = status(&leader).since_response;
+    assert_eq!(since_response.len(), 2);
+    for (id, time) in since_response {
+        assert_eq!(time.unwrap().as_secs(), if id == follower.id() { 10 } else { 0 }, "server {id}");
+    }
+}

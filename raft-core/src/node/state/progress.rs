@@ -79,8 +79,10 @@ pub struct Progress {
     /// Tick of the last sign of life, which decides whether the leader still has a quorum. Initially that of the
     /// election, so that a new leader gives each follower an election timeout.
     pub(crate) last_active: u64,
-    /// Tick of the last response. `None` if there was none, or if messages were lost since.
-    last_response: Option<u64>,
+    /// Tick of the last response. `None` if there was none.
+    pub(crate) last_response: Option<u64>,
+    /// Whether the follower has responded, and no messages were lost since.
+    is_reachable: bool,
     /// Highest heartbeat round that the follower has confirmed.
     pub(crate) confirmed_round: u64,
     /// Tick at which the latest confirmed heartbeat was sent. Leases are measured from here.
@@ -143,6 +145,7 @@ impl Progress {
             snapshot_retry: 0,
             last_active: now,
             last_response: None,
+            is_reachable: false,
             confirmed_round: 0,
             lease_start: None,
             pending_read: None,
@@ -162,7 +165,7 @@ impl Progress {
     /// Like [`match_index`](Self::match_index), but `None` if that is 0 only because the follower has not responded.
     #[must_use]
     pub fn known_match_index(&self) -> Option<LogIndex> {
-        let is_known = self.match_index > LogIndex(0) || self.last_response.is_some();
+        let is_known = self.match_index > LogIndex(0) || self.is_reachable;
         if is_known { Some(self.match_index) } else { None }
     }
 
@@ -221,7 +224,7 @@ impl Progress {
 
     /// Whether the follower has responded within the last `ticks`.
     pub(crate) fn has_responded_within(&self, ticks: u32, now: u64) -> bool {
-        self.last_response.is_some_and(|at| now.saturating_sub(at) < u64::from(ticks))
+        self.is_reachable && self.last_response.is_some_and(|at| now.saturating_sub(at) < u64::from(ticks))
     }
 
     /// Returns the challenge, unless the follower has confirmed its round.
@@ -235,14 +238,15 @@ impl Progress {
         self.has_lost_disk = false;
         self.last_active = now;
         self.last_response = Some(now);
+        self.is_reachable = true;
     }
 
     /// Forgets the acknowledgements of a disk that is lost. Should it return after all, the leader probes it from the
     /// entry `next`.
     pub(crate) fn disk_lost(&mut self, next: LogIndex) {
         // The challenge is kept, because more late responses of this disk may follow.
-        let Self { incarnation, challenge, last_active, .. } = *self;
-        *self = Self { incarnation, challenge, has_lost_disk: true, ..Self::new(next, last_active) };
+        let Self { incarnation, challenge, last_active, last_response, .. } = *self;
+        *self = Self { incarnation, challenge, last_response, has_lost_disk: true, ..Self::new(next, last_active) };
     }
 
     /// Records that the follower has lost the entries after `last`, although it had acknowledged them. Returns `false`
@@ -252,7 +256,13 @@ impl Progress {
             return false;
         }
         let Self { incarnation, challenge, .. } = *self;
-        *self = Self { incarnation, challenge, last_response: Some(now), ..Self::new(last.next(), now) };
+        *self = Self {
+            incarnation,
+            challenge,
+            last_response: Some(now),
+            is_reachable: true,
+            ..Self::new(last.next(), now)
+        };
         true
     }
 
@@ -382,7 +392,7 @@ impl Progress {
 
     /// Records that messages to the follower were lost. The leader probes its log before it sends more.
     pub(crate) fn on_unreachable(&mut self) {
-        self.last_response = None;
+        self.is_reachable = false;
         if self.state == ProgressState::Replicate {
             self.probe_from(self.match_index.next());
         }

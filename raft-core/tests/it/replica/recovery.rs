@@ -111,7 +111,7 @@ fn peer(id: u32) -> (NodeId, PeerAddress) {
 
 fn recovery(id: u32, size: u32, files: Files) -> Recovery {
     let peers = (1..=size).map(peer).collect();
-    Recovery::new(config(id), Duration::from_millis(20), peers, Box::new(Damaged(Rc::new(files.into()))))
+    Recovery::new(config(id), peers, Box::new(Damaged(Rc::new(files.into()))))
 }
 
 /// A server that gets no ticks, and so stays a follower.
@@ -262,7 +262,7 @@ fn d8_the_time_of_a_leader_counts_from_its_last_election() {
 #[test]
 fn d8_a_follower_names_a_leader_that_the_damaged_server_does_not_know() {
     let storage = Box::new(Damaged(Rc::default()));
-    let recovery: Recovery = Recovery::new(config(3), Duration::from_millis(20), [peer(2)].into(), storage);
+    let recovery: Recovery = Recovery::new(config(3), [peer(2)].into(), storage);
     assert_eq!(
         Servers::with_leader(recovery.with_reset("a test".into())).recover(&[1, 2], 4 * T).as_deref(),
         Some(RESET)
