@@ -8,7 +8,7 @@
 //! This file has writes, queries and statuses, and `members.rs` has the changes. A request passes through these layers:
 //!
 //! * `leader_search.rs` retries until a server has executed the request. A request for one particular server, such as
-//!   its status, skips this layer.
+//!   its status, skips this layer. If the caller drops the request, `dropped.rs` keeps what it has found out.
 //! * `attempt.rs` sends one copy of the request to one server.
 //! * `routes.rs` opens the connection, if necessary as a *tunnel*: through another server, which only copies the bytes.
 //!
@@ -41,6 +41,7 @@ mod attempt;
 mod backup;
 mod cached_connection;
 pub(crate) mod connection;
+mod dropped;
 mod error;
 mod leader_search;
 mod members;
@@ -51,14 +52,23 @@ mod typed;
 
 use cached_connection::CachedConnection;
 use connection::Identity;
+use dropped::Silences;
 pub use error::ClientError;
 use leader_search::LeaderSearch;
 pub use options::ClientOptions;
 use pool::ConnectionPool;
-use routes::{ConnectTime, Need};
+use routes::{ConnectTime, Need, PendingConnections};
 pub use typed::RaftClient;
 
 /// A client that sends encoded requests, one at a time. For an [`Application`](crate::Application), use [`RaftClient`].
+///
+/// # Cancel safety
+/// You can drop the future of any method, as `tokio::select!` and `timeout` do, and continue to use the client. The
+/// waits of dropped requests add up, also among clones, so the client still leaves a silent server after
+/// [`attempt_max`](ClientOptions::attempt_max).
+///
+/// Queries, statuses and backups are cancel safe. A dropped command or change has an
+/// [unknown outcome](ClientError::is_unknown): a second call is a second command.
 #[derive(Debug)]
 pub struct Client {
     identity: Identity,
@@ -68,6 +78,9 @@ pub struct Client {
     addresses_without_id: Vec<String>,
     options: ClientOptions,
     connect_time: ConnectTime,
+    silences: Silences,
+    /// The connections that the last request was opening, if its caller has dropped it.
+    left_connections: Option<PendingConnections>,
     /// The open connections. That to an address without an id has the key [`ANY_SERVER`](Self::ANY_SERVER).
     connections: BTreeMap<NodeId, CachedConnection>,
     /// The source of new connections, once this client [shares](Self::share) them.
@@ -131,6 +144,8 @@ impl Client {
             addresses_without_id: without_id.into_iter().map(|(_, address)| address).collect(),
             options,
             connect_time: ConnectTime::default(),
+            silences: Silences::default(),
+            left_connections: None,
             connections: BTreeMap::new(),
             pool: None,
             token: None,
@@ -170,6 +185,7 @@ impl Client {
             identity,
             addresses_without_id,
             connect_time,
+            silences: self.silences.clone(),
             token: self.token.clone(),
             servers: self.servers.clone(),
             target: self.target,

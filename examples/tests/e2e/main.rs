@@ -18,6 +18,7 @@ mod commands;
 mod conditions;
 mod damage;
 mod demo;
+mod dropped_futures;
 mod embedding;
 mod etcd;
 mod failures;

@@ -61,6 +61,10 @@ pub struct RaftOptions {
     /// The [version](crate::Application::VERSION) with which a new cluster begins. Name the older one while a rollback
     /// must stay possible. Default: the newest one that all members support.
     pub initial_version: Option<u32>,
+    /// Names for the things that this server cannot share, such as its directory and its port. A dropped server stops
+    /// in the background, and a new one in the same process waits for that if they have a name in common.
+    /// `raft_net_tcp::start` sets this. Default: `None`, so it waits for all dropped servers with its id.
+    pub resources: Option<BTreeSet<String>>,
     /// The initial members of a group of a host, which replace the ids in `members`. They are empty unless the host
     /// creates the group. `None` without a host.
     pub(crate) group_members: Option<Configuration>,
@@ -85,6 +89,7 @@ impl RaftOptions {
             limits: Limits { snapshot_every_bytes: Some(64 << 20), ..Limits::default() },
             skip: step_from_environment(),
             initial_version: None,
+            resources: None,
             group_members: None,
             executor: Executor::Threads,
         }
@@ -115,6 +120,15 @@ impl RaftOptions {
             return Err(ServerError::Timeouts);
         }
         Ok(())
+    }
+
+    /// Whether servers with these options may need the same port or the same files.
+    pub(crate) fn may_share_resources(&self, other: &Self) -> bool {
+        match (&self.resources, &other.resources) {
+            (Some(own), Some(others)) => !own.is_disjoint(others),
+            (Some(named), None) | (None, Some(named)) => !named.is_empty() && self.id == other.id,
+            (None, None) => self.id == other.id,
+        }
     }
 
     /// The members for a new storage; none if the server joins.

@@ -68,54 +68,64 @@ impl Client {
         deadline: Instant,
     ) -> Result<Instant, AttemptError> {
         let now = Instant::now();
-        if let Some(connection) = self.connections.get_mut(&server)
-            && connection.is_open(now).await
-        {
-            return Ok(now);
+        if let Some(connection) = self.connections.get_mut(&server) {
+            if !connection.is_open(now).await {
+                self.connections.remove(&server);
+            } else if connection.is_set_up {
+                return Ok(now);
+            }
         }
 
-        self.connections.remove(&server);
         // This case is rare and its future is large. The box keeps it out of the future of every request.
         Box::pin(self.reconnect(server, need, search, deadline)).await.map(|()| Instant::now())
     }
 
-    /// Opens a connection to `server`, sends the requests that set it up, and stores it in `connections`.
+    /// Opens a connection to `server` if there is none, and sets it up.
     async fn reconnect(
         &mut self,
         server: NodeId,
         need: Need,
         search: &mut LeaderSearch,
-        mut deadline: Instant,
+        deadline: Instant,
     ) -> Result<(), AttemptError> {
-        let mut connection = self.open(server, need, search, deadline).await.map_err(AttemptError::NotSent)?;
+        // The connection is stored before its setup, so that it survives if the caller drops the request.
+        if !self.connections.contains_key(&server) {
+            let connection = self.open(server, need, search, deadline).await.map_err(AttemptError::NotSent)?;
+            self.connections.insert(server, connection);
+        }
 
         // The caller's request has not been sent during the setup, so a failure here is `NotSent`. The server may just
         // be slow, so the next setup gets twice the time.
-        let timeout = search.setup_timeout;
-        let mut no_response = || {
-            search.setup_timeout = timeout.saturating_mul(2);
-            AttemptError::NotSent(HandshakeError::Deadline)
-        };
+        if self.set_up(server, search.setup_timeout, deadline).await.is_none() {
+            self.connections.remove(&server);
+            search.setup_timeout = search.setup_timeout.saturating_mul(2);
+            return Err(AttemptError::NotSent(HandshakeError::Deadline));
+        }
+        Ok(())
+    }
 
+    /// Sends the requests that begin the connection to `server`. Returns `None` if one of them fails.
+    async fn set_up(&mut self, server: NodeId, timeout: Duration, mut deadline: Instant) -> Option<()> {
+        let connection = self.connections.get_mut(&server)?;
         // A server keeps a token only for the connection on which it has arrived.
         if let Some(Token(token)) = &self.token {
-            let response = connection.request(RequestBody::Token(token), Instant::now(), timeout, &mut deadline).await;
-            if response != Some(ResponseBody::Done) {
-                return Err(no_response());
+            let response =
+                connection.request(RequestBody::Token(token), Instant::now(), timeout, &mut deadline).await?;
+            if response != ResponseBody::Done {
+                return None;
             }
         }
 
         // This address may be all that the client has. It needs the members to follow a hint, and to continue if this
         // server fails.
         if server == Self::ANY_SERVER {
-            let response = connection.request(RequestBody::Status, Instant::now(), timeout, &mut deadline).await;
-            if let ResponseBody::Status(status) = response.ok_or_else(&mut no_response)? {
+            let response = connection.request(RequestBody::Status, Instant::now(), timeout, &mut deadline).await?;
+            if let ResponseBody::Status(status) = response {
                 self.discover_from(&status);
             }
         }
-
-        self.connections.insert(server, connection);
-        Ok(())
+        self.connections.get_mut(&server)?.is_set_up = true;
+        Some(())
     }
 }
 

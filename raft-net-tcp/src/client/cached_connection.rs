@@ -26,7 +26,9 @@ pub(super) struct CachedConnection {
     kind: ConnectionKind,
     timer: ReusableTimer,
     /// When this client last got a response here, or else when it got the connection.
-    last_response: Instant,
+    pub(super) last_response: Instant,
+    /// Whether the requests that begin a connection are complete (`attempt.rs`).
+    pub(super) is_set_up: bool,
     pub(super) info: Arc<ConnectionInfo>,
 }
 
@@ -51,7 +53,13 @@ impl CachedConnection {
     }
 
     fn new(info: Arc<ConnectionInfo>, kind: ConnectionKind) -> Self {
-        Self { kind, timer: ReusableTimer(Box::pin(sleep(Duration::ZERO))), last_response: Instant::now(), info }
+        Self {
+            kind,
+            timer: ReusableTimer(Box::pin(sleep(Duration::ZERO))),
+            last_response: Instant::now(),
+            is_set_up: false,
+            info,
+        }
     }
 
     /// Returns whether the connection seems to be open. If a command were sent on a connection that the server has

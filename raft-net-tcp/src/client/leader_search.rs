@@ -21,6 +21,7 @@ use tokio::time::sleep;
 use tracing::info;
 
 use super::attempt::AttemptError;
+use super::dropped::RunningRequest;
 use super::error::about;
 use super::routes::{Need, PendingConnections};
 use super::{Client, ClientError, Delivery};
@@ -50,6 +51,8 @@ pub(super) struct LeaderSearch {
     /// The servers that did not have the group at their last attempt.
     without_group: BTreeSet<NodeId>,
     pub(super) connections: PendingConnections,
+    /// The server of the attempt in progress, and the time at which that began.
+    pub(super) running_attempt: Option<(NodeId, Instant)>,
     /// The number of attempts whose transfer has postponed the deadline.
     long_transfers: u32,
     started: Instant,
@@ -68,15 +71,28 @@ impl Client {
         delivery: Delivery,
         search: &mut LeaderSearch,
     ) -> Result<(NodeId, ResponseBody), ClientError> {
+        let request = RunningRequest::begin(self, search);
+        let result = request.client.try_servers(body, delivery, request.search).await;
+        request.finish();
+        result
+    }
+
+    /// The loop of [`send_with_retries`](Self::send_with_retries).
+    async fn try_servers(
+        &mut self,
+        body: RequestBody<'_>,
+        delivery: Delivery,
+        search: &mut LeaderSearch,
+    ) -> Result<(NodeId, ResponseBody), ClientError> {
         loop {
-            let is_over = Instant::now() >= search.deadline;
+            let now = Instant::now();
             self.target = self.target.or_else(|| self.search_order().next());
             // There is no target only if the client has neither a server nor an address.
             let Some(server) = self.target else { return Err(search.final_error()) };
-            if is_over {
+            if now >= search.deadline {
                 return Err(search.final_error());
             }
-            search.start_at(server);
+            search.begin_attempt(server, now);
 
             // A client with an address without an id may not reach the leader directly. It asks a follower to forward
             // the command, instead of naming the leader.
@@ -88,6 +104,11 @@ impl Client {
             let result =
                 self.attempt(server, copy, Need::AnyServer, search.attempt_timeout, search, &mut deadline).await;
             search.note_attempt(server, result.is_ok(), deadline);
+            if result.is_ok() {
+                self.silences.end(server);
+            } else {
+                self.record_silence(server, now);
+            }
             let reached = result.as_ref().map_or(server, |(reached, _)| *reached);
             match result.map(|(_, response)| response) {
                 // The server has executed the request. The caller interprets a change that is not complete.
@@ -156,7 +177,7 @@ impl Client {
     }
 
     /// Returns the servers of a round in ascending order. `ANY_SERVER` has the id 0, so it comes first.
-    fn search_order(&self) -> impl Iterator<Item = NodeId> + Clone {
+    pub(super) fn search_order(&self) -> impl Iterator<Item = NodeId> + Clone {
         let any_server = if self.has_address_without_id() { Some(Self::ANY_SERVER) } else { None };
         any_server.into_iter().chain(self.servers.keys().copied())
     }
@@ -281,6 +302,7 @@ impl LeaderSearch {
             failed: BTreeSet::new(),
             without_group: BTreeSet::new(),
             connections: PendingConnections::default(),
+            running_attempt: None,
             long_transfers: 0,
             started: Instant::now(),
             has_failed_to_connect: false,
@@ -288,14 +310,16 @@ impl LeaderSearch {
         }
     }
 
-    /// Lets the first round begin at `server`. Later calls change nothing.
-    fn start_at(&mut self, server: NodeId) {
+    /// Notes the beginning of an attempt. The first round begins at the server of the first attempt.
+    fn begin_attempt(&mut self, server: NodeId, now: Instant) {
+        self.running_attempt = Some((server, now));
         self.last_in_order = self.last_in_order.or(Some(server));
     }
 
     /// Notes the end of an attempt on `server`. `deadline` is later than that of the search if the attempt has spent
     /// time on a transfer.
     fn note_attempt(&mut self, server: NodeId, has_responded: bool, deadline: Instant) {
+        self.running_attempt = None;
         // Without the limit, a large request that all servers refuse would be sent for minutes.
         if deadline > self.deadline && self.long_transfers < LONG_TRANSFERS_MAX {
             self.deadline = deadline;

@@ -34,7 +34,7 @@ use crate::sync::lock;
 use crate::wire::handshake::{HandshakeError, HandshakeRefusal};
 
 /// The connections that one request is opening.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct PendingConnections {
     pending: BTreeMap<NodeId, PendingConnection>,
     /// When tunnels to each server were last tried.
@@ -42,6 +42,7 @@ pub(super) struct PendingConnections {
 }
 
 /// The request's side of one running [`Connector`].
+#[derive(Debug)]
 struct PendingConnection {
     started: Instant,
     /// Ends when all routes have failed.
@@ -53,6 +54,7 @@ struct PendingConnection {
 }
 
 /// A report of a [`Connector`] to the request that waits for it.
+#[derive(Debug)]
 enum Event {
     /// The preferred route has failed. Other routes may still work, and their errors are not reported.
     FirstRouteFailed(HandshakeError),
@@ -213,6 +215,14 @@ impl Client {
                 least.max(for_all_routes).max(for_slow_network)
             }
         }
+    }
+}
+
+impl PendingConnections {
+    /// Gives up the connections that were begun at least `age` ago.
+    pub(super) fn younger_than(mut self, age: Duration) -> Self {
+        self.pending.retain(|_, pending| pending.started.elapsed() < age);
+        self
     }
 }
 

@@ -26,6 +26,9 @@ use super::{Client, ClientError, ClientOptions};
 /// ```
 ///
 /// To begin with several addresses, convert a [`Client`].
+///
+/// # Cancel safety
+/// As for a [`Client`](Client#cancel-safety): `read` is cancel safe, and a dropped `write` may still be applied.
 #[derive(Debug)]
 pub struct RaftClient<A> {
     client: Client,

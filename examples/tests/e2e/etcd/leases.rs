@@ -90,6 +90,33 @@ async fn a_lock_passes_to_the_oldest_candidate_that_still_waits() {
 }
 
 #[tokio::test]
+async fn a_lock_call_that_is_cancelled_during_its_write_leaves_no_key() {
+    let cluster = EtcdCluster::start(3, &[]);
+    let [leader, followers @ ..] = cluster.roles();
+    let etcd = cluster.connect(leader).await;
+    let lease = etcd.grant(600).await;
+    let last_write = etcd.put("other", "").await;
+
+    // The write cannot commit while the followers are paused. They receive it when they continue.
+    followers.iter().for_each(|id| cluster.servers.server(*id).signal(Signal::STOP));
+    let mut call = etcd.0.open(LOCK).await.unwrap();
+    call.send(&CampaignRequest { name: "job".into(), lease, ..Default::default() }).unwrap();
+    let round_trips = async || {
+        for _ in 0..10 {
+            etcd.range(RangeRequest { serializable: true, ..prefix("job/") }).await;
+        }
+    };
+    round_trips().await;
+    drop(call);
+    round_trips().await;
+    followers.iter().for_each(|id| cluster.servers.server(*id).signal(Signal::CONT));
+
+    // One revision creates the key, and the next one deletes it.
+    in_time(async { while etcd.range(prefix("job/")).await.header.unwrap().revision < last_write + 2 {} }).await;
+    assert_eq!(etcd.range(prefix("job/")).await.count, 0);
+}
+
+#[tokio::test]
 async fn an_observer_sees_each_leader_and_each_proclamation() {
     let cluster = EtcdCluster::start(1, &[]);
     let etcd = cluster.connect(1).await;

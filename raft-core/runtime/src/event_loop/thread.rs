@@ -4,8 +4,8 @@
 //! delays no heartbeat. However it ends, even by a panic, it then closes the host, so that no caller waits forever. On
 //! virtual time, one task replaces this thread and that of the clients.
 //!
-//! Dropping the last handle stops a host in the background. A new host with the same id waits for that, because it
-//! needs the same port and the same files.
+//! Dropping the last handle stops a host in the background. A new host waits for that if it needs the same port or the
+//! same files.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -147,7 +147,7 @@ async fn serve<T: HostTransport + 'static, S>(
     reason
 }
 
-/// Waits until the dropped hosts with this id have stopped: they may still have the port and the files. `new` is the
+/// Waits until the dropped hosts have stopped that may still have this port or these files. `new` is the
 /// host that needs these, if the caller is one.
 pub(crate) async fn wait_for_dropped(options: &RaftOptions, new: Option<&Arc<HostShared>>) {
     let dropped: Vec<Arc<HostShared>> = lock(&DROPPED).iter().filter_map(Weak::upgrade).collect();
@@ -155,8 +155,9 @@ pub(crate) async fn wait_for_dropped(options: &RaftOptions, new: Option<&Arc<Hos
     // hosts never wait for each other.
     let earlier = dropped.iter().take_while(|host| new.is_none_or(|new| !Arc::ptr_eq(host, new)));
     // A host with another clock belongs to another test, which must not affect a run on virtual time.
-    let is_same_server = |other: &RaftOptions| other.id == options.id && other.executor.shares_clock(&options.executor);
-    for host in earlier.filter(|host| is_same_server(&host.options)) {
+    let is_in_the_way =
+        |other: &RaftOptions| other.may_share_resources(options) && other.executor.shares_clock(&options.executor);
+    for host in earlier.filter(|host| is_in_the_way(&host.options)) {
         host.stopped().await;
     }
 }

@@ -18,6 +18,9 @@ use crate::inbox::ServerState;
 /// A server learns only after a delay that it no longer leads, so two tasks can overlap. Only one of them can
 /// [`write`](Self::write). For effects on other systems, send the [`term`](Self::term) along as a fencing token, and
 /// let those systems refuse a lower term than they have seen.
+///
+/// # Cancel safety
+/// `lost` is cancel safe. `write` is not, like [`Raft::write`].
 pub struct Leadership<A> {
     raft: Raft<A>,
     term: Term,

@@ -16,6 +16,9 @@ use crate::inbox::ServerState;
 ///
 /// It compares states, and does not collect events. So it never repeats a change after a restart, and does not miss one
 /// that arrives in a snapshot. A slow watcher skips values, and delays nobody.
+///
+/// # Cancel safety
+/// Both methods are cancel safe. If another branch of `tokio::select!` completes first, no change is lost.
 pub struct Watch<A, T, F> {
     raft: Raft<A>,
     select: F,
@@ -61,7 +64,7 @@ impl<A: Replicated> Raft<A> {
 
 impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, F> {
     /// Returns the current value at the first call, and then waits until it differs from the previous one. It also
-    /// waits while the server is repaired. Dropping the future loses no change.
+    /// waits while the server is repaired.
     ///
     /// A value that differs from itself, such as NaN, is returned again whenever entries have been applied.
     ///

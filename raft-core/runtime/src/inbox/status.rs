@@ -14,6 +14,9 @@ use crate::error::ServerError;
 use crate::inbox::ServerState;
 
 /// The latest status of a server. From [`Raft::status`](crate::Raft::status); it does not keep the server running.
+///
+/// # Cancel safety
+/// All methods are cancel safe.
 #[derive(Clone)]
 pub struct StatusWatch {
     pub(crate) status: Receiver<Arc<Option<Status>>>,

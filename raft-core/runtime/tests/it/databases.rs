@@ -303,6 +303,18 @@ async fn a5_a_database_rolls_back_and_applies_the_other_commands_once() {
 }
 
 #[tokio::test]
+#[allow(clippy::await_holding_lock, reason = "the lock blocks a thread of the first server")]
+async fn a_dropped_cluster_that_cannot_stop_delays_no_other() {
+    let (cluster, file) = start(1).await;
+    cluster.leader().await;
+    // To close the database, the server needs this lock.
+    let file = file(NodeId(1));
+    let _locked = file.lock().unwrap();
+    drop(cluster);
+    tokio::time::timeout(PATIENCE, start(1)).await.map(drop).unwrap();
+}
+
+#[tokio::test]
 async fn a8_a_shutdown_reports_a_database_that_stays_busy() {
     let file = Arc::new(Mutex::new(File { has_reader: true, ..File::default() }));
     let configure = |options: &mut RaftOptions| options.election_timeout /= 10;

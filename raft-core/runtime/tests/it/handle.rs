@@ -1,6 +1,7 @@
 //! Each method of the handle works on a follower, and a server starts again after it has stopped.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use raft_core::status::{Readiness, RoleName};
 use raft_core::{LogIndex, MemStorage, NodeId};

@@ -7,6 +7,8 @@
 //!
 //! etcd's clients use the same keys when they lock by themselves, so both kinds of clients exclude each other.
 
+use std::cell::Cell;
+
 use bytes::Bytes;
 use raft_kv::store::{
     Comparison, Condition, EventDetail, Field, KeyRange, KeyRecord, KvQuery, Operation, OperationOutcome, QueryReply,
@@ -14,7 +16,7 @@ use raft_kv::store::{
 };
 use raft_kv::users::{Access, Right};
 use raft_kv::watch::EventFilter;
-use tokio::task::yield_now;
+use tokio::task::{spawn_local, yield_now};
 use tonic::Status;
 
 use super::Handler;
@@ -27,12 +29,13 @@ use super::messages::{
 };
 use crate::local::{Consistency, LocalError, LocalStore, unexpected_reply};
 
-/// A guard that deletes the key of a candidate whose call ends while it waits. The key would otherwise get the lock for
-/// a client that no longer waits for it.
+/// A guard that deletes the key of a candidate whose call ends without its response. The key would otherwise get the
+/// lock for a client that no longer waits for it.
 struct Candidacy {
     store: LocalStore,
-    /// `None` once the candidate has won.
-    record: Option<KeyRecord>,
+    record: KeyRecord,
+    /// Whether a client may have been told that this key holds the lock. The key must then stay.
+    may_hold_lock: bool,
 }
 
 impl Handler {
@@ -63,19 +66,20 @@ impl Handler {
         let sign = if lease < 0 { "-" } else { "" };
         let key = Bytes::from([&name[..], format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat());
         let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() }.operation()?;
-        let own = self.enter_queue(put, key_range(&key, b""), candidates(&name)).await?;
-        let rev = signed(own.meta.create_revision);
+        let mut candidacy = self.enter_queue(put, key_range(&key, b"")).await?;
+        self.wait_until_first(&mut candidacy, candidates(&name)).await?;
+        let create_revision = candidacy.record.meta.create_revision;
 
         // The lease may have expired during the wait. The key is then missing, or a later call has created it again.
         let current = self.read_range(RangeQuery::new(key_range(&key, b"")), Consistency::Linearizable).await?;
-        let has_own_key =
-            current.records.first().is_some_and(|record| record.meta.create_revision == own.meta.create_revision);
+        let has_own_key = current.records.first().is_some_and(|record| record.meta.create_revision == create_revision);
         if !has_own_key {
             return Err(Status::unknown("mutex: session is expired"));
         }
+        candidacy.may_hold_lock = true;
         Ok(CampaignResponse {
             header: self.header(current.revision),
-            leader: Some(LeaderKey { name, key, rev, lease }),
+            leader: Some(LeaderKey { name, key, rev: signed(create_revision), lease }),
         })
     }
 
@@ -144,8 +148,23 @@ impl Handler {
         }
     }
 
-    /// Writes the key of a candidate, and waits until all older keys of the `queue` are deleted. Returns its record.
-    async fn enter_queue(&self, put: Operation, key: KeyRange, queue: KeyRange) -> Result<KeyRecord, Status> {
+    /// Writes the key of a candidate in a task of its own. If the call is cancelled meanwhile, that task still gets the
+    /// record, and drops its guard.
+    async fn enter_queue(&self, put: Operation, key: KeyRange) -> Result<Candidacy, Status> {
+        let detached = Self {
+            server: self.server.clone(),
+            store: self.store.clone(),
+            memory: self.memory.connection.reservation(),
+            may_have_written: Cell::new(self.may_have_written.replace(true)),
+        };
+        let task = spawn_local(async move { (detached.write_key(put, key).await, detached.may_have_written.get()) });
+        let (candidacy, may_have_written) = task.await.map_err(|_| super::error::stopped())?;
+        self.may_have_written.set(may_have_written);
+        candidacy
+    }
+
+    /// Writes the key of a candidate, and returns its guard.
+    async fn write_key(&self, put: Operation, key: KeyRange) -> Result<Candidacy, Status> {
         // The read in the same command returns the revisions of the key. If the key existed already, it keeps its place
         // in the queue.
         let read = KvQuery::Range(RangeQuery { keys_only: true, ..RangeQuery::new(key) }.into());
@@ -154,18 +173,24 @@ impl Handler {
             Some(OperationOutcome::Read { reply: QueryReply::Range(mut page), .. }) => page.records.pop(),
             _ => None,
         };
-        let own = own.ok_or_else(unexpected_reply)?;
+        let record = own.ok_or_else(unexpected_reply)?;
+        // If the key existed already, an earlier call with this lease may have won.
+        let may_hold_lock = record.meta.create_revision < record.meta.mod_revision;
+        Ok(Candidacy { store: LocalStore::clone(&self.store), record, may_hold_lock })
+    }
 
+    /// Waits until all keys of the `queue` are deleted that are older than that of the candidate.
+    async fn wait_until_first(&self, candidacy: &mut Candidacy, queue: KeyRange) -> Result<(), Status> {
         let store = &*self.store;
-        let mut candidacy = Candidacy { store: store.clone(), record: Some(own.clone()) };
         // The predecessor is the newest of the older keys.
-        let create_revisions = 0..=own.meta.create_revision.saturating_sub(1);
+        let create_revisions = 0..=candidacy.record.meta.create_revision.saturating_sub(1);
         let predecessor = RangeQuery { create_revisions, is_descending: true, keys_only: true, ..oldest(queue) };
         // This server has applied the write, and no older key can appear later. So local reads suffice.
         loop {
             let mut page = self.read_range(predecessor.clone(), Consistency::Local).await?;
             self.memory.release();
-            let Some(record) = page.records.pop() else { break };
+            let Some(record) = page.records.pop() else { return Ok(()) };
+            candidacy.may_hold_lock = false;
             let keys = KeyRange::key(&record.key.canonical);
             let from = page.revision.saturating_add(1);
             let (mut watcher, _) =
@@ -177,9 +202,6 @@ impl Handler {
                 Err(error) => return Err(error.into()),
             }
         }
-
-        candidacy.record = None;
-        Ok(own)
     }
 
     /// Runs `operation` only if the key of `leader` still exists with the same creation revision.
@@ -194,7 +216,10 @@ impl Handler {
 
 impl Drop for Candidacy {
     fn drop(&mut self) {
-        let Some(KeyRecord { key, meta, .. }) = self.record.take() else { return };
+        if self.may_hold_lock {
+            return;
+        }
+        let KeyRecord { key, meta, .. } = self.record.clone();
         // A later call with the same lease may have written the key again, and still needs it.
         let is_unchanged = Condition::new(&key.canonical, Comparison::Equal, Field::ModRevision(meta.mod_revision));
         let operations = Operation::branch(vec![is_unchanged], vec![Operation::Delete { key }], Vec::new());

@@ -53,6 +53,10 @@ pub use watch::{KeyHistory, KeyWatch};
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Cancel safety
+/// You can drop the future of any method, as for a [`Client`](Client#cancel-safety). All reads are cancel safe. A
+/// dropped write may still be applied, until this client's next write. A lease that it has created expires by itself.
 #[derive(Clone, Debug)]
 pub struct KvClient {
     client: Client,

@@ -144,6 +144,9 @@ impl KeptLease {
     }
 
     /// Waits until the lease may have expired, or is found to be revoked.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
     pub async fn lost(&self) -> KvError {
         let mut renewals = self.valid_until.clone();
         while self.valid_until() > Instant::now() {

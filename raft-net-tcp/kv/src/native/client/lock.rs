@@ -5,12 +5,14 @@
 //! attached to the contender's lease, so it disappears if the contender crashes. The oldest key holds the lock. Every
 //! other contender watches only the key before its own, so a release wakes one of them.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use raft_kv::store::{
     Comparison, Condition, EventDetail, Expiry, Field, Key, KeyRange, KeyRecord, Operation, RangePage, RangeQuery,
     SortBy, Value,
 };
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::{KeptLease, KvClient};
@@ -38,12 +40,17 @@ pub struct Lock {
     lease: KeptLease,
     /// The client that `lost` clones to watch the key.
     template: KvClient,
+    /// The channel of the task that watches the key, once `lost` has spawned it.
+    watcher: OnceLock<watch::Receiver<()>>,
 }
 
 impl KvClient {
-    /// Waits for the lock with this name. Contenders get it in the order of their calls. Dropping the future gives up.
+    /// Waits for the lock with this name. Contenders get it in the order of their calls.
     ///
     /// All keys of type bytes that begin with the name and a slash count as contenders.
+    ///
+    /// # Cancel safety
+    /// Dropping the future revokes the lease, so you lose your place in the queue.
     pub async fn lock(&mut self, name: &[u8], lease: KeptLease) -> Result<Lock, KvError> {
         self.campaign(name, Value::of_bytes(b""), lease).await
     }
@@ -67,7 +74,7 @@ impl KvClient {
             error = lease.lost() => return Err(error),
             waited = self.wait_until_first(name, token) => waited?,
         }
-        Ok(Lock { key, token, lease, template: self.clone() })
+        Ok(Lock { key, token, lease, template: self.clone(), watcher: OnceLock::new() })
     }
 
     /// Changes the value of the leader, if `lock` is still held.
@@ -160,25 +167,43 @@ impl Lock {
         Condition::new(&self.key.canonical, Comparison::Equal, Field::CreateRevision(self.token))
     }
 
-    /// Waits until the lease may have expired, or the key is deleted. Each call opens a watch, so keep the future.
+    /// Waits until the lease may have expired, or the key is deleted. The first call spawns a Tokio task that watches
+    /// the key, until the lock is dropped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
     pub async fn lost(&self) -> KvError {
+        let mut watcher = self.watcher.get_or_init(|| self.spawn_watcher()).clone();
+        tokio::select! {
+            error = self.lease.lost() => error,
+            _ = watcher.changed() => KvError::LockLost,
+        }
+    }
+
+    /// Spawns the task that watches the key. The returned channel closes when the key is deleted.
+    fn spawn_watcher(&self) -> watch::Receiver<()> {
         let mut client = self.template.clone();
         let keys = KeyRange::key(&self.key.canonical);
         // A key that was deleted and created again has another create revision, and does not hold this lock.
         let own = RangeQuery { create_revisions: self.token..=self.token, keys_only: true, ..RangeQuery::new(keys) };
-        let deleted = async {
+        let deleted = async move {
             loop {
                 let page = client.range_with_retries(&own).await;
                 if page.records.is_empty() {
-                    return KvError::LockLost;
+                    return;
                 }
                 client.wait_for_change(own.keys.clone(), page.revision).await;
             }
         };
-        tokio::select! {
-            error = self.lease.lost() => error,
-            error = deleted => error,
-        }
+
+        let (sender, receiver) = watch::channel(());
+        tokio::spawn(async move {
+            tokio::select! {
+                () = deleted => {}
+                () = sender.closed() => {}
+            }
+        });
+        receiver
     }
 }
 

@@ -4,8 +4,13 @@
 //! position in that history. It asks one server for the events after that position, and the server responds once it has
 //! some (`long_poll.rs`). All servers have the same history, so after a failure the watch continues on another one.
 
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::Stream;
 use raft_core::NodeId;
 use raft_kv::store::{EventDetail, KeyEvent, KeyRange, KeyRecord, RangeQuery, StoreError};
 use raft_net_tcp::{ClientError, ClientResponse};
@@ -32,8 +37,20 @@ use crate::native::request::{PollRequest, PollResponse, StoreRequest};
 /// }
 /// # }
 /// ```
-#[derive(Debug)]
+///
+/// It is also a [`Stream`] of the results of [`next`](Self::next), which ends after [`KvError::WatchBehind`].
 pub struct KeyWatch {
+    /// The request for the next page. It is kept here, so that it continues if the caller drops the future of `next`.
+    running: NextPage,
+    next_revision: u64,
+    has_fallen_behind: bool,
+}
+
+/// Returns its cursor together with the result.
+type NextPage = Pin<Box<dyn Future<Output = (Cursor, Result<Vec<KeyEvent>, KvError>)> + Send + Sync>>;
+
+/// A position in the history, and the server from which it reads.
+struct Cursor {
     /// A client with the timeouts of the user. Its clones search for a server.
     template: KvClient,
     /// The server that is polled. `None` after a failure, until another one is found.
@@ -65,37 +82,42 @@ impl KvClient {
     /// Watches `keys` from the revision `from` on, or with `None`, from the next change. The watch uses a
     /// [clone](Clone) of this client.
     pub async fn watch(&mut self, keys: KeyRange, from: Option<u64>, detail: EventDetail) -> Result<KeyWatch, KvError> {
+        Ok(KeyWatch::new(self.cursor(keys, from, detail).await?))
+    }
+
+    /// Finds a server, and returns the position at which such a watch begins.
+    async fn cursor(&mut self, keys: KeyRange, from: Option<u64>, detail: EventDetail) -> Result<Cursor, KvError> {
         let ClientResponse { server, value: status, .. } = self.store_status().await?;
         let from = from.unwrap_or(status.revision.saturating_add(1));
         let request = PollRequest { keys, detail, from, skip: 0, waits: true };
         let source = Some(Source::new(server, self.clone()));
-        Ok(KeyWatch { template: self.clone(), source, request, incomplete: Vec::new() })
+        Ok(Cursor { template: self.clone(), source, request, incomplete: Vec::new() })
     }
 
     /// Returns the changes of a canonical key that are still in the history.
     pub async fn history(&mut self, canonical: &[u8]) -> Result<KeyHistory, KvError> {
         let keys = KeyRange::key(canonical);
         let current = self.range(RangeQuery::new(keys.clone())).await?.value;
-        let mut watch = self.watch(keys, Some(1), EventDetail::PreviousValues).await?;
-        watch.request.waits = false;
+        let mut cursor = self.cursor(keys, Some(1), EventDetail::PreviousValues).await?;
+        cursor.request.waits = false;
 
         let mut history = KeyHistory { events: Vec::new(), complete_since: 1 };
         let mut margin = 0_u64;
         loop {
-            match watch.poll().await {
+            match cursor.poll().await {
                 Ok(events) => history.events.extend(events),
                 // The history no longer has our position, so begin again at its oldest revision. A busy store loses
                 // revisions all the time, and may overtake the watch again. So each attempt skips a larger margin.
                 Err(KvError::WatchBehind { oldest, .. }) => {
                     history = KeyHistory { events: Vec::new(), complete_since: oldest.saturating_add(margin) };
-                    watch.request.from = history.complete_since;
-                    watch.request.skip = 0;
-                    watch.incomplete = Vec::new();
+                    cursor.request.from = history.complete_since;
+                    cursor.request.skip = 0;
+                    cursor.incomplete = Vec::new();
                     margin = margin.saturating_mul(4).max(16);
                 }
                 Err(error) => return Err(error),
             }
-            if watch.request.from > current.revision {
+            if cursor.request.from > current.revision {
                 break;
             }
         }
@@ -113,27 +135,62 @@ impl KvClient {
 }
 
 impl KeyWatch {
-    /// Waits for the next changes. The result is never empty, and has only whole revisions. Dropping the future loses
-    /// none.
+    fn new(mut cursor: Cursor) -> Self {
+        let next_revision = cursor.request.from;
+        let running = Box::pin(async move {
+            let result = cursor.poll().await;
+            (cursor, result)
+        });
+        Self { running, next_revision, has_fallen_behind: false }
+    }
+
+    /// Waits for the next changes. The result is never empty, and has only whole revisions.
     ///
     /// # Errors
     /// [`KvError::WatchBehind`] is final. After another error, such as a long time without a leader, the next call
     /// continues.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If another branch of `tokio::select!` completes first, no change is lost, and the
+    /// next call continues the same request.
     pub async fn next(&mut self) -> Result<Vec<KeyEvent>, KvError> {
-        loop {
-            let events = self.poll().await?;
-            if !events.is_empty() {
-                return Ok(events);
-            }
-        }
+        poll_fn(|context| self.poll_events(context)).await
     }
 
     /// The first revision whose events have not been returned. Another watch can continue from there.
     #[must_use]
     pub const fn next_revision(&self) -> u64 {
-        self.request.from
+        self.next_revision
     }
 
+    /// Drives the requests until one has events, or fails.
+    fn poll_events(&mut self, context: &mut Context<'_>) -> Poll<Result<Vec<KeyEvent>, KvError>> {
+        loop {
+            let (cursor, result) = ready!(self.running.as_mut().poll(context));
+            *self = Self { has_fallen_behind: matches!(result, Err(KvError::WatchBehind { .. })), ..Self::new(cursor) };
+            // An empty page only moves the position past the changes of other keys.
+            if !result.as_ref().is_ok_and(Vec::is_empty) {
+                return Poll::Ready(result);
+            }
+        }
+    }
+}
+
+impl Stream for KeyWatch {
+    type Item = Result<Vec<KeyEvent>, KvError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.has_fallen_behind { Poll::Ready(None) } else { self.poll_events(context).map(Some) }
+    }
+}
+
+impl fmt::Debug for KeyWatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KeyWatch").field("next_revision", &self.next_revision).finish_non_exhaustive()
+    }
+}
+
+impl Cursor {
     /// Gets one page and advances the position. Returns the events of the revisions that are now complete, possibly
     /// none.
     async fn poll(&mut self) -> Result<Vec<KeyEvent>, KvError> {
