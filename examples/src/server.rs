@@ -14,9 +14,8 @@ use raft_kv::KvMachine;
 use raft_kv::log::OpenError;
 use raft_kv::log::inspect::Inspection;
 use raft_net_kv::FrontEnds;
-use raft_net_tcp::{
-    ClientOptions, Options, PortSecurity, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, TcpOptions, Tls, port_of,
-};
+use raft_net_tcp::port::{PortSecurity, port_of};
+use raft_net_tcp::{ClientOptions, Options, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, TcpOptions, Tls};
 use raft_typed::session::Sessions;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;

@@ -155,7 +155,7 @@ impl Client {
     }
 
     /// Returns another client that shares its connections with this one, so that concurrent requests share a system
-    /// call. Together they may have [`requests_max`](crate::ConnectionLimits::requests_max) pending requests.
+    /// call. Together they may have [`requests_max`](crate::port::ConnectionLimits::requests_max) pending requests.
     #[must_use]
     pub fn share(&mut self) -> Self {
         self.pool.get_or_insert_default();

@@ -49,7 +49,7 @@ pub enum TcpError {
         "the authority for clients is also that of the servers, so a client with a name such as server-1 could act as a server. \
          Create another authority for the servers"
     )]
-    /// The [separate](crate::PortSecurity::Separate) authority for clients is also one of the cluster, so a certificate
+    /// The [separate](crate::port::PortSecurity::Separate) authority for clients is also one of the cluster, so a certificate
     /// for a client could pass as that of a server (fault N9).
     SharedAuthority,
     /// The options allow entries that are too large for this transport. The leader could append one, and never send it.

@@ -6,8 +6,8 @@
 //! * [`RaftClient`] writes and reads from another process. [`Client`] sends encoded requests, and administers a
 //!   cluster.
 //!
-//! This crate exports all of `raft-runtime`, and [`raft_core`] as a module, so it is the only one that a program needs.
-//! To follow a request from `accept` to its reply, start with the comment at the top of `server.rs`.
+//! This crate exports the handle of `raft-runtime`, and [`raft_core`] as a module, so it is the only one that a program
+//! needs. To follow a request from `accept` to its reply, start with the comment at the top of `server.rs`.
 //!
 //! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
 //! explains each id.
@@ -48,25 +48,39 @@ mod time;
 mod tls;
 mod wire;
 
-pub use address::port_of;
 pub use client::{Client, ClientError, ClientOptions, ClientResponse, RaftClient};
 pub use error::TcpError;
 pub use files::BlockFiles;
-pub use identity::CertificateOwner;
 pub use link::Link;
 pub use options::{Options, host, start};
 pub use raft_core;
 pub use raft_core::machine::ApplyStep;
 pub use raft_core::status::{Readiness, Status};
-pub use raft_runtime::*;
-pub use raft_typed::codec;
-pub use server::{
-    AcceptedSocket, AnonymousConnections, ClientService, ConnectionLimits, ConnectionPlace, OpenConnections,
-    ServiceError, ServiceFuture, Tcp, TcpOptions,
+pub use raft_runtime::{
+    Application, BackendChange, BackupError, BackupInfo, BlockingBackend, BlockingStorage, Builder, Cause, Database,
+    Error, Group, GroupError, GroupId, Host, HostInbox, HostStatus, HostStorage, HostTransport, Inbox, Leadership,
+    LogTime, MetadataRow, OnDisk, OpenStorage, Queries, Query, Raft, RaftOptions, Raw, Rejection, Replicated,
+    ServerError, StatusWatch, StorageContext, StoredGroups, TestCluster, Watch,
 };
-// Only for the logins of `raft-net-kv`.
-#[doc(hidden)]
-pub use server::log_limit::LogLimit;
-pub use tls::{PortSecurity, PortTls, Tls};
+pub use raft_typed::codec;
+pub use server::{Tcp, TcpOptions};
+pub use tls::Tls;
 pub use wire::handshake::HandshakeRefusal;
 pub use wire::status::ServerStatus;
+
+/// The ports of a server: their limits, and the parts for [another protocol](Tcp::listen) or for
+/// [further requests](Tcp::extend) in this one. `raft-net-kv` serves the clients of Redis and etcd with them.
+pub mod port {
+    pub use raft_runtime::{ServerView, StopGuard};
+
+    pub use crate::address::port_of;
+    pub use crate::identity::CertificateOwner;
+    // Only for the logins of `raft-net-kv`.
+    #[doc(hidden)]
+    pub use crate::server::log_limit::LogLimit;
+    pub use crate::server::{
+        AcceptedSocket, AnonymousConnections, ClientService, ConnectionLimits, ConnectionPlace, OpenConnections,
+        ServiceError, ServiceFuture,
+    };
+    pub use crate::tls::{PortSecurity, PortTls};
+}

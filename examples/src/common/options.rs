@@ -8,7 +8,8 @@ use raft_core::NodeId;
 use raft_kv::store::StoreError;
 use raft_kv::users::UserError;
 use raft_net_kv::{KvClient, KvError};
-use raft_net_tcp::{Client, ClientOptions, Tls, port_of};
+use raft_net_tcp::port::port_of;
+use raft_net_tcp::{Client, ClientOptions, Tls};
 
 /// Options that servers, clients and the demo share.
 #[derive(Clone, Debug, clap::Args)]

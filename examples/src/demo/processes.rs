@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use clap::Parser as _;
 use raft_core::NodeId;
 use raft_kv::log::inspect::Inspection;
-use raft_net_tcp::port_of;
+use raft_net_tcp::port::port_of;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::options::SharedArgs;

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use raft_net_tcp::{PortSecurity, PortTls, port_of};
+use raft_net_tcp::port::{PortSecurity, PortTls, port_of};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ClientPortArgs {

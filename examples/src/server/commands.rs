@@ -5,7 +5,8 @@ use std::io::{BufRead as _, IsTerminal as _};
 
 use raft_core::status::MemberStatus;
 use raft_core::{NodeId, Payload};
-use raft_net_tcp::{Link, ServerView, port_of};
+use raft_net_tcp::Link;
+use raft_net_tcp::port::{ServerView, port_of};
 use rustix::process::{Signal, getpid, kill_process};
 
 use super::{Server, ServerArgs};

@@ -24,6 +24,7 @@ mod etcd;
 mod failures;
 mod hosts;
 mod kills;
+mod kv_client;
 mod leases;
 mod lineages;
 mod locks;

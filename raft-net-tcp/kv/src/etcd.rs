@@ -27,7 +27,8 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Instant;
 
-use raft_net_tcp::{ClientOptions, ConnectionLimits, OpenConnections, Tcp, TcpError};
+use raft_net_tcp::port::{ConnectionLimits, OpenConnections};
+use raft_net_tcp::{ClientOptions, Tcp, TcpError};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tonic::{Code, Status};

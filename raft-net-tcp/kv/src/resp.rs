@@ -17,7 +17,8 @@ use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use raft_net_tcp::{ConnectionLimits, Inbox, OpenConnections, Tcp, TcpError};
+use raft_net_tcp::port::{ConnectionLimits, OpenConnections};
+use raft_net_tcp::{Inbox, Tcp, TcpError};
 use tracing::info;
 
 use crate::local::LocalStore;

@@ -11,7 +11,8 @@ use crate::tls::Tls;
 /// The struct is exhaustive, so that you can write `ClientOptions { deadline, ..ClientOptions::default() }`.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// The [name of the cluster](crate::RaftOptions::cluster).
+    /// The [name of the cluster](crate::RaftOptions::cluster). Default: `"raft"`. The servers of `raftkv` have
+    /// `"example"`, unless they were started with `--cluster`.
     pub cluster: String,
     /// The [group](crate::Group) of all requests. They fail with
     /// [`UnknownGroup`](crate::HandshakeRefusal::UnknownGroup) as soon as all servers have denied it. A client with an

@@ -50,7 +50,7 @@ impl AcceptedSocket {
         self.needs_password
     }
 
-    /// Records the size of this connection's buffers in [the budget](crate::ConnectionLimits::client_buffers_bytes_max)
+    /// Records the size of this connection's buffers in [the budget](crate::port::ConnectionLimits::client_buffers_bytes_max)
     /// of all clients. Returns `false` if they have grown too large: close the connection then.
     #[must_use]
     pub fn count_buffers(&mut self, bytes: usize) -> bool {

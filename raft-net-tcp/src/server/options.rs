@@ -28,7 +28,7 @@ pub struct TcpOptions {
     /// Encrypts and authenticates all connections. The certificate must belong to this server.
     pub tls: Option<Tls>,
     /// The certificates of [further ports](crate::Tcp::listen). Unless such a port has a loopback address, it needs
-    /// client certificates, or TLS and [passwords](crate::AcceptedSocket::needs_password), or
+    /// client certificates, or TLS and [passwords](crate::port::AcceptedSocket::needs_password), or
     /// [`insecure`](Self::insecure).
     pub port_security: PortSecurity,
     /// Accept connections from other machines without [`tls`](Self::tls). Everybody who reaches the port can then read
@@ -50,14 +50,14 @@ pub struct TcpOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConnectionLimits {
-    /// The limit of [connections that are not authenticated yet](crate::AnonymousConnections). A further port has four
+    /// The limit of [connections that are not authenticated yet](crate::port::AnonymousConnections). A further port has four
     /// times as many. Open files are left for twice this number on ports of your own.
     pub handshakes_max: usize,
     /// Connections of clients; 0 refuses all. A client needs one per group. Beyond this number, the client with the
     /// most connections loses an idle one.
     pub clients_max: usize,
     /// Connections on a [further port](crate::Tcp::listen), such as that for Redis clients. Its server enforces this,
-    /// with [`OpenConnections`](crate::OpenConnections).
+    /// with [`OpenConnections`](crate::port::OpenConnections).
     pub port_clients_max: usize,
     /// Connections of operators' tools; 0 refuses all.
     pub admins_max: usize,

@@ -89,7 +89,10 @@ pub enum HandshakeRefusal {
         yours: u32,
     },
     /// The sides belong to different clusters (fault N3).
-    #[error("the server belongs to another cluster: check the cluster id and the address")]
+    #[error(
+        "the server belongs to another cluster: check the address, and the option `cluster` (--cluster) on both sides. \
+         Its default is \"example\" in raftkv, and \"raft\" in ClientOptions and RaftOptions"
+    )]
     WrongCluster,
     /// The connection was meant for another server.
     #[error("the connection was meant for another server but reached server {this}: check the addresses")]

@@ -18,7 +18,8 @@ use raft_net_kv::{KvClient, serve_logins_and_watches};
 use raft_net_tcp::internals::handshake::{HandshakeError, Role};
 use raft_net_tcp::internals::protocol::RequestBody;
 use raft_net_tcp::internals::{ClientConnection, Identity};
-use raft_net_tcp::{Client, ClientOptions, Link, OpenStorage, Options, Raft, Raw, ServerStatus, ServerView, Tcp};
+use raft_net_tcp::port::ServerView;
+use raft_net_tcp::{Client, ClientOptions, Link, OpenStorage, Options, Raft, Raw, ServerStatus, Tcp};
 use raft_typed::session::Sessions;
 use tokio::net::TcpSocket;
 

@@ -2,7 +2,8 @@
 
 use raft_core::{Digest, Entry, LogIndex, Term};
 use raft_kv::log::link;
-use raft_net_tcp::{Client, ServerStatus, ServerView};
+use raft_net_tcp::port::ServerView;
+use raft_net_tcp::{Client, ServerStatus};
 use serde_json::{Value, json};
 
 use crate::client::execute::merged;

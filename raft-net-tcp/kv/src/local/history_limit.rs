@@ -14,7 +14,7 @@ use raft_core::{NodeId, StateMachine as _, Storage as _};
 use raft_kv::log::{Disk as _, FileDisk};
 use raft_kv::store::{HistoryLimits, Operation, StoreStatus};
 use raft_kv::{BlockLog, KvMachine};
-use raft_net_tcp::ServerView;
+use raft_net_tcp::port::ServerView;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 

@@ -3,7 +3,7 @@
 
 use raft_kv::KvMachine;
 use raft_kv::users::{Caller, Right};
-use raft_net_tcp::AcceptedSocket;
+use raft_net_tcp::port::AcceptedSocket;
 
 use super::{Consistency, LocalStore};
 

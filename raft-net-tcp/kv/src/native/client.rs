@@ -43,13 +43,17 @@ pub use watch::{KeyHistory, KeyWatch};
 /// use raft_net_tcp::{Client, ClientOptions};
 ///
 /// # async fn example() -> Result<(), raft_net_kv::KvError> {
-/// let mut client = KvClient::new(Client::new([(Client::ANY_SERVER, "127.0.0.1:8001")], ClientOptions::default()));
+/// let address = "127.0.0.1:8001";
+/// // "example" is the default of `raftkv server --cluster`.
+/// let options = ClientOptions { cluster: "example".into(), ..ClientOptions::default() };
+/// let mut client = KvClient::new(Client::new([(Client::ANY_SERVER, address)], options));
 /// let key = Key::of_bytes(b"session");
 /// let value = Value::of_bytes(b"ada");
 /// client.put_with(key.clone(), value, Expiry::After(Duration::from_secs(30))).await?;
 ///
 /// let exists = Condition::exists(&key.canonical, true);
 /// let was_open = client.transaction(vec![exists], vec![Operation::Delete { key }], vec![]).await?.value.holds;
+/// assert!(was_open);
 /// # Ok(())
 /// # }
 /// ```

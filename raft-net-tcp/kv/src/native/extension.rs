@@ -15,7 +15,8 @@ use std::time::Duration;
 
 use raft_kv::KvMachine;
 use raft_kv::users::{Caller, Right};
-use raft_net_tcp::{CertificateOwner, ClientService, Inbox, ServiceError, ServiceFuture, Tcp};
+use raft_net_tcp::port::{CertificateOwner, ClientService, ServiceError, ServiceFuture};
+use raft_net_tcp::{Inbox, Tcp};
 use raft_typed::codec;
 use serde::Serialize;
 use tokio::time::timeout;
