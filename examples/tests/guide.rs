@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use raft_net_tcp::{Application, Cause, Error, Group, LogTime, Options, Raft, ServerError, TestCluster};
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Seats {
@@ -18,13 +19,19 @@ enum SeatCommand {
     Book { seat: u32, guest: String },
 }
 
+#[derive(Debug, Serialize, Deserialize)]
+enum SeatError {
+    Taken { by: String },
+    NotBooked,
+}
+
 impl Application for Seats {
     type Command = SeatCommand;
-    type Reply = Result<(), String>;
+    type Reply = Result<(), SeatError>;
 
     fn apply(&mut self, SeatCommand::Book { seat, guest }: SeatCommand) -> Self::Reply {
         if let Some(other) = self.guests.get(&seat) {
-            return Err(format!("{other} has this seat"));
+            return Err(SeatError::Taken { by: other.clone() });
         }
         self.guests.insert(seat, guest);
         Ok(())
@@ -98,7 +105,7 @@ enum NewSeatCommand {
 
 impl Application for NewSeats {
     type Command = NewSeatCommand;
-    type Reply = Result<(), String>;
+    type Reply = Result<(), SeatError>;
 
     const VERSION: u32 = 2;
 
@@ -118,11 +125,11 @@ impl Application for NewSeats {
     fn apply(&mut self, command: NewSeatCommand) -> Self::Reply {
         match command {
             NewSeatCommand::Book { seat, guest } => match self.guests.get(&seat) {
-                Some(other) => return Err(format!("{other} has this seat")),
+                Some(other) => return Err(SeatError::Taken { by: other.clone() }),
                 None => drop(self.guests.insert(seat, guest)),
             },
             NewSeatCommand::Cancel { seat } => {
-                self.guests.remove(&seat).ok_or("this seat is free")?;
+                self.guests.remove(&seat).ok_or(SeatError::NotBooked)?;
                 self.cancellations = self.cancellations.map(|count| count + 1);
             }
         }
@@ -142,6 +149,18 @@ async fn open_theater(options: Options, is_new: bool) -> Result<(Raft<Seats>, Ra
         host.open(stage, Lock::default()).await?;
     }
     Ok((host.get(1)?, host.get(2)?))
+}
+
+async fn adopt(options: Options, existing: Seats) -> Result<Raft<Seats>, Cause> {
+    options.clone().import(existing, &[]).await?;
+    Ok(raft_net_tcp::start(options, Seats::default()).await?)
+}
+
+async fn publish_guests(raft: Raft<Seats>, cache: watch::Sender<BTreeMap<u32, String>>) -> Result<(), Error> {
+    let mut guests = raft.watch(|seats| seats.guests.clone());
+    loop {
+        cache.send_replace(guests.next().await?);
+    }
 }
 
 async fn restore(options: Options, backup: &Path) -> Result<Raft<Seats>, Cause> {
@@ -214,6 +233,22 @@ async fn a_backup_becomes_a_new_cluster() -> Result<(), Cause> {
     tokio::time::resume();
     let restored = restore(Options::new(1, [(1, "127.0.0.1:0")], dir.path().join("new")), &backup).await?;
     assert_eq!(guest_of(&restored.with_timeout(Duration::from_secs(60)), 7).await?.unwrap(), "Ada");
+    Ok(())
+}
+
+#[tokio::test]
+async fn existing_seats_reach_the_cache_of_a_new_server() -> Result<(), Cause> {
+    let dir = tempfile::tempdir()?;
+    let options = |id: u32| Options::new(id, [(id, "127.0.0.1:0")], dir.path().join(id.to_string()));
+    let guests = BTreeMap::from([(7, String::from("Ada"))]);
+    let first = adopt(options(1), Seats { guests: guests.clone() }).await?;
+    first.add_member(1, first.address().unwrap()).await?;
+    let second = raft_net_tcp::start(options(2).join("127.0.0.1:0"), Seats::default()).await?;
+    first.add_member(2, second.address().unwrap()).await?;
+
+    let (cache, mut cached) = watch::channel(BTreeMap::new());
+    tokio::spawn(publish_guests(second, cache));
+    tokio::time::timeout(Duration::from_secs(60), cached.wait_for(|cached| *cached == guests)).await??;
     Ok(())
 }
 

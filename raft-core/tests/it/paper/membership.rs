@@ -1,5 +1,7 @@
 //! §6 Cluster membership changes.
 
+use raft_core::storage::Incarnation;
+
 use super::*;
 
 /// Voters and outgoing voters of a server's configuration.

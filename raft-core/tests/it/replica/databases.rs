@@ -2,9 +2,10 @@
 
 use raft_core::error::{DatabaseError, Fault, StartError};
 use raft_core::message::Body;
+use raft_core::recovery::FormerMembership;
 use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::status::Notice;
-use raft_core::storage::{Incarnation, Snapshot, SnapshotMeta};
+use raft_core::storage::{Incarnation, LineageId, Snapshot, SnapshotMeta};
 use raft_core::{Digest, LogIndex, MemStorage, NodeId, Storage};
 use raft_typed::session::{DIRECT_PREFIX, OperationId, SessionCommand, session_id};
 use raft_typed::{OnDisk, decode, encode};
@@ -271,6 +272,16 @@ fn s12_a_reset_clears_the_database_for_good() {
     databases.servers.run_until(|servers| !servers[3].is_rejoining());
     databases.assert_complete();
     databases.power_failure(3, usize::MAX);
+    databases.assert_complete();
+}
+
+#[test]
+fn a9_a_reset_clears_no_database_of_another_cluster() {
+    let mut databases = Databases::new(None);
+    databases.insert(3);
+    let rejoin = Some(FormerMembership { lineage: LineageId(7), was_voter: true });
+    let started = databases.servers.try_start(4, None, (databases.servers.machine)(3), |config| config.rejoin = rejoin);
+    assert_eq!(started, Err(StartError::ForeignDatabase));
     databases.assert_complete();
 }
 
