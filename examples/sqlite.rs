@@ -88,8 +88,22 @@ fn check_importable(existing: &Connection) -> Result<(), Cause> {
     }
     let mut schema = existing.prepare("SELECT sql FROM sqlite_schema WHERE sql NOT NULL")?;
     for sql in schema.query_map([], |row| row.get::<_, String>(0))? {
-        if let Some(word) = find_keyword(&sql?, &["ROLLBACK", "DEFERRED"]) {
+        let sql = sql?;
+        if let Some(word) = find_keyword(&sql, &["ROLLBACK", "DEFERRED"]) {
             return Err(format!("{word} could fail a whole batch: remove it from the schema").into());
+        }
+        // The word may also be the name or the type of a column.
+        if let Some(word) = find_keyword(&sql, &Vec::from_iter(NONDETERMINISTIC.split_whitespace())) {
+            eprintln!("warning: statements fail if they call {word}, so pass such values as parameters: {sql}");
+        }
+    }
+    for table in existing.prepare(QUOTED_TABLES)?.query_map([], |row| row.get::<_, String>(0))? {
+        let table = table?;
+        // This fails for a table without rowids.
+        if let Ok(mut last) = existing.prepare(&format!("SELECT 1 FROM {table} WHERE rowid = ?"))
+            && last.exists([i64::MAX])?
+        {
+            return Err(format!("{table} has the highest rowid, after which SQLite chooses random ones").into());
         }
     }
     Ok(())
@@ -251,8 +265,8 @@ impl Database for Sqlite {
         metadata_rows: impl Iterator<Item = MetadataRow>,
     ) -> Result<(), Cause> {
         // The copy has a directory of its own, because a crash may leave it there together with its WAL.
-        drop(fs::remove_dir_all(self.dir.join("restore")));
-        let temporary = tempfile::Builder::new().prefix("restore").rand_bytes(0).tempdir_in(&self.dir)?;
+        drop(fs::remove_dir_all(self.dir.join("raft-restore")));
+        let temporary = tempfile::Builder::new().prefix("raft-restore").rand_bytes(0).tempdir_in(&self.dir)?;
         let path = &temporary.path().join("copy.db");
         io::copy(snapshot, &mut File::create(path)?)?;
         let copy = Connection::open(path)?;

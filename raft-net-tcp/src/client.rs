@@ -63,9 +63,10 @@ pub use typed::RaftClient;
 /// A client that sends encoded requests, one at a time. For an [`Application`](crate::Application), use [`RaftClient`].
 ///
 /// # Cancel safety
-/// You can drop the future of any method, as `tokio::select!` and `timeout` do, and continue to use the client. The
-/// waits of dropped requests add up, also among clones, so the client still leaves a silent server after
-/// [`attempt_max`](ClientOptions::attempt_max).
+/// You can drop the future of any method, as `tokio::select!` and `timeout` do, and continue to use the client. Commands
+/// and queries still leave a server that has responded to none of them for [`attempt_max`](ClientOptions::attempt_max),
+/// also if each uses a new clone. `statuses` and `members` wait for all servers, so limit them by the
+/// [`deadline`](ClientOptions::deadline) instead: they then return the responses that have arrived.
 ///
 /// Queries, statuses and backups are cancel safe. A dropped command or change has an
 /// [unknown outcome](ClientError::is_unknown): a second call is a second command.

@@ -107,6 +107,11 @@ impl Client {
     /// Sends the requests that begin the connection to `server`. Returns `None` if one of them fails.
     async fn set_up(&mut self, server: NodeId, timeout: Duration, mut deadline: Instant) -> Option<()> {
         let connection = self.connections.get_mut(&server)?;
+        // A dropped request may have opened it a while ago.
+        if !connection.is_open(Instant::now()).await {
+            return None;
+        }
+
         // A server keeps a token only for the connection on which it has arrived.
         if let Some(Token(token)) = &self.token {
             let response =

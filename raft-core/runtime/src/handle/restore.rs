@@ -256,7 +256,7 @@ fn write_state(storage: &mut impl Storage, meta: &SnapshotMeta, state: FrozenSta
 fn write_chunk(storage: &mut impl Storage, mut chunk: Box<SnapshotChunk>) -> Result<(), StorageError> {
     // The snapshot must have a hash if and only if the new storage chains its entries by hashes. If the source had
     // none, the chain continues from the *genesis*, the hash before the first entry.
-    let genesis = storage.digest(LogIndex(0))?;
+    let genesis = storage.digest(storage.first_index().prev())?;
     chunk.meta.digest = genesis.map(|genesis| chunk.meta.digest.unwrap_or(genesis));
 
     let index = chunk.meta.last_included_index;

@@ -389,6 +389,20 @@ async fn a_delete_keeps_the_foreign_database_of_a_cancelled_open() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a9_a_delete_keeps_a_database_that_another_group_has_filled_since() {
+    let host = virtual_network().start(1, &Disks::default()).await;
+    let file = SharedFile::default();
+    for id in [1, 2] {
+        *file.lock().unwrap() = File::default();
+        let raft = host.create(id, [(1, 1)], Table::on_disk(file.clone())).await.unwrap();
+        raft.with_timeout(PATIENCE).write(id).await.unwrap();
+        raft.shutdown().await.unwrap();
+    }
+    host.force_delete(1).await.unwrap();
+    assert_eq!(file.lock().unwrap().rows, [2]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn s12_only_one_of_two_groups_gets_a_shared_database() {
     let host = virtual_network().start(1, &Disks::default()).await;
     let file = SharedFile::default();

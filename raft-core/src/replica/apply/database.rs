@@ -121,6 +121,15 @@ impl StoredPosition {
     }
 }
 
+impl DatabaseContent {
+    /// Whether the data come from the log with this [incarnation](Storage::incarnation).
+    #[must_use]
+    pub fn is_from(&self, log: Incarnation) -> bool {
+        let Self::Replicated(position) = self else { return false };
+        StoredPosition::from_bytes(position).is_some_and(|position| position.incarnation == log)
+    }
+}
+
 /// Brings the state machine to the newest state that this server has stored, and returns its position. Also returns the
 /// size of the snapshot in bytes if that was restored, and otherwise 0.
 pub(crate) fn load_state<S: Storage, M: StateMachine>(

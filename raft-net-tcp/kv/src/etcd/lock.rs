@@ -34,8 +34,9 @@ use crate::local::{Consistency, LocalError, LocalStore, unexpected_reply};
 struct Candidacy {
     store: LocalStore,
     record: KeyRecord,
-    /// Whether a client may have been told that this key holds the lock. The key must then stay.
-    may_hold_lock: bool,
+    /// The last older key for which the candidate has waited.
+    predecessor: Option<KeyRecord>,
+    has_won: bool,
 }
 
 impl Handler {
@@ -76,7 +77,7 @@ impl Handler {
         if !has_own_key {
             return Err(Status::unknown("mutex: session is expired"));
         }
-        candidacy.may_hold_lock = true;
+        candidacy.has_won = true;
         Ok(CampaignResponse {
             header: self.header(current.revision),
             leader: Some(LeaderKey { name, key, rev: signed(create_revision), lease }),
@@ -174,9 +175,7 @@ impl Handler {
             _ => None,
         };
         let record = own.ok_or_else(unexpected_reply)?;
-        // If the key existed already, an earlier call with this lease may have won.
-        let may_hold_lock = record.meta.create_revision < record.meta.mod_revision;
-        Ok(Candidacy { store: LocalStore::clone(&self.store), record, may_hold_lock })
+        Ok(Candidacy { store: LocalStore::clone(&self.store), record, predecessor: None, has_won: false })
     }
 
     /// Waits until all keys of the `queue` are deleted that are older than that of the candidate.
@@ -190,8 +189,8 @@ impl Handler {
             let mut page = self.read_range(predecessor.clone(), Consistency::Local).await?;
             self.memory.release();
             let Some(record) = page.records.pop() else { return Ok(()) };
-            candidacy.may_hold_lock = false;
             let keys = KeyRange::key(&record.key.canonical);
+            candidacy.predecessor = Some(record);
             let from = page.revision.saturating_add(1);
             let (mut watcher, _) =
                 store.watch(keys, Some(from.into()), EventDetail::Keys, EventFilter::default()).await?;
@@ -216,13 +215,20 @@ impl Handler {
 
 impl Drop for Candidacy {
     fn drop(&mut self) {
-        if self.may_hold_lock {
+        if self.has_won {
             return;
         }
         let KeyRecord { key, meta, .. } = self.record.clone();
         // A later call with the same lease may have written the key again, and still needs it.
         let is_unchanged = Condition::new(&key.canonical, Comparison::Equal, Field::ModRevision(meta.mod_revision));
-        let operations = Operation::branch(vec![is_unchanged], vec![Operation::Delete { key }], Vec::new());
+        let mut conditions = vec![is_unchanged];
+        // An earlier call has created the key, and may have won. Only an older key rules that out.
+        if meta.create_revision < meta.mod_revision {
+            let Some(older) = &self.predecessor else { return };
+            let created = Field::CreateRevision(older.meta.create_revision);
+            conditions.push(Condition::new(&older.key.canonical, Comparison::Equal, created));
+        }
+        let operations = Operation::branch(conditions, vec![Operation::Delete { key }], Vec::new());
         let store = self.store.clone();
         // The call may have ended because the server stops. The guard delays that for the delete.
         let stop = store.inbox.stop_guard();

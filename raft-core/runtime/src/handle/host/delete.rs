@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use raft_core::GroupId;
 use raft_core::error::{DatabaseError, StartError};
-use raft_core::machine::DatabaseContent;
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 use tracing::info;
@@ -156,8 +155,8 @@ impl LastOpen {
         let mut machine = self.factory.machine();
         // A state in memory has nothing to clear.
         let Some(database) = machine.durable() else { return Ok(()) };
-        // A repeated delete may find data that the application has put there since.
-        if database.open()? != DatabaseContent::Unreplicated {
+        // The application may have put other data at this path since the group has run.
+        if database.open()?.is_from(*lock(&self.shared.incarnation)) {
             database.clear()?;
         }
         database.flush()
