@@ -123,7 +123,7 @@ fn d16_a_backup_is_restored_into_an_empty_directory() {
 
     // As if the restore had been killed just before its end.
     fs::write(volume.join("restoring"), "").unwrap();
-    run_program(&mut cluster.server_command(1), "").code(1).logs("restore the backup again");
+    run_program(&mut cluster.server_command(1), "").code(1).logs("was interrupted: repeat it");
     restore(&cluster, &backup).code(0);
     cluster.start_server(1);
     assert_eq!(cluster.client(1, &["get", "1"]).ok()["result"], "42");

@@ -168,11 +168,11 @@ impl<H: TransportHarness> Traffic<H> {
                 let check = format!("field `to` of a message that server {receiver} has received");
                 Violation::new(Clause::Unaltered, check, sent.to, message.to)
             }
-            Some(sent) => {
+            Some(sent) if sent.from != message.from => {
                 let check = format!("field `from` of a message that server {receiver} has received");
                 Violation::new(Clause::Identified, check, sent.from, message.from)
             }
-            None => {
+            _ => {
                 let check = format!("message that server {receiver} has received");
                 Violation::new(Clause::Unaltered, check, "one that was sent", format_args!("{message:?}"))
             }

@@ -12,6 +12,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, Entries, Heartbeat, HeartbeatResponse};
+use raft_core::storage::Incarnation;
 use raft_core::{LogIndex, Message, NodeId, Term};
 use raft_net_tcp::Options;
 use raft_net_tcp::internals::frame::{self, FrameKind, FrameReader};
@@ -55,12 +56,12 @@ impl FakePeer {
     }
 
     /// The server answers a message with other settings by a greeting.
-    fn ask_for_settings(&mut self) -> u64 {
+    fn ask_for_greeting(&mut self) -> Message {
         self.send(self.id, Body::TimeoutNow);
         let begun = Instant::now();
         loop {
             if let Some(greeting) = self.receive_all().first() {
-                return greeting.settings;
+                return greeting.clone();
             }
             assert!(begun.elapsed() < PATIENCE, "no greeting from the server");
         }
@@ -106,6 +107,7 @@ impl FakePeer {
 struct TcpHarness {
     _server: Running,
     settings: u64,
+    incarnation: Incarnation,
     peers: BTreeMap<NodeId, FakePeer>,
     begun: Instant,
     requests: Vec<Message>,
@@ -122,9 +124,10 @@ impl TcpHarness {
         let _server = Running::start(options, Disk::default(), &Log::default());
         let address = _server.tcp.local_address().unwrap();
         let mut peers: BTreeMap<_, _> = [LEADER, OTHER].map(|id| (id, FakePeer::connect(id, address))).into();
-        let settings = peers.get_mut(&LEADER).unwrap().ask_for_settings();
+        let Message { settings, from_incarnation: incarnation, .. } =
+            peers.get_mut(&LEADER).unwrap().ask_for_greeting();
         peers.values_mut().for_each(|peer| peer.settings = settings);
-        let mut harness = Self { _server, peers, settings, begun: Instant::now(), requests: Vec::new() };
+        let mut harness = Self { _server, peers, settings, incarnation, begun: Instant::now(), requests: Vec::new() };
         // Server 1 must follow server 2 first.
         harness.request(LEADER, LEADER, Body::Heartbeat(Heartbeat { leader_commit: LogIndex(0), round: 0 }));
         while harness.receive().is_empty() {
@@ -191,7 +194,8 @@ impl TransportHarness for TcpHarness {
             rejection(LogIndex(number))
         };
         if from == SERVER {
-            return Message { settings: self.settings, ..Message::new(from, to, TERM, response) };
+            let message = Message::new(from, to, TERM, response);
+            return Message { settings: self.settings, from_incarnation: self.incarnation, ..message };
         }
         let term = if from == LEADER { TERM } else { OLD_TERM };
         Message { settings: self.settings, ..Message::new(from, to, term, request_for(&response)) }

@@ -4,6 +4,8 @@ use std::time::Instant;
 
 use tokio::time::sleep;
 
+use rustix::process::Signal;
+
 use super::*;
 
 const LOCK: &str = "/v3lockpb.Lock/Lock";
@@ -56,7 +58,7 @@ async fn k4_a_lease_has_its_whole_time_again_after_its_leader_freezes() {
     let request = LeaseTimeToLiveRequest { id: etcd.grant(600).await, keys: false };
     // This entry uses up a part of the time.
     etcd.put("k", "v").await;
-    cluster.servers.server(leader).signal(rustix::process::Signal::STOP);
+    cluster.servers.server(leader).signal(Signal::STOP);
     let remaining = async || etcd.0.call::<LeaseTimeToLiveResponse>(TIME_TO_LIVE, &request).await;
     in_time(async { while !remaining().await.is_ok_and(|lease| lease.ttl == 600) {} }).await;
 }

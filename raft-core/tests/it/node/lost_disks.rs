@@ -7,7 +7,7 @@ use raft_core::status::{Notice, RoleName};
 use raft_core::storage::Incarnation;
 use raft_core::{Action, Config, Configuration, Event, LogIndex, Message, NodeId, Term};
 
-use crate::support::cluster::{Cluster, all_entries, change, configurations, elected, started, storage, storage_on};
+use crate::support::cluster::{Cluster, all_entries, change, configurations, elected, started, storage_on};
 use crate::support::messages::{
     accepted, append_entries, from_disk, heartbeat_response, message, pre_vote_response, request_vote, sent_to, vote,
 };

@@ -255,8 +255,10 @@ fn v1_an_old_release_that_receives_the_activation_stops_and_keeps_its_files() {
     for has_snapshot in [false, true] {
         let mut servers = upgraded(&[1, 2, 3]);
         servers.run(20);
+        servers.is_lost = |message| message.to.0 == 3 && matches!(message.body, Body::AppendEntries(_));
+        assert_eq!(servers.call(1, ACTIVATE), Outcome::Done);
         let storage = servers.stop(3);
-        assert_eq!(servers.call(1, ACTIVATE), Outcome::Done, "the report of server 3 is still valid");
+        servers.is_lost = |_| false;
         servers.write(1, &[2]);
         if has_snapshot {
             servers.running.values_mut().for_each(|server| server.create_snapshot());

@@ -7,7 +7,7 @@ use raft_core::storage::Incarnation;
 use raft_core::{Config, NodeId};
 
 use super::notation::number;
-use crate::support::cluster::{Cluster, storage, storage_on};
+use crate::support::cluster::{Cluster, storage_on};
 
 pub struct Setup {
     nodes: u32,
