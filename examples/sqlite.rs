@@ -73,7 +73,8 @@ async fn serve() -> Result<(), Cause> {
 
 /// Makes the existing database in `dir` the state of a new cluster.
 async fn import(options: Options, dir: String) -> Result<(), Cause> {
-    check_importable(&open_reader(dir.as_ref())?)?;
+    // A read-only connection could not roll back the journal that an interrupted import may have left.
+    check_importable(&Connection::open_with_flags(format!("{dir}/data.db"), OpenFlags::SQLITE_OPEN_READ_WRITE)?)?;
     options.import(OnDisk::new(move || Sqlite::open(dir.as_ref())), &[]).await?;
     println!("imported: start this server, and add the others");
     Ok(())

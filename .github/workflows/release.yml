@@ -22,10 +22,11 @@ jobs:
       - run: cargo build --locked --release --features etcd --bin raftkv
       - name: Check that the tag names the version of the program
         run: test "$(target/release/raftkv --version)" = "raftkv ${GITHUB_REF_NAME#v}"
-      - name: Pack the program and its licences
+      - name: Pack the program, its licences and the files that deploy it
         run: |
           name=raftkv-$GITHUB_REF_NAME-$(uname -m)-linux
           install -D -t "$name" target/release/raftkv LICENSE-APACHE LICENSE-MIT
+          install -D -m 644 -t "$name/docs/deploy" docs/deploy/*
           tar czf "$name.tar.gz" "$name"
       - uses: actions/upload-artifact@v4
         with:

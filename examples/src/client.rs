@@ -1,5 +1,6 @@
 //! `raftkv client`: runs one command, a script from a pipe, or a prompt.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -25,6 +26,11 @@ pub mod watchdog;
 #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 #[command(subcommand_value_name = "TOOL", subcommand_help_heading = "Tools")]
 pub struct ClientArgs {
+    /// Take the servers, the name of the cluster and the certificate from the TOML file of a server
+    ///
+    /// The command line and the environment take precedence
+    #[arg(long, value_name = "FILE", help_heading = "Cluster", hide_short_help = true)]
+    config: Option<PathBuf>,
     #[command(flatten)]
     shared: SharedArgs,
     /// Send the commands to this group of an embedded host. status, members, backup and the other commands for operators work with any

@@ -122,7 +122,8 @@ pub fn run(args: &DemoArgs) -> Result<(), String> {
             &mut client,
             &processes,
         )) {
-            Some(Exit::Ok) => {}
+            // The demo stops servers and cuts links on purpose.
+            Some(Exit::Ok | Exit::Degraded) => {}
             Some(_) => failures = failures.saturating_add(1),
             None => break,
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_core::config::SharedSettings;
-use raft_core::error::{Mismatch, StartError};
+use raft_core::error::{Fault, Mismatch, StartError, StorageError};
 use raft_core::status::Status;
 use raft_kv::KvMachine;
 use raft_kv::log::OpenError;
@@ -69,8 +69,8 @@ pub struct ServerArgs {
     pub(crate) advertise: Option<String>,
     /// Join an existing cluster instead of creating a new one
     ///
-    /// The server waits until a client adds it (add ID 127.0.0.1:PORT). Needed at the first start of a new server, and of one that has
-    /// lost its files
+    /// An empty server then never creates a cluster by itself, so the option can always stay on. Create a new cluster
+    /// with `raftkv client init`, or add a new server with `raftkv client add ID HOST:PORT`
     #[arg(long, help_heading = "Cluster")]
     pub(crate) join: bool,
     /// This server takes over the leadership once it has been ready for 5 s. Use the same id on all servers [default: none]
@@ -267,7 +267,11 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     let result = tokio::select! {
         () = stop => server.raft.shutdown().await,
         error = server.raft.closed() => Err(error),
-        () = name_options(args, &server).instrument(span.clone()) => Ok(()),
+        // Only a new start finds out what has reached the disk (fault D3), and a supervisor restarts only a process
+        // that exits. There is no shutdown, because it could wait for the failed disk.
+        cause = watch_status(args, &server).instrument(span.clone()) => {
+            return Err(format!("exiting after a failed write: {cause}. Check the disk, and start the server again"));
+        }
     };
     match result {
         // A service manager should not start it again.
@@ -280,20 +284,28 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     }
 }
 
-/// Logs once which options are the likely cause of a problem in the status. Never returns.
-async fn name_options(args: &ServerArgs, server: &Server) {
+/// Logs once which options are the likely cause of a problem in the status. Returns only after a failed write or sync,
+/// with its cause. After any other halt, the server keeps running to report its status.
+async fn watch_status(args: &ServerArgs, server: &Server) -> String {
     let mut status = server.raft.status();
     let mut logged = BTreeSet::new();
-    while status.changed().await.is_ok() {
-        for hint in status.borrow_and_update().iter().flat_map(|status| option_hints(args, status)) {
-            if logged.insert(hint.clone()) {
-                error!("{hint}");
+    loop {
+        if let Some(status) = status.borrow_and_update().as_ref() {
+            if let Some(Fault::Storage(StorageError::Poisoned { what })) = &status.fault {
+                return what.clone();
+            }
+            for hint in option_hints(args, status) {
+                if logged.insert(hint.clone()) {
+                    error!("{hint}");
+                }
             }
         }
         // The status of a busy server changes all the time.
         sleep(Duration::from_millis(200)).await;
+        if status.changed().await.is_err() {
+            return std::future::pending().await;
+        }
     }
-    std::future::pending().await
 }
 
 fn option_hints(args: &ServerArgs, status: &Status) -> Vec<String> {
@@ -341,7 +353,9 @@ fn explain(args: &ServerArgs, error: &ServerError) -> String {
 
 fn explain_tcp(error: &TcpError) -> String {
     match error {
-        TcpError::OtherServerMayRun { id, .. } => format!("{error}: add {id} to --assume-stopped ID,ID"),
+        TcpError::OtherServerMayRun { id, .. } | TcpError::OtherServerUnlisted { id } => {
+            format!("{error}: add {id} to --assume-stopped ID,ID")
+        }
         TcpError::Exposed { .. } => format!("{error} (use --tls, or add --insecure)"),
         TcpError::OtherCertificate { .. } => format!("--tls: {error}"),
         _ => error.to_string(),

@@ -198,9 +198,10 @@ pub mod error {
     pub use crate::traits::snapshot_stream::SnapshotError;
     pub use crate::types::entry::skip::MachinePanic;
     pub use crate::types::error::{
-        ConfigError, DatabaseError, DecodeError, Fault, Mismatch, Obstacle, PeerFault, Refusal, RestoreError,
-        StartError, StorageError, UnreadableEntry, UnsupportedVersion,
+        ConfigError, DatabaseError, DecodeError, Fault, Mismatch, Obstacle, PeerFault, Refusal, RejoinDelay,
+        RestoreError, StartError, StorageError, UnreadableEntry, UnsupportedVersion,
     };
+    pub use crate::types::init::InitError;
 }
 
 /// The types that an implementation of [`StateMachine`] uses.
@@ -216,6 +217,7 @@ pub mod machine {
 
 /// The contents of a [`Message`], and the id of a read.
 pub mod message {
+    pub use crate::types::init::EmptyServer;
     pub use crate::types::message::cluster_request::ClusterMessage;
     pub use crate::types::message::{
         AppendEntries, AppendEntriesResponse, Body, Forward, ForwardResponse, Greeting, Heartbeat, HeartbeatResponse,

@@ -132,7 +132,7 @@ pub enum RecoveryError {
         /// The storage.
         place: String,
     },
-    /// This server needs a reset, but is no longer a member. The rejoin after a reset would undo its removal.
+    /// This server needs a reset, but is no longer a member. It could not rejoin, so it keeps its files.
     #[error(
         "{what}, and this server is no longer a member. To use it again, delete {place}, and let it join the cluster"
     )]

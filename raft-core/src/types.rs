@@ -18,6 +18,7 @@ pub(crate) mod config;
 pub(crate) mod entry;
 pub(crate) mod error;
 pub(crate) mod event;
+pub(crate) mod init;
 pub(crate) mod log_time;
 pub(crate) mod member;
 pub(crate) mod message;

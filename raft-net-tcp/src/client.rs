@@ -43,6 +43,7 @@ mod cached_connection;
 pub(crate) mod connection;
 mod dropped;
 mod error;
+mod init;
 mod leader_search;
 mod members;
 mod options;

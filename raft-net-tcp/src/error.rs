@@ -91,7 +91,8 @@ pub enum TcpError {
     },
     #[error(
         "server {id} responds, so the cluster is not lost: it is at {address}, which is listed, or recorded in the data. Stop \
-         it only if it has lost its files, or if you give up its cluster. `raftkv chain verify` checks a backup without a restore"
+         it only if it has lost its files, or if you give up its cluster. An import also needs the other servers \
+         stopped. `raftkv chain verify` checks a backup without a restore"
     )]
     /// Another server responds. A forced recovery and a restore are only for a cluster that is lost.
     OtherServerRuns {
@@ -99,6 +100,15 @@ pub enum TcpError {
         id: NodeId,
         /// Where it responds.
         address: String,
+    },
+    /// Neither the options nor the files have the address of a member, so it is unknown whether it runs.
+    #[error(
+        "server {id} is a member without a known address, so it may still run. List it, or make sure that it is shut \
+         down, and then assume that it is stopped"
+    )]
+    OtherServerUnlisted {
+        /// The other server.
+        id: NodeId,
     },
     #[error(
         "server {id} cannot be reached at {address} ({cause}), so it may still run. Make sure that it is shut down or \

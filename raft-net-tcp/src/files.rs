@@ -227,8 +227,8 @@ impl OpenStorage for BlockFiles {
         repair::former_membership(log.disk())
     }
 
-    fn rejoined(&mut self, former: FormerMembership) -> Result<(), Cause> {
-        Ok(repair::rejoined(&self.group_dir(), former)?)
+    fn store_former_membership(&mut self, former: Option<FormerMembership>) -> Result<(), Cause> {
+        Ok(repair::store_former_membership(&self.group_dir(), former)?)
     }
 
     fn begin_restore(&mut self, context: &StorageContext) -> Result<Self::Storage, Cause> {

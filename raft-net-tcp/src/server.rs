@@ -3,8 +3,8 @@
 //! A *host* runs the Raft groups of one server, and all of them share one port. This file opens that port, decides
 //! after each handshake who serves the connection, and implements the transport that the host's event loop calls.
 //!
-//! The connections to servers run on the thread of the event loop. Those of clients move to the client thread after
-//! their handshake, so that they do not delay heartbeats:
+//! The client thread accepts all connections and runs their handshakes, so that clients do not delay heartbeats. The
+//! connections of servers then move to the thread of the event loop, which also dials:
 //!
 //! ```text
 //!   listener.rs ── handshake ──┬── a server ──> peers.rs:   one task reads ──> HostInbox::receive
@@ -27,10 +27,12 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use raft_core::config::PeerAddress;
+use raft_core::storage::Incarnation;
 use raft_core::{GroupId, Message, NodeId, Transport};
 use raft_kv::log::ClusterId;
 use raft_runtime::{Cause, Error, HostInbox, HostTransport, Inbox, OneGroup, StatusWatch};
 use tokio::net::TcpStream;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -40,21 +42,22 @@ use crate::error::TcpError;
 use crate::identity::CertificateOwner;
 use crate::link::Link;
 use crate::sync::lock;
-use crate::tls::{self, PeerCertificate};
+use crate::tls;
 use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 use crate::wire::handshake::{
-    self, ClientIdentity, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, Lane, PeerIdentity, Role,
-    ServerConnection,
+    self, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, Lane, PeerIdentity, Role, ServerConnection,
 };
 use crate::wire::protocol::CloseReason;
 use crate::wire::status::ServerStatus;
 
 mod accepted_socket;
+mod address_checks;
 mod anonymous;
 mod backlog;
 mod clients;
 mod connection;
 mod dialing;
+mod init;
 mod listener;
 pub(crate) mod log_limit;
 mod open_connections;
@@ -131,13 +134,13 @@ struct GroupEndpoint {
     policy: HandshakePolicy,
 }
 
-/// The other side of a connection whose hello is accepted.
-enum Admitted {
-    /// Another server. The lane tells which of its two connections this is: the main or the control one.
-    Server(NodeId, Lane),
-    /// A server that only asks which process listens here (`dialing.rs`).
-    Probe,
-    Client(ClientIdentity, GroupEndpoint),
+/// A connection of another server on its way to the event loop. Its hello is valid, and has no response yet.
+struct IncomingPeer {
+    lane: Lane,
+    connection: ServerConnection,
+    response: Hello,
+    /// Returns the result to the listener, which logs failures.
+    done: oneshot::Sender<Result<(), HandshakeError>>,
 }
 
 /// The transport that the event loop owns. Dropping it closes the port and all connections.
@@ -194,8 +197,7 @@ impl Tcp {
         let endpoint = Endpoint { tcp: self.0.clone(), host, policy };
 
         spawn_local(endpoint.clone().maintain_peers());
-        let accepted = endpoint.clone();
-        let accepting = spawn_local(listener.accept(move |socket| accepted.clone().identify(socket)));
+        let accepting = spawn_local(endpoint.clone().accept(listener));
         spawn_local(log_address(address, endpoint.host.groups()));
         Ok(TcpTransport { accepting, endpoint, dialing: BTreeMap::new() })
     }
@@ -301,26 +303,50 @@ impl Tcp {
 }
 
 impl Endpoint {
-    /// Receives the hello of a new connection, and starts the task that serves it.
-    async fn identify(self, socket: TcpStream) -> Result<(), HandshakeError> {
+    /// Runs the listener on the client thread, and takes over the connections of servers. Aborting this task closes the
+    /// port.
+    async fn accept(self, listener: Listener) {
+        // Further connections wait in the tasks of their handshakes, whose number is limited.
+        let (event_loop, mut incoming) = mpsc::channel(1);
+        let endpoint = self.clone();
+        self.host.spawn(async move || {
+            let sender = event_loop.clone();
+            tokio::select! {
+                () = listener.accept(move |socket| endpoint.clone().identify(socket, sender.clone())) => {}
+                () = event_loop.closed() => {}
+            }
+        });
+        while let Some(IncomingPeer { lane, connection, response, done }) = incoming.recv().await {
+            drop(done.send(self.accept_peer(lane, connection, response).await));
+        }
+    }
+
+    /// Receives the hello of a new connection, and passes the connection to the task that serves it.
+    async fn identify(self, socket: TcpStream, event_loop: mpsc::Sender<IncomingPeer>) -> Result<(), HandshakeError> {
         let ip = anonymous::client_ip(socket.peer_addr()?.ip());
         let (mut socket, certificate) = tls::accept(self.tcp.options.tls.as_ref(), socket).await?;
         let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
         let hello = handshake::receive_hello(&mut socket, &mut frames).await?;
         let response = hello.response(self.policy.this, self.policy.process);
 
-        match self.admit(&hello, certificate) {
-            Ok(Admitted::Server(server, lane)) => {
-                handshake::send(&mut socket, FrameKind::Hello, &response).await?;
+        match self.policy.admit(&hello, certificate) {
+            Ok(PeerIdentity::Server(server, lane)) => {
                 // Only the dialer measures the round trip.
                 let round_trip = Duration::ZERO;
-                let handshake::Hello { process, version, .. } = hello;
-                // Dropping the handle lets the reading task run on its own.
-                drop(self.serve_peer(lane, ServerConnection { socket, frames, server, process, version, round_trip }));
+                let Hello { process, version, .. } = hello;
+                let connection = ServerConnection { socket, frames, server, process, version, round_trip };
+                let (done, result) = oneshot::channel();
+                // Both channels fail only while this server stops.
+                drop(event_loop.send(IncomingPeer { lane, connection, response, done }).await);
+                return result.await.unwrap_or(Ok(()));
             }
             // Our hello names this process, which is all that a probe asks for.
-            Ok(Admitted::Probe) => handshake::send(&mut socket, FrameKind::Hello, &response).await?,
-            Ok(Admitted::Client(client, group)) => {
+            Ok(PeerIdentity::Probe) => handshake::send(&mut socket, FrameKind::Hello, &response).await?,
+            Ok(PeerIdentity::Client(client)) => {
+                let group = match self.group(hello.group) {
+                    Ok(group) => group,
+                    Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
+                };
                 // The client cannot reach `server` itself, and asks this one to relay its bytes.
                 if let Role::Tunnel(server) = hello.role {
                     return group.open_tunnel(client, server, socket, hello).await;
@@ -337,16 +363,24 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Checks the identity in a hello, and that this server has room for that server, or has the group of that client.
-    fn admit(&self, hello: &Hello, certificate: Option<PeerCertificate>) -> Result<Admitted, HandshakeRefusal> {
-        let has_room =
-            |server, lane| lock(&self.tcp.peers).has_room_for(ProcessId { server, number: hello.process }, lane);
-        match self.policy.admit(hello, certificate)? {
-            PeerIdentity::Server(server, lane) if has_room(server, lane) => Ok(Admitted::Server(server, lane)),
-            PeerIdentity::Probe => Ok(Admitted::Probe),
-            PeerIdentity::Server(..) => Err(HandshakeRefusal::TooManyConnections),
-            PeerIdentity::Client(client) => Ok(Admitted::Client(client, self.group(hello.group)?)),
+    /// Completes the handshake of a server on the event loop, if there is room for it. This does not wait for the other
+    /// side, because the response fits into the buffer of a new socket.
+    async fn accept_peer(
+        &self,
+        lane: Lane,
+        mut connection: ServerConnection,
+        response: Hello,
+    ) -> Result<(), HandshakeError> {
+        tls::move_to_this_thread(&mut connection.socket);
+        let process = ProcessId { server: connection.server, number: connection.process };
+        let has_room = lock(&self.tcp.peers).has_room_for(process, lane);
+        if !has_room {
+            return handshake::refuse(&mut connection.socket, HandshakeRefusal::TooManyConnections).await;
         }
+        handshake::send(&mut connection.socket, FrameKind::Hello, &response).await?;
+        // Dropping the handle lets the reading task run on its own.
+        drop(self.serve_peer(lane, connection));
+        Ok(())
     }
 
     /// Returns the endpoint of the group that a client has named, if that group can serve clients now.
@@ -369,7 +403,8 @@ impl Endpoint {
     }
 
     /// Does the work on the connections to servers that the event loop does not trigger. It continues to send when a
-    /// full socket accepts more bytes or a delayed message is due, and it sends pings and checks the timeouts.
+    /// full socket accepts more bytes or a delayed message is due, and it sends pings and checks the timeouts. It also
+    /// starts the checks of addresses.
     async fn maintain_peers(self) {
         let mut timer = pin!(sleep(Duration::ZERO));
         let mut next_check = Instant::now();
@@ -378,6 +413,9 @@ impl Endpoint {
                 let mut peers = lock(&self.tcp.peers);
                 let now = Instant::now();
                 peers.waker.clone_from(context.waker());
+                while let Some((peer, address)) = peers.checks.next_unstarted() {
+                    spawn_local(self.clone().check_address(peer, address));
+                }
                 if now >= next_check {
                     peers.keep_alive(now);
                     next_check = now + CHECK_INTERVAL;
@@ -449,6 +487,10 @@ impl HostTransport for TcpTransport {
         let mut connections = lock(&self.endpoint.tcp.peers);
         connections.set_addresses(group, peers);
         connections.set_wanted(self.dialing.keys().map(|(peer, _)| *peer).collect());
+    }
+
+    fn confirm_address(&mut self, group: GroupId, peer: NodeId, disk: Incarnation) -> bool {
+        lock(&self.endpoint.tcp.peers).confirm_address(group, peer, disk)
     }
 
     /// Returns the address of this server if the configuration does not have it: the configured one with port 0

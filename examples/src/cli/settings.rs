@@ -1,4 +1,4 @@
-//! Options from three sources: the command line, then the environment, then a file. Only `server` has the file.
+//! Options from three sources: the command line, then the environment, then the file of a server.
 //!
 //! The option `--data-dir` is also the environment variable `RAFT_DATA_DIR`, and `data-dir` in the TOML file of `--config`.
 
@@ -23,7 +23,7 @@ pub(super) fn with_server_variables(server: Command) -> Command {
 /// Lets the options for the cluster and for security come from the environment.
 pub(super) fn with_client_variables(client: Command) -> Command {
     client.mut_args(|arg| match arg.get_id().as_str() {
-        "peers" | "servers" | "base_port" | "cluster" | "group" | "tls" | "tls_key" | "tls_ca" | "user" => {
+        "config" | "peers" | "servers" | "base_port" | "cluster" | "group" | "tls" | "tls_key" | "tls_ca" | "user" => {
             with_variable(arg)
         }
         _ => arg,
@@ -35,12 +35,16 @@ pub(super) fn resolve(mut root: Command, arguments: &[OsString]) -> Result<Comma
     // The id of a server may still be missing, because it is in the file.
     let Ok(found) = root.clone().ignore_errors(true).try_get_matches_from(arguments) else { return Ok(root) };
     let (path, found) = innermost(&found);
-    if let Some(server) = root.find_subcommand_mut("server")
-        && path == "server"
+    if matches!(path.as_str(), "server" | "client")
+        && let Some(command) = root.find_subcommand_mut(&path)
         && let Some(file) = found.get_one::<PathBuf>("config")
     {
         let invalid = |error| clap::Error::raw(ErrorKind::InvalidValue, format!("{}: {error}\n", file.display()));
-        *server = with_file(server.clone(), file).map_err(invalid)?;
+        *command = with_file(command.clone(), file).map_err(invalid)?;
+        // The key of the server does not fit a client's own certificate.
+        if path == "client" && found.contains_id("tls") {
+            *command = command.clone().mut_arg("tls_key", |key| key.default_value(None));
+        }
     }
     if matches!(path.as_str(), "server" | "client" | "client bench")
         && names_local_cluster(found)
@@ -70,16 +74,21 @@ fn names_local_cluster(matches: &ArgMatches) -> bool {
     !is_typed("peers") && (is_typed("servers") || is_typed("base_port"))
 }
 
-/// Settings from a file become the defaults of the options.
+/// Settings from a file become the defaults of the options. A client skips those that only a server has.
 fn with_file(mut command: Command, file: &Path) -> Result<Command, String> {
     let settings: Table = std::fs::read_to_string(file)
         .map_err(|error| error.to_string())?
         .parse()
         .map_err(|error: toml::de::Error| error.to_string())?;
+    let server = ServerArgs::command();
     for (name, value) in settings {
         let id = name.replace('-', "_");
-        if !command.get_arguments().any(|arg| arg.get_id() == id.as_str()) {
-            return Err(format!("there is no option {name}: --help lists them"));
+        let has_option = |command: &Command| command.get_arguments().any(|arg| arg.get_id() == id.as_str());
+        if !has_option(&server) {
+            return Err(format!("there is no option {name}: `raftkv server --help` lists them"));
+        }
+        if !has_option(&command) {
+            continue;
         }
         let values = match value {
             Value::Array(values) => values.iter().map(text).collect(),

@@ -79,6 +79,8 @@ pub enum ClientCommand {
     Lock(LockCommand),
     /// `status`
     Status,
+    /// `init`
+    Init,
     /// `members`
     Members,
     /// `add <id> <host:port>`
@@ -132,7 +134,7 @@ pub enum UsageError {
 }
 
 /// The names of all commands, for tab completion.
-pub const NAMES: [&str; 30] = [
+pub const NAMES: [&str; 31] = [
     "get",
     "put",
     "del",
@@ -145,6 +147,7 @@ pub const NAMES: [&str; 30] = [
     "lease",
     "lock",
     "status",
+    "init",
     "members",
     "add",
     "promote",
@@ -199,7 +202,8 @@ lease renew|revoke|show <id>, lease list
 lock <name> -- <command>    wait for a lock, run a program, and release the lock. The program finds a fencing
                             token in $RAFT_LOCK_TOKEN, and is stopped before the lock can be lost
   --ttl <time>              before the --: the lock of a failed client is free after this time (default: 10s)
-status                      show the role, term and log of each server
+status                      show each server, and whether all is well
+init                        create the cluster, once all its servers run with --join; safe to repeat
 members                     list the members of the cluster
 add <id> <host:port>        add a server to the cluster; start it first with `raftkv server <id> --join`
                             with the word learner at the end, it receives all data but does not vote
@@ -250,6 +254,7 @@ impl ClientCommand {
             "lease" => all_of(rest, leases::LEASE_USAGE, leases::lease),
             "lock" => leases::lock(Arguments::new(rest, leases::LOCK_USAGE)).map(Self::Lock),
             "status" => without_arguments(rest, Self::Status),
+            "init" => without_arguments(rest, Self::Init),
             "members" => without_arguments(rest, Self::Members),
             "add" => add(rest),
             "promote" => one_id(rest, "promote").map(Self::Promote),
@@ -322,6 +327,7 @@ impl ClientCommand {
             Self::Lease(_) => "lease",
             Self::Lock(_) => "lock",
             Self::Status => "status",
+            Self::Init => "init",
             Self::Members => "members",
             Self::Add(..) | Self::AddLearner(..) => "add",
             Self::Promote(_) => "promote",

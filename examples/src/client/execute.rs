@@ -76,6 +76,8 @@ pub enum Exit {
     Unreachable,
     /// Timed out: the command may have been executed.
     Unknown,
+    /// `status` has found a problem in a cluster that still works.
+    Degraded,
     /// The program of `lock` has failed with this code.
     Program(u8),
 }
@@ -88,6 +90,7 @@ impl From<Exit> for ExitCode {
             Exit::Usage => 2,
             Exit::Unreachable => 3,
             Exit::Unknown => 4,
+            Exit::Degraded => 5,
             Exit::Program(code) => code,
         })
     }
@@ -167,6 +170,7 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandR
         ClientCommand::Lease(command) => leases::lease(client, *command).await?,
         ClientCommand::Users(_, command) => users::run(client, name, command).await?,
         ClientCommand::Status => status::status(client).await,
+        ClientCommand::Init => init(client).await?,
         ClientCommand::Members => members(client.cluster().members().await?),
         ClientCommand::Add(id, address) => {
             listed(name, &client.cluster().operator().add_member(*id, address).await?, true)
@@ -242,6 +246,12 @@ impl CommandOutput {
         self.answered_by = Some((answer.server, answer.index.0));
         self
     }
+}
+
+async fn init(client: &mut KvClient) -> CommandResult {
+    let is_created = client.cluster().operator().init().await?;
+    let text = if is_created { "created the cluster" } else { "the cluster exists already; nothing was changed" };
+    Ok(CommandOutput::ok("init", text.into(), json!({"created": is_created})))
 }
 
 async fn backup(client: &mut KvClient, path: &str) -> CommandResult {

@@ -168,4 +168,5 @@ const DETAILS: &str = "\
 The options for the cluster and for security can also be set in the environment: RAFT_PEERS is --peers.
 
 Exit codes: 0 success, 1 the command failed, 2 invalid usage, 3 no leader could be reached, 4 timed out with an unknown
-  outcome: the command may have been executed. lock exits with the code of its program, or with 4 if it has stopped it";
+  outcome: the command may have been executed. lock exits with the code of its program, or with 4 if it has stopped it.
+  status exits with 0 if the cluster is healthy, 5 if it is degraded, and 3 if it is unavailable";

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write as _};
+use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -27,6 +28,11 @@ pub struct CertsArgs {
     /// Create certificates for clients 1 to N
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(0..=i64::from(CLIENT_MAX)))]
     clients: u16,
+    /// Further names or IP addresses of all servers, as of a load balancer
+    ///
+    /// Only Redis and etcd clients check them. To add one to an existing certificate, delete its .pem file first
+    #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = parse_host)]
+    hosts: Vec<String>,
 }
 
 const AFTER_HELP: &str = "\
@@ -42,17 +48,29 @@ pub fn run(args: &CertsArgs) -> Result<(), String> {
     for id in args.shared.members() {
         let address = args.shared.address(id)?;
         // Redis and etcd clients check that the certificate is valid for the host to which they connect.
-        let host = address.rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']']);
-        if CertificateOwner::parse(host).is_some() {
-            return Err(format!("{host} would name the owner of a certificate: use the full name of the host"));
-        }
-        certificate(dir, &issuer, &format!("server-{id}"), &[host, "localhost", "127.0.0.1", "::1"])?;
+        let host = parse_host(address.rsplit_once(':').map_or("", |(host, _)| host))?;
+        let mut hosts = vec![host.as_str(), "localhost", "127.0.0.1", "::1"];
+        hosts.extend(args.hosts.iter().map(String::as_str));
+        certificate(dir, &issuer, &format!("server-{id}"), &hosts)?;
     }
     certificate(dir, &issuer, "operator", &[])?;
     for client in 1..=args.clients {
         certificate(dir, &issuer, &format!("client-{client}"), &[])?;
     }
     Ok(())
+}
+
+/// Returns a DNS name or an IP address in the form that a certificate needs.
+fn parse_host(text: &str) -> Result<String, String> {
+    let host = text.trim_matches(['[', ']']);
+    if CertificateOwner::parse(host).is_some() {
+        return Err(format!("{host} would name the owner of a certificate: use the full name of the host"));
+    }
+    let has_port = host.parse::<IpAddr>().is_err() && host.contains(':') && !text.ends_with(']');
+    if has_port {
+        return Err(format!("{text} is not a host: leave out the scheme and the port"));
+    }
+    Ok(host.to_owned())
 }
 
 /// Only the key of an existing authority is needed: the rest is always the same.

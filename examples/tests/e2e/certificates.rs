@@ -8,8 +8,12 @@ use std::process::Command;
 use raft_net_tcp::{Client, ClientOptions, Tls};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd};
 use rustix::process::Signal;
+use rustls::client::verify_server_name;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::server::ParsedCertificate;
 
-use crate::support::{Cluster, Process, free_ports, http, run_program, wait_until};
+use crate::support::{Cluster, Process, free_ports, http, program, run_program, wait_until};
 
 /// A root and an intermediate authority.
 struct Authority([CertifiedIssuer<'static, KeyPair>; 2]);
@@ -112,4 +116,22 @@ fn n15_sighup_does_not_end_a_server_without_tls() {
     let cluster = Cluster::start(1);
     cluster.server(1).signal(Signal::HUP);
     cluster.client(1, &["put", "1", "1"]).ok();
+}
+
+#[test]
+fn the_certificates_of_servers_get_further_hosts_but_no_further_owner() {
+    let dir = tempfile::tempdir().unwrap();
+    let create = |hosts| run_program(program("server").arg("certs").arg(dir.path()).args(["--hosts", hosts]), "");
+    create("operator").logs("would name the owner");
+    create("raft.example:2379").logs("is not a host");
+    create("raft.example,10.0.0.9,fd00::9").code(0);
+
+    for (owner, has_hosts) in [("server-1", true), ("server-3", true), ("client-1", false)] {
+        let encoded = CertificateDer::from_pem_file(dir.path().join(format!("{owner}.pem"))).unwrap();
+        let certificate = ParsedCertificate::try_from(&encoded).unwrap();
+        for host in ["raft.example", "10.0.0.9", "fd00::9", "localhost"] {
+            let verified = verify_server_name(&certificate, &host.try_into().unwrap());
+            assert_eq!(verified.is_ok(), has_hosts, "{owner} as {host}");
+        }
+    }
 }

@@ -122,6 +122,16 @@ fn inject_fault(cluster: &mut Cluster, disks: &[SmallDisk], counts: &mut [u64; 5
     }
 }
 
+/// Acts as the supervisor. A disk that fills up suddenly can fail a write, and its server then exits.
+fn restart_after_failed_writes(cluster: &mut Cluster) {
+    for id in 1..=SERVERS {
+        if cluster.server(id).log_line_count("poisoned") > 0 {
+            assert_eq!(cluster.wait_for_exit(id).code(), Some(1));
+            cluster.start_damaged_server(id);
+        }
+    }
+}
+
 #[test]
 #[ignore = "takes half an hour: run .ci/long chaos"]
 fn reads_are_linearizable_under_faults() {
@@ -147,6 +157,7 @@ fn reads_are_linearizable_under_faults() {
     while start.elapsed().as_secs() < minutes * 60 {
         inject_fault(&mut cluster, &disks, &mut counts);
         std::thread::sleep(Duration::from_millis(random_below(2000)));
+        restart_after_failed_writes(&mut cluster);
         if start.elapsed().as_secs() / 60 > reported {
             reported = start.elapsed().as_secs() / 60;
             report(clients.to_string(), counts);

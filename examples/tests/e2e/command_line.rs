@@ -32,6 +32,7 @@ fn a_client_without_an_id_takes_that_of_its_certificate() {
 #[test]
 fn options_of_the_client_may_follow_the_command() {
     let cluster = Cluster::start(1);
+    wait_until("a healthy cluster", || shell(&cluster, "client status").status.success());
     for line in ["1 status -o json", "put 1 -2 --output=json --ttl 1h", "get -ojson 1", "1 -o json -- get -1"] {
         shell(&cluster, &format!("client {line}")).ok();
     }
@@ -111,6 +112,7 @@ async fn the_status_of_an_embedded_group_fails_once_it_has_halted() {
     let status = || cluster.client(1, &["--peers", address, "--cluster=raft", "--group=7", "status"]);
     wait_until("a leader", || status().status.success());
     raft.write(0).await.unwrap_err();
-    wait_until("the failure", || status().status.code() == Some(1));
+    wait_until("the failure", || status().stdout.contains("server 1 has halted"));
+    status().code(3);
     host.shutdown().await.unwrap();
 }

@@ -253,8 +253,8 @@ fn the_status_without_a_leader_is_a_failure() {
     let mut cluster = Cluster::start(3);
     cluster.kill(1);
     cluster.kill(2);
-    let failure = || Some(cluster.client(1, &["--timeout=5s", "status"])).filter(|ran| !ran.status.success());
-    wait_for("the leader to step down", failure).code(3).prints("\"ok\":false").prints("\"server\":3");
+    let failure = || Some(cluster.client(1, &["--timeout=5s", "status"])).filter(|ran| ran.status.code() == Some(3));
+    wait_for("the leader to step down", failure).prints("\"ok\":false").prints("\"server\":3");
 }
 
 /// `script` runs the client in a terminal.
@@ -269,6 +269,18 @@ fn all_lines_of_a_pasted_text_are_executed() {
     let ran = run_program(command.args(["-qec", &client, "/dev/null"]), &input);
     let stored = cluster.client(1, &["scan"]).stdout;
     assert_eq!((stored.matches("plain").count(), stored.matches("bracketed").count()), (3, 3), "{}", ran.stdout);
+}
+
+#[test]
+fn the_client_reads_the_file_of_a_server() {
+    let cluster = Cluster::storing(1, "1", "42");
+    let file = cluster.dir.path().join("server.toml");
+    let settings = format!("id = 1\njoin = true\npeers = '1=127.0.0.1:{}'\n", cluster.base_port + 1);
+    std::fs::write(&file, settings).unwrap();
+    let get = || run_program(program("client").args(["--timeout=30s", "get", "1", "--config"]).arg(&file), "");
+    get().code(0).prints("42");
+    std::fs::write(&file, "peer = 1").unwrap();
+    get().code(2).logs("there is no option peer");
 }
 
 #[test]
@@ -297,7 +309,7 @@ fn options_come_from_the_command_line_the_environment_and_a_file() {
 
 #[test]
 fn the_unit_for_systemd_runs_a_server_without_a_terminal() {
-    let unit = include_str!("../../../docs/raft@.service");
+    let unit = include_str!("../../../docs/deploy/raft@.service");
     let command = unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/local/bin/raftkv server ")).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let settings = dir.path().join("server.toml");

@@ -7,6 +7,7 @@ use rustix::process::Signal;
 
 use crate::redis_clients::{cluster, connect};
 use crate::support::{Cluster, program, run_program, wait_for, wait_until};
+use crate::verdict::DEGRADED;
 
 /// Returns `None` if a watched key has changed.
 fn set_in_transaction(connection: &mut Connection, value: u32) -> RedisResult<Option<(String,)>> {
@@ -140,8 +141,10 @@ fn c7_status_fails_if_a_server_refuses_another_one() {
     cluster.options = vec!["--lease-drift-ms=20"];
     cluster.start_server(3);
     let status = || cluster.client(1, &["-o", "repr", "status"]);
-    let shows_both = |text: &str| text.contains("is refused") && text.contains("follower 3:");
-    wait_for("a refusal", || Some(status()).filter(|status| shows_both(&status.stdout))).code(1).logs("refuses");
+    let shows_both = |text: &str| text.contains("is refused") && text.contains("\ndegraded");
+    wait_for("a refusal", || Some(status()).filter(|status| shows_both(&status.stdout)))
+        .code(DEGRADED)
+        .prints("refuses");
 }
 
 #[test]
@@ -158,6 +161,24 @@ fn c7_a_server_that_cannot_be_reached_is_not_taken_for_stopped() {
         run(&["--assume-stopped=2"]).code(0);
         cluster.delete_files(1);
     }
+}
+
+#[test]
+fn c7_a_forced_recovery_checks_members_that_the_list_omits_or_misplaces() {
+    let mut cluster = Cluster::storing(2, "1", "2");
+    let address_book = cluster.server_dir(1).join("addresses");
+    wait_until("the address book", || address_book.exists());
+    cluster.converged();
+    cluster.kill(1);
+    let shortened = format!("--peers=1=127.0.0.1:{}", cluster.base_port + 1);
+    let misplaced = format!("{shortened},2=127.0.0.1:1");
+    let force = |options: &[&str]| run_program(cluster.server_command(1).arg("--force-new-cluster").args(options), "");
+    force(&[&shortened]).code(1).logs("server 2 responds");
+    force(&[&misplaced]).code(1).logs("server 2 responds");
+
+    std::fs::remove_file(address_book).unwrap();
+    force(&[&shortened]).code(1).logs("server 2 is a member without a known address").logs("--assume-stopped");
+    force(&[&shortened, "--assume-stopped=2"]).code(0);
 }
 
 #[test]

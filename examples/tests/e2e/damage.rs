@@ -14,7 +14,7 @@ use raft_typed::session::Sessions;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{Cluster, run_program, wait_for, wait_until};
+use crate::support::{Cluster, free_ports, http, run_program, wait_for, wait_until};
 
 /// A frame of a segment: its offset, and the length of its body.
 type Frame = (usize, usize);
@@ -86,6 +86,17 @@ fn expect_remark(cluster: &Cluster, id: u16, texts: &[&str]) {
     assert!(texts.iter().all(|text| remark.contains(text)), "{remark}");
 }
 
+/// Starts a server, and waits until its metrics have these lines.
+fn start_and_expect_metrics(cluster: &mut Cluster, id: u16, lines: [&str; 2]) {
+    let port = free_ports(1) + 1;
+    cluster.own_options.insert(id, vec![format!("--http=127.0.0.1:{port}")]);
+    cluster.start_server(id);
+    wait_until(&format!("the metrics {lines:?}"), || {
+        let metrics = http(port, "GET /metrics", "", "").and_then(std::io::read_to_string).unwrap_or_default();
+        lines.iter().all(|expected| metrics.lines().any(|line| line == *expected))
+    });
+}
+
 const REPAIRED: &[&str] = &["damage in 1 place", "from server"];
 
 fn wait_until_rejoined(cluster: &Cluster, id: u16) {
@@ -115,7 +126,7 @@ fn d2_a_block_that_is_damaged_while_its_server_is_down_is_fetched_from_the_other
     let mut cluster = cluster_with_writes();
     cluster.kill(3);
     damage_block(&cluster, 3, 20);
-    cluster.start_server(3);
+    start_and_expect_metrics(&mut cluster, 3, ["raft_disk_repairs_total 1", "raft_disk_resets_total 0"]);
     expect_remark(&cluster, 3, REPAIRED);
     assert!(cluster.data_dir().join("server-3/damaged/segment-0000000000000001").exists());
     check_writes_and_quorum(&mut cluster, 3);
@@ -128,7 +139,7 @@ fn d8_a_server_whose_vote_is_damaged_is_reset_and_rejoins() {
     damage(&cluster, 3, |frames| *frames.iter().rfind(|(_, len)| *len == HARD_STATE_FRAME).unwrap());
     // The seal repeats the vote.
     std::fs::remove_file(cluster.server_dir(3).join("seal")).unwrap();
-    cluster.start_server(3);
+    start_and_expect_metrics(&mut cluster, 3, ["raft_disk_repairs_total 0", "raft_disk_resets_total 1"]);
     expect_remark(&cluster, 3, &["aside-1"]);
     wait_until_rejoined(&cluster, 3);
     assert!(cluster.data_dir().join("server-3/aside-1/segment-0000000000000001").exists());

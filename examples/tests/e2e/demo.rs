@@ -17,7 +17,7 @@ fn the_demo_continues_after_a_server_is_killed() {
 fn the_demo_continues_after_links_are_cut_and_servers_are_paused() {
     let cluster = Cluster::new(3);
     let script = "put 'a' 1\nfailLink 1 2\nfailLink 1 3\nput 'a' 2\nget 'a'\nfixLink 1 2\nfixLink 1 3\npause 2\nput 'a' 3\nresume 2\nget 'a'\n";
-    let ran = run_program(cluster.demo_command().arg("--timeout=20s"), script).code(0);
+    let ran = run_program(&mut cluster.demo_command(), script).code(0);
     assert_eq!(ran.stdout.matches("success").count(), 3, "{}{}", ran.stdout, ran.stderr);
 }
 

@@ -124,7 +124,7 @@ fn a_cluster_on_three_machines_survives_partitions() {
     run("ip", &format!("-n raft-{second} link set eth0 up"));
     assert_eq!(hosts.client(&["get", "'k'"]).ok()["result"], "3");
     wait_for("all servers to have the last block", || {
-        let status = hosts.client(&["status"]).ok();
+        let status = hosts.client(&["status"]).lines().remove(0);
         let servers = status["result"].as_array()?.clone();
         servers.iter().all(|server| server["applied"] == servers[0]["applied"]).then_some(())
     });
@@ -134,7 +134,7 @@ fn a_cluster_on_three_machines_survives_partitions() {
 #[test]
 #[ignore = "needs root"]
 fn the_container_file_runs_a_server_with_a_read_only_root() {
-    let file = include_str!("../../../docs/Containerfile");
+    let file = include_str!("../../../docs/deploy/Containerfile");
     let (name, _) = file.lines().find_map(|line| line.strip_prefix("ENV ")?.split_once("=/data")).unwrap();
     assert!(file.ends_with("ENTRYPOINT [\"/usr/local/bin/raftkv\", \"server\"]\n"));
     let script = "mount -t tmpfs data /mnt && mount -o remount,bind,ro / && exec \"$0\" server 1 --servers=1";

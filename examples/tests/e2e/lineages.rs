@@ -1,6 +1,7 @@
 //! Servers of different lineages (faults M12, M13), and with different settings (fault N10).
 
 use crate::support::{Cluster, run_program, wait_for};
+use crate::verdict::DEGRADED;
 
 #[test]
 fn m12_two_wiped_servers_create_no_cluster_beside_the_one_with_data() {
@@ -51,7 +52,7 @@ fn m13_a_survivor_and_the_old_servers_refuse_each_other_and_keep_their_writes() 
     let status = || cluster.client(1, &["-o", "repr", "status"]);
     let status =
         wait_for("a refusal", || Some(status()).filter(|status| status.stdout.contains("server 1 is refused")));
-    status.code(1).logs("different lineages");
+    status.code(DEGRADED).prints("different lineages");
     (2..=3).for_each(|id| cluster.kill(id));
     assert_eq!(cluster.client(1, &["get", "'precious'"]).ok()["result"], "100");
 }

@@ -6,6 +6,7 @@ use raft_core::status::{MemberRole, Notice};
 use serde_json::Value;
 
 use crate::support::{Cluster, DEADLINE, ProgramOutput, run_program, wait_for, wait_until};
+use crate::verdict::DEGRADED;
 
 fn address(cluster: &Cluster, id: u16) -> String {
     format!("127.0.0.1:{}", cluster.base_port + id)
@@ -30,20 +31,19 @@ fn voters(cluster: &Cluster, line: &Value) -> Vec<u64> {
     votes.map(|member| member["server"].as_u64().unwrap()).collect()
 }
 
-/// A cluster of three in which a follower returns without its files. Also returns the leader, this follower, and the
-/// other one.
+/// A cluster of three in which one follower is dead, and the other one returns without its files. Also returns the former
+/// leader, the server with the lost disk, and the dead one.
 fn cluster_with_a_lost_disk() -> (Cluster, [u16; 3]) {
     let mut cluster = Cluster::storing(3, "'a'", "1");
     cluster.converged();
     let leader = cluster.leader();
-    let [lost, other] = [1, 2].map(|step| (leader + step - 1) % 3 + 1);
+    let [lost, dead] = [1, 2].map(|step| (leader + step - 1) % 3 + 1);
+    cluster.kill(dead);
     cluster.kill(lost);
     cluster.delete_files(lost);
     cluster.start_server(lost);
-    let notice = Notice::DiskReplaced { id: NodeId(lost.into()) }.to_string();
-    cluster.server(leader).wait_for_log(&notice);
-    cluster.server(lost).wait_for_log(&notice);
-    (cluster, [leader, lost, other])
+    cluster.server(lost).wait_for_log(&Notice::DiskReplaced { id: NodeId(lost.into()) }.to_string());
+    (cluster, [leader, lost, dead])
 }
 
 /// The cluster has stored the address of the server that was added later.
@@ -69,28 +69,19 @@ fn m11_a_stopped_cluster_starts_on_other_ports() {
 }
 
 #[test]
-fn m10_a_server_that_lost_its_files_does_not_count_until_it_is_added_again() {
-    let (mut cluster, [leader, lost, other]) = cluster_with_a_lost_disk();
+fn m10_a_server_that_lost_its_files_does_not_count_until_it_has_rejoined() {
+    let (mut cluster, [_, lost, other]) = cluster_with_a_lost_disk();
+    cluster.server(lost).wait_for_log("waiting to rejoin the cluster");
     let members = cluster.client(9, &["members"]).ok();
     assert_eq!(voters(&cluster, &members).len(), 2, "{members}");
-    let error = add(&cluster, lost).code(1).error();
-    assert!(error.contains(&format!("server {lost} has lost its disk")), "{error}");
-    let statuses = cluster.statuses();
-    let reports = statuses.iter().filter(|status| status["disks_lost"] == serde_json::json!([lost])).count();
-    assert_eq!(reports, 2, "the leader and the server itself report it: {statuses:?}");
-    for id in [leader, lost] {
-        cluster.server(id).console("status", |line| line.ends_with("has lost its disk: remove it, then add it again"));
-    }
-
-    cluster.kill(other);
     let put = cluster.client(1, &["--timeout=2s", "put", "'a'", "2"]);
     assert!(!put.status.success(), "the leader and the new disk are not a quorum: {}", put.stdout);
     assert_eq!(cluster.client(1, &["--timeout=1s", "get", "'a'"]).status.code(), Some(3), "also not for a read");
 
     cluster.start_server(other);
     cluster.client(1, &["put", "'a'", "3"]).ok();
-    remove(&cluster, lost).ok();
-    let members = add(&cluster, lost).ok();
+    cluster.server(lost).wait_for_log(&Notice::Rejoined.to_string());
+    let members = cluster.client(9, &["members"]).ok();
     assert_eq!(voters(&cluster, &members), [1, 2, 3], "{members}");
     cluster.converged();
     cluster.kill(other);
@@ -119,7 +110,7 @@ fn a_learner_becomes_a_voter_then_the_leader_and_stops_once_it_is_removed() {
     remove(&cluster, 4).ok();
     cluster.server(4).wait_for_log("was removed from the cluster");
     assert!(cluster.wait_for_exit(4).success(), "a service manager must not start it again");
-    let status = cluster.client(9, &["status"]).ok();
+    let status = cluster.client(9, &["status"]).lines().remove(0);
     assert_eq!(status["result"].as_array().unwrap().len(), 3, "{status}");
     // It still has its files.
     cluster.start_server(4);
@@ -186,6 +177,28 @@ fn m10_an_initial_member_that_lost_its_files_joins_instead_of_creating_a_second_
     cluster.client(1, &["--servers=3", "--timeout=30s", "put", "'a'", "2"]).ok();
 }
 
+#[test]
+fn m10_a_volume_that_is_mounted_again_does_not_count_and_the_status_names_the_cure() {
+    let mut cluster = Cluster::storing(3, "'a'", "1");
+    cluster.converged();
+    let volume = cluster.server_dir(3).with_extension("unmounted");
+    cluster.kill(3);
+    std::fs::rename(cluster.server_dir(3), &volume).unwrap();
+    cluster.start_server(3);
+    cluster.server(3).wait_for_log(&Notice::Rejoined.to_string());
+
+    cluster.kill(3);
+    cluster.delete_files(3);
+    std::fs::rename(&volume, cluster.server_dir(3)).unwrap();
+    cluster.start_server(3);
+    wait_for("the cure", || {
+        let status = run_program(cluster.client_command(9).args(["-o", "repr", "status"]), "");
+        status.stdout.find("server 3 has an empty or an old disk")
+    });
+    cluster.kill(2);
+    assert!(!cluster.client(1, &["--timeout=2s", "put", "'a'", "2"]).status.success());
+}
+
 /// A removed server does not notice that the leader has failed, and still redirects clients to it.
 #[test]
 fn a_client_redirected_to_a_failed_leader_tries_the_other_servers() {
@@ -206,8 +219,7 @@ fn a_client_redirected_to_a_failed_leader_tries_the_other_servers() {
 
 #[test]
 fn m10_members_are_listed_without_a_leader() {
-    let (mut cluster, [leader, lost, dead]) = cluster_with_a_lost_disk();
-    cluster.kill(dead);
+    let (cluster, [leader, lost, _]) = cluster_with_a_lost_disk();
     let members = wait_for("the leader to step down", || {
         let members = cluster.client(9, &["members"]).ok();
         members["leader"].is_null().then_some(members)
@@ -376,7 +388,8 @@ fn status_fails_if_old_servers_return_after_a_forced_cluster() {
     cluster.client(1, &["put", "1", "3"]).ok();
     (1..=2).for_each(|id| cluster.start_server(id));
     let status = || cluster.client(1, &["-o", "repr", "status"]);
-    wait_for("two leaders", || Some(status()).filter(|status| status.stderr.contains("different lineages"))).code(1);
+    wait_for("two leaders", || Some(status()).filter(|status| status.stdout.contains("different lineages")))
+        .code(DEGRADED);
 }
 
 #[test]

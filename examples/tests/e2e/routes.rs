@@ -19,7 +19,9 @@ fn run_all_commands(cluster: &mut Cluster, options: &[&str]) {
     wait_until("the status of all three servers", || {
         let ran = cluster.script(1, options, "status\n");
         let statuses = ran.lines()[0]["result"].as_array().cloned().unwrap_or_default();
-        ran.status.success() && statuses.len() == 3 && statuses.iter().all(|status| status["role"].is_string())
+        statuses.iter().any(|status| status["role"] == "leader")
+            && statuses.len() == 3
+            && statuses.iter().all(|status| status["role"].is_string())
     });
     cluster.start_server(4);
     let backup = cluster.dir.path().join("backup");

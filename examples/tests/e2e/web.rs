@@ -146,7 +146,8 @@ fn a_server_reports_its_health_and_metrics() {
     cluster.client(1, &["put", "'a'", "1"]).ok();
     let metrics = wait_for("a ping", || Some(get("/metrics")).filter(|it| it.contains("clock_offset_seconds")));
     assert!(metrics.contains("\nraft_server_has_leader 1\n"), "{metrics}");
-    let documents = [include_str!("../../../docs/grafana.json"), include_str!("../../../docs/alerts.yml")].concat();
+    let documents =
+        [include_str!("../../../docs/deploy/grafana.json"), include_str!("../../../docs/deploy/alerts.yml")].concat();
     let expressions = documents.lines().filter(|line| line.contains("expr"));
     let words = expressions.flat_map(|line| line.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
     for name in words.filter(|word| word.starts_with("raft_")).map(|name| name.trim_end_matches("_bucket")) {

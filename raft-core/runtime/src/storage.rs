@@ -65,15 +65,16 @@ pub trait OpenStorage: Send + 'static {
         Ok(None)
     }
 
-    /// Returns the role in which the server must rejoin: the argument of the last [reset](DamagedStorage::reset),
-    /// unless [`rejoined`](Self::rejoined) was called since. Default: `None`.
+    /// Returns the membership to which the server returns with a new disk: the last argument of a
+    /// [reset](DamagedStorage::reset) or of [`store_former_membership`](Self::store_former_membership). Default: `None`.
     fn former_membership(&self, storage: &Self::Storage) -> Option<FormerMembership> {
         let _ = storage;
         None
     }
 
-    /// Records durably that the server is a member again after a reset.
-    fn rejoined(&mut self, former: FormerMembership) -> Result<(), Cause> {
+    /// Stores that membership durably, or deletes it at the end of the rejoin. Default: does nothing, so a voter that
+    /// restarts during its rejoin may stay a learner.
+    fn store_former_membership(&mut self, former: Option<FormerMembership>) -> Result<(), Cause> {
         let _ = former;
         Ok(())
     }

@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 
 use raft_core::config::{AddressSource, PeerAddress};
+use raft_core::storage::Incarnation;
 use raft_core::{GroupId, Message, NodeId, Transport};
 
 /// Sends the messages of all groups of a [`Host`](crate::Host). The receiving side passes each message with its group
@@ -44,6 +45,12 @@ pub trait HostTransport {
     fn address(&self) -> Option<String> {
         None
     }
+
+    /// Like [`Transport::confirm_address`], for the address and the disk of `peer` in one group. Default: `false`.
+    fn confirm_address(&mut self, group: GroupId, peer: NodeId, disk: Incarnation) -> bool {
+        let _ = (group, peer, disk);
+        false
+    }
 }
 
 /// Makes a [`HostTransport`] the [`Transport`] of group 0, for [`Builder::transport`](crate::Builder::transport).
@@ -55,13 +62,18 @@ pub(crate) struct WithoutGroup<T>(pub(crate) T);
 
 /// The transport of a replica. It only records the calls, so that the replica can move between threads.
 #[derive(Default)]
-pub(crate) struct Outbox(Vec<Call>);
+pub(crate) struct Outbox {
+    calls: Vec<Call>,
+    /// The disk that the transport has confirmed for each peer, until it denies that.
+    confirmed: BTreeMap<NodeId, Incarnation>,
+}
 
 /// A recorded call of a [`Transport`] method.
 enum Call {
     Send(Message),
     DiscardData,
     SetPeers(BTreeMap<NodeId, PeerAddress>),
+    ConfirmAddress(NodeId, Incarnation),
 }
 
 /// The transport of a host, with the peers of its groups.
@@ -80,14 +92,22 @@ impl SharedTransport {
 
     /// Replays the calls in the outbox of a group, and empties it.
     pub(crate) fn send(&mut self, group: GroupId, outbox: &mut Outbox) {
-        self.needs_flush |= !outbox.0.is_empty();
-        for call in outbox.0.drain(..) {
+        self.needs_flush |= !outbox.calls.is_empty();
+        for call in outbox.calls.drain(..) {
             match call {
                 Call::Send(message) => self.transport.send(group, message),
                 // This server has stopped leading, or has halted. While its queued entries still arrive, the followers
                 // take them for a sign of life, and elect no new leader.
                 Call::DiscardData => self.transport.discard_data(group),
                 Call::SetPeers(peers) => self.set_peers(group, peers),
+                Call::ConfirmAddress(peer, disk) => {
+                    let is_confirmed = self.transport.confirm_address(group, peer, disk);
+                    if is_confirmed {
+                        outbox.confirmed.insert(peer, disk);
+                    } else if outbox.confirmed.get(&peer) == Some(&disk) {
+                        outbox.confirmed.remove(&peer);
+                    }
+                }
             }
         }
     }
@@ -140,21 +160,28 @@ impl SharedTransport {
 impl Outbox {
     /// The messages that wait to be sent.
     pub(crate) fn messages(&self) -> impl Iterator<Item = &Message> {
-        self.0.iter().filter_map(|call| if let Call::Send(message) = call { Some(message) } else { None })
+        self.calls.iter().filter_map(|call| if let Call::Send(message) = call { Some(message) } else { None })
     }
 }
 
 impl Transport for Outbox {
     fn send(&mut self, message: Message) {
-        self.0.push(Call::Send(message));
+        self.calls.push(Call::Send(message));
     }
 
     fn discard_data(&mut self) {
-        self.0.push(Call::DiscardData);
+        self.calls.push(Call::DiscardData);
     }
 
     fn set_peers(&mut self, peers: &BTreeMap<NodeId, PeerAddress>) {
-        self.0.push(Call::SetPeers(peers.clone()));
+        self.calls.push(Call::SetPeers(peers.clone()));
+    }
+
+    /// Returns the result of the previous call, because this one reaches the transport only after the step. That result
+    /// may be old, but each step of a rejoin needs two confirmations in a row.
+    fn confirm_address(&mut self, peer: NodeId, disk: Incarnation) -> bool {
+        self.calls.push(Call::ConfirmAddress(peer, disk));
+        self.confirmed.get(&peer) == Some(&disk)
     }
 }
 
@@ -173,6 +200,10 @@ impl<T: HostTransport> Transport for OneGroup<T> {
 
     fn set_peers(&mut self, peers: &BTreeMap<NodeId, PeerAddress>) {
         self.0.set_peers(GroupId(0), peers);
+    }
+
+    fn confirm_address(&mut self, peer: NodeId, disk: Incarnation) -> bool {
+        self.0.confirm_address(GroupId(0), peer, disk)
     }
 
     fn address(&self) -> Option<String> {
@@ -195,6 +226,10 @@ impl<T: Transport> HostTransport for WithoutGroup<T> {
 
     fn set_peers(&mut self, _: GroupId, peers: &BTreeMap<NodeId, PeerAddress>) {
         self.0.set_peers(peers);
+    }
+
+    fn confirm_address(&mut self, _: GroupId, peer: NodeId, disk: Incarnation) -> bool {
+        self.0.confirm_address(peer, disk)
     }
 
     fn address(&self) -> Option<String> {

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 
 use raft_core::config::PeerAddress;
 use raft_core::message::Body;
+use raft_core::storage::Incarnation;
 use raft_core::{Message, NodeId, Transport};
 use smallvec::SmallVec;
 
@@ -241,7 +242,14 @@ impl Transport for Outbox {
     fn set_peers(&mut self, peers: &BTreeMap<NodeId, PeerAddress>) {
         self.peers.clone_from(peers);
     }
+
+    fn confirm_address(&mut self, _: NodeId, disk: Incarnation) -> bool {
+        disk.0 < STRAY_DISKS
+    }
 }
+
+/// From this incarnation on, a disk is in a machine that no longer has the address of its id.
+pub(crate) const STRAY_DISKS: u64 = 1 << 40;
 
 /// The address of a server in configurations. The network itself delivers by id.
 pub(crate) fn address(id: NodeId) -> String {

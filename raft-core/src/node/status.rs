@@ -123,7 +123,7 @@ pub enum MemberRole {
     CatchingUp,
     /// Receives the log and does not vote. Only the leader can distinguish this from `CatchingUp`.
     Learner,
-    /// Has lost its disk, and does not count until it is removed and added again (fault M10).
+    /// Has lost its disk, and does not count until it has rejoined (fault M10).
     Replaced,
 }
 
@@ -160,7 +160,7 @@ impl fmt::Display for MemberRole {
             Self::Leaving => "is leaving",
             Self::CatchingUp => "does not vote until it has caught up",
             Self::Learner => "receives, does not vote",
-            Self::Replaced => "has lost its disk, does not count: remove it and add it again",
+            Self::Replaced => "has lost its disk, does not count until it has rejoined",
         })
     }
 }

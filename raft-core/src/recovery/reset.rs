@@ -1,7 +1,7 @@
 //! The reset of a server: it discards a storage that cannot be repaired, and later rejoins the cluster with an empty
 //! one. This part of [`Recovery`] decides when that is safe. A reset waits for two things.
 //!
-//! **A delay**, if the server was reset within the last day. Each reset costs the cluster a snapshot and two membership
+//! **A delay**, if the server was reset within the last day. Each reset costs the cluster a snapshot and three membership
 //! changes. If a server soon needs another one, the cause is probably still there.
 //!
 //! **A leader that does not depend on this server.** Without one, this server may have the only copy of a committed
@@ -21,7 +21,7 @@ use core::time::Duration;
 use super::{DamagedStorage, FormerMembership, Phase, Recovery, RecoveryError, RecoveryOutcome};
 use crate::types::address_book::{AddressBook, AddressSource, PeerAddress};
 use crate::types::message::recovery::{Content, Leading};
-use crate::types::{LineageId, NodeId, Term};
+use crate::types::{Incarnation, LineageId, NodeId, Term};
 
 /// The state of the wait for a leader.
 pub(super) struct LeaderWatch {
@@ -117,13 +117,20 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
         }
 
         let reason = core::mem::take(&mut watch.reason);
-        // The server will rejoin in its former role. If it was still rejoining after an earlier reset, the role in the
-        // storage counts: while a voter rejoins, the leader has it as a learner, or not at all.
-        let stored_role = self.storage.former_membership().map(|former| former.was_voter);
-        match stored_role.or(leading.is_voter) {
-            Some(was_voter) => self.reset(reason, FormerMembership { lineage, was_voter }),
-            // An operator has removed or replaced this server, and a rejoin would undo that.
-            None => Err(RecoveryError::Removed { what: reason, place: self.storage.place() }),
+        match (leading.is_voter, self.storage.former_membership()) {
+            // The member has this disk. If it was still rejoining, the leader has it as a learner for now.
+            (Some(is_voter), earlier) => {
+                let was_voter = is_voter || earlier.is_some_and(|earlier| earlier.was_voter);
+                self.reset(reason, FormerMembership { lineage, was_voter, disk: self.incarnation, was_reset: true })
+            }
+            // An earlier rejoin has not got this disk recorded, so the next disk continues that rejoin.
+            (None, Some(earlier)) => {
+                // Only a server that has discarded a disk itself may name it without a check of its address.
+                let disk = if earlier.was_reset { earlier.disk } else { Incarnation::UNKNOWN };
+                self.reset(reason, FormerMembership { disk, was_reset: true, ..earlier })
+            }
+            // An operator has removed or replaced this server, so it could not rejoin.
+            (None, None) => Err(RecoveryError::Removed { what: reason, place: self.storage.place() }),
         }
     }
 

@@ -33,7 +33,7 @@ pub trait DamagedStorage {
     /// durably for [`Config::rejoin`](crate::Config::rejoin). Returns where the old data is kept.
     fn reset(&mut self, former: FormerMembership) -> Result<String, StorageError>;
 
-    /// The argument of the last reset, if the server has not rejoined since. Default: `None`.
+    /// The stored membership of a server that has not finished its last rejoin. Default: `None`.
     fn former_membership(&self) -> Option<FormerMembership> {
         None
     }
@@ -48,7 +48,8 @@ pub trait DamagedStorage {
         LineageId::UNKNOWN
     }
 
-    /// The incarnation of the log, as far as the storage still shows it. Default: unknown.
+    /// The incarnation of the log, as far as the storage still shows it. Default: unknown. After a reset, the server
+    /// then only rejoins if the leader can [confirm its address](crate::Transport::confirm_address).
     fn incarnation(&self) -> Incarnation {
         Incarnation::UNKNOWN
     }

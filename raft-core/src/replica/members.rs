@@ -24,13 +24,14 @@
 //!   that. The leader first checks in its log that this would not undo a later change.
 //!
 //! `members/leader.rs` has the leader's side, and `members/origin.rs` the origin's. A server also sends such requests
-//! for itself: to find out whether it was removed (`members/removal.rs`), to rejoin after a reset
+//! for itself: to find out whether it was removed (`members/removal.rs`), to regain its vote with a new disk
 //! (`members/rejoin.rs`), and to lead if it is preferred (`members/preferred.rs`).
 //!
 //! This file keeps the open requests. It also sends and dispatches all *cluster messages*: those that one `Replica`
 //! sends to another, outside the Raft protocol.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::Replica;
@@ -84,6 +85,8 @@ pub(super) struct Members {
     requests: Vec<OpenRequest>,
     /// The open checks whether a server may be stopped.
     stop_checks: Vec<StopCheck>,
+    /// The tick at which each member has last reported its health. A report shows a link that works both ways.
+    reached_at: BTreeMap<NodeId, u64>,
     /// The last token that this server has issued. A response repeats the token of its question.
     last_token: Token,
     addresses: Addresses,
@@ -99,8 +102,7 @@ pub(super) struct Members {
     changes: u64,
     preference: Preference,
     removal: Removal,
-    /// `Some` while this server rejoins its cluster after a reset.
-    rejoin: Option<Rejoin>,
+    rejoin: Rejoin,
     has_reported_lost_disk: bool,
     /// Whether a configuration has recorded this disk since the start. A new server replays older configurations that
     /// lack it, and must not take them for its removal.
@@ -112,12 +114,10 @@ impl Members {
     pub(super) fn new<S: Storage>(node: &Node<S>) -> Self {
         let Config { boot_id, election_timeout_ticks, rejoin, .. } = *node.config();
         let was_member = records_own_disk(node.configuration(), node);
-        // This only matters for a rejoin: if the log already records the new disk, the old member was removed before
-        // this start.
-        let was_added_again = was_member && node.incarnation().is_known();
         Self {
             requests: Vec::new(),
             stop_checks: Vec::new(),
+            reached_at: BTreeMap::new(),
             last_token: Token { boot_id: boot_id.unwrap_or_default(), sequence: 0 },
             addresses: Addresses::new(node),
             versions: VersionReports::default(),
@@ -128,7 +128,7 @@ impl Members {
             changes: 0,
             preference: Preference::default(),
             removal: Removal::new(election_timeout_ticks),
-            rejoin: rejoin.map(|_| Rejoin::new(election_timeout_ticks, was_added_again)),
+            rejoin: Rejoin::new(rejoin),
             has_reported_lost_disk: false,
             was_member,
             task: TaskTimer::default(),
@@ -222,6 +222,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return None;
         }
 
+        if message.introduces_member() {
+            self.members.rejoin.on_added();
+        }
         self.members.addresses.contacts.confirm(from, node.now());
         if self.declines_election(&message.body) {
             return None;
@@ -280,13 +283,26 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             | Content::Blocked(_)
             | Content::Shortage(_)
             | Content::Health(_)
+            | Content::Links(..)
             | Content::WholeDigest(..)
                 if is_other_disk => {}
             Content::Tried(token, failed) => self.on_tried(from, *token, failed),
             // The settings or the lineages differ. The node responds with a greeting.
             _ if !agrees => self.handle(Event::Message(message)),
             _ if self.is_halted() => {}
-            Content::Request(attempt) => self.on_attempt(from, is_other_disk, attempt),
+            Content::Request(_) | Content::ReplaceDisk(_) if self.node.as_leader().is_none() => {
+                self.refer_to_leader(from);
+            }
+            Content::Request(attempt) => {
+                let response = Content::Response(self.respond(from, is_other_disk, attempt));
+                self.send_cluster_message(from, self.contact(self.node.id()), response);
+            }
+            Content::ReplaceDisk(old) => {
+                let new = message.from_incarnation;
+                let response = Content::ReplaceDiskResponse(new, self.replace_disk(from, *old, new, body.versions));
+                self.send_cluster_message(from, self.contact(self.node.id()), response);
+            }
+            Content::ReplaceDiskResponse(new, result) => self.on_replace_disk_response(*new, *result),
             Content::Blocked(step) => self.on_panic_report(from, *step),
             Content::Shortage(shortage) => self.on_growth_report(from, *shortage),
             Content::Response(response) => self.on_response(from, response),
@@ -294,6 +310,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Content::AskDigestEntry(index) => self.on_ask_digest_entry(*index),
             Content::AskWholeDigest(index) => self.on_ask_whole_digest(from, *index),
             Content::WholeDigest(index, digest) => self.on_whole_digest(from, body.versions, *index, *digest),
+            Content::AskLinks(token) => self.on_ask_links(from, *token),
+            Content::Links(token, reached) => self.on_links(from, *token, reached),
             Content::AskHealth(token) => self.on_ask_health(from, *token),
             Content::Health(health) => {
                 self.on_health(from, health);
@@ -302,22 +320,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Handles the attempt of another origin. The leader responds to it, and a follower sends the address of its
-    /// leader.
-    fn on_attempt(&mut self, from: NodeId, is_other_disk: bool, attempt: &Attempt) {
-        match self.node.leader() {
-            Some(leader) if leader == self.node.id() => {
-                let response = self.respond(from, is_other_disk, attempt);
-                self.send_cluster_message(from, self.contact(leader), Content::Response(response));
-            }
-            // The sender may be a non-member that lacks the leader's address.
-            Some(leader) => {
-                if let Some(contact) = self.contact(leader) {
-                    self.send_cluster_message(from, Some(contact), Content::Address);
-                }
-            }
-            // The origin repeats its attempt, so it need not be kept until there is a leader.
-            None => {}
+    /// Responds to a request for the leader with the leader's address, which a non-member may lack. The sender repeats
+    /// its request, so that need not be kept until there is a leader.
+    fn refer_to_leader(&mut self, from: NodeId) {
+        if let Some(contact) = self.node.leader().and_then(|leader| self.contact(leader)) {
+            self.send_cluster_message(from, Some(contact), Content::Address);
         }
     }
 
@@ -371,35 +378,38 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         for (owner, outcome) in ended {
             match owner {
                 Owner::Caller(request) => self.reply(request, outcome),
-                Owner::Rejoin => self.on_rejoin_outcome(&outcome),
-                // The preferred leader asks again after its wait, unless it leads by then.
-                Owner::PreferredLeader => {}
+                // These ask again, unless they have their role by then.
+                Owner::Rejoin | Owner::PreferredLeader => {}
             }
         }
     }
 
-    /// Sends an attempt to the leader. A server without one asks all peers.
+    /// Sends an attempt to the leader.
     fn send_attempt(&mut self, attempt: Attempt) {
         let id = self.node.id();
-        let receivers = match self.node.leader() {
-            // The leader is the origin itself, so the exchange needs no messages, and the sender cannot have another
-            // disk.
-            Some(leader) if leader == id => {
-                let response = self.respond(id, false, &attempt);
-                return self.on_response(id, &response);
-            }
-            Some(leader) => Vec::from([leader]),
-            None => self.peer_ids(),
-        };
-        for to in receivers {
-            self.send_cluster_message(to, self.contact(id), Content::Request(attempt.clone()));
+        // The leader is the origin itself, so the exchange needs no messages, and the sender cannot have another disk.
+        if self.node.leader() == Some(id) {
+            let response = self.respond(id, false, &attempt);
+            return self.on_response(id, &response);
+        }
+        self.send_to_leader(&Content::Request(attempt));
+    }
+
+    /// Sends a request to the leader. A server without one asks all peers.
+    fn send_to_leader(&mut self, request: &Content) {
+        let id = self.node.id();
+        let receivers = self.node.leader().map_or_else(|| self.peer_ids(), |leader| Vec::from([leader]));
+        for to in receivers.into_iter().filter(|to| *to != id) {
+            self.send_cluster_message(to, self.contact(id), request.clone());
         }
     }
 
     /// Sends a cluster message at once. Like a greeting, it has no term and promises nothing, so it waits for no write.
     pub(super) fn send_cluster_message(&mut self, to: NodeId, contact: Option<Contact>, content: Content) {
-        // An empty server names no lineage, so that it can ask to be added to any.
-        let lineage = if self.node.may_change_lineage() { LineageId::UNKNOWN } else { self.node.lineage() };
+        // An empty server names no lineage, so that it can ask to be added to any. But it replaces a disk only in the
+        // lineage whose leader has addressed that disk.
+        let is_open = self.node.may_change_lineage() && !matches!(content, Content::ReplaceDisk(_));
+        let lineage = if is_open { LineageId::UNKNOWN } else { self.node.lineage() };
         let body = Body::Cluster(Box::new(ClusterMessage { contact, versions: self.facts.versions, content }));
         self.send(Message { lineage, ..self.node.message(to, Term(0), body) });
     }

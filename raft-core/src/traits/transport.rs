@@ -6,9 +6,9 @@
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 
-use crate::types::NodeId;
 use crate::types::address_book::PeerAddress;
 use crate::types::message::Message;
+use crate::types::{Incarnation, NodeId};
 
 /// Sends messages to other servers. Delivery is best effort, because Raft retries.
 ///
@@ -54,6 +54,17 @@ pub trait Transport {
     /// because the operating system has chosen the port. Default: `None`.
     fn address(&self) -> Option<String> {
         None
+    }
+
+    /// Whether a new connection to the address of `peer` has just reached the process with this disk. The leader
+    /// repeats the question, so a transport can begin to dial and return `false` meanwhile.
+    ///
+    /// An empty disk only takes the place of a silent member after this check, because it may belong to a second
+    /// machine with the same id. Return `true` if there is never more than one. Default: `false`, so an operator must
+    /// remove the member and add it again.
+    fn confirm_address(&mut self, peer: NodeId, disk: Incarnation) -> bool {
+        let _ = (peer, disk);
+        false
     }
 }
 

@@ -36,6 +36,15 @@ pub struct PeerAddress {
     pub source: AddressSource,
 }
 
+impl PeerAddress {
+    /// Returns the address that a stopped server has last used for member `id`, from its
+    /// [address book](crate::Storage::address_book). Returns `None` if the book has none, or is damaged.
+    #[must_use]
+    pub fn last_used(address_book: &[u8], id: NodeId) -> Option<Self> {
+        AddressBook::from_bytes(address_book)?.address(id, None)
+    }
+}
+
 /// Where an address came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AddressSource {

@@ -11,7 +11,7 @@ use core::time::Duration;
 use crate::types::entry::skip::{ApplyStep, MachinePanic};
 use crate::types::error::ConfigError;
 use crate::types::settings::SharedSettings;
-use crate::types::{LineageId, NodeId};
+use crate::types::{Incarnation, LineageId, NodeId};
 
 /// Configuration of one server. [`Config::new`] has defaults for a tick of 20 ms.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,9 +76,9 @@ pub struct Config {
     /// members counts as `false`. A [`Replica`](crate::Replica) does not start with `true` and other initial members
     /// that lack this server.
     pub is_initial_member: bool,
-    /// The membership that this server had before a *reset*, in which it has discarded its damaged storage. A
-    /// [`Replica`](crate::Replica) then asks the cluster to remove it and to add it again as before. Set it at each
-    /// start until [`is_rejoining`](crate::Replica::is_rejoining) has become `false`. Such a server is not an initial
+    /// The membership to which this server returns with a new disk: the argument of its
+    /// [reset](crate::recovery::DamagedStorage::reset), or the last
+    /// [`former_membership`](crate::Replica::former_membership) of the previous run. Such a server is not an initial
     /// member.
     pub rejoin: Option<FormerMembership>,
     /// The [panic](crate::error::Fault::Panicked) that has ended the previous run. A [`Replica`](crate::Replica) stops
@@ -126,14 +126,18 @@ pub struct LeaderLease {
     pub drift_ticks: u32,
 }
 
-/// The membership of a server before its reset. It rejoins the same lineage in the same role.
+/// The membership of a server before it lost or discarded its disk. It rejoins the same lineage in the same role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FormerMembership {
-    /// The lineage of its cluster. The server rejoins no other one, such as the result of a forced recovery
-    /// (fault M13).
+    /// The lineage of its cluster. After a reset, the server joins no other one, such as the result of a forced
+    /// recovery (fault M13).
     pub lineage: LineageId,
     /// `false` for a learner.
     pub was_voter: bool,
+    /// The disk that it replaces. It is unknown at first if damage has hidden it.
+    pub disk: Incarnation,
+    /// Whether the server has discarded that disk itself, in a reset. `false` if it has started with an empty one.
+    pub was_reset: bool,
 }
 
 impl Config {
@@ -208,6 +212,11 @@ impl Config {
     /// its receiver grants no vote. `None` if leader leases are off.
     pub(crate) fn lease_window(&self) -> Option<u64> {
         if self.lease.is_some() { Some(u64::from(self.election_timeout_ticks)) } else { None }
+    }
+
+    /// Whether this run follows a reset, in which the server has discarded its damaged storage.
+    pub(crate) const fn was_reset(&self) -> bool {
+        matches!(self.rejoin, Some(FormerMembership { was_reset: true, .. }))
     }
 }
 

@@ -104,7 +104,7 @@ pub enum StartError {
     ForeignDatabase,
     /// The database of the state machine has data that came from no log, so the other servers lack them (fault A9).
     #[error(
-        "the database has data that are not replicated, and is unchanged. To begin a new cluster with them, call \
+        "the database has data that are not replicated; they are unchanged. To begin a new cluster with them, call \
          `import` on its first server. All other servers need an empty database"
     )]
     UnreplicatedData,
@@ -243,8 +243,8 @@ pub enum PeerFault {
     Malformed,
     /// The sender has the id of a member, but not its disk (fault M10).
     #[error(
-        "the sender has another disk than the member with that id. Stop it if it was replaced. To use its disk, remove the \
-         member, then add it again"
+        "the sender has another disk than the member with that id. An empty one rejoins by itself. Stop an old one, \
+         or start it with an empty directory"
     )]
     OtherIncarnation,
     /// The state machine rejects the received snapshot.
@@ -309,6 +309,34 @@ pub enum Obstacle {
     /// The leader has begun the change, but would refuse it now.
     #[error(transparent)]
     Other(Refusal),
+}
+
+/// Why a member with a new disk is not back in its cluster yet (fault M10). The server keeps asking.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum RejoinDelay {
+    /// No leader responds to the request.
+    #[default]
+    #[error(
+        "no leader responds: a majority of the members must run with their disks. If the leader runs release 0.1, \
+         upgrade it, or remove this server and add it again"
+    )]
+    NoResponse,
+    /// The recorded disk still responds to the leader.
+    #[error("another process responds as this member: stop one of the two")]
+    OldDiskResponds,
+    /// The leader's transport has not [confirmed](crate::Transport::confirm_address) this server's address.
+    #[error(
+        "the leader cannot confirm that the member's address reaches this process: start the server at that address, \
+         or remove it and add it again"
+    )]
+    AddressUnconfirmed,
+    /// The member no longer has the disk that this server replaces.
+    #[error("another disk has replaced this server: start the server on that disk, or remove it and add it again")]
+    OtherDisk,
+    /// The leader refuses the next step.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
 }
 
 /// Why a node has halted. It then refuses all requests, and keeps its files.

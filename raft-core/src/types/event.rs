@@ -13,10 +13,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::action::Action;
 use crate::types::error::{Fault, Refusal, StorageError};
+use crate::types::init::EmptyServer;
 use crate::types::message::{ForwardResponse, Message, SnapshotChunk, StateReport};
 use crate::types::notice::Notice;
 use crate::types::quorum::Configuration;
-use crate::types::{LogIndex, NodeId, ReadId, Term, WriteId};
+use crate::types::{Incarnation, LogIndex, NodeId, ReadId, Term, WriteId};
 
 /// An input of a [`Node`](crate::Node).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +41,9 @@ pub enum Event {
     /// Change the members. The same step returns [`MembershipAppended`](crate::status::Notice::MembershipAppended) or
     /// [`MembershipRefused`](crate::status::Notice::MembershipRefused).
     ChangeMembership(MembershipChange),
+    /// Record another disk for this learner, which has lost its own (fault M10). Only a leader handles it, and only
+    /// while no membership change or leadership transfer is in progress.
+    ReplaceDisk(NodeId, Incarnation),
     /// Transfer leadership to this voter. A failure returns [`TransferRefused`](crate::status::Notice::TransferRefused)
     /// at once, or [`TransferAborted`](crate::status::Notice::TransferAborted) after an election timeout.
     TransferLeadership(NodeId),
@@ -109,6 +113,9 @@ pub enum Event {
     /// A state machine had applied the entry with this index and term before the restart. If the log has that entry,
     /// the node commits it.
     AppliedBeforeRestart(LogIndex, Term),
+    /// Create a cluster of this server and the others with these [reports](crate::Node::report_empty). It has no effect
+    /// where [`Replica::init`](crate::Replica::init) returns an error.
+    Init(Vec<EmptyServer>),
 }
 
 /// A request to change the members. It lists all members after the change, not the difference.

@@ -14,7 +14,7 @@ use core::fmt;
 
 use crate::types::action::RoleName;
 use crate::types::entry::skip::{ApplyStep, MachineCall, MachinePanic};
-use crate::types::error::{Fault, Mismatch, PeerFault, Refusal};
+use crate::types::error::{Fault, Mismatch, PeerFault, Refusal, RejoinDelay};
 use crate::types::quorum::Configuration;
 use crate::types::{LogIndex, NodeId, Term};
 
@@ -106,8 +106,8 @@ pub enum Notice {
         /// The peer.
         peer: NodeId,
     },
-    /// An empty disk responds in place of a member (fault M10). It does not count towards a quorum until it is removed
-    /// and added again.
+    /// An empty disk responds in place of a member (fault M10). It does not count towards a quorum until it has
+    /// [rejoined](crate::Replica::is_rejoining).
     DiskReplaced {
         /// The member.
         id: NodeId,
@@ -166,8 +166,10 @@ pub enum Notice {
         /// The voter.
         peer: NodeId,
     },
-    /// The leader refuses a step of this server's [rejoin](crate::Config::rejoin). The server repeats it.
-    RejoinDelayed(Refusal),
+    /// This server's [rejoin](crate::Replica::is_rejoining) makes no progress.
+    RejoinDelayed(RejoinDelay),
+    /// This server has ended its rejoin, because it is no longer a member.
+    RejoinCancelled,
     /// This server has begun to refuse the commands that may grow the state, because of the quota or a nearly full
     /// disk. Deletes still work (fault D17). With `Overloaded`, a running snapshot holds too much memory, and only
     /// large commands are refused.
@@ -188,7 +190,7 @@ pub enum Notice {
     Unblocked,
     /// This server has skipped a step, as an operator has decided.
     Skipped(ApplyStep),
-    /// This server is a member again after a *reset*, in which it has discarded its damaged files.
+    /// This server is a member again, with its new disk.
     Rejoined,
     /// This leader has appended the entry that activates a version of the state machine.
     Activating {
@@ -292,10 +294,9 @@ impl fmt::Display for Notice {
                 "server {peer} cannot restore the snapshot of entry {index}: run the same program version on both. The \
                  snapshot will be sent again"
             ),
-            Self::DiskReplaced { id } => write!(
-                f,
-                "server {id} has lost its disk and does not count towards a majority: remove it, then add it again"
-            ),
+            Self::DiskReplaced { id } => {
+                write!(f, "server {id} has lost its disk and does not count towards a majority until it has rejoined")
+            }
             Self::MembershipChanged(configuration) => write!(f, "the members are {configuration}"),
             Self::MembershipAppended { index, .. } => write!(f, "a membership change starts with entry {index}"),
             Self::MembershipRefused(reason) => write!(f, "the members were not changed: {reason}"),
@@ -331,6 +332,7 @@ impl fmt::Display for Notice {
                 write!(f, "server {peer} is a member, but has no address: add it to the list of servers")
             }
             Self::RejoinDelayed(reason) => write!(f, "waiting to rejoin the cluster: {reason}"),
+            Self::RejoinCancelled => f.write_str("was removed from the cluster, and only returns if it is added again"),
             Self::GrowthRefused(reason) => write!(f, "refusing writes that add data: {reason}"),
             Self::GrowthAccepted => f.write_str("accepting all writes again"),
             Self::MachineStalled { target } => {

@@ -17,8 +17,7 @@
 //! vote, and the last block that it acknowledged.
 //!
 //! **Reset** ([`reset()`]) is for all other cases, and for blocks that no server has. It creates an empty log with a
-//! new incarnation. The server then neither votes nor acknowledges entries until an operator has removed it from the
-//! cluster and added it again (fault M10).
+//! new incarnation. The server then neither votes nor acknowledges entries until it has rejoined (fault M10).
 //!
 //! Repair names the new segment first, and then moves the old ones in ascending order: the directory is always either
 //! still damaged or completely repaired. Reset first creates a marker file, and is repeated after a crash as long as
@@ -42,7 +41,7 @@ mod reset;
 mod rewrite;
 
 pub(crate) use reset::{belongs_to_log, has_log};
-pub use reset::{former_membership, is_reset_pending, rejoined, reset, reset_times};
+pub use reset::{former_membership, is_reset_pending, reset, reset_times, store_former_membership};
 use rewrite::LogRewrite;
 
 /// Directory for damaged files, which can be deleted at any time.

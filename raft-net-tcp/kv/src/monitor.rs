@@ -19,6 +19,7 @@ use crate::local::StoreMachine;
 
 #[cfg(feature = "etcd")]
 pub(crate) mod calls;
+mod help;
 mod metrics;
 
 /// Answers the requests of monitoring systems, as etcd does. The etcd port has one; create another for an HTTP server
@@ -69,6 +70,7 @@ impl Monitor {
     /// the store and of its ports, not [those of the server](raft_net_tcp#metrics).
     #[must_use]
     pub fn new(inbox: Inbox, tcp: Tcp, recorded: Option<RecordedMetrics>) -> Self {
+        help::describe_recorded_metrics();
         metrics::register_rare_events();
         Self { inbox, tcp, recorded }
     }

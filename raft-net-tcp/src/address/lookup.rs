@@ -22,7 +22,7 @@ struct Lookup {
     is_running: bool,
     /// The result of the last successful lookup.
     addresses: Vec<SocketAddr>,
-    /// The error of the last failed lookup. It is reported only while there are no addresses.
+    /// The error of the last lookup, if that has failed.
     error: Option<Arc<io::Error>>,
 }
 
@@ -34,8 +34,13 @@ static LOOKUPS: Mutex<BTreeMap<String, watch::Sender<Lookup>>> = Mutex::new(BTre
 pub(super) async fn lookup(address: &str) -> io::Result<Vec<SocketAddr>> {
     match address.parse() {
         Ok(address) => Ok(vec![address]),
-        Err(_) => lookup_with(address, |address| Ok(address.to_socket_addrs()?.collect())).await,
+        Err(_) => lookup_with(address, resolve_by_system).await,
     }
+}
+
+/// Resolves `HOST:PORT`, however long that takes. After a success, [`lookup`] returns no earlier addresses.
+pub(crate) async fn refresh(address: &str) -> io::Result<()> {
+    if address.parse::<SocketAddr>().is_ok() { Ok(()) } else { refresh_with(address, resolve_by_system).await }
 }
 
 /// Like [`lookup`] for a name, with `resolve` as the blocking resolver.
@@ -43,6 +48,31 @@ async fn lookup_with(
     address: &str,
     resolve: impl FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static,
 ) -> io::Result<Vec<SocketAddr>> {
+    let shared = begin(address, resolve);
+    // Without previous addresses, there is nothing to fall back on, so only the caller's own deadline ends the wait.
+    let time_max = if shared.borrow().addresses.is_empty() { Duration::MAX } else { REFRESH_TIME_MAX };
+    drop(timeout(time_max, shared.subscribe().wait_for(|lookup| !lookup.is_running)).await);
+    match &*shared.borrow() {
+        Lookup { addresses, error: Some(error), .. } if addresses.is_empty() => Err(io::Error::other(error.clone())),
+        Lookup { addresses, .. } => Ok(addresses.clone()),
+    }
+}
+
+/// Like [`refresh`] for a name, with `resolve` as the blocking resolver.
+async fn refresh_with(
+    address: &str,
+    resolve: impl FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static,
+) -> io::Result<()> {
+    let shared = begin(address, resolve);
+    drop(shared.subscribe().wait_for(|lookup| !lookup.is_running).await);
+    shared.borrow().error.clone().map_or(Ok(()), |error| Err(io::Error::other(error)))
+}
+
+/// Begins a lookup unless one is running, and returns the state of this name.
+fn begin(
+    address: &str,
+    resolve: impl FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static,
+) -> watch::Sender<Lookup> {
     let shared = {
         let mut lookups = lock(&LOOKUPS);
         // Limits the memory. Running lookups stay, so that no name gets a second thread.
@@ -66,14 +96,11 @@ async fn lookup_with(
             finish(&shared, Err(error));
         }
     }
+    shared
+}
 
-    // Without previous addresses, there is nothing to fall back on, so only the caller's own deadline ends the wait.
-    let time_max = if shared.borrow().addresses.is_empty() { Duration::MAX } else { REFRESH_TIME_MAX };
-    drop(timeout(time_max, shared.subscribe().wait_for(|lookup| !lookup.is_running)).await);
-    match &*shared.borrow() {
-        Lookup { addresses, error: Some(error), .. } if addresses.is_empty() => Err(io::Error::other(error.clone())),
-        Lookup { addresses, .. } => Ok(addresses.clone()),
-    }
+fn resolve_by_system(address: &str) -> io::Result<Vec<SocketAddr>> {
+    Ok(address.to_socket_addrs()?.collect())
 }
 
 /// Stores the result of a lookup, and wakes the callers. A failure keeps the previous addresses.
@@ -81,7 +108,10 @@ fn finish(shared: &watch::Sender<Lookup>, result: io::Result<Vec<SocketAddr>>) {
     shared.send_modify(|lookup| {
         lookup.is_running = false;
         match result {
-            Ok(addresses) => lookup.addresses = addresses,
+            Ok(addresses) => {
+                lookup.addresses = addresses;
+                lookup.error = None;
+            }
             Err(error) => lookup.error = Some(error.into()),
         }
     });
@@ -126,5 +156,14 @@ mod tests {
         answer.send(Ok(addresses(2))).unwrap();
         let moved = async { while lookup_with("moving:1", failing).await.unwrap() != addresses(2) {} };
         timeout(Duration::from_secs(10), moved).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn m10_a_refresh_does_not_fall_back_on_previous_addresses() {
+        let failing = |_: &str| Err(io::Error::other("no name server"));
+        lookup_with("replaced:1", |_| Ok(addresses(1))).await.unwrap();
+        refresh_with("replaced:1", failing).await.unwrap_err();
+        refresh_with("replaced:1", |_| Ok(addresses(2))).await.unwrap();
+        assert_eq!(lookup_with("replaced:1", failing).await.unwrap(), addresses(2));
     }
 }

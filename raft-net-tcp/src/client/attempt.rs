@@ -10,7 +10,7 @@ use raft_core::NodeId;
 use super::leader_search::LeaderSearch;
 use super::routes::Need;
 use super::{Client, ClientError, Token};
-use crate::wire::handshake::{HandshakeError, HandshakeRefusal};
+use crate::wire::handshake::{HandshakeError, HandshakeRefusal, PROTOCOL_OF_RELEASE_0_1};
 use crate::wire::protocol::{RequestBody, ResponseBody};
 
 /// Why an attempt has no response.
@@ -50,6 +50,9 @@ impl Client {
 
         let connection = self.connections.get_mut(&server).ok_or(AttemptError::NoResponse)?;
         let reached = connection.info.server;
+        if connection.info.version == PROTOCOL_OF_RELEASE_0_1 && body.needs_release_0_2() {
+            return Ok((reached, ResponseBody::Denied(format!("server {reached} runs release 0.1: upgrade it first"))));
+        }
         let response = connection.request(body, now, timeout, deadline).await;
         // The connection is broken or hangs, so the next attempt opens a new one.
         if response.is_none() {

@@ -42,6 +42,8 @@ pub struct ClientConnection {
 pub(super) struct ConnectionInfo {
     /// The id that the server has given in the handshake.
     pub(super) server: NodeId,
+    /// The protocol version of the connection.
+    pub(super) version: u32,
     /// Measured once, during the handshake.
     pub(super) round_trip: Duration,
     /// Whether the connection leads through another server.
@@ -142,12 +144,13 @@ impl ClientConnection {
         }
     }
 
-    fn new(ServerConnection { socket, mut frames, server, round_trip, .. }: ServerConnection, is_tunnel: bool) -> Self {
+    fn new(connection: ServerConnection, is_tunnel: bool) -> Self {
+        let ServerConnection { socket, mut frames, server, version, round_trip, .. } = connection;
         // The handshake has allowed only small frames.
         frames.set_length_max(CLIENT_FRAME_BYTES_MAX);
         let now = Instant::now();
         let activity = Mutex::new(Activity { last_sign: now, last_transfer: now });
-        let info = Arc::new(ConnectionInfo { server, round_trip, is_tunnel, activity });
+        let info = Arc::new(ConnectionInfo { server, version, round_trip, is_tunnel, activity });
         Self { socket, frames, requests: RequestBuffer::default(), sent: 0, info }
     }
 

@@ -210,6 +210,7 @@ impl Client {
         match refusal {
             // The server is not the leader, but may name it.
             Refusal::NotLeader { leader } | Refusal::ReadTimeout { leader } => {
+                search.connections.set_leader(leader);
                 if leader.is_some_and(|leader| !self.servers.contains_key(&leader)) {
                     // The status contains the addresses of members that were added later.
                     drop(self.status_before(server, search, search.deadline).await);

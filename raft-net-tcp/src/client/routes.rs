@@ -9,20 +9,26 @@
 //! | addresses with ids | its address; a tunnel through each other server |
 //! | an address without an id | a tunnel through that address; its own address, if the first one is that of a member |
 //!
-//! So one reachable server is enough for every request (fault C8).
+//! So one reachable server is enough for every request (fault C8). But tunnels cost the servers further handshakes,
+//! just when they are slow or hold an election. So a request tries them late and rarely, unless they are *urgent*: it
+//! needs this very server, or another one has named it as the leader.
 //!
 //! `attempt.rs` calls `Client::open`. That starts a background task, the `Connector`, which tries the routes until the
 //! request ends. The request waits for the task only for a limited time, its *patience*. It can therefore switch to
 //! another server soon, and still use a slow one later (fault N13).
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind::ConnectionRefused;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
+use tokio::sync::SetOnce;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
-use tokio::time::timeout_at;
+use tokio::time::{timeout, timeout_at};
 
 use super::Client;
 use super::cached_connection::CachedConnection;
@@ -39,6 +45,8 @@ pub(super) struct PendingConnections {
     pending: BTreeMap<NodeId, PendingConnection>,
     /// When tunnels to each server were last tried.
     tunnels_tried: BTreeMap<NodeId, Instant>,
+    /// The leader according to the last refusal.
+    leader: Option<NodeId>,
 }
 
 /// The request's side of one running [`Connector`].
@@ -49,6 +57,7 @@ struct PendingConnection {
     events: UnboundedReceiver<Event>,
     /// Whether [`Event::Alive`] has arrived.
     is_alive: bool,
+    head_start: HeadStart,
     /// Dropping this aborts the task.
     _task: JoinSet<()>,
 }
@@ -67,6 +76,10 @@ enum Event {
 /// tunnel. It shows how slow the network is, and is `None` before the first success. Clones of a client share it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ConnectTime(Arc<Mutex<Option<Duration>>>);
+
+/// Delays all routes but the first by [`HEAD_START`], unless it is ended sooner.
+#[derive(Clone, Debug, Default)]
+struct HeadStart(Arc<SetOnce<()>>);
 
 /// Which server a request needs. This determines how long it waits for a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -96,6 +109,9 @@ struct Connector {
     pool: Option<ConnectionPool>,
     connect_time: ConnectTime,
     events: UnboundedSender<Event>,
+    head_start: HeadStart,
+    /// Whether the first route is a direct one, and has found the port closed.
+    was_port_closed: AtomicBool,
 }
 
 impl Client {
@@ -110,7 +126,7 @@ impl Client {
     ) -> Result<CachedConnection, HandshakeError> {
         let mut error = None;
         loop {
-            let pending = self.start_opening(server, &mut search.connections);
+            let pending = self.start_opening(server, need, &mut search.connections);
             let patience_end = pending.started.checked_add(self.patience(need, pending.is_alive));
             let limit = patience_end.map_or(deadline, |end| end.min(deadline));
             let next_check = limit.min(Instant::now() + CHECK_INTERVAL);
@@ -147,29 +163,47 @@ impl Client {
 
     /// Begins to open a connection in the background. Does nothing if that is already under way.
     pub(super) fn start_connecting(&self, server: NodeId, search: &mut LeaderSearch) {
-        self.start_opening(server, &mut search.connections);
+        self.start_opening(server, Need::ThisServer, &mut search.connections);
     }
 
     /// Returns the pending connection to `server`. If there is none, starts its [`Connector`].
-    fn start_opening<'a>(&self, server: NodeId, all: &'a mut PendingConnections) -> &'a mut PendingConnection {
-        all.pending.entry(server).or_insert_with(|| {
+    fn start_opening<'a>(
+        &self,
+        server: NodeId,
+        need: Need,
+        all: &'a mut PendingConnections,
+    ) -> &'a mut PendingConnection {
+        // With an address without an id, tunnels are the usual routes.
+        let is_urgent = need == Need::ThisServer || all.leader == Some(server) || self.has_address_without_id();
+        let pending = all.pending.entry(server).or_insert_with(|| {
             let started = Instant::now();
             let (events, received) = unbounded_channel();
 
             // During a failover, all clients try the dead leader in each round. Their tunnels must not slow the
             // election.
-            let tries_tunnels = all.tunnels_tried.get(&server).is_none_or(|tried| tried.elapsed() >= TUNNEL_INTERVAL);
+            let interval = if is_urgent { URGENT_TUNNEL_INTERVAL } else { TUNNEL_INTERVAL };
+            let tries_tunnels = all.tunnels_tried.get(&server).is_none_or(|tried| tried.elapsed() >= interval);
             if tries_tunnels {
                 all.tunnels_tried.insert(server, started);
             }
 
-            let identity = self.identity.clone();
-            let pool = self.pool.clone();
-            let connect_time = self.connect_time.clone();
+            let head_start = HeadStart::default();
+            let connector = Connector {
+                identity: self.identity.clone(),
+                pool: self.pool.clone(),
+                connect_time: self.connect_time.clone(),
+                events,
+                head_start: head_start.clone(),
+                was_port_closed: false.into(),
+            };
             let mut task = JoinSet::new();
-            task.spawn(Connector { identity, pool, connect_time, events }.run(self.routes(server, tries_tunnels)));
-            PendingConnection { started, events: received, is_alive: false, _task: task }
-        })
+            task.spawn(connector.run(self.routes(server, tries_tunnels)));
+            PendingConnection { started, events: received, is_alive: false, head_start, _task: task }
+        });
+        if is_urgent {
+            pending.head_start.end();
+        }
+        pending
     }
 
     /// Returns the routes to `server` in the order of the table at the top of this file.
@@ -219,6 +253,14 @@ impl Client {
 }
 
 impl PendingConnections {
+    /// Records the leader that a server has named, which makes the tunnels to it urgent.
+    pub(super) fn set_leader(&mut self, leader: Option<NodeId>) {
+        self.leader = leader;
+        if let Some(pending) = leader.and_then(|leader| self.pending.get(&leader)) {
+            pending.head_start.end();
+        }
+    }
+
     /// Gives up the connections that were begun at least `age` ago.
     pub(super) fn younger_than(mut self, age: Duration) -> Self {
         self.pending.retain(|_, pending| pending.started.elapsed() < age);
@@ -236,17 +278,31 @@ impl Connector {
         let attempts: Vec<_> = routes.iter().enumerate().map(|(at, route)| self.attempt(route, at == 0)).collect();
         // A route gets the time that a handshake usually needs here, before the next one competes with it.
         let delay = self.connect_time.get().map_or(ATTEMPT_DELAY, |time| time.clamp(ATTEMPT_DELAY, ROUTE_DELAY_MAX));
-        if let Ok(Some(connection)) = first_success(attempts, delay).await {
-            self.report(Event::Connected(connection.into()));
+        let Ok(Some(mut connection)) = first_success(attempts, delay).await else { return };
+
+        // A tunnel has reached the server, so it may just have started. A direct connection is worth a second attempt,
+        // because the client would keep the tunnel, which also fails with the server in the middle.
+        if self.was_port_closed.load(Relaxed)
+            && let Some(first) = routes.first()
+            && let Ok(Ok(direct)) = timeout(delay, self.connect(first)).await
+        {
+            connection = direct;
         }
+        self.report(Event::Connected(connection.into()));
     }
 
     /// Tries one route. `Err` lets the other routes continue. `Ok(None)` ends them without a connection: a server that
     /// refuses the client would also refuse it through a tunnel.
     async fn attempt(&self, route: &Route, is_first: bool) -> Result<Option<CachedConnection>, ()> {
+        if !is_first {
+            self.head_start.wait().await;
+        }
         match self.connect(route).await {
             Ok(connection) => Ok(Some(connection)),
             Err(error) if is_first => {
+                self.head_start.end();
+                let is_closed = matches!(&error, HandshakeError::Io(error) if error.kind() == ConnectionRefused);
+                self.was_port_closed.store(is_closed && route.id.is_some(), Relaxed);
                 let is_final = match error {
                     // Another server has this address now. A tunnel may still reach the right one.
                     HandshakeError::Refused(HandshakeRefusal::NotForMe { .. }) => false,
@@ -290,6 +346,17 @@ impl Connector {
     }
 }
 
+impl HeadStart {
+    fn end(&self) {
+        // Fails if it has ended already.
+        let _ = self.0.set(());
+    }
+
+    async fn wait(&self) {
+        let _ = timeout(HEAD_START, self.0.wait()).await;
+    }
+}
+
 impl ConnectTime {
     fn get(&self) -> Option<Duration> {
         *lock(&self.0)
@@ -307,7 +374,14 @@ const LOAD_BALANCER_ATTEMPTS: usize = 4;
 
 /// The least time between two attempts of one request to reach a server through the other servers. Each such attempt
 /// costs all of them a handshake.
-const TUNNEL_INTERVAL: Duration = Duration::from_secs(1);
+const TUNNEL_INTERVAL: Duration = Duration::from_secs(4);
+
+/// The same for urgent tunnels, without which the request may be unable to continue.
+const URGENT_TUNNEL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A slow handshake usually means a busy server, which tunnels would slow down further. They still begin within the
+/// default deadline, because the only reachable server may be unable to name the leader.
+const HEAD_START: Duration = Duration::from_secs(2);
 
 /// The longest delay before the next route begins. `ConnectTime` never decreases, so without this limit one very slow
 /// handshake would delay all later tunnels.
@@ -315,3 +389,23 @@ const ROUTE_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// A wait computes its patience again after this time, because a connection to another server may have changed it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::ClientOptions;
+
+    #[tokio::test]
+    async fn n7_tunnels_wait_unless_the_request_needs_their_server() {
+        let client = Client::new([1, 2, 3].map(|id| (NodeId(id), "127.0.0.1:1")), ClientOptions::default());
+        let waits = |all: &mut PendingConnections, server, need| {
+            client.start_opening(NodeId(server), need, all).head_start.0.get().is_none()
+        };
+        let mut all = PendingConnections::default();
+        assert!(waits(&mut all, 1, Need::AnyServer));
+        all.set_leader(Some(NodeId(1)));
+        assert!(!waits(&mut all, 1, Need::AnyServer));
+        assert!(waits(&mut all, 2, Need::AnyServer));
+        assert!(!waits(&mut all, 3, Need::ThisServer));
+    }
+}

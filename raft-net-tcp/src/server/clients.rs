@@ -24,8 +24,8 @@ use raft_core::error::Refusal;
 use raft_runtime::{Inbox, StopGuard};
 use raft_typed::codec;
 use tokio::io::{AsyncReadExt as _, ReadHalf, split};
-use tokio::task::JoinSet;
 use tokio::task::coop::unconstrained;
+use tokio::task::{JoinSet, spawn_local};
 use tokio::time::{Sleep, sleep};
 use tracing::info;
 
@@ -37,7 +37,7 @@ use super::{GroupEndpoint, TcpState, discard, malformed};
 use crate::buffer_budget::BufferShare;
 use crate::link::Link;
 use crate::sync::lock;
-use crate::tls::{Socket, move_to_this_thread};
+use crate::tls::Socket;
 use crate::wire::frame::{CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
 use crate::wire::handshake::{ClientIdentity, HandshakeRefusal};
 use crate::wire::protocol::{ClientRequest, CloseReason, RequestBody, RequestProgress, Response, ResponseBody};
@@ -96,45 +96,41 @@ impl TcpState {
 }
 
 impl GroupEndpoint {
-    /// Moves a connection to the client thread, and starts its task there.
+    /// Starts the task of a connection. Call it on the client thread.
     pub(super) fn serve_client(
         &self,
         client: ClientIdentity,
         ip: IpAddr,
         place: ConnectionPlace,
-        mut socket: Socket,
+        socket: Socket,
         mut frames: FrameReader,
     ) {
         let now = Instant::now();
         // A remote client can try another server, so its requests fail instead of waiting for a leader.
         let endpoint = Self { inbox: self.inbox.failing_without_leader().for_client(), ..self.clone() };
         frames.set_length_max(CLIENT_FRAME_BYTES_MAX);
-        self.inbox.spawn(move || {
-            move_to_this_thread(&mut socket);
-            let (input, output) = split(socket);
-            let options = &endpoint.tcp.options;
-            // Responses to clients have no artificial delay.
-            let queue =
-                SendQueue::new(Duration::ZERO, CLIENT_FRAME_BYTES_MAX, options.connections.client_queue_bytes_max);
-            let task = ClientTask {
-                buffers: endpoint.tcp.buffers.share(),
-                requester: endpoint.requester(client, ip),
-                endpoint,
-                place,
-                last_received: now,
-                input,
-                frames,
-                output: OpenConnection::new(output, queue, now),
-                pending: FuturesUnordered::new(),
-                pending_bytes: 0,
-                silent_since: None,
-                has_slow_request: false,
-                is_closing: false,
-                stop: None,
-                timer: Box::pin(sleep(Duration::ZERO)),
-            };
-            task.run()
-        });
+        let (input, output) = split(socket);
+        let options = &endpoint.tcp.options;
+        // Responses to clients have no artificial delay.
+        let queue = SendQueue::new(Duration::ZERO, CLIENT_FRAME_BYTES_MAX, options.connections.client_queue_bytes_max);
+        let task = ClientTask {
+            buffers: endpoint.tcp.buffers.share(),
+            requester: endpoint.requester(client, ip),
+            endpoint,
+            place,
+            last_received: now,
+            input,
+            frames,
+            output: OpenConnection::new(output, queue, now),
+            pending: FuturesUnordered::new(),
+            pending_bytes: 0,
+            silent_since: None,
+            has_slow_request: false,
+            is_closing: false,
+            stop: None,
+            timer: Box::pin(sleep(Duration::ZERO)),
+        };
+        spawn_local(task.run());
     }
 
     /// Logs why a connection was closed, unless too many such lines were logged recently.

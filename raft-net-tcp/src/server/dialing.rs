@@ -29,6 +29,7 @@ use super::connection::OpenConnection;
 use super::output::SendQueue;
 use super::peers::{PeerConnection, ProcessId};
 use super::{Endpoint, discard, malformed};
+use crate::address::refresh;
 use crate::link::Link;
 use crate::sync::lock;
 use crate::time::Backoff;
@@ -64,7 +65,7 @@ impl Endpoint {
                 Ok(connection) => {
                     logged_reason = None;
                     backoff.reset();
-                    self.use_until_closed(&target, role, connection).await;
+                    self.use_connection(&target, role, connection).await;
                 }
                 // The task of the main lane reports why the server is unreachable. That lane can carry all messages.
                 Err(_) if lane == Lane::Control => {}
@@ -72,6 +73,38 @@ impl Endpoint {
             }
             sleep(backoff.pause()).await;
         }
+    }
+
+    /// Probes an address repeatedly, until its check ends (`address_checks.rs`).
+    pub(super) async fn check_address(self, peer: NodeId, address: PeerAddress) {
+        let target = Target { peer, lane: Lane::Main, address };
+        let address = &target.address.address;
+        let idle_max = self.host.options().election_timeout.saturating_mul(CHECK_IDLE_TIMEOUTS);
+        let mut logged_reason = None;
+        loop {
+            let probed = self.probe_after_lookup(&target).await;
+            lock(&self.tcp.peers).checks.record_probe(peer, address, probed.as_ref().ok().copied());
+            match probed {
+                // If this is a new process, the `dial` tasks now connect to it.
+                Ok(number) => lock(&self.tcp.peers).set_process_at(address, ProcessId { server: peer, number }),
+                // The `dial` task tries this address too, and reports the failure.
+                Err(_) if self.needed_role(&target).is_some() => {}
+                Err(error) => self.report_failure(&target, &error, &mut logged_reason),
+            }
+
+            sleep(PROBE_PAUSE).await;
+            let has_ended = lock(&self.tcp.peers).checks.end_if_idle(peer, address, idle_max);
+            if has_ended {
+                return;
+            }
+        }
+    }
+
+    /// Returns the process at the address. Fails while the name server does, because the previous IP addresses may be
+    /// those of an old machine.
+    async fn probe_after_lookup(&self, target: &Target) -> Result<u64, HandshakeError> {
+        refresh(&target.address.address).await?;
+        Ok(self.connect_as(target, Role::Probe).await?.process)
     }
 
     /// Waits until this server should dial, and returns the role for its hello.
@@ -120,16 +153,22 @@ impl Endpoint {
         handshake::connect(&target.address.address, Some(target.peer), self.tcp.options.tls.as_ref(), hello).await
     }
 
-    /// Records which process has responded at the address, and serves the connection until it ends.
-    async fn use_until_closed(&self, target: &Target, role: Role, connection: ServerConnection) {
+    /// Records which process has responded at the address, and serves the connection. Returns when that ends, or
+    /// when the address must be dialed again.
+    async fn use_connection(&self, target: &Target, role: Role, connection: ServerConnection) {
         let found = ProcessId { server: target.peer, number: connection.process };
         lock(&self.tcp.peers).set_process_at(&target.address.address, found);
 
         // A probe is complete with its handshake.
         if role != Role::Probe {
             let reader = self.serve_peer(target.lane, connection);
-            // The task is aborted if its connection is replaced or times out, so an error is normal here.
-            drop(reader.await);
+            tokio::select! {
+                // The task is aborted if its connection is replaced or times out, so an error is normal here.
+                _ = reader => {}
+                // A check has found another process at the address. The old one may be a member of other groups, so its
+                // connection stays open.
+                _ = self.wait_until_needed(target) => {}
+            }
         }
     }
 
@@ -193,10 +232,10 @@ impl Endpoint {
     /// Handles all complete frames in `frames`. An error is the reason to close the connection.
     fn receive_frames(&self, peer: ProcessId, lane: Lane, frames: &mut FrameReader) -> Result<(), CloseReason> {
         // A *cut* link simulates a network failure (`link.rs`): it drops messages, but the connection stays alive.
-        let is_cut = {
+        let (is_cut, has_checks) = {
             let mut peers = lock(&self.tcp.peers);
             peers.mark_received(peer, lane, Instant::now());
-            peers.cut_links.contains(&Link::Server(peer.server))
+            (peers.cut_links.contains(&Link::Server(peer.server)), !peers.checks.is_empty())
         };
 
         while let Some(frame) = frames.next_frame().map_err(malformed)? {
@@ -205,6 +244,11 @@ impl Endpoint {
                 FrameKind::Message => {
                     let group = frame.group;
                     let message = message::read(frame).map_err(malformed)?;
+                    let disk = message.from_incarnation;
+                    // Only open groups count, so that a peer cannot fill the memory with the ids of others.
+                    if has_checks && disk.is_known() && self.host.group(group).is_some() {
+                        lock(&self.tcp.peers).checks.record_disk(peer.server, peer.number, group, disk);
+                    }
                     self.deliver(peer, group, message);
                 }
                 FrameKind::Ping => {
@@ -247,6 +291,14 @@ const REDIAL_MIN: Duration = Duration::from_millis(20);
 /// The longest pause between attempts. It is half of the default election timeout, so that a restarted server receives
 /// heartbeats before it starts an election.
 const REDIAL_MAX: Duration = Duration::from_millis(150);
+
+/// The pause between two probes of a check. A shorter one would notice a moved name sooner, but each probe costs the
+/// event loop a handshake.
+const PROBE_PAUSE: Duration = Duration::from_millis(250);
+
+/// A check ends after this number of election timeouts without a question. A leader asks once per heartbeat, so a few
+/// lost messages do not end it.
+const CHECK_IDLE_TIMEOUTS: u32 = 3;
 
 /// The server with the lower id waits this long before it dials. The other one has time for two attempts meanwhile.
 const HEAD_START: Duration = REDIAL_MAX.saturating_mul(2);

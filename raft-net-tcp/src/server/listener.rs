@@ -5,7 +5,7 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset, NotConnected, UnexpectedEof};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -91,8 +91,7 @@ impl Listener {
                     Ok(()) => {}
                     // The other side has hung up, which is not worth a line. This is the health check of a load
                     // balancer, or a client that has found a faster route.
-                    Err(HandshakeError::Io(error))
-                        if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) => {}
+                    Err(HandshakeError::Io(error)) if has_hung_up(&error) => {}
                     Err(error) => log(log_limit, format_args!("refused a connection from {from}: {error}")),
                 }
             });
@@ -104,6 +103,11 @@ impl Listener {
             }
         }
     }
+}
+
+/// Whether the other side has ended the connection. After a reset, calls such as `peer_addr` report `NotConnected`.
+fn has_hung_up(error: &io::Error) -> bool {
+    matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe | NotConnected)
 }
 
 fn log(limit: &RefCell<LogLimit>, line: std::fmt::Arguments<'_>) {
@@ -146,5 +150,17 @@ mod tests {
         let (socket, _) = TcpListener::from_std(listener.socket).unwrap().accept().await.unwrap();
         assert!(SockRef::from(&socket).keepalive().unwrap());
         assert_eq!(SockRef::from(&socket).tcp_keepalive_time().unwrap(), KEEPALIVE);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_health_check_that_ends_with_a_reset_is_no_failure() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let check = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (mut socket, _) = listener.accept().await.unwrap();
+        SockRef::from(&check).set_linger(Some(Duration::ZERO)).unwrap();
+        drop(check);
+        assert!(has_hung_up(&socket.read_u8().await.unwrap_err()));
+        assert!(has_hung_up(&socket.peer_addr().unwrap_err()));
     }
 }

@@ -15,7 +15,7 @@
 //! Connections belong to a *process*, because the old machine of a replaced server may run beside the new one. Which of
 //! them is the member differs from group to group, so each process gets all messages for its id, and the replicas
 //! ignore those for another disk. The exception is a message that [introduces a member](Message::introduces_member): it
-//! goes to the process at the member's address (fault M10).
+//! goes to the process at the member's address (`address_checks.rs`, fault M10).
 //!
 //! A new connection replaces the old one of its process: if that still worked, the process would not have dialed.
 //!
@@ -34,11 +34,13 @@ use std::time::{Duration, Instant, SystemTime};
 use metrics::{Counter, counter, histogram};
 use raft_core::config::{AddressSource, PeerAddress};
 use raft_core::message::{Body, MessageKind};
-use raft_core::{GroupId, Message, NodeId};
+use raft_core::storage::Incarnation;
+use raft_core::{GroupId, LogIndex, Message, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::task::AbortHandle;
 use tracing::info;
 
+use super::address_checks::AddressChecks;
 use super::backlog::{Backlog, QUANTUM_BYTES};
 use super::connection::{AfterFlush, OpenConnection};
 use super::options::ConnectionLimits;
@@ -53,8 +55,9 @@ use crate::wire::protocol::CloseReason;
 pub(super) struct Peers {
     /// The links with a simulated failure (`link.rs`).
     pub(super) cut_links: BTreeSet<Link>,
-    /// Wakes the task that continues a flush.
+    /// Wakes the task that continues a flush, and starts the checks of addresses.
     pub(super) waker: Waker,
+    pub(super) checks: AddressChecks,
     /// The wanted servers, and others while they are connected.
     peers: BTreeMap<NodeId, Peer>,
     wanted: BTreeSet<NodeId>,
@@ -134,6 +137,7 @@ impl Peers {
         Self {
             cut_links: BTreeSet::new(),
             waker: Waker::noop().clone(),
+            checks: AddressChecks::default(),
             peers: BTreeMap::new(),
             wanted: BTreeSet::new(),
             addresses: BTreeMap::new(),
@@ -164,13 +168,36 @@ impl Peers {
             None
         };
         let is_queued = match address {
-            Some(address) => peer.send_to_address(address, group, message),
+            Some(address) => {
+                // An `add` may replace a machine that is still connected, although its host name has moved.
+                let is_added = matches!(address.source, AddressSource::Log(index) if index > LogIndex(0));
+                let found = if is_added {
+                    self.waker.wake_by_ref();
+                    self.checks.ask(to, address).map(|found| found.number)
+                } else {
+                    peer.process_at.get(&address.address).copied()
+                };
+                peer.introduce(found, address.source, group, message)
+            }
             None => peer.send_to_all(group, message),
         };
         if !is_queued {
             peer.lost.insert(Loss::Group(group));
             sent_failures(to).increment(1);
         }
+    }
+
+    /// Returns whether the process at the address of `server` has this disk. The first call only begins the check.
+    pub(super) fn confirm_address(&mut self, group: GroupId, server: NodeId, disk: Incarnation) -> bool {
+        let Some(address) = self.addresses.get(&group).and_then(|addresses| addresses.get(&server)) else {
+            return false;
+        };
+        // The process may have sent this address itself, so reaching it there would prove nothing.
+        if address.source == AddressSource::Peer {
+            return false;
+        }
+        self.waker.wake_by_ref();
+        self.checks.ask(server, address).is_some_and(|found| found.disks.get(&group) == Some(&disk))
     }
 
     /// Records where a group expects its peers. A group that closes has none.
@@ -456,14 +483,13 @@ impl Peer {
         is_queued
     }
 
-    /// Queues a message for the process at `address`. Returns `false` if the message is lost.
-    fn send_to_address(&mut self, address: &PeerAddress, group: GroupId, message: Message) -> bool {
-        let found = self.process_at.get(&address.address);
-        match self.processes.iter_mut().find(|process| Some(&process.number) == found) {
+    /// Queues a message for the process that was `found` at the member's address. Returns `false` if it is lost.
+    fn introduce(&mut self, found: Option<u64>, source: AddressSource, group: GroupId, message: Message) -> bool {
+        match self.processes.iter_mut().find(|process| Some(process.number) == found) {
             Some(process) => process.send(group, message),
             // The address is from the log, so an operator has named this machine in an `add`. No other one may become
             // the member, even while that one is down.
-            None if matches!(address.source, AddressSource::Log(_)) => false,
+            None if matches!(source, AddressSource::Log(_)) => false,
             // The address is only from this server's list. Any process will do, so that a cluster can begin even if
             // only one of two servers can dial the other.
             None => self.send_to_all(group, message),
@@ -619,7 +645,7 @@ mod tests {
     use std::task::Poll;
 
     use raft_core::message::{Body, Heartbeat};
-    use raft_core::{Entry, LogIndex, Payload, Term};
+    use raft_core::{Entry, Payload, Term};
     use tokio::io::AsyncReadExt as _;
     use tokio::net::{TcpListener, TcpStream};
 
@@ -816,10 +842,16 @@ mod tests {
         let old = ProcessId { server: PEER, number: 2 };
         let _old = connect_process(&mut peers, old, Lane::Main).await;
         let queued_for_old = |peers: &mut Peers| peers.process(old).unwrap().main.open.queued_bytes();
-        let introduction = Message { from_incarnation: raft_core::storage::Incarnation(1), ..message(10) };
+        let introduction = Message { from_incarnation: Incarnation(1), ..message(10) };
         peers.send(GROUP, introduction.clone());
         assert_eq!((queued_for_old(&mut peers), peers.next_lost()), (0, Some((PEER, Loss::Group(GROUP)))));
         assert_eq!(peers.role_to_dial(PEER, "here", Lane::Main), Some(Role::Probe));
+
+        peers.set_process_at("here", old);
+        peers.send(GROUP, introduction.clone());
+        assert_eq!(queued_for_old(&mut peers), 0, "the name may have moved since that handshake");
+
+        peers.checks.record_probe(PEER, "here", Some(PROCESS.number));
         peers.set_process_at("here", PROCESS);
         assert_eq!(peers.role_to_dial(PEER, "here", Lane::Main), Some(Role::Server));
         let _new = connect(&mut peers, Lane::Main).await;
@@ -827,6 +859,32 @@ mod tests {
         assert!(queued_bytes(&mut peers) > 0 && queued_for_old(&mut peers) == 0);
         peers.send(OTHER, message(10));
         assert!(queued_for_old(&mut peers) > 0, "it may still be the member of another group");
+    }
+
+    #[test]
+    fn m10_an_address_is_confirmed_only_for_the_disk_that_a_running_check_has_found() {
+        const PROCESSES: [u64; 2] = [1, 2];
+        let mut peers = peers();
+        let listed = PeerAddress { address: "here".into(), source: AddressSource::List };
+        peers.set_addresses(GROUP, &[(PEER, listed.clone())].into());
+        // Each process sends a message from a disk of its own.
+        let confirmed = |peers: &mut Peers| {
+            PROCESSES.map(|process| {
+                peers.checks.record_disk(PEER, process, GROUP, Incarnation(process));
+                peers.confirm_address(GROUP, PEER, Incarnation(process))
+            })
+        };
+        assert_eq!(confirmed(&mut peers), [false, false]);
+        assert_eq!([peers.checks.next_unstarted(), peers.checks.next_unstarted()], [Some((PEER, listed)), None]);
+
+        for found in [Some(1), Some(2), None, Some(1)] {
+            peers.checks.record_probe(PEER, "here", found);
+            assert_eq!(confirmed(&mut peers), PROCESSES.map(|process| Some(process) == found));
+        }
+
+        assert!(!peers.checks.end_if_idle(PEER, "here", Duration::MAX));
+        assert!(peers.checks.end_if_idle(PEER, "here", Duration::ZERO));
+        assert_eq!(confirmed(&mut peers), [false, false]);
     }
 
     #[tokio::test]

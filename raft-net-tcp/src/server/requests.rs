@@ -132,6 +132,11 @@ impl GroupEndpoint {
                 server.start_snapshot();
                 ResponseBody::Done
             }),
+            RequestBody::Init => pending(number, self.clone().init()),
+            RequestBody::ReportEmpty => self.inspect(number, |server| match server.report_empty() {
+                Ok(report) => ResponseBody::Empty(report.into()),
+                Err(error) => ResponseBody::Denied(error.to_string()),
+            }),
             RequestBody::Scrub => pending(number, scrub(self.inbox.clone())),
             RequestBody::Change { request, timeout } => match self.redirection(OnFollower::Redirect) {
                 Some(refusal) => immediate(number, ResponseBody::Refused(refusal)),

@@ -13,6 +13,7 @@ use std::time::Instant;
 
 use raft_core::NodeId;
 use tokio::io::{copy, split};
+use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::GroupEndpoint;
@@ -21,7 +22,7 @@ use crate::address::connect_tcp;
 use crate::link::Link;
 use crate::sync::lock;
 use crate::time::deadline_after;
-use crate::tls::{Socket, move_to_this_thread};
+use crate::tls::Socket;
 use crate::wire::frame::FrameKind;
 use crate::wire::handshake::{self, ClientIdentity, HandshakeError, HandshakeRefusal, Hello};
 
@@ -54,7 +55,7 @@ impl GroupEndpoint {
         };
         handshake::send(&mut socket, FrameKind::Hello, &hello.response(self.policy.this, self.policy.process)).await?;
         let endpoint = self.clone();
-        self.inbox.spawn(async move || endpoint.copy_both_ways(socket, Box::new(far), &places).await);
+        spawn_local(async move { endpoint.copy_both_ways(socket, Box::new(far), &places).await });
         Ok(())
     }
 
@@ -80,9 +81,7 @@ impl GroupEndpoint {
 
     /// Copies bytes until one side closes, the tunnel is idle for too long, or one of its places gets an order to
     /// close.
-    async fn copy_both_ways(&self, mut near: Socket, mut far: Socket, places: &[ConnectionPlace]) {
-        move_to_this_thread(&mut near);
-        move_to_this_thread(&mut far);
+    async fn copy_both_ways(&self, near: Socket, far: Socket, places: &[ConnectionPlace]) {
         let (mut near_input, mut near_output) = split(near);
         let (mut far_input, mut far_output) = split(far);
         let mut copying = pin!(async {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::error::{Obstacle, Refusal};
+use raft_core::message::EmptyServer;
 use raft_core::replica::ClusterRequest;
 use raft_core::status::MemberStatus;
 use raft_core::storage::SnapshotChunk;
@@ -77,9 +78,18 @@ pub enum RequestBody<'a> {
     Token(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
     /// Begin a check of this server's files: [`ResponseBody::Done`].
     Scrub,
+    /// Create a cluster of the servers in this server's list: [`ResponseBody::Done`] once that has begun.
+    Init,
+    /// Confirm to a server that executes [`Init`](Self::Init) that this one is empty: [`ResponseBody::Empty`].
+    ReportEmpty,
 }
 
 impl RequestBody<'_> {
+    /// Returns whether a server of release 0.1 cannot decode this request.
+    pub(crate) const fn needs_release_0_2(&self) -> bool {
+        matches!(self, Self::Init | Self::ReportEmpty)
+    }
+
     /// Returns whether this request is allowed without [`Role::Admin`](crate::wire::handshake::Role::Admin).
     pub(crate) const fn is_for_clients(&self) -> bool {
         matches!(
@@ -96,6 +106,8 @@ impl RequestBody<'_> {
             Self::Change { .. }
                 | Self::CreateSnapshot
                 | Self::Scrub
+                | Self::Init
+                | Self::ReportEmpty
                 | Self::CheckStoppable { .. }
                 | Self::CheckAddress { .. }
         )
@@ -171,6 +183,9 @@ pub enum ResponseBody {
     /// The change has begun, but a new server does not get its vote.
     #[serde(serialize_with = "rare")]
     Blocked(Box<Obstacle>),
+    /// The server has no data, and waits to join a cluster.
+    #[serde(serialize_with = "rare")]
+    Empty(Box<EmptyServer>),
 }
 
 /// Encodes as usual, but lets the compiler optimize for the other responses (`benches/instructions`).

@@ -57,6 +57,12 @@ impl FakeServer {
         connection
     }
 
+    /// Completes a second handshake, as the server at the far end of a tunnel.
+    pub(crate) async fn accept_in_tunnel(&mut self, server: u64, client: u64) {
+        assert_eq!(self.receive().await.unwrap().0, FrameKind::Hello);
+        self.socket.write_all(&hello(server, client, Role::Server)).await.unwrap();
+    }
+
     pub(crate) async fn next_request(&mut self) -> Option<(u64, Bytes)> {
         let (kind, body) = self.receive().await?;
         assert_eq!(kind, FrameKind::Request);

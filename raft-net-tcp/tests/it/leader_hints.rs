@@ -9,7 +9,7 @@ use raft_core::{LogIndex, NodeId, Term};
 use raft_net_tcp::Client;
 use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
 use raft_typed::session::SessionReply;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 
 use crate::cluster::{PATIENCE, within};
 use crate::fake_server::FakeServer;
@@ -67,6 +67,22 @@ async fn servers_that_name_each_other_do_not_trap_the_client() {
 async fn a_hint_leads_to_the_leader_past_stopped_servers() {
     let servers = [server(1, not_leader(Some(4))).await, stopped().await, stopped().await, server(4, REPLY).await];
     assert_eq!(replying_server(servers).await, NodeId(4));
+}
+
+#[tokio::test]
+async fn c8_a_server_that_has_just_started_is_dialed_directly_although_a_tunnel_works() {
+    let starting = TcpSocket::new_v4().unwrap();
+    starting.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut client =
+        Client::new([(1, starting.local_addr().unwrap()), (2, other.local_addr().unwrap())], within(PATIENCE));
+    client.set_timeouts(PATIENCE, PATIENCE);
+    tokio::spawn(async move { client.status(NodeId(1)).await });
+
+    let mut tunnel = FakeServer::accept(&other, 2, 7001).await;
+    let started = starting.listen(1).unwrap();
+    tunnel.accept_in_tunnel(1, 7001).await;
+    tokio::time::timeout(PATIENCE, started.accept()).await.expect("the client dials again").unwrap();
 }
 
 /// The first server may have committed the command, so the client must not report that nothing was done.

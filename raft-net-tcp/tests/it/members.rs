@@ -123,6 +123,8 @@ async fn n6_a_client_cannot_change_the_members() {
         RequestBody::CheckAddress { id: NodeId(2), address: UNREACHABLE },
         RequestBody::CreateSnapshot,
         RequestBody::Scrub,
+        RequestBody::Init,
+        RequestBody::ReportEmpty,
         RequestBody::SnapshotChunk { offset: 0 },
         RequestBody::Blocks { first: LogIndex(1), last: LogIndex(1) },
     ] {

@@ -6,11 +6,14 @@ use std::time::Duration;
 use raft_core::error::RestoreError;
 use raft_core::machine::{FrozenState, Position, SnapshotReader};
 use raft_core::{Bytes, Digest, NodeId, StateMachine};
+use raft_net_tcp::internals::handshake::Role;
 use raft_net_tcp::{Client, ClientError, ClientOptions, Raft, RaftOptions, Raw, Tcp, TcpOptions};
 use rustix::time::{ClockId, clock_gettime};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::cluster::{Log, PATIENCE, within};
 use crate::disk::Disk;
+use crate::fake_server::hello;
 
 #[derive(Clone)]
 struct Faulty;
@@ -115,6 +118,25 @@ async fn p9_the_event_loop_does_not_wait_for_a_client() {
     });
     begun.await.unwrap();
     tokio::time::timeout(PATIENCE, raft.with_timeout(PATIENCE).write(b"other".into())).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn n7_the_handshake_of_a_client_does_not_need_the_event_loop() {
+    let (raft, mut client) = faulty_server(&Log::default()).await;
+    client.status(NodeId(1)).await.unwrap();
+    let (begin, begun) = tokio::sync::oneshot::channel();
+    let (_end, ended) = std::sync::mpsc::channel::<()>();
+    let block_event_loop = move || {
+        begin.send(()).unwrap();
+        ended.recv().unwrap_err();
+    };
+    let inbox = raft.inbox().clone();
+    tokio::spawn(async move { inbox.inspect(move |_| block_event_loop()).await });
+    begun.await.unwrap();
+
+    let mut socket = tokio::net::TcpStream::connect(raft.address().unwrap()).await.unwrap();
+    socket.write_all(&hello(7001, 1, Role::Client)).await.unwrap();
+    tokio::time::timeout(PATIENCE, socket.read_u8()).await.expect("the server responds").unwrap();
 }
 
 #[tokio::test]

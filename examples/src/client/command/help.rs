@@ -22,7 +22,7 @@ put <key> <value>           set the value of a key: put 'greeting' 'hello'
 del <key>                   delete a key
 scan                        list all keys and values
 watch [key]                 print each change, until Ctrl-C
-status                      show the role, term and log of each server
+status                      show each server, and whether all is well
 help all                    show all commands and their options
 exit                        leave this prompt
 

@@ -54,6 +54,7 @@ pub(super) fn interrupted(command: &ClientCommand) -> CommandOutput {
         ClientCommand::Lock(_) => ("The program is not running. The lock, if held, ends with its lease", Exit::Unknown),
         ClientCommand::Add(..)
         | ClientCommand::AddLearner(..)
+        | ClientCommand::Init
         | ClientCommand::Promote(_)
         | ClientCommand::Remove(_)
         | ClientCommand::Transfer(_)
@@ -116,6 +117,8 @@ fn missing_leader(statuses: &[&ServerStatus]) -> Option<String> {
         "servers have lost their disks. The command members lists them"
     } else if statuses.iter().any(|status| !status.refused.is_empty() || status.fault.is_some()) {
         "a server has halted or refuses another one. Its status gives the reason"
+    } else if statuses.iter().all(|status| status.members.is_empty()) {
+        "the servers were started with --join, and wait for a cluster. To create a new one, run init"
     } else if statuses.iter().all(|status| status.last_index.0 == 0) {
         "a new cluster may wait for all its members. Start them"
     } else {

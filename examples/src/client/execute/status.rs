@@ -1,7 +1,5 @@
 //! The command `status`, and the status of a server as text and as JSON.
 
-use std::collections::BTreeSet;
-
 use raft_core::error::Refusal;
 use raft_core::status::{MemberRole, PendingUpgrade, Readiness, RoleName};
 use raft_core::{LogIndex, NodeId};
@@ -12,35 +10,54 @@ use serde_json::{Value as Json, json};
 use super::failure::unavailability;
 use super::{CommandOutput, Exit, hash, unreachable};
 
+mod verdict;
+
+use verdict::Verdict;
+
 pub(super) async fn status(client: &mut KvClient) -> CommandOutput {
     let mut servers = client.cluster().statuses().await;
-    // The client's own list may have servers that were removed since.
+    // A deposed leader may not have noticed its successor yet.
     let leaders = servers.iter().flat_map(|(_, status)| status).filter(|status| status.role == RoleName::Leader);
-    let members: BTreeSet<_> = leaders.flat_map(|leader| &leader.members).map(|member| member.id).collect();
-    servers.retain(|(id, status)| status.is_ok() || members.is_empty() || members.contains(id));
-    if servers.iter().all(|(_, status)| status.is_err())
-        && let Some(message) = unavailability(&servers).or_else(|| first_rejection(&servers))
+    let leader = leaders.max_by_key(|status| status.term).cloned();
+    let may_be_member = |id: NodeId| leader.as_ref().is_none_or(|leader| leader.member_role(id).is_some());
+    // The client's own list may have servers that were removed since.
+    servers.retain(|(id, status)| status.is_ok() || may_be_member(*id));
+
+    let statuses: Vec<&ServerStatus> = servers.iter().flat_map(|(_, status)| status).collect();
+    if statuses.is_empty()
+        && let Some(cause) = unavailability(&servers).or_else(|| first_rejection(&servers))
     {
-        return CommandOutput::error("status", &message, Exit::Unreachable);
+        let output = CommandOutput::error("status", &cause, Exit::Unreachable);
+        return with_verdict(output, &Verdict::without_leader(None, &[]));
     }
+
     let describe =
         |(id, status): &(NodeId, Result<ServerStatus, ClientError>)| match status.as_ref().map_err(unreachable) {
+            Ok(status) if status.role == RoleName::Follower && !may_be_member(*id) => {
+                (text_with_role(status, "not a member,"), status_json(status))
+            }
             Ok(status) => (status_text(status), status_json(status)),
             Err(error) => (format!("server {id}: {error}"), json!({"server": id.0, "error": error})),
         };
     let (text, result): (Vec<String>, Vec<Json>) = servers.iter().map(describe).unzip();
-    let problem = if members.is_empty() {
-        let cause = unavailability(&servers).unwrap_or_else(|| "no leader responds to this client".into());
-        Some((cause, Exit::Unreachable))
-    } else {
-        let statuses: Vec<&ServerStatus> = servers.iter().flat_map(|(_, status)| status).collect();
-        problem(&statuses).map(|text| (text, Exit::Failed))
+    let verdict = match &leader {
+        Some(leader) => Verdict::new(leader, &statuses),
+        None => Verdict::without_leader(unavailability(&servers), &statuses),
     };
-    let output = CommandOutput::ok("status", text.join("\n"), json!({"result": result, "ok": problem.is_none()}));
-    match problem {
-        Some((text, exit)) => CommandOutput { note: Some(format!("status: {text}")), exit, ..output },
-        None => output,
+    with_verdict(CommandOutput::ok("status", text.join("\n"), json!({"result": result})), &verdict)
+}
+
+/// Appends the verdict to the text and to the JSON, and sets the exit code.
+fn with_verdict(mut output: CommandOutput, verdict: &Verdict) -> CommandOutput {
+    let (name, exit) = verdict.summary();
+    if let Some(fields) = output.json.as_object_mut() {
+        fields.insert("ok".into(), json!(exit == Exit::Ok));
+        fields.insert("verdict".into(), json!(name));
+        fields.insert("may_fail".into(), json!(verdict.may_fail));
+        fields.insert("problems".into(), json!(verdict.problems));
     }
+    let lines: Vec<String> = output.text.lines().map(String::from).chain(verdict.lines()).collect();
+    CommandOutput { text: lines.join("\n"), exit, ..output }
 }
 
 /// The reason of the first server that runs, but gives no status.
@@ -51,41 +68,20 @@ fn first_rejection(servers: &[(NodeId, Result<ServerStatus, ClientError>)]) -> O
     })
 }
 
-/// Why `status` fails although there is a leader. A member that is down is no reason: the cluster is made to continue without it.
-fn problem(statuses: &[&ServerStatus]) -> Option<String> {
-    // An empty server takes over another lineage without a loss.
-    let with_data = statuses.iter().filter(|status| status.last_index.0 > 0);
-    let lineages: BTreeSet<_> = with_data.map(|status| status.lineage).filter(|lineage| lineage.is_known()).collect();
-    if lineages.len() > 1 {
-        return Some(
-            "the servers have different lineages, so they form separate clusters: stop the servers of all but one"
-                .into(),
-        );
-    }
-    statuses.iter().find_map(|status| {
-        let id = status.id;
-        if !status.refused.is_empty() {
-            Some("a server refuses another one: its status gives the reason".into())
-        } else if status.fault.is_some() || status.readiness == Readiness::Halted {
-            Some(format!("server {id} has halted: its status and its log give the reason"))
-        } else if status.readiness == Readiness::StatesDiffer {
-            Some(format!("server {id} is not ready: {}", status.readiness))
-        } else {
-            None
-        }
-    })
-}
-
 /// The status of a server, in one or more lines.
 #[must_use]
 pub fn status_text(status: &ServerStatus) -> String {
+    text_with_role(status, &status.role.to_string())
+}
+
+fn text_with_role(status: &ServerStatus, role: &str) -> String {
     let leader = match status.leader {
         Some(leader) if leader == status.id => String::new(),
         Some(leader) => format!(", leader {leader}"),
         None => ", no leader".into(),
     };
     let head = status.head.map_or_else(|| "none".into(), |head| format!("{head:.16}"));
-    let ServerStatus { id, role, term, last_index, persisted_index, commit_index, last_applied, .. } = status;
+    let ServerStatus { id, term, last_index, persisted_index, commit_index, last_applied, .. } = status;
     let mut text = format!(
         "server {id}: {role} in term {term}{leader}, last block {last_index}, durable {persisted_index}, \
          committed {commit_index}, applied {last_applied}, hash {head}"
@@ -107,7 +103,7 @@ pub fn status_text(status: &ServerStatus) -> String {
         text.push_str(&format!("\n  server {id} is refused: {mismatch}"));
     }
     for id in lost_disks(status) {
-        text.push_str(&format!("\n  server {id} has lost its disk: remove it, then add it again"));
+        text.push_str(&format!("\n  server {id} has lost its disk, or runs on an old one"));
     }
     if !status.has_free_space {
         text.push_str("\n  the disk is full, or too few others have space: delete data or free space, so that the server accepts writes again");

@@ -82,3 +82,33 @@ async fn the_probes_and_the_metrics_of_etcd_follow_the_cluster_on_both_ports() {
     .await;
     assert!(!get(ports[0], "/metrics").contains("Invented"));
 }
+
+#[test]
+fn every_metric_has_a_help_text() {
+    // Some metrics need TLS, a leader, or a connection to one of the ports.
+    let mut cluster = EtcdCluster::new(2);
+    cluster.servers.create_certificates(0);
+    cluster.servers.redis = true;
+    cluster.servers.options = vec!["--client-plain"];
+    let leader = cluster.servers.start_all();
+    let _redis = TcpStream::connect(("127.0.0.1", cluster.servers.redis_port(leader))).unwrap();
+    cluster.servers.client(1, &["put", "1", "1"]).ok();
+    wait_until("a ping", || get(cluster.port(leader), "/metrics").contains("clock_offset_seconds"));
+
+    let metrics = get(cluster.port(leader), "/metrics");
+    let names = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
+    for name in names {
+        assert_eq!(metrics.matches(&format!("# HELP {name} ")).count(), 1, "{name}");
+    }
+}
+
+#[test]
+fn the_metrics_of_an_idle_leader_show_a_dead_follower() {
+    let mut cluster = EtcdCluster::start(3, &["--prefer-leader=1"]);
+    let port = cluster.port(1);
+    let has_responded = || metric(port, r#"raft_follower_has_responded{peer="3"}"#);
+    wait_until("server 3 to respond", || has_responded() == Some(1.0));
+    cluster.servers.kill(3);
+    wait_until("server 3 to be silent", || has_responded() == Some(0.0));
+    assert_eq!(metric(port, "raft_voters"), Some(3.0));
+}

@@ -119,6 +119,27 @@ fn version(object: &Value) -> u64 {
 
 #[test]
 #[ignore = "needs kube-apiserver"]
+fn kubernetes_accepts_the_manifest_under_the_restricted_policy() {
+    let cluster = EtcdCluster::start(3, &[]);
+    let kubernetes = Kubernetes::start(&cluster);
+    let create = |path: &str, object: &str| {
+        let mut command = kubernetes.curl(&format!("{path}?fieldValidation=Strict"));
+        command.args(["--include", "--header", "Content-Type: application/yaml", "--data-binary", "@-"]);
+        let response = run_program(&mut command, object).code(0).stdout;
+        assert!(!response.to_lowercase().contains("\nwarning:"), "{response}");
+    };
+    create("/api/v1/namespaces", "metadata: {name: raft, labels: {pod-security.kubernetes.io/warn: restricted}}");
+
+    for object in include_str!("../../../../docs/deploy/kubernetes.yaml").split("---\n") {
+        let field = |name: &str| object.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+        let version = field("apiVersion: ");
+        let root = if version == "v1" { "api" } else { "apis" };
+        create(&format!("/{root}/{version}/namespaces/raft/{}s", field("kind: ").to_lowercase()), object);
+    }
+}
+
+#[test]
+#[ignore = "needs kube-apiserver"]
 fn kubernetes_loses_no_update_and_no_event_when_the_leader_is_killed() {
     let mut cluster = EtcdCluster::start(3, &[]);
     let kubernetes = Kubernetes::start(&cluster);

@@ -1,4 +1,4 @@
-//! Records the status of a group as gauges, on which the alerts in `docs/alerts.yml` depend.
+//! Records the status of a group as gauges, on which the alerts in `docs/deploy/alerts.yml` depend.
 //!
 //! The client thread does this periodically (`availability.rs`). If the event loop did, it could hang and leave the
 //! server reported as ready.
@@ -16,6 +16,7 @@ use raft_core::status::{MemberRole, Readiness, RoleName, Status};
 use super::host::HostKind;
 use super::{ServerState, Shared};
 use crate::error::ServerError;
+use crate::options::RaftOptions;
 use crate::threads::lock;
 
 /// The state from which the gauges of a group were last set.
@@ -41,7 +42,7 @@ impl Shared {
         let values = match &*published {
             // An idle group publishes no new status, and so costs almost nothing.
             Some(_) if is_same && recorded.is_available == is_available => return,
-            Some(status) => of_status(status, is_available, self.options.limits.max_state_bytes),
+            Some(status) => of_status(status, is_available, &self.options),
             None => without_status(&self.state.borrow()),
         };
 
@@ -66,10 +67,10 @@ impl Shared {
     }
 }
 
-/// Returns the gauges of a group that has a status. `quota` is the limit of the state, in bytes.
-fn of_status(status: &Status, is_available: bool, quota: Option<u64>) -> BTreeMap<GaugeId, u64> {
+/// Returns the gauges of a group that has a status.
+fn of_status(status: &Status, is_available: bool, options: &RaftOptions) -> BTreeMap<GaugeId, u64> {
     let is_halted = status.fault.is_some() || status.readiness == Readiness::Halted;
-    let lost_disks = status.members.iter().filter(|member| member.role == MemberRole::Replaced).count();
+    let members_with = |role| status.members.iter().filter(|member| member.role == role).count() as u64;
     let always = [
         (HAS_LEADER, status.leader.is_some().into()),
         (IS_READY, (status.readiness == Readiness::Ready && is_available).into()),
@@ -83,7 +84,8 @@ fn of_status(status: &Status, is_available: bool, quota: Option<u64>) -> BTreeMa
         ("raft_log_durable_index", status.persisted_index.0),
         ("raft_snapshot_index", status.snapshot_index.0),
         ("raft_disk_is_full", (!status.has_free_space).into()),
-        ("raft_disks_lost", lost_disks as u64),
+        ("raft_disks_lost", members_with(MemberRole::Replaced)),
+        ("raft_voters", members_with(MemberRole::Voter)),
         ("raft_growth_is_refused", status.growth_refusal.is_some().into()),
     ];
     let mut values = BTreeMap::from(always.map(|(name, value)| ((name, None), value)));
@@ -91,13 +93,16 @@ fn of_status(status: &Status, is_available: bool, quota: Option<u64>) -> BTreeMa
     if let Some(bytes) = status.state_bytes {
         values.insert(("raft_state_bytes", None), bytes);
     }
-    if let Some(bytes) = quota {
+    if let Some(bytes) = options.limits.max_state_bytes {
         values.insert(("raft_state_quota_bytes", None), bytes);
+    }
+    for (follower, silence) in &status.since_response {
+        let has_responded = silence.is_some_and(|silence| silence <= options.election_timeout);
+        values.insert(("raft_follower_has_responded", Some(*follower)), has_responded.into());
     }
     for (follower, progress) in &status.followers {
         // The lag, in entries, is unknown until the follower has responded.
         let lag = progress.known_match_index().map(|index| status.last_index.0.saturating_sub(index.0));
-        values.insert(("raft_follower_has_responded", Some(*follower)), lag.is_some().into());
         if let Some(lag) = lag {
             values.insert(("raft_follower_lag", Some(*follower)), lag);
         }

@@ -8,7 +8,8 @@ use std::any::Any;
 use std::borrow::Cow;
 use std::time::Duration;
 
-use raft_core::error::StorageError;
+use raft_core::error::{InitError, StorageError};
+use raft_core::message::EmptyServer;
 use raft_core::status::Status;
 use raft_core::storage::SnapshotChunk;
 use raft_core::{Digest, Entry, LogIndex, Replica, StateMachine, Storage, Transport};
@@ -52,6 +53,12 @@ pub trait ServerView {
 
     /// Begins a snapshot without waiting for its end.
     fn start_snapshot(&mut self);
+
+    /// See [`Node::report_empty`](raft_core::Node::report_empty).
+    fn report_empty(&self) -> Result<EmptyServer, InitError>;
+
+    /// See [`Replica::init`].
+    fn init(&mut self, others: Vec<EmptyServer>) -> Result<(), InitError>;
 }
 
 impl<S: Storage + 'static, T: Transport, M: StateMachine> ServerView for Replica<S, T, M> {
@@ -104,5 +111,13 @@ impl<S: Storage + 'static, T: Transport, M: StateMachine> ServerView for Replica
 
     fn start_snapshot(&mut self) {
         self.create_snapshot();
+    }
+
+    fn report_empty(&self) -> Result<EmptyServer, InitError> {
+        self.node().report_empty()
+    }
+
+    fn init(&mut self, others: Vec<EmptyServer>) -> Result<(), InitError> {
+        self.init(others)
     }
 }

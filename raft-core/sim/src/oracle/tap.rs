@@ -402,7 +402,7 @@ fn vote(hard_state: &HardState) -> Option<(Term, NodeId)> {
     hard_state.voted_for.map(|candidate| (hard_state.current_term, candidate))
 }
 
-/// Checks that every quorum of one configuration overlaps with every quorum of the next, and that no member changes its
+/// Checks that every quorum of one configuration overlaps with every quorum of the next, and that no voter changes its
 /// disk. The first configuration is exempt from the second rule: servers may start with different incarnations in it.
 fn check_transition(before: &Configuration, next: &Configuration, is_genesis: bool) -> Result<(), &'static str> {
     let shares = match (before.is_joint(), next.is_joint()) {
@@ -411,11 +411,12 @@ fn check_transition(before: &Configuration, next: &Configuration, is_genesis: bo
         (true, true) => false,
     };
     let members = || next.voters().iter().chain(next.voters_outgoing()).chain(next.learners());
-    let keeps = |id| before.incarnation(id).matches(next.incarnation(id));
+    let votes = |id| before.is_voter(id) || next.is_voter(id);
+    let keeps = |id| !votes(id) || before.incarnation(id).matches(next.incarnation(id));
     if !shares {
         Err("quorums may be disjoint")
     } else if !is_genesis && !members().all(|id| keeps(*id)) {
-        Err("a member changes its disk")
+        Err("a voter changes its disk")
     } else {
         Ok(())
     }

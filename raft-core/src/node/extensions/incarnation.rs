@@ -11,8 +11,8 @@
 //!   (`greeting.rs`).
 //! * A leader drops the messages of another disk than the member's, and a candidate drops its votes. Other servers drop
 //!   nothing: their configuration may be older than the replacement.
-//! * If a member is silent while an *empty* disk greets under its id, the leader reports that the disk is lost. To use
-//!   the new disk, an operator removes the member and adds it again.
+//! * If a member is silent while an *empty* disk greets under its id, the leader reports that the disk is lost.
+//! * Only a learner can get another disk, so no quorum changes by that (`replica/members/rejoin.rs`).
 //!
 //! # Why this is sufficient
 //!
@@ -170,6 +170,19 @@ impl<S: Storage> Node<S> {
         self.record_join();
         self.has_lost_disk = true;
         self.must_check_replacement = true;
+    }
+
+    /// Appends a configuration in which a learner has another disk. Does nothing for a voter, or during another change.
+    pub(in crate::node) fn on_replace_disk(&mut self, learner: NodeId, disk: Incarnation) -> Result<(), Fault> {
+        let current = self.configurations.current();
+        if self.check_no_change().is_err() || current.is_voter(learner) {
+            return Ok(());
+        }
+        let Role::Leader(leader) = &mut self.role else { return Ok(()) };
+        let Some(progress) = leader.follower_mut(learner) else { return Ok(()) };
+        // The acknowledgements of the old disk must not count for the new one.
+        *progress = Progress::new(self.log.last().index.next(), self.now);
+        self.append_configuration(current.clone().with_incarnation(learner, disk))
     }
 
     /// Appends a configuration with new incarnations, as soon as no other membership change is in progress.

@@ -78,7 +78,8 @@ impl<S: Storage> Node<S> {
     /// Whether this server has no data that ties it to its lineage. A server that was reset is empty too, but it has
     /// acknowledged writes in its lineage.
     pub(crate) fn may_change_lineage(&self) -> bool {
-        self.is_empty() && self.config.rejoin.is_none_or(|former| !former.lineage.is_known())
+        let had_lineage = self.config.rejoin.is_some_and(|former| former.lineage.is_known());
+        self.is_empty() && !(self.config.was_reset() && had_lineage)
     }
 
     /// Adopts the lineage id of a message's sender, unless this server could lose data that way. If it keeps another

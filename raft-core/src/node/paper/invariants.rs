@@ -145,7 +145,7 @@ fn check_membership<S: Storage>(node: &Node<S>, leader: &Leader) -> Result<(), &
         (previous.is_none_or(|(index, _)| *index <= node.log.commit_index()), "one configuration is uncommitted"),
         (previous.is_none_or(|(_, previous)| is_successor(previous, current)), "consecutive quorums intersect (§6)"),
         (!node.is_replaced(), "a leader has the recorded disk"),
-        (previous.is_none_or(|(_, previous)| keeps_incarnations(previous, current)), "incarnations stay recorded"),
+        (previous.is_none_or(|(_, previous)| keeps_incarnations(previous, current)), "voters keep their disks"),
     ])
 }
 
@@ -160,7 +160,8 @@ fn is_successor(previous: &Configuration, next: &Configuration) -> bool {
 
 fn keeps_incarnations(previous: &Configuration, next: &Configuration) -> bool {
     let mut remaining = previous.details.iter().filter(|(id, _)| next.is_member(*id));
-    remaining.all(|(id, member)| member.incarnation.matches(next.incarnation(*id)))
+    let votes = |id| previous.is_voter(id) || next.is_voter(id);
+    remaining.all(|(id, member)| !votes(*id) || member.incarnation.matches(next.incarnation(*id)))
 }
 
 fn check<const N: usize>(rules: Rules<N>) -> Result<(), &'static str> {

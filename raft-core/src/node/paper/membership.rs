@@ -66,8 +66,8 @@ impl<S: Storage> Node<S> {
         result
     }
 
-    /// Returns the first configuration to append, and whether the change must then wait for its new voters.
-    pub(crate) fn plan_change(&self, change: &MembershipChange) -> Result<(Configuration, bool), Refusal> {
+    /// Checks that this server leads, and may begin a membership change.
+    pub(crate) fn check_no_change(&self) -> Result<&Leader, Refusal> {
         let current = self.configurations.current();
         let Role::Leader(leader) = &self.role else { return Err(Refusal::NotLeader { leader: self.leader() }) };
         if let Some(transfer) = &leader.transfer {
@@ -81,6 +81,13 @@ impl<S: Storage> Node<S> {
             mark!(ChangeInProgress);
             return Err(Refusal::ChangeInProgress);
         }
+        Ok(leader)
+    }
+
+    /// Returns the first configuration to append, and whether the change must then wait for its new voters.
+    pub(crate) fn plan_change(&self, change: &MembershipChange) -> Result<(Configuration, bool), Refusal> {
+        let leader = self.check_no_change()?;
+        let current = self.configurations.current();
         if change.voters.is_empty() {
             return Err(Refusal::EmptyVoters);
         }

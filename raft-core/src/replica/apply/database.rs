@@ -84,7 +84,7 @@ impl StoredPosition {
     fn precedes_reset<S: Storage>(&self, node: &Node<S>) -> bool {
         let Some(former) = node.config().rejoin else { return false };
         let is_in_cluster = self.lineage == former.lineage || self.index == LogIndex(0);
-        is_in_cluster && self.incarnation != node.incarnation()
+        node.config().was_reset() && is_in_cluster && self.incarnation != node.incarnation()
     }
 
     /// Whether a database with this position was built from the log of `node`.

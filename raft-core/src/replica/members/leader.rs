@@ -48,15 +48,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // first.
         self.update_address_book();
 
-        // `check_other_disk` must tell a running disk from the late responses of a lost one.
-        if is_other_disk {
-            self.node.challenge_follower(from);
-        }
-        let permitted = if is_other_disk { self.check_other_disk(from, &attempt.change) } else { Ok(()) };
-        let verdict = permitted.and_then(|()| self.judge(from, attempt)).unwrap_or_else(Verdict::Refused);
+        let verdict = if is_other_disk { self.refuse_other_disk(from) } else { self.judge(from, attempt) };
         Response {
             token: attempt.token,
-            verdict,
+            verdict: verdict.unwrap_or_else(Verdict::Refused),
             version: self.version(),
             commit_index: self.node.commit_index(),
             is_member: self.node.configuration().is_member(from) && !is_other_disk,
@@ -64,20 +59,38 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Checks the request of a process that has the id of a member, but another disk.
-    ///
-    /// It may only ask to remove that member, and only while the member is silent. A server does so after a reset.
-    fn check_other_disk(&self, id: NodeId, change: &ClusterRequest) -> Result<(), Refusal> {
-        match change {
-            // `Replaced` stops the sender, so it must describe the final, committed configuration.
-            _ if !self.node.has_committed_in_term() => Err(Refusal::NoCommitInTerm),
-            _ if !self.is_settled() => Err(Refusal::ChangeInProgress),
-            ClusterRequest::Remove { id: removed } if *removed == id && !self.node.may_be_running(id) => Ok(()),
-            // The recorded disk seems to be running, so the sender is probably a second process with its id.
-            _ if self.has_responded(id) && !self.has_failed_challenge(id) => Err(Refusal::Replaced { id }),
-            // The sender may be all that is left of this member, so it must not stop.
-            _ => Err(Refusal::DiskLost { id }),
+    /// Refuses the request of a process that has the id of a member, but another disk.
+    fn refuse_other_disk(&mut self, id: NodeId) -> Result<Verdict, Refusal> {
+        // The challenge tells a running disk from the late responses of a lost one.
+        self.node.challenge_follower(id);
+        // `Replaced` stops the sender, so it must describe the final, committed configuration.
+        self.check_settled()?;
+        // The recorded disk seems to be running, so the sender is probably a second process with its id.
+        if self.has_responded(id) && !self.has_failed_challenge(id) {
+            return Err(Refusal::Replaced { id });
         }
+        // The sender may be all that is left of this member, so it must not stop.
+        Err(Refusal::DiskLost { id })
+    }
+
+    /// Checks that this leader's configuration is final and committed.
+    pub(super) fn check_settled(&self) -> Result<(), Refusal> {
+        if !self.node.has_committed_in_term() {
+            return Err(Refusal::NoCommitInTerm);
+        }
+        if self.is_settled() { Ok(()) } else { Err(Refusal::ChangeInProgress) }
+    }
+
+    /// Begins to make a voter a learner, even if it has lost its disk.
+    pub(super) fn demote(&mut self, id: NodeId) -> Result<(), Refusal> {
+        let as_learner = |members: &Configuration| {
+            let mut change = without_member(members, id);
+            change.learners.push(id);
+            change
+        };
+        self.node.plan_change(&as_learner(self.node.configuration()))?;
+        self.begin(self.plan_at_once(id, as_learner)?);
+        Ok(())
     }
 
     /// Whether this member is the leader itself, or has responded to it within an election timeout.
@@ -207,8 +220,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             }
             ClusterRequest::SetMembers(ref change) => return self.plan_to_set(change),
             // `Unchanged` and `NoMember` confirm a change, so they must describe the final, committed configuration.
-            _ if !self.node.has_committed_in_term() => Err(Refusal::NoCommitInTerm),
-            _ if !self.is_settled() => Err(Refusal::ChangeInProgress),
+            _ if let Err(refusal) = self.check_settled() => Err(refusal),
             ClusterRequest::Activate { version } => self.check_activation(version).map(|()| Plan::Activate(version)),
             ClusterRequest::Skip(step) => self.check_decision(SkipDecision::Skip(step)).map(Plan::Decide),
             ClusterRequest::ResumeTimers => self.check_decision(SkipDecision::ResumeTimers).map(Plan::Decide),
@@ -258,8 +270,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// member keeps its address.
     fn plan_to_add(&self, id: NodeId, address: &str, role: MemberRole) -> Result<Plan, Refusal> {
         let current = self.node.configuration();
-        // A member that has lost its disk has also lost its votes and entries. It must be removed before it is added
-        // again.
+        // A member that has lost its disk has also lost its votes and entries. Its new disk must be recorded first
+        // (`rejoin.rs`).
         if self.member_role(id) == Some(MemberRole::Replaced) {
             return Err(Refusal::DiskLost { id });
         }
@@ -382,7 +394,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Returns the role and the address of each member, for the status.
     pub(in crate::replica) fn member_statuses(&self) -> Vec<MemberStatus> {
         let address = |id| self.address_of(id).map(|found| found.address);
-        let status = |id| Some(MemberStatus { id, role: self.member_role(id)?, address: address(id) });
+        // The log of an old disk does not show its replacement.
+        let is_old_disk = |id| id == self.node.id() && self.members.removal.is_other_disk;
+        let role = |id| if is_old_disk(id) { Some(MemberRole::Replaced) } else { self.member_role(id) };
+        let status = |id| Some(MemberStatus { id, role: role(id)?, address: address(id) });
         self.node.configuration().members().into_iter().filter_map(status).collect()
     }
 
@@ -425,7 +440,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Returns the change that waits for new voters to catch up, also while it is deferred.
-    fn pending_change(&self) -> Option<&MembershipChange> {
+    pub(super) fn pending_change(&self) -> Option<&MembershipChange> {
         match &self.node.as_leader()?.promotion {
             Some(promotion) => Some(&promotion.change),
             None => self.deferred_change(),

@@ -37,7 +37,7 @@ pub(super) struct OpenRequest {
 pub(super) enum Owner {
     /// A caller of `Replica::request`.
     Caller(RequestId),
-    /// This server, which rejoins after a reset.
+    /// This server, which asks for its vote at the end of a rejoin.
     Rejoin,
     /// This server, which asks for the leadership.
     PreferredLeader,

@@ -1,18 +1,12 @@
-//! This server's own membership: its removal, a lost disk, and the way back into the cluster.
+//! This server's own membership: its removal, and its replacement by another disk.
 //!
-//! A server cannot rely on its log for this. It may never receive the entry that removes it, and after a *reset* (it
-//! has discarded damaged files) it has no log at all. So it asks the leader, with the requests of `members.rs`.
-//!
-//! Two small state machines decide when to ask: `removal.rs` finds out whether this server is still a member, and
-//! `rejoin.rs` brings it back after a reset. This file sends their requests, and interprets the responses.
+//! A server cannot rely on its log for this, because it may never receive the entry that removes it. So it asks the
+//! leader, with the requests of `members.rs`. `removal.rs` decides when to ask, and this file interprets the responses.
 
-use super::origin::Owner;
-use super::rejoin::RejoinStep;
 use super::removal::RemovalKind;
 use crate::node::Node;
 use crate::node::status::MemberRole;
 use crate::replica::Replica;
-use crate::replica::request::Outcome;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
@@ -43,13 +37,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.members.removal.is_confirmed()
     }
 
-    /// Whether this server was started with [`Config::rejoin`](crate::Config::rejoin), and does not have its role again
-    /// yet.
-    #[must_use]
-    pub const fn is_rejoining(&self) -> bool {
-        self.members.rejoin.is_some()
-    }
-
     /// Whether this server was a member, and its log has the entry that removes it.
     pub(in crate::replica) fn is_leaving(&self) -> bool {
         self.members.was_member && !self.node.configuration().is_member(self.node.id())
@@ -70,8 +57,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Reports a lost disk once, and asks the leader whether this server is still a member if that check is due.
     pub(super) fn tick_removal(&mut self) {
-        // A server that rejoins replaces its disk by itself, so the operator need not act.
-        if self.node.has_lost_disk() && !self.is_rejoining() && !self.members.has_reported_lost_disk {
+        // A reset has its own message.
+        if self.node.has_lost_disk() && !self.node.config().was_reset() && !self.members.has_reported_lost_disk {
             self.members.has_reported_lost_disk = true;
             self.notice(Notice::DiskReplaced { id: self.node.id() });
         }
@@ -93,7 +80,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let role = self.member_role(self.node.id());
         let is_active = self.node.leader().is_some() && role.is_some_and(|role| role != MemberRole::Replaced);
         // An empty server waits to be added. But one that was reset may have been replaced while it was down.
-        !is_active && (!self.node.is_empty() || self.is_rejoining())
+        !is_active && (!self.node.is_empty() || self.former_membership().is_some())
     }
 
     /// Handles the leader's response if it belongs to the check of this server's membership.
@@ -107,73 +94,27 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
 
         let now = node.now();
+        self.members.removal.is_other_disk =
+            matches!(response.verdict, Verdict::Refused(Refusal::Replaced { .. } | Refusal::DiskLost { .. }))
+                && !response.is_member;
         match response.verdict {
             // No notice yet: late responses from a disk that this server has lost also cause this verdict, for a short
             // time.
             Verdict::Refused(Refusal::Replaced { .. }) => {
                 self.members.removal.on_removed(RemovalKind::Replaced, now);
             }
-            // A server that rejoins is exempt, because it has asked for its removal.
+            // A server that rejoins is exempt: it ends its rejoin first, and waits to be added if it is empty.
             Verdict::Refused(Refusal::NoMember { .. }) if !self.is_rejoining() => {
                 let is_first = self.members.removal.on_removed(RemovalKind::Removed, now);
                 if is_first {
                     self.notice(Notice::Removed);
                 }
             }
-            // A server that has lost its disk must keep running until it is removed and added again.
+            // A server that has lost its disk must keep running until its new disk is recorded.
             Verdict::Refused(Refusal::NoMember { .. } | Refusal::DiskLost { .. }) => self.members.removal.on_member(),
             _ if response.is_member => self.members.removal.on_member(),
             // The response decides nothing, for example because a change is in progress. The next check follows.
             _ => {}
-        }
-    }
-
-    /// Takes the next step of a rejoin, if one is due.
-    pub(super) fn tick_rejoin(&mut self) {
-        let id = self.node.id();
-        let now = self.node.now();
-        let Some(former) = self.node.config().rejoin else { return };
-        let role = if former.was_voter { MemberRole::Voter } else { MemberRole::Learner };
-        let is_back = self.is_settled() && self.member_role(id) == Some(role);
-
-        let Some(rejoin) = &mut self.members.rejoin else { return };
-        rejoin.record_snapshot(self.node.incoming_progress().map_or(0, |(_, bytes)| bytes), now);
-        let Some(step) = rejoin.tick(is_back, now) else { return };
-
-        // Each step replaces the previous request. An open `Add` must not continue beside a new `Remove`.
-        self.members.requests.retain(|open| open.owner != Owner::Rejoin);
-        match step {
-            RejoinStep::Remove => self.open_request(Owner::Rejoin, ClusterRequest::Remove { id }),
-            RejoinStep::Add => {
-                let address = self.address_of(id).map(|own| own.address).unwrap_or_default();
-                let add = if former.was_voter {
-                    ClusterRequest::AddVoter { id, address }
-                } else {
-                    ClusterRequest::AddLearner { id, address }
-                };
-                self.open_request(Owner::Rejoin, add);
-            }
-            RejoinStep::Finish => {
-                self.members.rejoin = None;
-                self.notice(Notice::Rejoined);
-            }
-        }
-    }
-
-    /// Passes the outcome of its request to the rejoin, and reports a new reason for a delay.
-    pub(super) fn on_rejoin_outcome(&mut self, outcome: &Outcome) {
-        // These outcomes show that no other process is running as this member. An earlier `Replaced` was a mistake.
-        if matches!(outcome, Outcome::Done | Outcome::Refused(Refusal::NoMember { .. } | Refusal::DiskLost { .. })) {
-            self.members.removal.on_member();
-        }
-
-        let now = self.node.now();
-        let obstacle = self.members.rejoin.as_mut().and_then(|rejoin| rejoin.on_outcome(outcome, now));
-        // A halt ends the request too, but has its own notice.
-        if let Some(reason) = obstacle
-            && !self.is_halted()
-        {
-            self.notice(Notice::RejoinDelayed(reason));
         }
     }
 }

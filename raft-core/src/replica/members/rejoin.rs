@@ -1,184 +1,231 @@
-//! Brings a server back into its cluster after a *reset*, in which it has discarded its damaged files.
+//! Brings a member back into its cluster with a new disk: it has lost the old one, or discarded it in a *reset*.
 //!
-//! The server keeps its id, but has lost its votes and entries. So it has a new disk, which does not count as the old
-//! member (fault M10). It asks the cluster to remove that member, and then to add it again:
+//! The new disk lacks the member's votes and entries, so it must never count as the old one (fault M10). The server
+//! repeats one request, "my disk replaces that one", and the leader takes one step for each copy:
 //!
 //! ```text
-//!   Removing ── removed ──> Adding ── confirmed, and back in its role ──> finished
-//!       ^                      │
-//!       └──────────────────────┘ it does not catch up in time, or the old disk is recorded again
+//!   old disk, voter ──joint consensus──> old disk, learner ──> new disk, learner ──caught up──> new disk, voter
 //! ```
 //!
-//! This file only decides which request is due. `own.rs` sends the requests, and passes in their outcomes.
+//! The member keeps its id and its address throughout. The request is valid only while the configuration records the
+//! disk that it names, and that disk is silent. So neither a late copy nor a server that was turned off for a month can
+//! undo a removal, or displace another replacement.
+//!
+//! A server that was reset names the disk that it has discarded. Any other server takes the name from the leader's
+//! first response. It could be a second machine with the same id, so the leader [confirms](Transport::confirm_address)
+//! that the member's address reaches it. Neither server ever names another disk.
+//!
+//! Only the server remembers that the member was a voter, and it asks for the last step with an ordinary `Promote`.
 
-use crate::replica::request::Outcome;
-use crate::types::error::Refusal;
+use super::origin::Owner;
+use super::own::records_own_disk;
+use crate::node::status::MemberRole;
+use crate::replica::Replica;
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::config::FormerMembership;
+use crate::types::error::{Refusal, RejoinDelay};
+use crate::types::event::Event;
+use crate::types::message::cluster_request::{ClusterRequest, Content, OldDisk, RecordedMember};
+use crate::types::notice::Notice;
+use crate::types::version::Versions;
+use crate::types::{Incarnation, NodeId};
 
-/// The progress of a rejoin.
-#[derive(Debug)]
+/// The progress of this server's rejoin.
+#[derive(Debug, Default)]
 pub(super) struct Rejoin {
-    /// In ticks.
-    election_timeout: u64,
-    phase: Phase,
-    /// The number of completed removals. Each one after the first doubles the time for catching up.
-    removals: u32,
-    /// The tick at which the next request is due; `None` while one is open.
-    next_request: Option<u64>,
-    /// The last refusal that was reported to the operator.
-    reported: Option<Refusal>,
-    /// The bytes of a snapshot that had arrived at the last tick.
-    received_bytes: u64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
-    /// The server asks to remove the member with its id.
-    Removing,
-    /// The server asks to be added, and catches up.
-    Adding {
-        /// The tick at which the phase began, or a snapshot last made progress.
-        since: u64,
-        /// Whether the leader has confirmed that this server has its role again.
-        is_confirmed: bool,
-    },
-}
-
-/// The caller's next action: one of the two requests, or the end of the rejoin.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RejoinStep {
-    Remove,
-    Add,
-    Finish,
+    /// `Some` from the reset, or from the first response that accepts an empty disk, until the end of the rejoin.
+    former: Option<FormerMembership>,
+    /// The requests name a reported disk from this tick on.
+    names_from: u64,
+    /// Whether a leader has accepted a request of this run.
+    is_accepted: bool,
+    /// The ticks since it has last done so.
+    waited: u64,
+    /// The last reason that it has given since.
+    delay: RejoinDelay,
+    /// The last reason that was reported to the operator.
+    reported: Option<RejoinDelay>,
 }
 
 impl Rejoin {
-    /// Begins with the removal, unless the server `was_added_again` before it restarted. It then continues to catch up.
-    pub(super) fn new(election_timeout: u32, was_added_again: bool) -> Self {
-        let phase = if was_added_again { Phase::Adding { since: 0, is_confirmed: false } } else { Phase::Removing };
-        Self {
-            election_timeout: election_timeout.into(),
-            phase,
-            removals: 0,
-            next_request: Some(0),
-            reported: None,
-            received_bytes: 0,
+    pub(super) fn new(former: Option<FormerMembership>) -> Self {
+        Self { former, ..Self::default() }
+    }
+
+    /// Forgets the former role, because an operator adds this server, and has chosen its role.
+    pub(super) const fn on_added(&mut self) {
+        if let Some(former) = &mut self.former {
+            former.was_voter = false;
         }
     }
 
-    /// Returns the step that is due, which replaces the open request. `is_back` is `true` if this server's own
-    /// configuration shows it in its former role.
-    pub(super) fn tick(&mut self, is_back: bool, now: u64) -> Option<RejoinStep> {
-        match self.phase {
-            // The server's own configuration may be outdated, so the leader must agree.
-            Phase::Adding { is_confirmed: true, .. } if is_back => return Some(RejoinStep::Finish),
-            // The server has not caught up in time, so it begins again.
-            Phase::Adding { since, .. } if now.saturating_sub(since) > self.catch_up_ticks() => {
-                self.phase = Phase::Removing;
-                self.next_request = Some(now);
+    /// Returns the disk that the next request names.
+    fn old_disk(&self, now: u64, election_timeout: u64) -> OldDisk {
+        match self.former {
+            Some(FormerMembership { disk, was_reset: true, .. }) if disk.is_known() => OldDisk::Discarded(disk),
+            // The leader has just accepted a request, so each step follows two confirmations of the address in a row.
+            Some(former) if now >= self.names_from && self.is_accepted && self.waited <= election_timeout => {
+                OldDisk::Reported(former.disk)
             }
-            _ => {}
+            _ => OldDisk::Reported(Incarnation::UNKNOWN),
         }
-
-        let is_due = self.next_request.is_some_and(|due| now >= due);
-        if !is_due {
-            return None;
-        }
-        self.next_request = None;
-        Some(if self.phase == Phase::Removing { RejoinStep::Remove } else { RejoinStep::Add })
-    }
-
-    /// Restarts the time for catching up if more of a snapshot has arrived. Otherwise a transfer over a slow link would
-    /// begin again and again (fault S14).
-    pub(super) fn record_snapshot(&mut self, received_bytes: u64, now: u64) {
-        let has_progressed = received_bytes > self.received_bytes;
-        self.received_bytes = received_bytes;
-        if has_progressed && let Phase::Adding { since, .. } = &mut self.phase {
-            *since = now;
-        }
-    }
-
-    /// Handles the outcome of the open request. Returns a refusal that the operator should see, unless it is the same
-    /// as the last one.
-    pub(super) fn on_outcome(&mut self, outcome: &Outcome, now: u64) -> Option<Refusal> {
-        // Any outcome is followed by another request, until `tick` finishes the rejoin.
-        self.next_request = Some(now.saturating_add(self.election_timeout.saturating_mul(PAUSE_TIMEOUTS)));
-        match (&mut self.phase, outcome) {
-            // The old member is gone, by this request or an earlier one.
-            (Phase::Removing, Outcome::Done | Outcome::Refused(Refusal::NoMember { .. })) => {
-                self.removals = self.removals.saturating_add(1);
-                self.phase = Phase::Adding { since: now, is_confirmed: false };
-                self.next_request = Some(now);
-            }
-            (Phase::Adding { is_confirmed, .. }, Outcome::Done | Outcome::Refused(Refusal::Unchanged)) => {
-                *is_confirmed = true;
-            }
-            // The leader has recorded the old disk again, from a delayed response.
-            (Phase::Adding { .. }, Outcome::Refused(Refusal::DiskLost { .. } | Refusal::Replaced { .. })) => {
-                self.phase = Phase::Removing;
-            }
-            (_, Outcome::Refused(reason)) if self.reported != Some(*reason) => {
-                self.reported = Some(*reason);
-                return Some(*reason);
-            }
-            _ => {}
-        }
-        None
-    }
-
-    /// Returns the time that the server has to catch up. If it fails, it is removed and has twice as long, so that a
-    /// large snapshot arrives in the end.
-    fn catch_up_ticks(&self) -> u64 {
-        let doubled = FIRST_CATCH_UP_TIMEOUTS.saturating_mul(2_u64.saturating_pow(self.removals.saturating_sub(1)));
-        self.election_timeout.saturating_mul(doubled.min(CATCH_UP_TIMEOUTS_MAX))
     }
 }
 
-/// Election timeouts before a request is repeated.
-const PAUSE_TIMEOUTS: u64 = 2;
+// The side of the server with the new disk.
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Returns the membership to which this server is returning with a new disk. Store it when it changes, and pass it
+    /// to the next start as [`Config::rejoin`](crate::Config::rejoin). Otherwise a restart can leave a voter a learner.
+    #[must_use]
+    pub const fn former_membership(&self) -> Option<FormerMembership> {
+        self.members.rejoin.former
+    }
 
-/// The first time for catching up, in election timeouts: a minute by default.
-const FIRST_CATCH_UP_TIMEOUTS: u64 = 200;
+    /// Whether this server has a new disk, and does not have its role again yet.
+    #[must_use]
+    pub const fn is_rejoining(&self) -> bool {
+        self.former_membership().is_some() || self.node.has_lost_disk()
+    }
 
-/// The longest time for catching up, in election timeouts: an hour by default.
-const CATCH_UP_TIMEOUTS_MAX: u64 = 12_000;
+    /// Repeats the requests of a rejoin, or ends it.
+    pub(super) fn tick_rejoin(&mut self) {
+        if !self.is_rejoining() {
+            return;
+        }
+        let id = self.node.id();
+        let is_recorded = self.is_settled() && records_own_disk(self.node.configuration(), &self.node);
+        let was_voter = self.former_membership().is_some_and(|former| former.was_voter);
+        if is_recorded && (self.member_role(id) == Some(MemberRole::Voter) || !was_voter) {
+            return self.end_rejoin(Notice::Rejoined);
+        }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn m10_the_time_for_catching_up_doubles_with_each_removal() {
-        let mut rejoin = Rejoin::new(15, false);
-        let mut now = 0;
-        assert_eq!(rejoin.tick(false, now), Some(RejoinStep::Remove));
-        for seconds in [60, 120, 240, 480, 960, 1920, 3600, 3600] {
-            rejoin.on_outcome(&Outcome::Done, now);
-            assert_eq!(rejoin.tick(false, now), Some(RejoinStep::Add));
-            now += seconds * 50 + 1;
-            assert_eq!([now - 1, now].map(|now| rejoin.tick(false, now)), [None, Some(RejoinStep::Remove)]);
+        self.report_rejoin_delay();
+        if !self.is_heartbeat_due() {
+            return;
+        }
+        // The request continues while this server catches up, because the response also reveals a removal.
+        let request = Content::ReplaceDisk(self.members.rejoin.old_disk(self.node.now(), self.election_timeouts(1)));
+        self.send_to_leader(&request);
+        if is_recorded && self.members.requests.iter().all(|open| open.owner != Owner::Rejoin) {
+            self.open_request(Owner::Rejoin, ClusterRequest::Promote { id });
         }
     }
 
-    #[test]
-    fn s14_the_time_for_catching_up_counts_from_the_last_chunk() {
-        let mut rejoin = Rejoin::new(15, true);
-        assert_eq!(rejoin.tick(false, 0), Some(RejoinStep::Add));
-        [1_000, 2_000, 3_000].into_iter().for_each(|now| rejoin.record_snapshot(now.min(2_000), now));
-        assert_eq!([5_000, 5_001].map(|now| rejoin.tick(false, now)), [None, Some(RejoinStep::Remove)]);
+    /// Handles the leader's response to the request of the disk `new`.
+    pub(super) fn on_replace_disk_response(&mut self, new: Incarnation, result: Result<RecordedMember, RejoinDelay>) {
+        if new != self.node.incarnation() || !self.is_rejoining() {
+            return;
+        }
+        match result {
+            Ok(member) => self.on_rejoin_accepted(member),
+            // An operator has removed this server, and chooses its role when adding it again.
+            Err(RejoinDelay::Refused(Refusal::NoMember { .. })) if self.former_membership().is_some() => {
+                self.end_rejoin(Notice::RejoinCancelled);
+            }
+            Err(delay) => self.members.rejoin.delay = delay,
+        }
     }
 
-    #[test]
-    fn m10_a_server_whose_old_disk_is_recorded_again_is_removed_again() {
-        let mut rejoin = Rejoin::new(15, true);
-        assert_eq!(rejoin.tick(true, 0), Some(RejoinStep::Add), "its own configuration may be outdated");
-        rejoin.on_outcome(&Outcome::Refused(Refusal::DiskLost { id: 1.into() }), 0);
-        assert_eq!([29, 30].map(|now| rejoin.tick(true, now)), [None, Some(RejoinStep::Remove)]);
+    /// Records that the leader has accepted a request. The first such response reveals the old disk and its role.
+    fn on_rejoin_accepted(&mut self, RecordedMember { disk, is_voter }: RecordedMember) {
+        // No other process runs as this member. An earlier `Replaced` came from late responses of the old disk.
+        self.members.removal.on_member();
+        let lineage = self.node.lineage();
+        // The old disk keeps its vote until the caller has had time to store the role.
+        let names_from = self.node.now() + self.election_timeouts(1);
+        let rejoin = &mut self.members.rejoin;
+        match &mut rejoin.former {
+            None => {
+                rejoin.former = Some(FormerMembership { lineage, was_voter: is_voter, disk, was_reset: false });
+                rejoin.names_from = names_from;
+            }
+            Some(former) if !former.disk.is_known() => former.disk = disk,
+            Some(former) if disk == former.disk || disk.matches(self.node.incarnation()) => {}
+            Some(_) => {
+                rejoin.delay = RejoinDelay::OtherDisk;
+                return;
+            }
+        }
+        rejoin.is_accepted = true;
+        rejoin.waited = 0;
+        rejoin.delay = RejoinDelay::NoResponse;
     }
 
-    #[test]
-    fn an_obstacle_is_reported_once() {
-        let mut rejoin = Rejoin::new(15, false);
-        let refused = Outcome::Refused(Refusal::EmptyVoters);
-        assert_eq!([0, 30].map(|now| rejoin.on_outcome(&refused, now)), [Some(Refusal::EmptyVoters), None]);
+    /// Counts a tick of waiting, and reports each new reason for a long wait.
+    fn report_rejoin_delay(&mut self) {
+        let patience = self.election_timeouts(REPORT_TIMEOUTS);
+        let rejoin = &mut self.members.rejoin;
+        rejoin.waited += 1;
+        let delay = rejoin.delay;
+        if rejoin.waited.is_multiple_of(patience) && rejoin.reported != Some(delay) {
+            rejoin.reported = Some(delay);
+            self.notice(Notice::RejoinDelayed(delay));
+        }
+    }
+
+    fn end_rejoin(&mut self, notice: Notice) {
+        self.members.rejoin = Rejoin::default();
+        self.members.requests.retain(|open| open.owner != Owner::Rejoin);
+        self.notice(notice);
     }
 }
+
+// The side of the leader.
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Checks the request that the disk `new` replaces the old one of member `id`, and takes its next step. Returns the
+    /// member as it was before that step.
+    pub(super) fn replace_disk(
+        &mut self,
+        id: NodeId,
+        old: OldDisk,
+        new: Incarnation,
+        versions: Versions,
+    ) -> Result<RecordedMember, RejoinDelay> {
+        self.check_settled()?;
+        let members = self.node.configuration();
+        if !members.is_member(id) {
+            return Err(Refusal::NoMember { id }.into());
+        }
+        let has_vote = members.is_voter(id);
+        let awaits_vote = self.pending_change().is_some_and(|change| change.voters.contains(&id));
+        let member = RecordedMember { disk: members.incarnation(id), is_voter: has_vote || awaits_vote };
+        if member.disk.matches(new) {
+            return Ok(member);
+        }
+
+        if self.node.may_be_running(id) {
+            return Err(RejoinDelay::OldDiskResponds);
+        }
+        let named = match old {
+            OldDisk::Discarded(disk) if disk == member.disk => disk,
+            OldDisk::Discarded(_) => return Err(RejoinDelay::OtherDisk),
+            OldDisk::Reported(disk) => {
+                let has_address = self.transport.confirm_address(id, new);
+                if !has_address {
+                    return Err(RejoinDelay::AddressUnconfirmed);
+                }
+                disk
+            }
+        };
+        // The new machine may run another release than the old one.
+        self.record_versions(id, versions);
+        self.check_new_member(id)?;
+
+        // The sender first needs this response, to learn its old disk and its role.
+        if named != member.disk {
+            return Ok(member);
+        }
+        if has_vote {
+            self.demote(id)?;
+        } else {
+            self.node.check_no_change()?;
+            self.handle(Event::ReplaceDisk(id, new));
+        }
+        Ok(member)
+    }
+}
+
+/// Election timeouts after which a server reports why it waits: 3 s by default. An ordinary step needs one or two.
+const REPORT_TIMEOUTS: u64 = 10;

@@ -22,6 +22,8 @@ pub(super) struct Removal {
     kind: RemovalKind,
     /// Whether the confirmations span [`REMOVED_TIMEOUTS`]. Once set, it stays set.
     is_removed: bool,
+    /// Whether the last response has reported that the member has another disk, which may be silent.
+    pub(super) is_other_disk: bool,
 }
 
 /// Why this server is no longer a member.
@@ -42,6 +44,7 @@ impl Removal {
             since: None,
             kind: RemovalKind::Removed,
             is_removed: false,
+            is_other_disk: false,
         }
     }
 
@@ -67,6 +70,7 @@ impl Removal {
             self.next_check = None;
             self.check = None;
             self.since = None;
+            self.is_other_disk = false;
             return false;
         }
 

@@ -6,9 +6,14 @@
 //! The server that has the check asks all members for a [`Health`] report, once per tick. The first report of a leader
 //! provides the configuration and the commit index. The check succeeds as soon as the other voters that are ready, and
 //! have applied that entry, are a quorum. Only responses to questions that were sent after the check began count. So a
-//! lost message or a missing leader can only make it fail.
+//! lost report or a missing leader can only make it fail.
+//!
+//! The voters of that quorum must also reach each other, because they may have to elect a leader. So each member is
+//! asked for its *links*: the members that have responded to its own questions within an election timeout. Release 0.1
+//! responds to those, but reports no links. If neither end of a link has reported any by the deadline, the check assumes
+//! that the link works.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use crate::replica::Replica;
@@ -37,12 +42,14 @@ pub(super) struct StopCheck {
     committed: Option<(LogIndex, Configuration)>,
     /// The newest [`Health::applied`] of each server: its last applied entry, or `None` if it is not healthy.
     applied: BTreeMap<NodeId, Option<LogIndex>>,
+    /// The members that each server has reached, if it has reported its links.
+    links: BTreeMap<NodeId, BTreeSet<NodeId>>,
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Checks whether the cluster continues if `server` is stopped now: the other voters must be a quorum of servers
-    /// that respond, are [ready](crate::status::Readiness), have caught up and have free space. The check reserves
-    /// nothing, so stop one server at a time.
+    /// that respond, reach each other, are [ready](crate::status::Readiness), have caught up and have free space. The
+    /// check reserves nothing, so stop one server at a time.
     ///
     /// The request gets one [reply](Self::next_reply) within two election timeouts: [`Outcome::Done`], or a refusal
     /// with the reason.
@@ -54,7 +61,15 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         } else {
             let token = self.members.next_token();
             let deadline = self.node.now().saturating_add(self.election_timeouts(2));
-            let check = StopCheck { request, server, token, deadline, committed: None, applied: BTreeMap::new() };
+            let check = StopCheck {
+                request,
+                server,
+                token,
+                deadline,
+                committed: None,
+                applied: BTreeMap::new(),
+                links: BTreeMap::new(),
+            };
             self.members.stop_checks.push(check);
         }
     }
@@ -62,7 +77,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Ends the checks whose deadline has passed, and asks all peers for their health while any check is open.
     pub(super) fn tick_stop_checks(&mut self) {
         let now = self.node.now();
-        self.end_stop_checks(|check| if now >= check.deadline { Some(check.result()) } else { None });
+        self.end_stop_checks(|check| if now >= check.deadline { Some(check.result(now)) } else { None });
         if self.members.stop_checks.is_empty() {
             return;
         }
@@ -70,8 +85,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // One round of questions serves all open checks. This server's own report needs no message.
         let token = self.members.next_token();
         for to in self.peer_ids() {
+            // The links go first, so that a report just before the deadline is not taken for one of release 0.1.
+            self.send_cluster_message(to, None, Content::AskLinks(token));
             self.send_cluster_message(to, None, Content::AskHealth(token));
         }
+        self.on_links(self.node.id(), token, &self.reached_members());
         self.on_health(self.node.id(), &self.health(token));
     }
 
@@ -87,13 +105,47 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// Sends this server's links to a member that has asked for them, and probes the missing ones. The question is
+    /// repeated, so a later response has the result.
+    pub(super) fn on_ask_links(&mut self, from: NodeId, token: Token) {
+        if !self.node.configuration().is_member(from) {
+            return;
+        }
+        let reached = self.reached_members();
+        let probe = self.members.next_token();
+        for to in self.node.configuration().members() {
+            // The sender probes its own links.
+            if to != from && to != self.node.id() && !reached.contains(&to) {
+                self.send_cluster_message(to, None, Content::AskHealth(probe));
+            }
+        }
+        self.send_cluster_message(from, None, Content::Links(token, reached));
+    }
+
+    /// Passes the links of a server to all open checks. The next health report decides whether they succeed.
+    pub(super) fn on_links(&mut self, from: NodeId, token: Token, reached: &[NodeId]) {
+        for check in self.members.stop_checks.iter_mut().filter(|check| check.is_recent(token)) {
+            check.links.entry(from).or_default().extend(reached);
+        }
+    }
+
     /// Passes a report to all open checks, and ends those that succeed with it.
     pub(super) fn on_health(&mut self, from: NodeId, health: &Health) {
+        let now = self.node.now();
+        self.members.reached_at.insert(from, now);
+        self.members.reached_at.retain(|id, _| self.node.configuration().is_member(*id));
+
         for check in &mut self.members.stop_checks {
             check.record(from, health);
         }
         // A check only fails at its deadline, because further reports may still complete the quorum.
-        self.end_stop_checks(|check| if check.result().is_ok() { Some(Ok(())) } else { None });
+        self.end_stop_checks(|check| if check.result(now).is_ok() { Some(Ok(())) } else { None });
+    }
+
+    /// Returns the members that have reported their health to this server within the last election timeout.
+    fn reached_members(&self) -> Vec<NodeId> {
+        let since = self.node.now().saturating_sub(self.election_timeouts(1));
+        self.members.reached_at.iter().filter(|(_, at)| **at >= since).map(|(id, _)| *id).collect()
     }
 
     /// Returns this server's report for the question with this token.
@@ -131,8 +183,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 impl StopCheck {
     /// Records a report, unless it responds to a question from before this check.
     fn record(&mut self, from: NodeId, health: &Health) {
-        let is_recent = health.token.boot_id == self.token.boot_id && health.token.sequence > self.token.sequence;
-        if !is_recent {
+        if !self.is_recent(health.token) {
             return;
         }
         // The first commit index stays. While writes continue, the followers might never reach the newest one.
@@ -142,8 +193,13 @@ impl StopCheck {
         self.applied.insert(from, health.applied);
     }
 
+    /// Whether the question with this token was sent after the check began.
+    const fn is_recent(&self, token: Token) -> bool {
+        token.boot_id == self.token.boot_id && token.sequence > self.token.sequence
+    }
+
     /// Decides by the reports so far whether the server may be stopped.
-    fn result(&self) -> Result<(), Refusal> {
+    fn result(&self, now: u64) -> Result<(), Refusal> {
         let (commit_index, members) = self.committed.as_ref().ok_or(Refusal::HealthUnknown)?;
         // An unhealthy server reports `None`, which compares as less than any index.
         let has_caught_up = |id| self.applied.get(&id).is_some_and(|applied| *applied >= Some(*commit_index));
@@ -151,12 +207,38 @@ impl StopCheck {
         if !members.is_member(self.server) {
             return Err(Refusal::NoMember { id: self.server });
         }
-        if members.is_quorum(|id| id != self.server && has_caught_up(id)) {
-            return Ok(());
+        let others = members.members().into_iter().filter(|id| *id != self.server && members.is_voter(*id));
+        let (healthy, unhealthy): (Vec<NodeId>, Vec<NodeId>) = others.partition(|id| has_caught_up(*id));
+
+        // Each voter in turn begins a set whose servers all reach each other. If many links are missing, this may
+        // overlook a quorum, which only makes the check fail.
+        let mut unlinked = None;
+        for first in &healthy {
+            let mut linked = BTreeSet::from([*first]);
+            for id in healthy.iter().filter(|id| *id != first) {
+                if linked.iter().all(|other| self.are_linked(*id, *other, now)) {
+                    linked.insert(*id);
+                } else {
+                    unlinked = unlinked.or(Some(*id));
+                }
+            }
+            if members.is_quorum(|id| linked.contains(&id)) {
+                return Ok(());
+            }
         }
 
         // The refusal names a voter that the operator should look at. There is none if the voters are simply too few.
-        let mut others = members.members().into_iter().filter(|id| *id != self.server && members.is_voter(*id));
-        Err(Refusal::NeededForQuorum { missing: others.find(|id| !has_caught_up(*id)) })
+        Err(Refusal::NeededForQuorum { missing: unhealthy.first().copied().or(unlinked) })
+    }
+
+    /// Whether one of two healthy servers has reached the other one.
+    fn are_linked(&self, first: NodeId, second: NodeId, now: u64) -> bool {
+        let has_reached = |from: NodeId, to: NodeId| self.links.get(&from).map(|reached| reached.contains(&to));
+        match (has_reached(first, second), has_reached(second, first)) {
+            (Some(true), _) | (_, Some(true)) => true,
+            // Both may run release 0.1, and a refusal would block a rolling upgrade or a rollback for ever.
+            (None, None) => now >= self.deadline,
+            _ => false,
+        }
     }
 }

@@ -81,7 +81,7 @@ pub enum Refusal {
         leader: Option<NodeId>,
     },
     /// A member responds with another disk than the recorded one (fault M10).
-    #[error("server {id} has lost its disk and cannot vote: remove it, then add it again")]
+    #[error("server {id} has lost its disk and cannot vote: wait until it has rejoined, or remove it")]
     DiskLost {
         /// The first such member.
         id: NodeId,
@@ -151,7 +151,7 @@ pub enum Refusal {
     /// The server must not be stopped now, because the other voters would not be a working quorum (fault P7).
     #[error("the other voters have no majority without this server: {}", missing_hint(*.missing))]
     NeededForQuorum {
-        /// The first other voter that does not respond, has not caught up, or has a full disk.
+        /// The first other voter that does not respond, has not caught up, has a full disk, or lacks a link.
         missing: Option<NodeId>,
     },
     /// No leader has reported the state of the cluster, so it is unknown whether a server may be stopped.
@@ -246,7 +246,9 @@ impl Refusal {
 /// Returns the end of the text of [`Refusal::NeededForQuorum`].
 fn missing_hint(missing: Option<NodeId>) -> String {
     match missing {
-        Some(id) => alloc::format!("server {id} does not respond, has not caught up, or has a full disk"),
+        Some(id) => alloc::format!(
+            "server {id} does not respond, has not caught up, has a full disk, or cannot reach the others"
+        ),
         // All other voters work, but there are too few of them.
         None => String::from("add voters first"),
     }

@@ -16,11 +16,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::types::entry::skip::ApplyStep;
-use crate::types::error::{Obstacle, Refusal};
+use crate::types::error::{Obstacle, Refusal, RejoinDelay};
 use crate::types::event::MembershipChange;
 use crate::types::quorum::Configuration;
 use crate::types::version::Versions;
-use crate::types::{Digest, LogIndex, NodeId, Term};
+use crate::types::{Digest, Incarnation, LogIndex, NodeId, Term};
 
 /// A change of the members, the leader or the version: see [`Replica::request`](crate::Replica::request).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,6 +121,31 @@ pub(crate) enum Content {
     AskWholeDigest(LogIndex),
     /// The response to `AskWholeDigest`. It has no digest if the sender has passed the entry.
     WholeDigest(LogIndex, Option<Digest>),
+    /// Asks which members the receiver can reach (`replica/members/stop_check.rs`).
+    AskLinks(Token),
+    /// The response to `AskLinks`: the members that have recently responded to the sender.
+    Links(Token, Vec<NodeId>),
+    /// Asks the leader to record the sender's disk in place of this one (`replica/members/rejoin.rs`).
+    ReplaceDisk(OldDisk),
+    /// The response to the `ReplaceDisk` that this disk has sent.
+    ReplaceDiskResponse(Incarnation, Result<RecordedMember, RejoinDelay>),
+}
+
+/// The disk that a server wants to replace, and the source of its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum OldDisk {
+    /// The server has discarded this disk in a reset.
+    Discarded(Incarnation),
+    /// A leader has reported this disk. An unknown one only asks for that report.
+    Reported(Incarnation),
+}
+
+/// A member in the leader's committed configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RecordedMember {
+    pub(crate) disk: Incarnation,
+    /// Whether it votes, or will once it has caught up.
+    pub(crate) is_voter: bool,
 }
 
 /// The state of a server, for the check whether another one may be stopped (`replica/members/stop_check.rs`), and for a
@@ -196,7 +221,8 @@ impl ClusterMessage {
     #[must_use]
     pub const fn needs_release_0_2(&self) -> bool {
         match &self.content {
-            Content::AskWholeDigest(_) | Content::WholeDigest(..) => true,
+            Content::AskWholeDigest(_) | Content::WholeDigest(..) | Content::AskLinks(_) | Content::Links(..) => true,
+            Content::ReplaceDisk(_) | Content::ReplaceDiskResponse(..) => true,
             Content::Response(Response { verdict: Verdict::Refused(refusal), .. }) => refusal.needs_release_0_2(),
             _ => false,
         }
@@ -271,10 +297,14 @@ impl fmt::Display for ClusterMessage {
             Content::AskVersions => f.write_str("which versions?"),
             Content::AskHealth(token) => write!(f, "health {}?", token.sequence),
             Content::Health(health) => write!(f, "health {}", health.token.sequence),
+            Content::AskLinks(token) => write!(f, "links {}?", token.sequence),
+            Content::Links(token, reached) => write!(f, "links {}: {} reached", token.sequence, reached.len()),
             Content::AskDigest(index) => write!(f, "digest after {index}?"),
             Content::AskDigestEntry(index) => write!(f, "record a digest after {index}"),
             Content::AskWholeDigest(index) => write!(f, "whole digest after {index}?"),
             Content::WholeDigest(index, _) => write!(f, "whole digest after {index}"),
+            Content::ReplaceDisk(old) => write!(f, "replace disk: {old:?}"),
+            Content::ReplaceDiskResponse(_, result) => write!(f, "response to replace disk: {result:?}"),
             Content::Address => f.write_str("address"),
             Content::Request(Attempt { token, change, version }) => {
                 let phase = if version.is_some() { "" } else { "check " };

@@ -1,6 +1,7 @@
 //! Membership requests, removal and rejoin.
 
 use raft_core::config::MembershipChange;
+use raft_core::error::RejoinDelay;
 use raft_core::error::{Obstacle, PeerFault, Refusal, StartError};
 use raft_core::message::Body;
 use raft_core::recovery::FormerMembership;
@@ -217,6 +218,58 @@ fn m10_a_learner_rejoins_as_a_learner() {
     assert_eq!([1, 3].map(|on| servers.role(on, 3)), [Some(MemberRole::Learner); 2]);
 }
 
+/// Resets server 3, turns it off at once, and removes it. Returns a function that boots it again.
+fn remove_during_reset(servers: &mut Servers) -> impl FnOnce(&mut Servers) + use<> {
+    servers.reset(3, true);
+    let former = servers[3].former_membership();
+    let disk = servers.stop(3);
+    assert_eq!(servers.call(1, remove(3)), Outcome::Done);
+    move |servers| servers.start(3, Some(disk), |config| config.rejoin = former)
+}
+
+#[test]
+fn m10_a_server_that_is_removed_during_its_reset_stays_out() {
+    let mut servers = Servers::new();
+    let boot = remove_during_reset(&mut servers);
+    boot(&mut servers);
+    servers.run(300);
+    assert_eq!((servers.members(1).as_str(), servers.count(3, &Notice::RejoinCancelled)), ("1,2", 1));
+}
+
+#[test]
+fn m10_a_server_that_is_added_again_during_its_reset_keeps_the_new_role() {
+    let mut servers = Servers::new();
+    let boot = remove_during_reset(&mut servers);
+    assert_eq!(servers.call(1, ClusterRequest::AddLearner { id: NodeId(3), address: address(3) }), Outcome::Done);
+    boot(&mut servers);
+    servers.run(300);
+    assert_eq!((servers.role(3, 3), servers[3].is_rejoining()), (Some(MemberRole::Learner), false));
+}
+
+#[test]
+fn m10_a_reset_server_does_not_displace_its_silent_replacement() {
+    let mut servers = Servers::new();
+    let boot = remove_during_reset(&mut servers);
+    servers.join(3);
+    assert_eq!(servers.call(1, add(3)), Outcome::Done);
+    let members = servers[1].node().configuration().clone();
+    servers.stop(3);
+    boot(&mut servers);
+    servers.run(300);
+    assert_eq!(*servers[1].node().configuration(), members);
+    assert_eq!(servers.count(3, &Notice::RejoinDelayed(RejoinDelay::OtherDisk)), 1);
+}
+
+#[test]
+fn m10_an_empty_disk_waits_if_the_transport_cannot_confirm_its_address() {
+    let mut servers = Servers::new();
+    let members = servers[1].node().configuration().clone();
+    servers.join(3);
+    servers.run(600);
+    assert_eq!(*servers[1].node().configuration(), members);
+    assert_eq!(servers.count(3, &Notice::RejoinDelayed(RejoinDelay::AddressUnconfirmed)), 1);
+}
+
 #[test]
 fn m12_a_leader_without_a_lineage_steps_down_for_the_address_of_a_member_with_data() {
     let mut old = Servers::new();
@@ -238,7 +291,7 @@ fn m12_a_leader_without_a_lineage_steps_down_for_the_address_of_a_member_with_da
 fn m13_a_server_does_not_rejoin_another_lineage() {
     let mut servers = Servers::new();
     let members = servers.members(1);
-    let former = FormerMembership { lineage: LineageId(7), was_voter: true };
+    let former = FormerMembership { lineage: LineageId(7), was_voter: true, disk: Incarnation(3), was_reset: true };
     servers.start(3, None, |config| config.rejoin = Some(former));
     servers.run(300);
     let status = servers[3].status();
@@ -288,12 +341,12 @@ fn m10_late_responses_of_a_lost_disk_do_not_stop_the_new_one() {
         servers.run(1);
         assert!(!servers[3].is_removed());
     }
-    assert!(servers[3].is_rejoining(), "the leader removes no member that responds");
+    assert!(servers[3].is_rejoining(), "the leader replaces no disk that responds");
     servers.run_until(|servers| !servers[3].is_rejoining());
 }
 
 #[test]
-fn m10_a_reset_server_whose_removal_succeeds_no_longer_counts_as_replaced() {
+fn m10_a_reset_server_whose_request_succeeds_no_longer_counts_as_replaced() {
     let mut servers = Servers::new();
     let late = reset_with_late_response(&mut servers);
     // The leader challenges the lost disk at the first request of the new one. That request is delayed, so that the

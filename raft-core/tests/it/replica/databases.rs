@@ -279,7 +279,8 @@ fn s12_a_reset_clears_the_database_for_good() {
 fn a9_a_reset_clears_no_database_of_another_cluster() {
     let mut databases = Databases::new(None);
     databases.insert(3);
-    let rejoin = Some(FormerMembership { lineage: LineageId(7), was_voter: true });
+    let rejoin =
+        Some(FormerMembership { lineage: LineageId(7), was_voter: true, disk: Incarnation(3), was_reset: true });
     let started = databases.servers.try_start(4, None, (databases.servers.machine)(3), |config| config.rejoin = rejoin);
     assert_eq!(started, Err(StartError::ForeignDatabase));
     databases.assert_complete();

@@ -9,6 +9,7 @@ mod fencing;
 mod forwarding;
 mod growth;
 mod hosts;
+mod init;
 mod machine_tasks;
 mod panics;
 mod preferred_leader;

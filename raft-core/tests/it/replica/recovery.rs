@@ -60,7 +60,7 @@ impl DamagedStorage for Damaged {
             return Err(StorageError::Exhausted { what: "too many open files".into() });
         }
         let repairable = Damage::Repairable { findings: vec!["damage: a sector".into()] };
-        let former = FormerMembership { lineage: LineageId(7), was_voter: true };
+        let former = FormerMembership { lineage: LineageId(7), was_voter: true, disk: Incarnation(3), was_reset: true };
         Ok(if files.is_reset_interrupted { Damage::ResetInterrupted(former) } else { repairable })
     }
     fn missing(&self) -> Option<(LogIndex, LogIndex)> {
@@ -306,7 +306,8 @@ fn m10_the_damaged_old_machine_of_a_replaced_server_keeps_its_files() {
 
 #[test]
 fn d8_a_voter_that_is_reset_again_while_it_rejoins_stays_a_voter() {
-    let former = Some(FormerMembership { lineage: LineageId::UNKNOWN, was_voter: true });
+    let former =
+        Some(FormerMembership { lineage: LineageId::UNKNOWN, was_voter: true, disk: Incarnation(3), was_reset: true });
     let mut servers =
         Servers::with_leader(recovery(3, 3, Files { former, ..Files::default() }).with_reset("damage".into()));
     servers[1].request(RequestId(1), ClusterRequest::Remove { id: NodeId(3) });

@@ -254,8 +254,9 @@ fn v1_an_old_release_does_not_start_after_the_activation_and_names_the_version()
 fn v1_an_old_release_that_receives_the_activation_stops_and_keeps_its_files() {
     for has_snapshot in [false, true] {
         let mut servers = upgraded(&[1, 2, 3]);
+        assert_eq!(servers.call(1, ClusterRequest::TransferLeadership { target: Some(1.into()) }), Outcome::Done);
         servers.run(20);
-        servers.is_lost = |message| message.to.0 == 3 && matches!(message.body, Body::AppendEntries(_));
+        servers.is_lost = |message| message.to.0 == 3 && message.body.carries_data();
         assert_eq!(servers.call(1, ACTIVATE), Outcome::Done);
         let storage = servers.stop(3);
         servers.is_lost = |_| false;

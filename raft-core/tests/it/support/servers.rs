@@ -223,7 +223,10 @@ impl<M: StateMachine> Servers<M> {
 
     pub fn reset(&mut self, id: u32, was_voter: bool) {
         let lineage = self[id].status().lineage;
-        self.start(id, None, |config| config.rejoin = Some(FormerMembership { lineage, was_voter }));
+        let disk = self[id].storage_mut().incarnation();
+        self.start(id, None, |config| {
+            config.rejoin = Some(FormerMembership { lineage, was_voter, disk, was_reset: true })
+        });
     }
 
     pub fn stop(&mut self, id: u32) -> MemStorage {

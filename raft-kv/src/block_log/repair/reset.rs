@@ -2,11 +2,12 @@
 //! repaired.
 //!
 //! The server loses its votes and its entries, so it must not count as the same member. The new log therefore has a new
-//! *incarnation*, the random id of a disk, and the server must be added to the cluster again.
+//! *incarnation*, the random id of a disk, and the server must rejoin the cluster.
 //!
 //! Two empty marker files make this survive a crash. One shows that the reset is incomplete. The name of the other
 //! records the server's former role and its *lineage*, the id of the cluster's history that it may rejoin.
 
+use std::fs::{DirEntry, File};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -24,8 +25,9 @@ use crate::disk::{Disk as _, DiskError, FileDisk, FileOperation, TYPE, create_di
 /// Marker file: a reset must be completed.
 const RESET_PENDING: &str = "starting-over";
 
-/// Marker file: the server has not been added to the cluster again after a reset. The name continues with its
-/// former role and lineage, as in `rejoining-voter-3fa9c2d1e0b47765`.
+/// Marker file: the server rejoins its cluster with a new disk. The name continues with its former role and lineage, as
+/// in `rejoining-voter-3fa9c2d1e0b47765`, and then with the old incarnation and `reset` or `lost`. Release 0.1 does not
+/// write these last two parts, and ignores a name that has them.
 const REJOINING: &str = "rejoining-";
 
 /// Begins the name of a directory with the files from before a reset. A number follows.
@@ -37,33 +39,47 @@ pub fn is_reset_pending(disk: &FileDisk) -> bool {
     disk.holds(RESET_PENDING)
 }
 
-/// Returns the former membership of a server that still has to be added to the cluster again after a reset.
+/// Returns the former membership of a server that has not finished its rejoin.
 #[must_use]
 pub fn former_membership(disk: &FileDisk) -> Option<FormerMembership> {
-    disk.files().iter().find_map(|name| {
-        let (role, lineage) = name.strip_prefix(REJOINING)?.split_once('-')?;
-        Some(FormerMembership {
-            lineage: LineageId(u64::from_str_radix(lineage, 16).ok()?),
-            was_voter: role == "voter",
-        })
-    })
+    disk.files().iter().find_map(|name| parse_marker(name))
 }
 
-/// Deletes the marker with the former membership. Call this when the cluster has accepted the server with its new log.
+/// Stores the former membership in a marker file, or deletes that file.
 ///
 /// # Errors
-/// The marker file could not be deleted.
-pub fn rejoined(dir: &Path, former: FormerMembership) -> Result<(), DiskError> {
-    let path = dir.join(marker(former));
-    match std::fs::remove_file(&path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(DiskError::io("remove", &path, &error)),
-        _ => Ok(()),
-    }
+/// The directory could not be read or changed.
+pub fn store_former_membership(dir: &Path, former: Option<FormerMembership>) -> Result<(), DiskError> {
+    let store = || {
+        let is_marker = |entry: &DirEntry| entry.file_name().to_string_lossy().starts_with(REJOINING);
+        let old = std::fs::read_dir(dir)?.flatten().find(is_marker).map(|entry| entry.path());
+        match (old, former.map(|former| dir.join(marker(former)))) {
+            (Some(old), Some(new)) => std::fs::rename(old, new)?,
+            (Some(old), None) => std::fs::remove_file(old)?,
+            (None, Some(new)) => drop(File::create(new)?),
+            (None, None) => {}
+        }
+        File::open(dir)?.sync_all()
+    };
+    store().map_err(|error| DiskError::io("update", dir, &error))
 }
 
 /// The name of the marker file that records this membership.
-fn marker(FormerMembership { lineage, was_voter }: FormerMembership) -> String {
-    format!("{REJOINING}{}-{:016x}", if was_voter { "voter" } else { "learner" }, lineage.0)
+fn marker(FormerMembership { lineage, was_voter, disk, was_reset }: FormerMembership) -> String {
+    let role = if was_voter { "voter" } else { "learner" };
+    let cause = if was_reset { "reset" } else { "lost" };
+    format!("{REJOINING}{role}-{:016x}-{:016x}-{cause}", lineage.0, disk.0)
+}
+
+fn parse_marker(name: &str) -> Option<FormerMembership> {
+    let mut parts = name.strip_prefix(REJOINING)?.split('-');
+    let was_voter = parts.next()? == "voter";
+    let lineage = LineageId(u64::from_str_radix(parts.next()?, 16).ok()?);
+    let disk = match parts.next() {
+        Some(disk) => Incarnation(u64::from_str_radix(disk, 16).ok()?),
+        None => Incarnation::UNKNOWN,
+    };
+    Some(FormerMembership { lineage, was_voter, disk, was_reset: parts.next() != Some("lost") })
 }
 
 /// Returns the times at which this directory was reset, according to the modification times of the old files'
@@ -89,7 +105,12 @@ pub fn reset(
 ) -> Result<PathBuf, OpenError> {
     let dir = disk.dir().to_owned();
     // The membership comes first, because an interrupted reset is repeated with it.
-    let marks = [&marker(former), RESET_PENDING];
+    let membership = marker(former);
+    let marks = [&membership, RESET_PENDING];
+    // The marker of an unfinished rejoin is renamed, so that a crash never leaves two.
+    if let Some(earlier) = disk.files().iter().find(|name| name.starts_with(REJOINING) && **name != membership) {
+        disk.settle(&[FileOperation::Rename { from: earlier, to: &membership }])?;
+    }
     for mark in marks {
         if !disk.holds(mark) {
             disk.settle(&[FileOperation::Create { file: mark }])?;

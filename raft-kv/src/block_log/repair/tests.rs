@@ -13,8 +13,12 @@ mod sectors;
 
 const OPTIONS: LogOptions = segments_of(900);
 
-const FORMER: raft_core::recovery::FormerMembership =
-    raft_core::recovery::FormerMembership { lineage: raft_core::storage::LineageId(0xfe), was_voter: false };
+const FORMER: raft_core::recovery::FormerMembership = raft_core::recovery::FormerMembership {
+    lineage: raft_core::storage::LineageId(0xfe),
+    was_voter: false,
+    disk: raft_core::storage::Incarnation(7),
+    was_reset: true,
+};
 
 /// Writes blocks 1 to 24 in three terms and a snapshot of block 9. Also returns all blocks, as another server has them.
 fn written() -> (TestDir, LogModel, Vec<Entry>) {
@@ -112,7 +116,7 @@ fn d2_a_damaged_log_is_repaired_from_peers_or_reset() {
                     let log = dir.open().unwrap();
                     assert_eq!((log.incarnation(), log.last_index()), (Incarnation(99), LogIndex(0)), "{place}");
                     drop(log);
-                    rejoined(dir.path(), FORMER).unwrap();
+                    store_former_membership(dir.path(), None).unwrap();
                     assert_eq!(former_membership(&FileDisk::open(dir.path(), || ()).unwrap()), None);
                     resets += 1;
                 }

@@ -50,8 +50,10 @@ pub(super) async fn text(inbox: &Inbox) -> String {
     inbox.spawn(async move || drop(sender.send(METHODS.with_borrow(Vec::clone))));
     let methods = methods.await.unwrap_or_default();
 
-    let mut text = String::from("# TYPE grpc_server_handled_total counter\n");
+    let mut text = String::from("# HELP grpc_server_handled_total Completed calls of etcd clients.\n");
+    text += "# TYPE grpc_server_handled_total counter\n";
     methods.iter().for_each(|method| method.write_codes(&mut text));
+    text += "# HELP grpc_server_handling_seconds The duration of the calls of etcd clients.\n";
     text += "# TYPE grpc_server_handling_seconds histogram\n";
     methods.iter().for_each(|method| method.write_durations(&mut text));
     text

@@ -43,6 +43,8 @@ pub(super) fn of_status(status: &ServerStatus, store: Option<StoreStatus>) -> St
 pub(super) fn register_rare_events() {
     counter!("raft_server_leader_changes_seen_total").increment(0);
     counter!("raft_server_proposals_failed_total").increment(0);
+    counter!("raft_disk_repairs_total").increment(0);
+    counter!("raft_disk_resets_total").increment(0);
     drop(histogram!("raft_disk_wal_fsync_duration_seconds"));
     drop(histogram!("raft_disk_snapshot_fsync_duration_seconds"));
 }

@@ -349,11 +349,29 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("OldMachineKeepsRunning", "I29")
             .effect("A leader never confirms a replacement: the old machine asks for votes for ever.")
             .in_file("raft-core/src/replica/members/leader.rs")
-            .replace("_ if self.has_responded(id) &&", "_ if id == self.node.id() &&"),
+            .replace("if self.has_responded(id) &&", "if id == self.node.id() &&"),
         SeededBug::new("ReplacementConfirmedTooEarly", "I29")
             .effect("A leader confirms a replacement although the new server is silent: the last copy of the member stops.")
             .in_file("raft-core/src/replica/members/leader.rs")
-            .replace("_ => Err(Refusal::DiskLost { id }),", "_ => Err(Refusal::Replaced { id }),"),
+            .replace("must not stop.\n        Err(Refusal::DiskLost", "must not stop.\n        Err(Refusal::Replaced"),
+        SeededBug::new("ResetNamesAnyDisk", "I29")
+            .effect("A server that was turned off during its reset displaces its silent replacement.")
+            .in_file("raft-core/src/replica/members/rejoin.rs")
+            .replace("OldDisk::Discarded(_) => return Err(RejoinDelay::OtherDisk),", "OldDisk::Discarded(_) => member.disk,"),
+        SeededBug::new("AddressNotConfirmed", "I29")
+            .effect("An empty machine at another address displaces a silent member.")
+            .in_file("raft-core/src/replica/members/rejoin.rs")
+            .replace("self.transport.confirm_address(id, new);", "true;"),
+        SeededBug::new("NewDiskKeepsProgress", "M10")
+            .effect("The leader keeps the progress of the old disk for the new one.")
+            .in_file("raft-core/src/node/extensions/incarnation.rs")
+            .replace("*progress = Progress::new(self.log.last().index.next(), self.now);", "let _ = progress;"),
+        SeededBug::new("NewDiskKeepsVote", "M10")
+            .effect("The leader records the new disk of a voter without taking its vote first.")
+            .in_file("raft-core/src/replica/members/rejoin.rs")
+            .replace("if has_vote {", "if has_vote && id == self.node.id() {")
+            .in_file("raft-core/src/node/extensions/incarnation.rs")
+            .replace(" || current.is_voter(learner)", ""),
         SeededBug::new("OldMachineAnswersForLeader", "I29")
             .effect("A request to the leader names no disk: the leader's old machine refuses the reads of the followers.")
             .in_file("raft-core/src/node/extensions/incarnation.rs")
@@ -590,7 +608,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("ResetWithoutLeader", "D8")
             .effect("A damaged server discards its log at once, although it may have the only copy of an entry.")
             .in_file("raft-core/src/recovery/reset.rs")
-            .replace("self.await_leader(reason);", "self.reset(reason, FormerMembership { lineage: self.lineage, was_voter: true })?;"),
+            .replace("self.await_leader(reason);", "self.reset(reason, FormerMembership { lineage: self.lineage, was_voter: true, disk: self.storage.incarnation(), was_reset: true })?;"),
         SeededBug::new("ReadErrorEndsLog", "D9")
             .effect("Recovery takes a read error for the end of the log: durable entries are removed, or the log does not open.")
             .in_file("raft-kv/src/block_log/segments/reader.rs")

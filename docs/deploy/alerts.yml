@@ -7,6 +7,17 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations: {summary: Another failure could stop the cluster. Start this server.}
+      - alert: MemberSilent
+        # Service discovery may drop a dead server, which then has no series `up`. The leader still reports it.
+        expr: min by (job, group, peer) (raft_follower_has_responded == 0)
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: This peer does not respond to the leader. Run client status.}
+      - alert: OnlyTwoVoters
+        expr: max by (job, group) (raft_voters and raft_server_is_leader == 1) == 2
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: Any failure of a voter stops the cluster. Promote or add a server.}
       - alert: NoLeader
         expr: max by (job, group) (raft_server_has_leader) == 0 or absent(raft_server_has_leader)
         for: 10s
@@ -42,15 +53,25 @@ groups:
         annotations: {summary: Slow lists and watches may fail. Raise the quota.}
       - alert: DiskLost
         expr: max by (job, group) (raft_disks_lost) > 0
+        for: 5m
         labels: {severity: warning}
-        annotations: {summary: A server has lost its disk. Replace it.}
+        annotations: {summary: A server has lost its disk and has not returned. Run client status.}
+      - alert: FilesRepaired
+        # increase() would miss a repair at the start of a server, before its first scrape.
+        expr: raft_disk_repairs_total > 0 unless raft_disk_repairs_total == raft_disk_repairs_total offset 1h
+        labels: {severity: warning}
+        annotations: {summary: The server has repaired damaged files. Check its disk.}
+      - alert: ServerReset
+        expr: raft_disk_resets_total > 0 unless raft_disk_resets_total == raft_disk_resets_total offset 1h
+        labels: {severity: warning}
+        annotations: {summary: The server has discarded its log. Check its disk and its memory.}
       - alert: SlowDisk
         expr: histogram_quantile(0.99, rate(raft_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
         for: 5m
         labels: {severity: warning}
         annotations: {summary: Each write waits for the disks of a majority. Check this disk.}
       - alert: FollowerBehind
-        expr: raft_follower_lag > 10000 or raft_follower_has_responded == 0
+        expr: raft_follower_lag > 10000
         for: 5m
         labels: {severity: warning}
         annotations: {summary: Another failure could stop the cluster. Check this follower.}

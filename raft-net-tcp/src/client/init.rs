@@ -1,0 +1,89 @@
+//! Asks the servers to create their cluster. They make all checks themselves (`server/init.rs`).
+
+use std::time::Instant;
+
+use raft_core::message::EmptyServer;
+use raft_core::{LogIndex, NodeId};
+
+use super::{Client, ClientError};
+use crate::wire::handshake::HandshakeRefusal;
+use crate::wire::protocol::{RequestBody, ResponseBody};
+
+impl Client {
+    /// Creates the cluster of servers that were all started to [join](crate::RaftOptions::join), and waits until all of
+    /// them have its first entries. Returns `false` if the cluster exists already, so it is safe to repeat. Requires an
+    /// [`operator`](Self::operator).
+    ///
+    /// The members are the [list of the servers](crate::RaftOptions::members), not that of this client.
+    ///
+    /// # Errors
+    /// [`ClientError::Denied`] names a listed server that has not responded until the deadline, is not empty, or has
+    /// another list.
+    pub async fn init(&mut self) -> Result<bool, ClientError> {
+        let mut search = self.search(self.deadline());
+        loop {
+            match self.begin_init().await {
+                Ok(true) => return self.wait_for_first_entries().await.map(|()| true),
+                Ok(false) => return Ok(false),
+                Err(error @ ClientError::Rejected { refusal: HandshakeRefusal::NotCertified, .. }) => {
+                    return Err(error);
+                }
+                // A server may still be starting, or a concurrent request may have created the cluster.
+                Err(error) => {
+                    search.outcome_unknown |= error.is_unknown();
+                    search.last_error = error;
+                }
+            }
+            if Instant::now() >= search.deadline {
+                return Err(search.final_error());
+            }
+            search.pause().await;
+        }
+    }
+
+    /// Returns the report that another server needs from this one to create a cluster.
+    pub(crate) async fn report_empty(&mut self, server: NodeId) -> Result<EmptyServer, ClientError> {
+        match self.ask_server(server, RequestBody::ReportEmpty).await? {
+            ResponseBody::Empty(report) => Ok(*report),
+            _ => Err(ClientError::UnexpectedReply),
+        }
+    }
+
+    /// Sends the request to the first server that responds. Returns `false` instead if the cluster exists.
+    async fn begin_init(&mut self) -> Result<bool, ClientError> {
+        let statuses = self.statuses().await;
+        match statuses.iter().flat_map(|(_, status)| status).map(|status| status.persisted_index.0).max() {
+            None | Some(0) => {}
+            // An earlier request has written its two entries, but no leader has followed yet.
+            Some(1 | 2) if statuses.iter().flat_map(|(_, status)| status).all(|status| status.leader.is_none()) => {
+                return Ok(true);
+            }
+            Some(_) => return Ok(false),
+        }
+
+        let first = statuses.into_iter().map(|(_, status)| status).reduce(Result::or);
+        let status =
+            first.ok_or_else(|| ClientError::Unreachable { reason: "the list of servers is empty".into() })??;
+        match self.ask_server(status.id, RequestBody::Init).await {
+            Ok(ResponseBody::Done) => Ok(true),
+            Ok(_) => Err(ClientError::UnexpectedReply),
+            Err(ClientError::Timeout { .. }) => Err(ClientError::Timeout { unknown: true }),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Waits until there is a leader, and all its followers have acknowledged entries.
+    async fn wait_for_first_entries(&mut self) -> Result<(), ClientError> {
+        let mut search = self.search(self.deadline());
+        while Instant::now() < search.deadline {
+            if let Ok(status) = self.members().await
+                && status.leader == Some(status.id)
+                && status.followers.iter().all(|(_, match_index)| *match_index > Some(LogIndex(0)))
+            {
+                return Ok(());
+            }
+            search.pause().await;
+        }
+        Err(ClientError::Timeout { unknown: true })
+    }
+}
