@@ -94,6 +94,7 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
     pub(super) fn on_leading(
         &mut self,
         peer: NodeId,
+        peer_disk: Incarnation,
         lineage: LineageId,
         term: Term,
         leading: Leading,
@@ -117,6 +118,10 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
         }
 
         let reason = core::mem::take(&mut watch.reason);
+        // The empty storage would keep the member's vote. The leader's disk shows that, because damage can hide this one.
+        if !peer_disk.is_known() {
+            return Err(RecoveryError::NoIncarnations { what: reason, place: self.storage.place() });
+        }
         match (leading.is_voter, self.storage.former_membership()) {
             // The member has this disk. If it was still rejoining, the leader has it as a learner for now.
             (Some(is_voter), earlier) => {

@@ -14,7 +14,7 @@ use raft_core::storage::{HardState, Incarnation, LineageId};
 use raft_core::{Config, Configuration, Entry, LogIndex, MemStorage, NodeId, Payload, Replica, Term};
 
 use crate::support::cluster::storage_on;
-use crate::support::servers::{Server, Servers, replica, transfer};
+use crate::support::servers::{Server, Servers, address, replica, transfer};
 use crate::support::sum::Sum;
 
 /// The election timeout, in ticks.
@@ -131,7 +131,10 @@ impl Servers {
 
     /// Servers 1 and 2 of a cluster that server 1 leads, and the damaged server 3.
     fn with_leader(recovery: Recovery) -> Self {
-        Self::with_damaged(Self::plain(3).running.into_values().take(2), recovery)
+        let mut servers = Self::new();
+        servers.stop(3);
+        servers.damaged.insert(3, recovery);
+        servers
     }
 
     /// Returns the outcome of server 3, as soon as it has one. Of the running servers, only `ids` get ticks.
@@ -241,6 +244,14 @@ fn d8_a_reset_waits_until_a_leader_has_led_for_two_election_timeouts() {
 }
 
 #[test]
+fn m10_a_cluster_without_incarnations_permits_no_reset() {
+    let running = Servers::plain(3).running.into_values().take(2);
+    let mut servers = Servers::with_damaged(running, recovery(3, 3, files((4, 6))).with_reset("a test".into()));
+    let outcome = servers.recover(&[1, 2], 4 * T).unwrap();
+    assert!(outcome.contains("no incarnations: remove this server"), "{outcome}");
+}
+
+#[test]
 fn d8_a_leader_that_depends_on_the_damaged_server_permits_no_reset() {
     let mut servers = Servers::with_leader(recovery(3, 3, files((4, 6))).with_reset("a test".into()));
     let second = servers.running.remove(&2).unwrap();
@@ -280,7 +291,7 @@ fn m10_a_second_reset_within_a_day_is_delayed() {
 
 #[test]
 fn d8_a_reset_keeps_the_role_and_does_not_undo_a_removal() {
-    let learner = ClusterRequest::AddLearner { id: NodeId(3), address: String::new() };
+    let learner = ClusterRequest::AddLearner { id: NodeId(3), address: address(3) };
     for (change, expected) in
         [(learner, "the attic of a learner"), (ClusterRequest::Remove { id: NodeId(3) }, "no longer a member")]
     {
