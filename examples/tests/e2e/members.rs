@@ -74,6 +74,9 @@ fn m10_a_server_that_lost_its_files_does_not_count_until_it_has_rejoined() {
     cluster.server(lost).wait_for_log("waiting to rejoin the cluster");
     let members = cluster.client(9, &["members"]).ok();
     assert_eq!(voters(&cluster, &members).len(), 2, "{members}");
+    let statuses = cluster.statuses();
+    assert!(statuses.iter().any(|status| status["disks_lost"] == serde_json::json!([lost])), "{statuses:?}");
+    cluster.server(lost).console("status", |line| line.ends_with("has lost its disk, or runs on an old one"));
     let put = cluster.client(1, &["--timeout=2s", "put", "'a'", "2"]);
     assert!(!put.status.success(), "the leader and the new disk are not a quorum: {}", put.stdout);
     assert_eq!(cluster.client(1, &["--timeout=1s", "get", "'a'"]).status.code(), Some(3), "also not for a read");

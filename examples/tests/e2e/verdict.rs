@@ -31,6 +31,17 @@ fn the_verdict_counts_missing_links_and_dead_members() {
 }
 
 #[test]
+fn m10_the_verdict_explains_why_servers_wait_after_two_lost_disks() {
+    let mut cluster = Cluster::storing(3, "'a'", "1");
+    cluster.converged();
+    cluster.kill_all();
+    (2..=3).for_each(|id| cluster.delete_files(id));
+    cluster.options = vec!["--join"];
+    (1..=3).for_each(|id| cluster.start_server(id));
+    status_with(&cluster, &["servers have lost their disks", "\nunavailable: "]).code(UNAVAILABLE);
+}
+
+#[test]
 fn the_verdict_names_a_listed_server_until_it_votes() {
     let mut cluster = Cluster::with_spare_ports(2, 3);
     (1..=3).for_each(|id| cluster.start_server(id));

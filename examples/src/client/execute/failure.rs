@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_core::status::{MemberRole, RoleName};
+use raft_core::status::{MemberRole, Readiness, RoleName};
 use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::{ClientError, Link, ServerStatus};
 use tracing::instrument::WithSubscriber as _;
@@ -113,8 +113,9 @@ fn missing_leader(statuses: &[&ServerStatus]) -> Option<String> {
     let has_cut_links = statuses.iter().flat_map(|status| &status.cut).any(|link| matches!(link, Link::Server(_)));
     let cause = if has_cut_links && !statuses.iter().any(|status| reaches_majority(status, statuses)) {
         "links between the servers are cut. Restore them with fixLink"
-    } else if statuses.iter().any(|status| status.member_role(status.id) == Some(MemberRole::Replaced)) {
-        "servers have lost their disks. The command members lists them"
+    } else if statuses.iter().any(|status| has_lost_disk(status, statuses)) {
+        "servers have lost their disks, and rejoin only through a majority of the old ones. Start all servers that \
+         have theirs. If too few are left, see --force-new-cluster"
     } else if statuses.iter().any(|status| !status.refused.is_empty() || status.fault.is_some()) {
         "a server has halted or refuses another one. Its status gives the reason"
     } else if statuses.iter().all(|status| status.members.is_empty()) {
@@ -125,6 +126,14 @@ fn missing_leader(statuses: &[&ServerStatus]) -> Option<String> {
         "no election has succeeded yet. Try again, then check the logs of the members and their network"
     };
     Some(format!("there is no leader: {cause}"))
+}
+
+/// Whether this server runs on another disk than the recorded one.
+fn has_lost_disk(server: &ServerStatus, statuses: &[&ServerStatus]) -> bool {
+    // An empty server that joins has no members, so only another server lists it.
+    let is_listed = statuses.iter().any(|other| other.member_role(server.id).is_some());
+    let is_empty_member = server.members.is_empty() && server.readiness == Readiness::NoMember && is_listed;
+    is_empty_member || server.member_role(server.id) == Some(MemberRole::Replaced)
 }
 
 /// Whether the cut links leave this server connected to a majority of the voters. A cut at one end stops both directions.
