@@ -362,6 +362,10 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("An empty machine at another address displaces a silent member.")
             .in_file("raft-core/src/replica/members/rejoin.rs")
             .replace("self.transport.confirm_address(id, new);", "true;"),
+        SeededBug::new("InitWithoutAllServers", "M12")
+            .effect("An empty server creates a cluster although a listed server has not reported that it is empty.")
+            .in_file("raft-core/src/node/extensions/init.rs")
+            .replace("if server.listed != members.voters() {", "if !members.is_voter(server.id) {"),
         SeededBug::new("NewDiskKeepsProgress", "M10")
             .effect("The leader keeps the progress of the old disk for the new one.")
             .in_file("raft-core/src/node/extensions/incarnation.rs")
