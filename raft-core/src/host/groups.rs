@@ -189,6 +189,12 @@ impl<G> Groups<G> {
         self.lifecycles.insert(group, GroupLifecycle { was_deleted: true, ..GroupLifecycle::default() });
     }
 
+    /// Whether the group was ever deleted on this host.
+    #[must_use]
+    pub fn was_deleted(&self, group: GroupId) -> bool {
+        self.lifecycles.get(&group).is_some_and(|lifecycle| lifecycle.was_deleted)
+    }
+
     /// The state of an open group.
     #[must_use]
     pub fn get(&self, group: GroupId) -> Option<&G> {

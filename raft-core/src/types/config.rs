@@ -81,6 +81,9 @@ pub struct Config {
     /// [`former_membership`](crate::Replica::former_membership) of the previous run. Such a server is not an initial
     /// member.
     pub rejoin: Option<FormerMembership>,
+    /// Whether an operator has [deleted](crate::host::Groups::was_deleted) an earlier storage of this server. An empty
+    /// storage is then no accident, so the server waits to be added instead of rejoining. Default: `false`.
+    pub was_deleted: bool,
     /// The [panic](crate::error::Fault::Panicked) that has ended the previous run. A [`Replica`](crate::Replica) stops
     /// before its entry, and awaits the [decision](crate::replica::ClusterRequest::Skip) of an operator.
     pub panic: Option<MachinePanic>,
@@ -163,6 +166,7 @@ impl Config {
             boot_id: None,
             is_initial_member: true,
             rejoin: None,
+            was_deleted: false,
             panic: None,
             skippable: None,
             addresses: BTreeMap::new(),

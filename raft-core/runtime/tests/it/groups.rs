@@ -130,6 +130,30 @@ async fn c7_one_group_is_restored_or_recovered_only_after_the_other_hosts_have_c
 }
 
 #[tokio::test(start_paused = true)]
+async fn m10_a_deleted_replica_stays_out_and_one_on_a_new_disk_rejoins() {
+    let network = virtual_network();
+    let mut hosts = Vec::new();
+    let mut replicas = Vec::new();
+    for id in 1..=3 {
+        let host = network.start(id, &Disks::default()).await;
+        replicas.push(create(&host, 1, &[1, 2, 3]).await);
+        hosts.push(host);
+    }
+    replicas[2].write(Command::Push(1)).await.unwrap();
+
+    hosts[2].force_delete(1).await.unwrap();
+    let deleted = open(&hosts[2], 1).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(status(&deleted).last_index.0, 0);
+
+    hosts[2].shutdown().await.unwrap();
+    let new_host = network.start(3, &Disks::default()).await;
+    let on_new_disk = open(&new_host, 1).await;
+    wait_until("it has entries", async || status(&on_new_disk).last_index.0 > 0).await;
+    assert_eq!(journal(&on_new_disk).await, [1]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_preferred_leader_changes_while_the_group_runs() {
     let network = virtual_network();
     let first = network.start(1, &Disks::default()).await;

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
 use raft_core::config::PeerAddress;
+use raft_core::storage::Incarnation;
 use raft_core::{Bytes, Message, NodeId};
 use raft_runtime::{
     BackendChange, BlockingBackend, BlockingStorage, Cause, GroupId, Host, HostInbox, HostStorage, HostTransport,
@@ -62,6 +63,11 @@ impl HostTransport for Link {
 
     fn flush(&mut self) {
         self.queued.drain(..).for_each(|(inbox, group, message)| inbox.receive(group, message));
+    }
+
+    /// Only one host runs at each address.
+    fn confirm_address(&mut self, _: GroupId, _: NodeId, _: Incarnation) -> bool {
+        true
     }
 
     fn set_peers(&mut self, group: GroupId, peers: &BTreeMap<NodeId, PeerAddress>) {

@@ -86,7 +86,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether this server has a new disk, and does not have its role again yet.
     #[must_use]
     pub const fn is_rejoining(&self) -> bool {
-        self.former_membership().is_some() || self.node.has_lost_disk()
+        self.former_membership().is_some() || (self.node.has_lost_disk() && !self.node.config().was_deleted)
     }
 
     /// Repeats the requests of a rejoin, or ends it.
