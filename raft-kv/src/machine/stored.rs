@@ -135,9 +135,9 @@ impl StoredValue {
         Pair { key: self.owned_key(canonical), value: self.owned_value() }
     }
 
-    /// Copies the record for a reply. Without `with_value`, its value is empty.
+    /// Returns the record for a reply, which shares the value. Without `with_value`, its value is empty.
     pub(super) fn record(&self, canonical: &[u8], with_value: bool) -> KeyRecord {
-        let value = if with_value { self.owned_value() } else { Value(Bytes::new()) };
+        let value = Value(if with_value { Bytes::from_owner(SharedValue(self.clone())) } else { Bytes::new() });
         KeyRecord { key: self.owned_key(canonical), value, meta: self.meta() }
     }
 
@@ -156,6 +156,15 @@ impl StoredValue {
 
     fn header(&self) -> &Header {
         &self.0.header.header
+    }
+}
+
+/// Lets `Bytes` hold the value of a record without a copy.
+struct SharedValue(StoredValue);
+
+impl AsRef<[u8]> for SharedValue {
+    fn as_ref(&self) -> &[u8] {
+        self.0.value()
     }
 }
 
