@@ -54,7 +54,8 @@ pub struct RangeQuery {
     pub limit: u64,
     /// Whether the values are omitted.
     pub keys_only: bool,
-    /// Whether the keys are [counted](RangePage::count) beyond the limit, which scans the whole range.
+    /// Whether the keys are [counted](RangePage::count) beyond the limit. In a transaction, or at a revision that is
+    /// very old, that scans the whole range.
     pub counts_all: bool,
 }
 
@@ -78,7 +79,7 @@ pub enum SortBy {
 pub struct RangePage {
     /// The selected records.
     pub records: Vec<KeyRecord>,
-    /// The number of scanned keys, before the filters and the limit.
+    /// The number of keys before the filters and the limit. It is complete only with [`RangeQuery::counts_all`].
     pub count: u64,
     /// Whether the limit has excluded records.
     pub more: bool,

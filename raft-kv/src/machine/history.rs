@@ -26,6 +26,7 @@ use super::count;
 use super::hash_sum::HashSum;
 use super::stored::{STORED_OVERHEAD_BYTES, Slot, StoredValue};
 use super::work_limit::WorkLimit;
+use crate::command::KeyRange;
 
 /// The changes with the numbers `first..end`.
 #[derive(Clone, Debug)]
@@ -234,6 +235,35 @@ impl History {
         current
     }
 
+    /// Returns the number of keys that a range had at an earlier revision. `current` is their number now. Returns `None`
+    /// if that needs more work than the limit allows.
+    pub(super) fn count_at(
+        &self,
+        revision: u64,
+        keys: &KeyRange,
+        current: u64,
+        work_limit: &mut WorkLimit,
+    ) -> Option<u64> {
+        let changes = position(self.end - self.first_since(revision.saturating_add(1)));
+        if !work_limit.allows(changes * PASS_WORK) {
+            return None;
+        }
+        work_limit.spend(changes * PASS_WORK);
+
+        // Undoes the later changes, the newest first. Most are overwrites, which leave the number as it is.
+        let later = self.chunks.iter().rev().flat_map(|chunk| chunk.iter().rev()).take(changes);
+        let mut count = current;
+        for change in later.filter(|change| change.before.is_none() || change.after.is_none()) {
+            work_limit.check().ok()?;
+            work_limit.scan(&change.canonical);
+            if keys.contains(&change.canonical) {
+                let has_created = change.before.is_none();
+                count = if has_created { count.checked_sub(1)? } else { count + 1 };
+            }
+        }
+        Some(count)
+    }
+
     /// Returns the missing keys from `start` on that an earlier revision may have, each with the number of its
     /// deletion.
     pub(super) fn deleted_from(&self, start: &[u8]) -> impl Iterator<Item = (&CanonicalKey, u64)> + use<'_> {
@@ -284,6 +314,9 @@ const CHUNK_LEN: u64 = 256;
 /// A *span* is a run of this many changes: that with number N is in span `N / SPAN_LEN`. A read of an earlier revision
 /// scans one change per span, and all changes of its key in one span. The length balances these two costs.
 const SPAN_LEN: u64 = 16 * CHUNK_LEN;
+
+/// The work of passing a change without comparing its key. Changes are adjacent in memory, so it is a sixth of a scan's.
+const PASS_WORK: usize = 8;
 
 /// The memory of a change. It decides what the history keeps, so it must not depend on the platform.
 const CHANGE_BYTES: usize = 64;

@@ -18,12 +18,14 @@
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::mem::{replace, take};
-use std::ops::Bound::{Included, Unbounded};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use triomphe::Arc;
 
 use super::canonical_key::CanonicalKey;
 use super::stored::Slot;
+use super::work_limit::WorkLimit;
+use crate::command::KeyRange;
 
 /// An ordered map from canonical keys to slots.
 #[derive(Clone, Debug, Default)]
@@ -71,6 +73,30 @@ impl PairMap {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &(CanonicalKey, Slot)> {
         self.starting_at(&[])
+    }
+
+    /// Counts the keys in a range by the lengths of the leaves. If that exceeds the work limit, it also returns the first
+    /// key that it has not counted.
+    pub(super) fn count(&self, keys: &KeyRange, work_limit: &mut WorkLimit) -> (usize, Option<&CanonicalKey>) {
+        if !keys.ends_after(&keys.start) {
+            return (0, None);
+        }
+        let end = keys.end.as_deref();
+
+        // These leaves end within the range, and the next one has its end.
+        let mut in_whole_leaves = 0;
+        let mut next = None;
+        for (greatest, leaf) in self.index.range::<[u8], _>((Included(&*keys.start), end.map_or(Unbounded, Excluded))) {
+            if work_limit.is_exceeded() {
+                next = Some(greatest);
+                break;
+            }
+            work_limit.scan(&[]);
+            in_whole_leaves += leaf.len();
+        }
+        let end = next.map(|next| &next[..]).or(end);
+        let in_last_leaf = end.map_or(self.last.len(), |end| self.position_in_leaf(end));
+        (in_whole_leaves + in_last_leaf - self.position_in_leaf(&keys.start), next)
     }
 
     /// Inserts or replaces a pair, and returns the previous slot. `new` creates the new slot from the previous one.
@@ -140,6 +166,12 @@ impl PairMap {
     /// Returns the leaf that has this key, or into which it belongs.
     fn leaf_of(&mut self, canonical: &CanonicalKey) -> &mut Arc<Leaf> {
         self.index.range_mut::<CanonicalKey, _>(canonical..).next().map_or(&mut self.last, |(_, leaf)| leaf)
+    }
+
+    /// Returns the number of smaller keys in the leaf of this key.
+    fn position_in_leaf(&self, canonical: &[u8]) -> usize {
+        let indexed = self.index.range::<[u8], _>((Included(canonical), Unbounded)).next();
+        count_below(indexed.map_or(&self.last, |(_, leaf)| leaf), canonical)
     }
 
     /// Adds a leaf under its greatest key, or drops it if it is empty.
@@ -238,6 +270,22 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn the_slices_of_a_count_add_up_to_the_keys_in_the_range(
+            start in 0..1100_u16, end in proptest::option::of(0..1100_u16), leaves_per_slice in 0..20_u64
+        ) {
+            let map = filled(1000);
+            let mut keys = KeyRange { start: key(start).to_vec().into(), end: end.map(|end| key(end).to_vec().into()) };
+            let mut sum = 0;
+            loop {
+                let (counted, next) = map.count(&keys, &mut WorkLimit::of_scan(leaves_per_slice));
+                sum += counted;
+                let Some(next) = next else { break };
+                keys.start = next.to_vec().into();
+            }
+            prop_assert_eq!(sum, (start..end.unwrap_or(1000).min(1000)).len());
+        }
+
         #[test]
         fn the_map_and_its_views_behave_like_plain_maps(
             len in 0..300_u16, steps in proptest::collection::vec((0..16_u8, 0..500_u16, 1..200_u16, 1..4_usize), 0..30)

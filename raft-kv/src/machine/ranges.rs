@@ -6,6 +6,9 @@
 //!
 //! Both reads can be of any size, so they stop once their `WorkLimit` is exceeded, and return where to continue. Such a
 //! part is a *slice* of a range, or a *page* of events.
+//!
+//! Each page of etcd's lists has the number of keys in the whole range. A scan for that would make a list quadratic, so
+//! a query takes the current number from the map, and undoes the later creations and deletions.
 
 use std::iter;
 
@@ -13,6 +16,7 @@ use bytes::Bytes;
 use raft_core::mark;
 
 use super::canonical_key::CanonicalKey;
+use super::count;
 use super::history::Change;
 use super::store::Store;
 use super::stored::StoredValue;
@@ -39,6 +43,8 @@ impl Store {
 
         let mut page = RangePage { revision: self.revision(), ..RangePage::default() };
         let mut selected = Vec::new();
+        // The shortcut is charged at the end. Otherwise a failed one could leave the scan no work in each slice.
+        let mut count_work = WorkLimit::of_query();
         for key in self.keys_at(&query.keys, revision) {
             if work_limit.is_exceeded() {
                 mark!(RangeSliced);
@@ -56,13 +62,26 @@ impl Store {
             // before them, so the limit applies only after sorting.
             let is_full = query.limit == 0 || (query.is_in_key_order() && selected.len() >= query.records_max());
             if is_full {
+                let tries_shortcut = !page.more && !work_limit.is_command();
                 page.more = true;
                 // The remaining keys matter only for the count.
-                if query.counts_all { continue } else { break }
+                if !query.counts_all {
+                    break;
+                }
+                if tries_shortcut
+                    && let Some((rest, next_slice)) =
+                        self.count_without_scan(query.keys.clone().after(key.canonical), revision, &mut count_work)
+                {
+                    page.count += rest;
+                    page.next_slice = next_slice;
+                    break;
+                }
+                continue;
             }
             count_record(key.canonical, stored, query.returns_values(), work_limit);
             selected.push((key.canonical, meta, stored));
         }
+        work_limit.spend(count_work.spent());
 
         if !query.is_in_key_order() {
             page.more |=
@@ -73,6 +92,24 @@ impl Store {
             .map(|(canonical, _, stored)| stored.record(canonical, query.returns_values()))
             .collect();
         Ok(page)
+    }
+
+    /// Returns the number of keys that one slice of a range had at this revision, and the start of the next slice.
+    /// Returns `None` if so much has changed since then that a scan is cheaper, or that only a scan fits into slices.
+    fn count_without_scan(
+        &self,
+        keys: KeyRange,
+        revision: u64,
+        work_limit: &mut WorkLimit,
+    ) -> Option<(u64, Option<Bytes>)> {
+        let (current, next_slice) = self.pairs.count(&keys, work_limit);
+        let next_slice = next_slice.map(|next| Bytes::copy_from_slice(next));
+        let slice = KeyRange { start: keys.start, end: next_slice.clone().or(keys.end) };
+
+        let mut attempt = WorkLimit::of_scan(count(current));
+        let earlier = self.history.count_at(revision, &slice, count(current), &mut attempt);
+        work_limit.spend(attempt.spent());
+        Some((earlier?, next_slice))
     }
 
     /// Returns the revision, unless it is in the future or compacted.

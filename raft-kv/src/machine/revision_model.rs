@@ -17,6 +17,7 @@ use crate::command::{
 };
 use crate::literal::Literal;
 
+mod counts;
 mod gaps;
 mod pressure;
 mod sessions;

@@ -17,24 +17,42 @@ use crate::command::{ITEM_WORK, StoreError};
 pub(super) struct WorkLimit {
     spent: usize,
     limit: usize,
+    is_command: bool,
 }
 
 impl WorkLimit {
     /// The work limit of a command: about 10 ms.
     pub(super) const fn of_command() -> Self {
-        Self { spent: 0, limit: CommandNeeds::WORK_MAX }
+        Self { spent: 0, limit: CommandNeeds::WORK_MAX, is_command: true }
     }
 
     /// The work limit of a request with queries: about a millisecond.
     pub(super) const fn of_query() -> Self {
-        Self { spent: 0, limit: CommandNeeds::WORK_MAX / 8 }
+        Self { spent: 0, limit: CommandNeeds::WORK_MAX / 8, is_command: false }
+    }
+
+    /// The work of a scan of this many keys, but no more than that of a query.
+    pub(super) fn of_scan(scanned_keys: u64) -> Self {
+        let work = usize::try_from(scanned_keys).unwrap_or(usize::MAX).saturating_mul(SCAN_WORK);
+        let query = Self::of_query();
+        Self { limit: work.min(query.limit), ..query }
     }
 
     /// The work limit of an attempt to avoid a scan of this many keys. It is an eighth of that scan, or of a query, so
     /// an attempt that fails has added little to the cost of a page.
     pub(super) fn of_shortcut(scanned_keys: u64) -> Self {
-        let avoided = usize::try_from(scanned_keys).unwrap_or(usize::MAX).saturating_mul(SCAN_WORK);
-        Self { spent: 0, limit: avoided.min(Self::of_query().limit) / 8 }
+        let scan = Self::of_scan(scanned_keys);
+        Self { limit: scan.limit / 8, ..scan }
+    }
+
+    /// Whether this is the limit of a command. Its work decides whether it fails, so no release may change that work.
+    pub(super) const fn is_command(&self) -> bool {
+        self.is_command
+    }
+
+    /// Whether this much more work stays within the limit.
+    pub(super) const fn allows(&self, work: usize) -> bool {
+        self.spent.saturating_add(work) <= self.limit
     }
 
     pub(super) const fn spend(&mut self, work: usize) {

@@ -696,6 +696,10 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A full page of events continues one revision too late: the watcher has a gap.")
             .in_file("raft-kv/src/machine/ranges.rs")
             .replace("page.next = change.revision;", "page.next = change.revision + 1;"),
+        SeededBug::new("CountOfCurrentRevision", "I14")
+            .effect("A range at an earlier revision counts the keys that exist now.")
+            .in_file("raft-kv/src/machine/ranges.rs")
+            .replace("Some((earlier?, next_slice))", "Some((earlier.map(|_| count(current))?, next_slice))"),
         SeededBug::new("SlicesOfTwoRevisions", "I14")
             .effect("Each slice of a range reads the current revision: the result is no state that has ever existed.")
             .in_file("raft-kv/src/command/range.rs")
