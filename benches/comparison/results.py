@@ -5,8 +5,9 @@ import statistics
 
 RATE = "per second"
 PUT_RATE = "puts per second"
+WRITE_RATE = "writes per second"
 # More is better in these units. In all others that are compared with a peer, less is better.
-RATES = (RATE, PUT_RATE)
+RATES = (RATE, PUT_RATE, WRITE_RATE)
 P50 = "p50, ms"
 P99 = "p99, ms"
 CPU = "CPU, µs"

@@ -42,7 +42,7 @@ class Store(Servers):
         self.settle()
 
     def requests(self, kind, clients, seconds, **options):
-        """Measures puts or gets of the keys that `fill` has written."""
+        """Measures renewals of leases, or puts or gets of the keys that `fill` has written."""
         figures = self.load(kind, clients=clients, seconds=self.system.scaled(seconds), **self.data, **options)
         return {RATE: figures["per_second"], P99: figures["p99_us"] / 1000, CPU: figures["cpu_us"]}
 

@@ -1,18 +1,22 @@
-//! Puts and gets through etcd's API. `()` is the empty message: as a response, it ignores all fields.
+//! Reads and writes through etcd's API. `()` is the empty message: as a response, it ignores all fields.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use raft_net_kv::internals::etcd::{EtcdClient, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use raft_net_kv::internals::etcd::{
+    DeleteRangeRequest, EtcdClient, HeaderResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+};
 use raftkv::client::load_generator::{LoadTarget, key_bytes};
 
 /// Clones share the connection.
 #[derive(Clone)]
-pub(crate) struct Client(EtcdClient);
+pub(crate) struct Client(pub(crate) EtcdClient);
 
 impl Client {
     pub(crate) async fn connect(port: u16, user: Option<&str>) -> Result<Self> {
-        let mut connection = EtcdClient::connect(port).await.with_context(|| format!("gRPC at port {port}"))?;
+        let mut connection = EtcdClient::connect_with_window(port, WINDOW_BYTES)
+            .await
+            .with_context(|| format!("gRPC at port {port}"))?;
         if let Some(user) = user {
             connection.log_in(user, user).await?;
         }
@@ -28,6 +32,21 @@ impl Client {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         self.put_all(keys, value).await
+    }
+
+    /// Puts a value, or deletes the key if there is none. Returns the revision after that.
+    pub(crate) async fn change(&self, key: &[u8], value: Option<&[u8]>) -> Result<i64> {
+        let response: HeaderResponse = if let Some(value) = value {
+            self.0.call("/etcdserverpb.KV/Put", &put_request(key, value)).await?
+        } else {
+            let request = DeleteRangeRequest { key: key.to_vec().into(), ..Default::default() };
+            self.0.call("/etcdserverpb.KV/DeleteRange", &request).await?
+        };
+        Ok(response.header.context("a response has no header")?.revision)
+    }
+
+    pub(crate) async fn range(&self, request: &RangeRequest) -> Result<RangeResponse> {
+        Ok(self.0.call("/etcdserverpb.KV/Range", request).await?)
     }
 
     async fn put_all(&mut self, keys: &[u64], value: &[u8]) -> Result<()> {
@@ -57,6 +76,9 @@ impl LoadTarget for Client {
 fn put_request(key: &[u8], value: &[u8]) -> PutRequest {
     PutRequest { key: key.to_vec().into(), value: value.to_vec().into(), ..Default::default() }
 }
+
+/// A whole page fits, so flow control does not delay it. The client library of etcd also enlarges its window.
+const WINDOW_BYTES: u32 = 4 << 20;
 
 const RETRIES: u32 = 30;
 

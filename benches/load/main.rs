@@ -5,19 +5,24 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use clap::Parser as _;
 use futures_util::future::try_join_all;
-use raftkv::client::load_generator::LoadGenerator;
+use raftkv::client::load_generator::{LoadGenerator, LoadTarget};
 use serde_json::{Value, json};
 
+use crate::changes::Changes;
 use crate::client::Client;
+use crate::leases::LeaseHolder;
 
+mod changes;
 mod client;
+mod leases;
+mod ranges;
 mod watchers;
 
 /// Send requests to running servers through etcd's API.
 #[derive(clap::Parser)]
 struct LoadArgs {
     load: Load,
-    /// Port of the leader, which gets all puts and gets
+    /// Port of the leader, which gets all requests but watches
     #[arg(long)]
     leader: u16,
     /// Ports of the servers that get the watchers
@@ -27,7 +32,7 @@ struct LoadArgs {
     #[arg(long, value_delimiter = ',')]
     pids: Vec<u32>,
     /// Number of concurrent clients or watchers
-    #[arg(long)]
+    #[arg(long, default_value_t = 1)]
     clients: usize,
     /// Number of different keys
     #[arg(long)]
@@ -38,6 +43,12 @@ struct LoadArgs {
     /// Keys per request of a fill
     #[arg(long, default_value_t = 1)]
     batch: usize,
+    /// Revision of a page or a count; 0 is the current one
+    #[arg(long, default_value_t = 0)]
+    revision: i64,
+    /// Number of writes of the load `change`
+    #[arg(long, default_value_t = 1)]
+    changes: u32,
     /// Measured time, after a warm-up
     #[arg(long, default_value_t = 1.0)]
     seconds: f64,
@@ -59,6 +70,16 @@ enum Load {
     Get,
     /// Measure the time from a put to its events
     Watch,
+    /// Overwrite, delete and create keys, 1,000 times per second
+    Change,
+    /// Read all keys in pages of 500, during such changes
+    List,
+    /// Read the first page of the keys
+    Page,
+    /// Count the keys
+    Count,
+    /// Renew one lease per client
+    Renew,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -66,9 +87,14 @@ async fn main() -> Result<()> {
     let args = LoadArgs::parse();
     let figures = match args.load {
         Load::Fill => fill(&args).await?,
-        Load::Put => requests(&args, 0.0).await?,
-        Load::Get => requests(&args, 1.0).await?,
+        Load::Put => requests(&args, clients(&args).await?, 0.0).await?,
+        Load::Get => requests(&args, clients(&args).await?, 1.0).await?,
         Load::Watch => watchers::measure(&args).await?,
+        Load::Change => change(&args).await?,
+        Load::List => ranges::lists(&args).await?,
+        Load::Page => ranges::pages(&args).await?,
+        Load::Count => ranges::counts(&args).await?,
+        Load::Renew => renewals(&args).await?,
     };
     println!("{figures}");
     Ok(())
@@ -87,7 +113,17 @@ async fn fill(args: &LoadArgs) -> Result<Value> {
     Ok(json!({}))
 }
 
-async fn requests(args: &LoadArgs, read_ratio: f64) -> Result<Value> {
+async fn change(args: &LoadArgs) -> Result<Value> {
+    Changes::write_while(args, |number| *number < args.changes).await?;
+    Ok(json!({}))
+}
+
+async fn renewals(args: &LoadArgs) -> Result<Value> {
+    let grants = clients(args).await?.into_iter().map(|client| LeaseHolder::grant(client.0));
+    requests(args, try_join_all(grants).await?, 0.0).await
+}
+
+async fn requests(args: &LoadArgs, targets: Vec<impl LoadTarget>, read_ratio: f64) -> Result<Value> {
     let generator = LoadGenerator {
         value_bytes: args.value_bytes,
         keys: args.keys,
@@ -96,7 +132,7 @@ async fn requests(args: &LoadArgs, read_ratio: f64) -> Result<Value> {
         measured: Duration::from_secs_f64(args.seconds),
         pids: args.pids.clone(),
     };
-    let round = generator.round(clients(args).await?, false).await.map_err(|error| anyhow!("{error}"))?;
+    let round = generator.round(targets, false).await.map_err(|error| anyhow!("{error}"))?;
     if let Some(error) = &round.first_error {
         eprintln!("{} requests have failed, and do not count. The first error: {error}", round.failed);
     }

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Callable
 
-from . import groups, grpc, handle, protocol, redis, sqlite
+from . import groups, grpc, handle, protocol, ranges, redis, sqlite
 
 
 @dataclass
@@ -34,6 +34,9 @@ PAGE_SECTIONS = by_name(
     Section("etcd", grpc.beside_etcd, 120, peers=grpc.peers),
     Section("threads", grpc.threads, 30),
     Section("watches", grpc.watches, 25, peers=grpc.peers),
+    Section("lists", ranges.lists, 210, runs=1, peers=grpc.peers),
+    Section("pages", ranges.pages, 60, runs=1, peers=grpc.peers),
+    Section("renewals", grpc.renewals, 30, peers=grpc.peers),
     Section("redis", redis.measure, 70, runs=5, peers=redis.peers),
     Section("sizes", grpc.sizes, 720, runs=1, peers=grpc.peers),
     Section("failover", grpc.failover, 25),

@@ -83,6 +83,13 @@ def watches(system):
             yield f"1,000 watchers on {counted(keys, 'key')}", {P50: figures["p50_us"] / 1000, P99: figures["p99_us"] / 1000}
 
 
+def renewals(system):
+    with store(system) as cluster:
+        fill(cluster, SMALL_BYTES)
+        for clients in (1, 64):
+            yield f"renewals, {counted(clients, 'client')}", cluster.requests("renew", clients, seconds=1)
+
+
 def sizes(system):
     for keys, value_bytes, clients in SIZES:
         with store(system) as cluster:

@@ -13,6 +13,7 @@ use prost::Message;
 use tokio::net::TcpStream;
 pub use tonic::{Code, Status};
 
+pub use crate::etcd::authority::repair_authorities;
 use crate::etcd::grpc::frame;
 use crate::etcd::json::Json;
 pub use crate::etcd::messages::*;
@@ -39,11 +40,17 @@ pub struct EtcdCall {
 }
 
 impl EtcdClient {
-    /// Connects to a port of this machine.
+    /// Connects to a port of this machine, with the default window of HTTP/2.
     pub async fn connect(port: u16) -> Result<Self, Status> {
+        Self::connect_with_window(port, 65_535).await
+    }
+
+    /// Connects, and lets the server send `window_bytes` per call before the client reads them.
+    pub async fn connect_with_window(port: u16, window_bytes: u32) -> Result<Self, Status> {
         let socket = TcpStream::connect(("127.0.0.1", port)).await.map_err(unavailable)?;
         socket.set_nodelay(true).map_err(unavailable)?;
-        let handshake = Builder::new().initial_connection_window_size(16 << 20).handshake(socket);
+        let handshake =
+            Builder::new().initial_window_size(window_bytes).initial_connection_window_size(16 << 20).handshake(socket);
         let (requests, connection) = handshake.await.map_err(unavailable)?;
         tokio::spawn(connection);
         Ok(Self { requests, metadata: HeaderMap::new() })
