@@ -1,5 +1,6 @@
 //! `raftkv client`: runs one command, a script from a pipe, or a prompt.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -9,14 +10,15 @@ use raft_net_tcp::{ClientOptions, GroupId};
 use tokio::runtime::Runtime;
 
 use crate::common::options::{SharedArgs, TlsArgs, UserArgs};
-use crate::common::terminal::{CommandInput, print_client_log, print_error, print_line};
-use command::{ClientCommand, HelpPage, UsageError, time};
-use execute::{CommandOutput, CommandSource, Console, Exit, execute_in};
+use crate::common::terminal::{CommandInput, print_bytes, print_client_log, print_error, print_line};
+use command::{ClientCommand, UsageError, time};
+use execute::{CommandOutput, CommandSource, Console, Exit, RawOutput, execute_in};
 
 pub mod bench;
 pub mod command;
 pub mod execute;
 pub mod load_generator;
+mod raw;
 pub(crate) mod shell;
 pub mod watchdog;
 
@@ -44,10 +46,18 @@ pub struct ClientArgs {
     /// Python literals or JSON
     #[arg(short, long, value_name = "FORMAT", value_enum, default_value_t = ClientOutputFormat::Repr)]
     output: ClientOutputFormat,
-    /// Maximum time per command, such as 10s or 500ms. Without a unit: seconds. The time in which large values are
-    /// transferred does not count
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time, hide_short_help = true)]
-    timeout: Duration,
+    /// Plain keys and values, for shell scripts: --raw put key 'a text'
+    ///
+    /// Each key and value is the bytes of one argument, as for Redis and etcd clients. put without a value reads
+    /// standard input. get prints only the value, without a newline
+    #[arg(long, conflicts_with = "output")]
+    raw: bool,
+    /// Maximum time that a command waits, such as 10s or 500ms. Without a unit: seconds. The time in which large values
+    /// are transferred does not count
+    ///
+    /// By default, a request waits for 10s, status skips a silent server sooner, and watch and lock have no limit
+    #[arg(long, value_name = "TIME", value_parser = time, hide_short_help = true)]
+    timeout: Option<Duration>,
     /// Continue a script after a command that fails
     #[arg(long, hide_short_help = true)]
     keep_going: bool,
@@ -56,21 +66,36 @@ pub struct ClientArgs {
     /// The id names this client in the blocks and for failLink. The default is the id in its certificate, or a random one. Each start
     /// opens a new session, so clients with the same id can run at the same time
     #[arg(trailing_var_arg = true, value_names = ["ID", "COMMAND"], num_args = 1..)]
-    words: Vec<String>,
+    words: Vec<OsString>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum ClientOutputFormat {
-    Repr,
-    Json,
+impl ClientArgs {
+    const fn format(&self) -> ClientOutputFormat {
+        if self.raw { ClientOutputFormat::Raw } else { self.output }
+    }
 }
+
+/// The format of results on standard output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum ClientOutputFormat {
+    /// Python literals.
+    Repr,
+    /// One line of JSON per result.
+    Json,
+    /// Plain bytes. `--raw` selects it, because it also changes the input.
+    #[value(skip)]
+    Raw,
+}
+
+/// Long enough for several elections.
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 
 const FAULT_HELP: &str = "
 Type these four in the terminal of a server:
-failProcess                 kill that server
-failLink <port>             cut its link to another server: failLink 8002
-fixLink <port>              restore that link
-print blockchain            show its blocks";
+failProcess                 kill the server in which you type it
+failLink <port>             cut a server's link to another: failLink 8002
+fixLink <port>              restore a link, in the server that has cut it
+print blockchain            show the blocks of a server";
 
 /// Runs a client. Exits with the code of the first command that failed. `program` is its name in messages.
 #[must_use]
@@ -86,8 +111,12 @@ pub fn main(program: &str, args: &ClientArgs) -> ExitCode {
 
 fn run(program: &str, args: &ClientArgs) -> Result<Exit, String> {
     let (id, words) = shell::split_id(&args.words)?;
+    if args.raw && words.is_empty() {
+        return Err("--raw needs a command in the arguments, as in: --raw get key".into());
+    }
     let group = GroupId(args.group);
-    let options = ClientOptions { group, deadline: args.timeout, tls: args.tls.load()?, ..ClientOptions::default() };
+    let deadline = args.timeout.unwrap_or(TIMEOUT_DEFAULT);
+    let options = ClientOptions { group, deadline, tls: args.tls.load()?, ..ClientOptions::default() };
     let mut client = KvClient::new(args.shared.client(id, options)?);
     let runtime = crate::runtime()?;
     print_client_log();
@@ -97,9 +126,9 @@ fn run(program: &str, args: &ClientArgs) -> Result<Exit, String> {
         return Ok(output.exit);
     }
     if !words.is_empty() {
-        let line = words.join(" ");
-        let parsed = shell::parse(program, words);
-        let exit = run_line(args, &runtime, &mut client, CommandSource::Arguments, line.as_bytes(), parsed);
+        let line = words.join(" ".as_ref());
+        let parsed = if args.raw { raw::parse(words, std::io::stdin()) } else { shell::parse(program, words) };
+        let exit = run_line(args, &runtime, &mut client, CommandSource::Arguments, line.as_encoded_bytes(), parsed);
         return Ok(exit.unwrap_or(Exit::Ok));
     }
     let prompt = id.map_or_else(|| "client> ".into(), |id| format!("client {id}> "));
@@ -127,22 +156,22 @@ fn run_line(
     line: &[u8],
     parsed: Result<Option<ClientCommand>, UsageError>,
 ) -> Option<Exit> {
-    let console = Console { source, is_json: args.output == ClientOutputFormat::Json };
+    let console = Console { source, format: args.format(), timeout: args.timeout };
     let output = match parsed {
         Ok(None) => return Some(Exit::Ok),
         Ok(Some(ClientCommand::Exit)) => return None,
         Ok(Some(ClientCommand::Help(page))) if args.output == ClientOutputFormat::Repr => {
-            let text = match page {
-                HelpPage::Short => command::short_help(FAULT_HELP),
-                HelpPage::All => format!("{}\n{FAULT_HELP}", command::HELP),
-            };
-            return print_line(&text).then_some(Exit::Ok);
+            match page.text(FAULT_HELP, FAULT_HELP) {
+                Ok(text) => return print_line(&text).then_some(Exit::Ok),
+                Err(error) => CommandOutput::usage_error(&String::from_utf8_lossy(line), &error),
+            }
         }
         Ok(Some(command)) => runtime.block_on(execute_in(console, client, &command)),
         Err(error) => CommandOutput::usage_error(&String::from_utf8_lossy(line), &error),
     };
     let is_printed = print_output(args, &output);
-    is_printed.then_some(output.exit)
+    let exit = if args.raw && output.raw == RawOutput::Missing { Exit::Missing } else { output.exit };
+    is_printed.then_some(exit)
 }
 
 /// Returns whether standard output is still open.
@@ -150,8 +179,12 @@ fn print_output(args: &ClientArgs, output: &CommandOutput) -> bool {
     if let (Some(note), ClientOutputFormat::Repr) = (&output.note, args.output) {
         print_error(note);
     }
-    match args.output {
-        ClientOutputFormat::Json => print_line(&output.json.to_string()),
-        ClientOutputFormat::Repr => output.text.is_empty() || print_line(&output.text),
+    match (args.format(), &output.raw) {
+        (ClientOutputFormat::Json, _) => print_line(&output.json.to_string()),
+        (ClientOutputFormat::Raw, RawOutput::Bytes(bytes)) => print_bytes(bytes),
+        (ClientOutputFormat::Raw, RawOutput::Missing) => true,
+        (ClientOutputFormat::Raw, RawOutput::Text) | (ClientOutputFormat::Repr, _) => {
+            output.text.is_empty() || print_line(&output.text)
+        }
     }
 }

@@ -8,7 +8,8 @@ use raft_core::status::RoleName;
 use raft_net_kv::KvClient;
 use raft_net_tcp::ClientOptions;
 
-use crate::client::command::{self, ClientCommand, HelpPage};
+use crate::client::ClientOutputFormat;
+use crate::client::command::{self, ClientCommand};
 use crate::client::execute::{CommandOutput, Console, Exit, execute_in, status_text, unreachable};
 use crate::common::options::{CLIENT_MAX, SharedArgs, etcd_port};
 use crate::common::signals::interruptible;
@@ -41,8 +42,10 @@ pub struct DemoArgs {
     #[arg(long, value_name = "PORT")]
     http: Option<u16>,
     /// Maximum time per command at the prompt, such as 10s or 500ms. Without a unit: seconds
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = command::time, hide_short_help = true)]
-    timeout: Duration,
+    ///
+    /// By default, a request waits for 5s, and watch and lock have no limit
+    #[arg(long, value_name = "TIME", value_parser = command::time, hide_short_help = true)]
+    timeout: Option<Duration>,
 }
 
 const FAULT_HELP: &str = "\
@@ -70,6 +73,9 @@ A server can also be named by its port.";
 const COMMANDS: [&str; 11] =
     ["failProcess", "kill", "start", "pause", "resume", "failLink", "cut", "fixLink", "restore", "print", "servers"];
 
+/// Long enough for an election, and short enough to try a write without a majority.
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+
 /// A commit takes two message delays. A client that retried sooner would put each write into two blocks.
 const ATTEMPT_MAX: Duration = Duration::from_millis(3 * crate::server::DELAY_MS_MAX);
 
@@ -82,11 +88,12 @@ pub fn run(args: &DemoArgs) -> Result<(), String> {
     if !args.shared.peers.is_empty() {
         return Err("the demo starts all servers on this machine: use --servers and --base-port, not --peers".into());
     }
-    let options = ClientOptions { deadline: args.timeout, attempt_max: ATTEMPT_MAX, ..ClientOptions::default() };
+    let deadline = args.timeout.unwrap_or(TIMEOUT_DEFAULT);
+    let options = ClientOptions { deadline, attempt_max: ATTEMPT_MAX, ..ClientOptions::default() };
     let mut client = KvClient::new(args.shared.client(CLIENT_MAX, options)?);
     let runtime = crate::runtime()?;
     let mut processes =
-        ServerProcesses::start(&args.shared, &args.data_dir, args.resp_base_port, args.etcd_port, args.timeout)?;
+        ServerProcesses::start(&args.shared, &args.data_dir, args.resp_base_port, args.etcd_port, deadline)?;
     let leader = runtime.block_on(wait_for_leader(&mut client, &mut processes))?;
     let SharedArgs { servers, base_port, .. } = args.shared;
     let [first, last] = [1, servers].map(|id| base_port.saturating_add(id));
@@ -112,7 +119,7 @@ pub fn run(args: &DemoArgs) -> Result<(), String> {
         print_line("Try: put 'greeting' 'hello', get 'greeting', failProcess 1, failLink 2 3, print blockchain, help");
     }
     crate::common::terminal::print_client_log();
-    let console = Console { source: input.source(), is_json: false };
+    let console = Console { source: input.source(), format: ClientOutputFormat::Repr, timeout: args.timeout };
     let mut failures = 0_u32;
     while let Some(line) = input.next_line()? {
         match runtime.block_on(run_line(
@@ -240,12 +247,10 @@ async fn run_client_command(line: &str, console: Console, client: &mut KvClient)
     let output = match ClientCommand::parse(line) {
         Ok(None) => return Some(Exit::Ok),
         Ok(Some(ClientCommand::Exit)) => return None,
-        Ok(Some(ClientCommand::Help(HelpPage::Short))) => {
-            return print_line(&command::short_help(FAULT_HELP)).then_some(Exit::Ok);
-        }
-        Ok(Some(ClientCommand::Help(HelpPage::All))) => {
-            return print_line(&format!("{}\n{HELP}", command::HELP)).then_some(Exit::Ok);
-        }
+        Ok(Some(ClientCommand::Help(page))) => match page.text(FAULT_HELP, HELP) {
+            Ok(text) => return print_line(&text).then_some(Exit::Ok),
+            Err(error) => CommandOutput::usage_error(line, &error),
+        },
         Ok(Some(command)) => execute_in(console, client, &command).await,
         Err(error) => CommandOutput::usage_error(line, &error),
     };

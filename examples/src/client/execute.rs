@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use raft_core::error::Refusal;
 use raft_core::status::{MemberRole, MemberStatus};
@@ -10,6 +11,7 @@ use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::{BackupError, BackupInfo, ClientError, ClientResponse, HandshakeRefusal, ServerStatus};
 use serde_json::{Value as Json, json};
 
+use crate::client::ClientOutputFormat;
 use crate::client::command::{ClientCommand, UsageError};
 use crate::common::signals::interruptible;
 
@@ -33,12 +35,25 @@ pub struct CommandOutput {
     pub json: Json,
     /// For standard output; empty if the command failed.
     pub text: String,
+    /// For `--raw`.
+    pub raw: RawOutput,
     /// An error or a remark, for standard error.
     pub note: Option<String>,
     /// The server that replied, and the block of the write or read.
     pub answered_by: Option<(NodeId, u64)>,
     /// Exit code of the program if this is its only command.
     pub exit: Exit,
+}
+
+/// The result of a command for `--raw`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RawOutput {
+    /// The same text as without that option.
+    Text,
+    /// Exactly these bytes.
+    Bytes(Vec<u8>),
+    /// No output, and [`Exit::Missing`].
+    Missing,
 }
 
 type CommandResult = Result<CommandOutput, KvError>;
@@ -48,8 +63,10 @@ type CommandResult = Result<CommandOutput, KvError>;
 pub struct Console {
     /// The source of the command.
     pub source: CommandSource,
-    /// Whether the output is JSON.
-    pub is_json: bool,
+    /// The format of the output.
+    pub format: ClientOutputFormat,
+    /// The value of `--timeout`, if the user has given one.
+    pub timeout: Option<Duration>,
 }
 
 /// The source of a command.
@@ -78,6 +95,8 @@ pub enum Exit {
     Unknown,
     /// `status` has found a problem in a cluster that still works.
     Degraded,
+    /// With `--raw`: the key does not exist.
+    Missing,
     /// The program of `lock` has failed with this code.
     Program(u8),
 }
@@ -91,6 +110,7 @@ impl From<Exit> for ExitCode {
             Exit::Unreachable => 3,
             Exit::Unknown => 4,
             Exit::Degraded => 5,
+            Exit::Missing => 6,
             Exit::Program(code) => code,
         })
     }
@@ -132,8 +152,8 @@ pub async fn execute_in(console: Console, client: &mut KvClient, command: &Clien
             ClientCommand::Watch { key, keys, from, limit } => {
                 revisions::watch(client, (key.as_ref(), keys), *from, *limit, console).await
             }
-            ClientCommand::Lock(command) => lock::run(client, command, console.source).await,
-            _ => try_execute(client, command).await,
+            ClientCommand::Lock(command) => lock::run(client, command, console).await,
+            _ => try_execute(client, command, console.timeout).await,
         };
         failure::explained(client, command, result).await
     });
@@ -142,11 +162,11 @@ pub async fn execute_in(console: Console, client: &mut KvClient, command: &Clien
 
 /// The same without `Watch` and `Lock`, which need a console.
 pub(crate) async fn execute(client: &mut KvClient, command: &ClientCommand) -> CommandOutput {
-    let result = try_execute(client, command).await;
+    let result = try_execute(client, command, None).await;
     failure::explained(client, command, result).await
 }
 
-async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandResult {
+async fn try_execute(client: &mut KvClient, command: &ClientCommand, timeout: Option<Duration>) -> CommandResult {
     let name = command.name();
     Ok(match command {
         ClientCommand::Get { key, at, details } => keys::get(client, key, *at, *details).await?,
@@ -169,7 +189,7 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandR
         ClientCommand::Compact(revision) => revisions::compact(client, *revision).await?,
         ClientCommand::Lease(command) => leases::lease(client, *command).await?,
         ClientCommand::Users(_, command) => users::run(client, name, command).await?,
-        ClientCommand::Status => status::status(client).await,
+        ClientCommand::Status => status::status(client, timeout).await,
         ClientCommand::Init => init(client).await?,
         ClientCommand::Members => members(client.cluster().members().await?),
         ClientCommand::Add(id, address) => {
@@ -207,9 +227,9 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandR
             client.cluster().operator().resume_timers().await?;
             CommandOutput::ok(name, String::from("the timers run"), json!({}))
         }
-        ClientCommand::Snapshot => each_server::snapshot(client).await?,
-        ClientCommand::Scrub => each_server::scrub(client).await?,
-        ClientCommand::Hash => each_server::hash(client).await?,
+        ClientCommand::Snapshot => each_server::snapshot(client, timeout).await?,
+        ClientCommand::Scrub => each_server::scrub(client, timeout).await?,
+        ClientCommand::Hash => each_server::hash(client, timeout).await?,
         ClientCommand::Backup(path) => backup(client, path).await?,
         ClientCommand::Watch { .. } | ClientCommand::Lock(_) | ClientCommand::Help(_) | ClientCommand::Exit => {
             CommandOutput::ok(name, String::new(), json!({}))
@@ -228,12 +248,17 @@ impl CommandOutput {
 
     fn ok(name: &str, text: String, fields: Json) -> Self {
         let json = merged(json!({"command": name, "ok": true}), fields);
-        Self { json, text, note: None, answered_by: None, exit: Exit::Ok }
+        Self { json, text, raw: RawOutput::Text, note: None, answered_by: None, exit: Exit::Ok }
     }
 
     pub(super) fn error(name: &str, error: &str, exit: Exit) -> Self {
         let json = json!({"command": name, "ok": false, "unknown": exit == Exit::Unknown, "error": error});
-        Self { json, text: String::new(), note: Some(format!("{name}: {error}")), answered_by: None, exit }
+        let note = Some(format!("{name}: {error}"));
+        Self { json, text: String::new(), raw: RawOutput::Text, note, answered_by: None, exit }
+    }
+
+    fn with_raw(self, raw: RawOutput) -> Self {
+        Self { raw, ..self }
     }
 
     fn with_hint(mut self, hint: &str) -> Self {
@@ -246,6 +271,14 @@ impl CommandOutput {
         self.answered_by = Some((answer.server, answer.index.0));
         self
     }
+}
+
+/// Returns a client for requests to particular servers, which gives up on a silent one only because of `timeout`.
+fn with_timeout(client: &KvClient, timeout: Duration) -> KvClient {
+    let mut client = client.clone();
+    // A connection gets half the time of an attempt.
+    client.cluster().set_timeouts(timeout, timeout.saturating_mul(2));
+    client
 }
 
 async fn init(client: &mut KvClient) -> CommandResult {
@@ -304,6 +337,8 @@ pub fn unreachable(error: &ClientError) -> String {
     match error {
         ClientError::Unreachable { reason } => reason.clone(),
         ClientError::Rejected { refusal, .. } => refusal.to_string(),
+        // The full text says that nothing was done, which need not hold for the command that this reason explains.
+        ClientError::Timeout { unknown: false } => "no response in time".into(),
         error => error.to_string(),
     }
 }

@@ -6,6 +6,7 @@ use clap::{Arg, Command};
 use raft_kv::literal::{Literal, LiteralErrorKind};
 
 use super::command::{ClientCommand, NAMES, UsageError};
+use super::raw;
 use crate::common::options::CLIENT_MAX;
 
 /// Adds examples and exit codes to the help. `program` is `client` or `raftkv client`.
@@ -52,17 +53,21 @@ pub(crate) fn move_options_forward(root: &Command, arguments: &mut Vec<OsString>
             // clap reports the unknown option, and suggests a similar one.
             arguments.push(word);
         } else {
-            is_in_command |= !is_id(&text);
             kept.push(word);
+            // A plain value such as -h is not an option.
+            if !is_in_command && arguments.iter().any(|argument| argument == "--raw") {
+                kept.extend(words.by_ref().take(raw::data_arguments(&text)));
+            }
+            is_in_command |= !is_id(&text);
         }
     }
     arguments.extend(kept.into_iter().chain(words));
 }
 
 /// Separates the id of the client, if there is one, from the command.
-pub(super) fn split_id(words: &[String]) -> Result<(Option<u16>, &[String]), String> {
-    match words {
-        [first, command @ ..] if is_id(first) => match first.parse() {
+pub(super) fn split_id(words: &[OsString]) -> Result<(Option<u16>, &[OsString]), String> {
+    match words.split_first().map(|(first, command)| (first.to_string_lossy(), command)) {
+        Some((first, command)) if is_id(&first) => match first.parse() {
             Ok(id @ 1..=CLIENT_MAX) => Ok((Some(id), command)),
             _ => {
                 Err(format!("{first} is not a client id: give 1 to {CLIENT_MAX}, or none. For an address, use --peers"))
@@ -73,13 +78,20 @@ pub(super) fn split_id(words: &[String]) -> Result<(Option<u16>, &[String]), Str
 }
 
 /// Parses a command. An error begins with the cause that is likely in a shell.
-pub(super) fn parse(program: &str, words: &[String]) -> Result<Option<ClientCommand>, UsageError> {
+pub(super) fn parse(program: &str, words: &[OsString]) -> Result<Option<ClientCommand>, UsageError> {
+    let words = &words.iter().map(|word| text(word.as_encoded_bytes())).collect::<Result<Vec<_>, _>>()?;
     check_boundaries(words).map_err(|problem| UsageError::Syntax(problem.into()))?;
     ClientCommand::parse_words(words).map_err(|error| explain(program, words, &error).map_or(error, UsageError::Syntax))
 }
 
+/// Converts an argument that must be UTF-8.
+pub(super) fn text(word: &[u8]) -> Result<String, UsageError> {
+    let not_utf8 = |_| UsageError::Syntax("an argument is not UTF-8. Only --raw takes such keys and values".into());
+    String::from_utf8(word.into()).map_err(not_utf8)
+}
+
 /// Refuses an argument that would vanish, or silently become two, when the words are joined into one line.
-fn check_boundaries(words: &[String]) -> Result<(), &'static str> {
+pub(super) fn check_boundaries(words: &[String]) -> Result<(), &'static str> {
     let [name, arguments @ ..] = words else { return Ok(()) };
     let takes_plain_texts = matches!(name.as_str(), "user" | "auth");
     // The arguments of the program of `lock` are not joined.
@@ -169,4 +181,5 @@ The options for the cluster and for security can also be set in the environment:
 
 Exit codes: 0 success, 1 the command failed, 2 invalid usage, 3 no leader could be reached, 4 timed out with an unknown
   outcome: the command may have been executed. lock exits with the code of its program, or with 4 if it has stopped it.
-  status exits with 0 if the cluster is healthy, 5 if it is degraded, and 3 if it is unavailable";
+  status exits with 0 if the cluster is healthy, 5 if it is degraded, and 3 if it is unavailable.
+  With --raw, get and del exit with 6 if the key is missing";

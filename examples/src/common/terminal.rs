@@ -101,6 +101,12 @@ pub fn print_line(text: &str) -> bool {
     check_output(writeln!(out, "{text}").and_then(|()| out.flush()))
 }
 
+/// Like [`print_line`], for any bytes and without a newline.
+pub(crate) fn print_bytes(bytes: &[u8]) -> bool {
+    let mut out = std::io::stdout().lock();
+    check_output(out.write_all(bytes).and_then(|()| out.flush()))
+}
+
 /// Whether a write to standard output has succeeded. A reader that closes a pipe has enough. Every other error, such as
 /// a full disk, is reported, and makes the program [fail](exit_code).
 pub fn check_output(written: std::io::Result<()>) -> bool {

@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::support::{Cluster, ProgramOutput, built_programs, run_program, wait_until};
 
 /// Runs a line in a shell that finds our programs, and whose clients use this cluster of one server.
-fn shell(cluster: &Cluster, line: &str) -> ProgramOutput {
+pub fn shell(cluster: &Cluster, line: &str) -> ProgramOutput {
     let mut command = Command::new("bash");
     command.env("PATH", format!("{}:{}", built_programs().display(), std::env::var("PATH").unwrap()));
     command.env("RAFT_SERVERS", "1").env("RAFT_BASE_PORT", cluster.base_port.to_string());

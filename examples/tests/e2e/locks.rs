@@ -5,7 +5,7 @@ use rustix::process::Signal;
 use crate::support::{Cluster, Process, run_program, wait_for, wait_until};
 
 fn start_lock(cluster: &Cluster, ttl: &str, script: &str) -> Process {
-    let words = ["--timeout=60s", "-o", "repr", "lock", "job", "--ttl", ttl, "--", "sh", "-c", script];
+    let words = ["--timeout=10min", "-o", "repr", "lock", "job", "--ttl", ttl, "--", "sh", "-c", script];
     Process::start(cluster.client_command(2).args(words).current_dir(cluster.dir.path()))
 }
 

@@ -44,6 +44,7 @@ mod releases;
 mod resources;
 mod revisions;
 mod routes;
+mod scripts;
 mod sessions;
 #[path = "../support/mod.rs"]
 mod support;

@@ -10,7 +10,7 @@ use crate::support::{Cluster, Process, wait_until};
 fn a_watch_has_no_gaps_and_no_repeats_while_servers_are_killed_and_paused() {
     let mut cluster = Cluster::start(3);
     // The cluster has no entry yet that sets its version.
-    let watch = Process::start(cluster.client_command(2).args(["--timeout=60s", "watch 'n/' --prefix --limit 80"]));
+    let watch = Process::start(cluster.client_command(2).args(["--timeout=10min", "watch 'n/' --prefix --limit 80"]));
     watch.wait_for_log("from revision 2");
     let write = |cluster: &Cluster, round: usize| {
         let script: String =

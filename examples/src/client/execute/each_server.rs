@@ -1,26 +1,29 @@
 //! The commands that go to each member: `snapshot`, `scrub` and `hash`. They print one line per server, and fail if any server does.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
 use raft_kv::store::DataSummary;
 use raft_net_kv::{KvClient, KvError};
 use serde_json::json;
 
-use super::{CommandOutput, CommandResult, Exit, merged, unreachable};
+use super::{CommandOutput, CommandResult, Exit, merged, unreachable, with_timeout};
 
-pub(super) async fn snapshot(client: &mut KvClient) -> CommandResult {
+pub(super) async fn snapshot(client: &mut KvClient, timeout: Option<Duration>) -> CommandResult {
+    let (servers, mut client) = members(client, timeout).await?;
     let mut results = Vec::new();
-    for server in members(client).await? {
+    for server in servers {
         let started = client.cluster().operator().create_snapshot(server).await;
         results.push((server, started.map(|()| "snapshot started".into()).map_err(KvError::from)));
     }
     Ok(listed("snapshot", results))
 }
 
-pub(super) async fn scrub(client: &mut KvClient) -> CommandResult {
+pub(super) async fn scrub(client: &mut KvClient, timeout: Option<Duration>) -> CommandResult {
+    let (servers, mut client) = members(client, timeout).await?;
     let mut results = Vec::new();
-    for server in members(client).await? {
+    for server in servers {
         let started = client.cluster().operator().scrub(server).await;
         results
             .push((server, started.map(|()| "scrub started; status shows its result".into()).map_err(KvError::from)));
@@ -28,10 +31,11 @@ pub(super) async fn scrub(client: &mut KvClient) -> CommandResult {
     Ok(listed("scrub", results))
 }
 
-pub(super) async fn hash(client: &mut KvClient) -> CommandResult {
+pub(super) async fn hash(client: &mut KvClient, timeout: Option<Duration>) -> CommandResult {
+    let (servers, mut client) = members(client, timeout).await?;
     let mut results = Vec::new();
     let mut summaries = BTreeMap::new();
-    for server in members(client).await? {
+    for server in servers {
         // Writes may continue meanwhile, so the others are asked for the revision of the first.
         let revision = summaries.values().next().map(|first: &DataSummary| first.revision);
         let summary = client.summary(server, revision).await;
@@ -46,8 +50,15 @@ pub(super) async fn hash(client: &mut KvClient) -> CommandResult {
     Ok(output)
 }
 
-async fn members(client: &mut KvClient) -> Result<Vec<NodeId>, KvError> {
-    Ok(client.cluster().members().await?.members.iter().map(|member| member.id).collect())
+/// Returns the members, and a client that gives each of them an equal share of the rest of `timeout`.
+async fn members(client: &mut KvClient, timeout: Option<Duration>) -> Result<(Vec<NodeId>, KvClient), KvError> {
+    let start = Instant::now();
+    let servers: Vec<NodeId> = client.cluster().members().await?.members.iter().map(|member| member.id).collect();
+    let client = match timeout {
+        Some(timeout) => with_timeout(client, timeout.saturating_sub(start.elapsed()) / servers.len().max(1) as u32),
+        None => client.clone(),
+    };
+    Ok((servers, client))
 }
 
 fn listed(name: &str, results: Vec<(NodeId, Result<String, KvError>)>) -> CommandOutput {

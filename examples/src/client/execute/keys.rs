@@ -9,12 +9,14 @@ use raft_net_kv::{KvClient, KvError, TransactionOutcome};
 use raft_net_tcp::ClientResponse;
 use serde_json::{Value as Json, json};
 
-use super::{CommandOutput, CommandResult, Exit, MISSING, hash, merged};
+use super::{CommandOutput, CommandResult, Exit, MISSING, RawOutput, hash, merged};
+use crate::client::raw::{pair_lines, value_bytes};
 use crate::common::block_text::{self, date_text, literal};
 
 pub(super) async fn get(client: &mut KvClient, key: &Literal, at: Option<u64>, details: bool) -> CommandResult {
     let found = |value: Option<&Value>| {
         CommandOutput::ok("get", value_text(value), json!({"found": value.is_some(), "result": value_text(value)}))
+            .with_raw(value.map_or(RawOutput::Missing, |value| RawOutput::Bytes(value_bytes(value).into())))
     };
     let output = if at.is_none() && !details {
         let answer = client.get(key.key().into()).await?;
@@ -36,7 +38,7 @@ pub(super) async fn get(client: &mut KvClient, key: &Literal, at: Option<u64>, d
 pub(super) async fn put(client: &mut KvClient, key: &Literal, value: &Literal, expiry: Expiry) -> CommandResult {
     let answer = client.put_with(key.into(), value.into(), expiry).await?;
     let fields = if expiry == Expiry::Never { json!({}) } else { json!({"revision": answer.value}) };
-    Ok(acknowledged("put", "success", &answer, fields))
+    Ok(acknowledged("put", "success", &answer, fields).with_raw(NO_OUTPUT))
 }
 
 pub(super) async fn delete_range(client: &mut KvClient, keys: &KeyRange) -> CommandResult {
@@ -55,8 +57,10 @@ pub(super) async fn written(
             let error = format!("the value was not changed: it is {}", value_text(actual.as_ref()));
             CommandOutput::error(name, &error, Exit::Failed).answered_by(answer)
         }
-        OperationOutcome::Deleted { existed: false } => acknowledged(name, MISSING, answer, json!({})),
-        _ => acknowledged(name, "success", answer, json!({})),
+        OperationOutcome::Deleted { existed: false } => {
+            acknowledged(name, MISSING, answer, json!({})).with_raw(RawOutput::Missing)
+        }
+        _ => acknowledged(name, "success", answer, json!({})).with_raw(NO_OUTPUT),
     };
     let is_missing = matches!(
         answer.value,
@@ -119,8 +123,10 @@ async fn scan_without_revision(client: &mut KvClient, mut query: RangeQuery) -> 
 fn listed(RangePage { records, more, .. }: &RangePage, details: bool) -> CommandOutput {
     let mut lines = Vec::new();
     let mut result = Vec::<Json>::new();
+    let mut raw = Vec::new();
     for KeyRecord { key, value, meta } in records {
         let pair = Pair { key: key.clone(), value: value.clone() };
+        raw.extend(pair_lines(key, &value_bytes(value)));
         let meta = details.then_some(meta);
         lines.push(block_text::pair(&pair) + &meta.map(meta_text).unwrap_or_default());
         let fields = [pair.key.to_string(), literal(&pair.value.0)].map(Json::from);
@@ -132,6 +138,7 @@ fn listed(RangePage { records, more, .. }: &RangePage, details: bool) -> Command
         (false, _) => None,
     };
     CommandOutput { note, ..CommandOutput::ok("scan", lines.join("\n"), json!({"result": result, "more": more})) }
+        .with_raw(RawOutput::Bytes(raw))
 }
 
 /// Like `cas`, it fails if its conditions prevent it from doing anything.
@@ -184,6 +191,9 @@ fn twin(key: &Literal) -> Option<Literal> {
         _ => None,
     }
 }
+
+/// The exit code is enough for a script.
+const NO_OUTPUT: RawOutput = RawOutput::Bytes(Vec::new());
 
 const TWINS: &str = "a string and bytes are different keys. Redis and etcd clients use bytes";
 

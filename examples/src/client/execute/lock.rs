@@ -21,7 +21,7 @@ use serde_json::json;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout, timeout_at};
 
-use super::{CommandOutput, CommandResult, CommandSource, Exit};
+use super::{CommandOutput, CommandResult, CommandSource, Console, Exit};
 use crate::client::command::LockCommand;
 use crate::client::watchdog::Watchdog;
 use crate::common::signals::{self, Signals};
@@ -34,7 +34,9 @@ struct Program {
     forwarded: Option<Signal>,
 }
 
-pub(super) async fn run(client: &mut KvClient, command: &LockCommand, source: CommandSource) -> CommandResult {
+pub(super) async fn run(client: &mut KvClient, command: &LockCommand, console: Console) -> CommandResult {
+    let source = console.source;
+    let timed_out = sleep(console.timeout.unwrap_or(Duration::MAX));
     if let Some(holder) = client.leader(&command.name).await? {
         print_error(&format!("lock: waiting for the holder, whose key is {}", holder.key));
     }
@@ -44,6 +46,12 @@ pub(super) async fn run(client: &mut KvClient, command: &LockCommand, source: Co
     let acquired = tokio::select! {
         lock = client.lock(&command.name, lease) => Ok(lock?),
         signal = signals.next() => Err(signal),
+        () = timed_out => {
+            drop(signals);
+            drop(release(client.revoke_lease(id), true).await);
+            let error = "timed out: the lock was not acquired, and the command was not started";
+            return Ok(CommandOutput::error("lock", error, Exit::Failed));
+        }
     };
     let (output, signal) = match acquired {
         Ok(lock) => run_locked(client, lock, command, source, signals).await,
@@ -89,7 +97,8 @@ async fn run_locked(
     (output, signal)
 }
 
-/// Waits for the request that revokes the lease. After Ctrl-C, the prompt must also return if there is no majority.
+/// Waits for the request that revokes the lease. After Ctrl-C at a prompt or a timeout, the command must also end if
+/// there is no majority.
 async fn release<T>(request: impl Future<Output = Result<T, KvError>>, is_urgent: bool) -> Result<T, KvError> {
     const URGENT_WAIT: Duration = Duration::from_secs(1);
     let limit = if is_urgent { URGENT_WAIT } else { Duration::MAX };

@@ -1,15 +1,19 @@
 //! `watch`, `history` and `compact`.
 
+use std::time::Duration;
+
 use raft_kv::literal::Literal;
 use raft_kv::store::{EventDetail, KeyEvent, KeyRange, StoreError, StoreStatus};
 use raft_net_kv::{KeyHistory, KeyWatch, KvClient, KvError};
 use serde_json::{Value as Json, json};
+use tokio::time::sleep;
 
 use super::keys::{acknowledged, hint, meta_json, with_hint};
-use super::{CommandOutput, CommandResult, Console, merged};
+use super::{CommandOutput, CommandResult, Console, Exit, RawOutput, merged};
+use crate::client::{ClientOutputFormat, raw};
 use crate::common::block_text::literal;
 use crate::common::signals::interruptible;
-use crate::common::terminal::{print_error, print_line};
+use crate::common::terminal::{print_bytes, print_error};
 
 /// Prints each change at once. Ctrl-C ends only this command at a prompt, and otherwise the program.
 pub(super) async fn watch(
@@ -19,6 +23,7 @@ pub(super) async fn watch(
     limit: u64,
     console: Console,
 ) -> CommandResult {
+    let timed_out = sleep(console.timeout.unwrap_or(Duration::MAX));
     let mut watch = client.watch(keys.clone(), from, EventDetail::Values).await?;
     if let Some(key) = key.filter(|_| keys.single().is_some())
         && let Some(hint) = hint(client, key).await
@@ -27,16 +32,24 @@ pub(super) async fn watch(
     }
     let printing = async {
         print_error(&format!("watch: from revision {}; Ctrl-C ends it", watch.next_revision()));
-        print_events(&mut watch, limit, console.is_json).await
+        print_events(&mut watch, limit, console.format).await
     };
-    let next = interruptible(printing).await.transpose()?;
+    let next = tokio::select! {
+        next = interruptible(printing) => next.transpose()?,
+        () = timed_out => {
+            let next = watch.next_revision();
+            let error = format!("timed out. To continue without a gap, use --from {next}");
+            let output = CommandOutput::error("watch", &error, Exit::Failed);
+            return Ok(CommandOutput { json: merged(output.json, json!({"next": next})), ..output });
+        }
+    };
     let next = next.unwrap_or(watch.next_revision());
     let note = Some(format!("watch: to continue without a gap, use --from {next}"));
     Ok(CommandOutput { note, ..CommandOutput::ok("watch", String::new(), json!({"next": next})) })
 }
 
 /// Ends with the revision that reaches the limit, or when nobody reads the output. Returns the next revision.
-async fn print_events(watch: &mut KeyWatch, mut limit: u64, is_json: bool) -> Result<u64, KvError> {
+async fn print_events(watch: &mut KeyWatch, mut limit: u64, format: ClientOutputFormat) -> Result<u64, KvError> {
     loop {
         let events = match watch.next().await {
             Ok(events) => events,
@@ -47,11 +60,14 @@ async fn print_events(watch: &mut KeyWatch, mut limit: u64, is_json: bool) -> Re
             }
         };
         for revision in events.chunk_by(|one, next| one.revision == next.revision) {
-            let line = |event| match is_json {
-                true => merged(json!({"command": "watch", "ok": true}), event_json(event)).to_string(),
-                false => event_text(event),
+            let lines = |event| match format {
+                ClientOutputFormat::Json => {
+                    format!("{}\n", merged(json!({"command": "watch", "ok": true}), event_json(event))).into_bytes()
+                }
+                ClientOutputFormat::Repr => format!("{}\n", event_text(event)).into_bytes(),
+                ClientOutputFormat::Raw => raw::event_lines(event),
             };
-            let is_printed = print_line(&revision.iter().map(line).collect::<Vec<_>>().join("\n"));
+            let is_printed = print_bytes(&revision.iter().flat_map(lines).collect::<Vec<_>>());
             limit = limit.saturating_sub(revision.len() as u64);
             if let Some(last) = revision.last().filter(|_| limit == 0 || !is_printed) {
                 return Ok(last.revision.saturating_add(is_printed.into()));
@@ -69,7 +85,8 @@ pub(super) async fn key_history(client: &mut KvClient, key: &Literal) -> Command
         (_, true) => Some("history: this key has never existed".into()),
         (_, false) => None,
     };
-    let output = CommandOutput { note, ..CommandOutput::ok("history", text, fields) };
+    let raw = RawOutput::Bytes(events.iter().flat_map(raw::event_lines).collect());
+    let output = CommandOutput { note, raw, ..CommandOutput::ok("history", text, fields) };
     Ok(if events.is_empty() { with_hint(client, key, output).await } else { output })
 }
 

@@ -1,5 +1,7 @@
 //! The command `status`, and the status of a server as text and as JSON.
 
+use std::time::Duration;
+
 use raft_core::error::Refusal;
 use raft_core::status::{MemberRole, PendingUpgrade, Readiness, RoleName};
 use raft_core::{LogIndex, NodeId};
@@ -8,14 +10,17 @@ use raft_net_tcp::{ClientError, ServerStatus};
 use serde_json::{Value as Json, json};
 
 use super::failure::unavailability;
-use super::{CommandOutput, Exit, hash, unreachable};
+use super::{CommandOutput, Exit, hash, unreachable, with_timeout};
 
 mod verdict;
 
 use verdict::Verdict;
 
-pub(super) async fn status(client: &mut KvClient) -> CommandOutput {
-    let mut servers = client.cluster().statuses().await;
+pub(super) async fn status(client: &mut KvClient, timeout: Option<Duration>) -> CommandOutput {
+    let mut servers = match timeout {
+        Some(timeout) => with_timeout(client, timeout).cluster().statuses().await,
+        None => client.cluster().statuses().await,
+    };
     // A deposed leader may not have noticed its successor yet.
     let leaders = servers.iter().flat_map(|(_, status)| status).filter(|status| status.role == RoleName::Leader);
     let leader = leaders.max_by_key(|status| status.term).cloned();

@@ -10,7 +10,7 @@ async fn k2_revisions_and_terms_grow_and_watches_fail_after_each_recovery() {
     let mut etcd = cluster.connect(1).await;
     etcd.put("kept", "v").await;
     cluster.servers.client(1, &["backup", &backup]).code(0);
-    let mut own_watch = Process::start(cluster.servers.client_command(2).args(["--timeout=60s", "watch 'k'"]));
+    let mut own_watch = Process::start(cluster.servers.client_command(2).args(["--timeout=10min", "watch 'k'"]));
     own_watch.wait_for_log("from revision");
     for action in [&["--restore", &backup][..], &["--restore", &backup], &["--force-new-cluster"]] {
         let lease = etcd.grant(600).await;
