@@ -6,6 +6,7 @@
 
 use std::path::Path;
 
+pub mod authority;
 pub mod checksums;
 pub mod directory;
 pub mod frames;

@@ -35,7 +35,7 @@ use tonic::{Code, Status};
 use tracing::info;
 
 mod auth;
-mod authority;
+pub(crate) mod authority;
 mod call;
 mod call_options;
 mod cluster;

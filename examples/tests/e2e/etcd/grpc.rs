@@ -70,6 +70,19 @@ fn n16_a_connection_has_large_windows_and_survives_bursts() {
     assert_eq!(frames.next(PING), [7; 8]);
 }
 
+#[test]
+fn n16_each_call_may_have_any_authority() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let (mut frames, _) = Frames::connect(cluster.port(1));
+    for (stream, authority) in [(1, "localhost"), (3, "a:2379,b:2379"), (5, "#initially=[http://a:2379]")] {
+        // In HPACK: the authority, POST, http, and the path `/`.
+        let headers = [&[0x41, authority.len() as u8], authority.as_bytes(), &[0x83, 0x86, 0x84]].concat();
+        frames.send([frame(HEADERS, 4, stream, &headers)]);
+        // A call that is reset gets no headers.
+        frames.next(HEADERS);
+    }
+}
+
 #[tokio::test]
 async fn n16_a_call_ends_at_its_deadline() {
     let cluster = EtcdCluster::start(1, &[]);

@@ -26,7 +26,6 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 use tonic::Status;
 
-use super::authority::AuthorityRepair;
 use super::{EtcdServer, Handler, call_options, gateway, grpc};
 use crate::local::LocalStore;
 
@@ -71,7 +70,6 @@ pub(super) struct SharedSocket {
     connection: Rc<Connection>,
     /// The bytes that were read to select the protocol. The input begins with them.
     head: Bytes,
-    repair: AuthorityRepair,
 }
 
 /// Waits for the head of the first request, and then starts the task of the connection. Closes the socket if no head
@@ -100,7 +98,7 @@ pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
         let connection = Rc::new(connection);
         // Every connection of HTTP/2 begins with this text.
         let is_grpc = head.starts_with(b"PRI * HTTP/2.0");
-        let socket = SharedSocket { connection: connection.clone(), head, repair: AuthorityRepair::new(is_grpc) };
+        let socket = SharedSocket { connection: connection.clone(), head };
         let serve = async {
             if is_grpc {
                 grpc::serve(&connection, socket, &mut stop).await
@@ -183,8 +181,7 @@ impl Connection {
     pub(super) async fn discard_input(self: &Rc<Self>) {
         // Nobody would end a pause of the input here, so lift its limit.
         self.readable_bytes.set(usize::MAX);
-        let mut socket =
-            SharedSocket { connection: self.clone(), head: Bytes::new(), repair: AuthorityRepair::new(false) };
+        let mut socket = SharedSocket { connection: self.clone(), head: Bytes::new() };
         drop(copy(&mut socket, &mut sink()).await);
     }
 
@@ -324,7 +321,6 @@ impl AsyncRead for SharedSocket {
         }
 
         self.connection.readable_bytes.update(|bytes| bytes.saturating_sub(buffer.filled().len() - start));
-        self.repair.apply(buffer.filled_mut().get_mut(start..).unwrap_or_default());
         Poll::Ready(Ok(()))
     }
 }

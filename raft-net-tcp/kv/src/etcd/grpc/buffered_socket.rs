@@ -2,7 +2,7 @@
 //!
 //! `h2` writes the head and the body of each response of 1 KiB or more separately, and then flushes. `BufWriter` would
 //! send at each flush. This socket ignores flushes instead, and `grpc.rs` sends the collected bytes once `h2` has
-//! nothing more to write.
+//! nothing more to write. The input passes through `authority.rs`.
 
 use std::cell::RefCell;
 use std::io;
@@ -12,16 +12,18 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::etcd::authority::AuthorityRepair;
 use crate::etcd::connection::{Reservation, SharedSocket};
 
 /// A socket that ignores flushes. `h2` owns a clone, and the task of the connection calls [`Self::poll_send`] after
 /// each poll of `h2`.
 #[derive(Clone)]
-pub(super) struct BufferedSocket(Rc<RefCell<WriteBuffer>>);
+pub(super) struct BufferedSocket(Rc<RefCell<SocketState>>);
 
-/// The socket, and the collected bytes that it has not accepted yet.
-struct WriteBuffer {
+/// The socket, the filter for its input, and the collected bytes that it has not accepted yet.
+struct SocketState {
     socket: SharedSocket,
+    repair: AuthorityRepair,
     unsent: Vec<u8>,
     /// Invariant: counts the capacity of `unsent`.
     memory: Reservation,
@@ -29,7 +31,7 @@ struct WriteBuffer {
 
 impl BufferedSocket {
     pub(super) fn new(socket: SharedSocket, memory: Reservation) -> Self {
-        Self(Rc::new(RefCell::new(WriteBuffer { socket, unsent: Vec::new(), memory })))
+        Self(Rc::new(RefCell::new(SocketState { socket, repair: AuthorityRepair::new(), unsent: Vec::new(), memory })))
     }
 
     /// Sends the collected bytes, and frees their buffer.
@@ -44,7 +46,8 @@ impl BufferedSocket {
 
 impl AsyncRead for BufferedSocket {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, input: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0.borrow_mut().socket).poll_read(context, input)
+        let SocketState { socket, repair, .. } = &mut *self.0.borrow_mut();
+        repair.poll_read(input, |input| Pin::new(&mut *socket).poll_read(context, input))
     }
 }
 
@@ -75,7 +78,7 @@ impl AsyncWrite for BufferedSocket {
     }
 }
 
-impl WriteBuffer {
+impl SocketState {
     fn has_room_for(&self, bytes: &[u8]) -> bool {
         self.unsent.len() + bytes.len() <= self.unsent.capacity()
     }
