@@ -142,7 +142,7 @@ async fn the_member_list_has_the_etcd_port_of_each_server() {
     };
     in_time(async { while urls().await != expected {} }).await;
     let status: StatusResponse = etcd.0.call(STATUS, &()).await.unwrap();
-    assert_eq!((status.leader, status.header.unwrap().member_id, &status.version[..]), (leader.into(), 2, "3.5.16"));
+    assert_eq!((status.leader, status.header.unwrap().member_id, &status.version[..]), (leader.into(), 2, "3.5.30"));
 }
 
 #[tokio::test]

@@ -44,7 +44,7 @@ fn etcdctl_works_with_tls() {
         let health = ran("endpoint health --cluster");
         (health.stdout + &health.stderr).matches(" is healthy").count() == 3
     });
-    ran("endpoint status").prints("3.5.16");
+    ran("endpoint status").prints("3.5.30");
 
     let has_line = |process: &Process, line: &str| process.output().iter().any(|printed| printed == line);
     let watch = Process::start(&mut etcdctl("watch k --rev=1"));
@@ -63,7 +63,7 @@ fn etcdctl_gets_the_status_of_endpoints_that_are_urls() {
     let cluster = EtcdCluster::start(3, &[]);
     let mut command = Command::new("etcdctl");
     let ran = run_program(command.args(["--endpoints", &endpoints(&cluster), "endpoint", "status"]), "").code(0);
-    assert_eq!(ran.stdout.matches("3.5.16").count(), 3);
+    assert_eq!(ran.stdout.matches("3.5.30").count(), 3);
 }
 
 struct Kubernetes {

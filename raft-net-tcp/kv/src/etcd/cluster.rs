@@ -208,8 +208,9 @@ const fn is_learner(role: MemberRole) -> bool {
     !matches!(role, MemberRole::Voter | MemberRole::Leaving)
 }
 
-/// The release whose behaviour this port follows. Clients select features by it.
-pub(super) const SERVER_VERSION: &str = "3.5.16";
+/// The release whose behaviour this port follows. Clients select features by it, and kubeadm 1.34 refuses one
+/// below 3.5.24. `.ci/full etcd_3_5` compares the port with it.
+pub(super) const SERVER_VERSION: &str = "3.5.30";
 pub(super) const CLUSTER_VERSION: &str = "3.5.0";
 
 /// The grace period of `follow_leader`, in election timeouts. It leaves room for a failover that needs more than one

@@ -139,7 +139,7 @@ fn permission() -> impl Strategy<Value = KeyPermission> {
         .prop_map(|(kind, (key, end))| KeyPermission { kind, key: key.into(), range_end: end.into() })
 }
 
-/// Has a comparison, and no put with `prev_kv`: etcd would not check these cases.
+/// Has a comparison, and no put with `prev_kv`: etcd 3.4 would not check these cases.
 fn plain_txn() -> impl Strategy<Value = TxnRequest> {
     let operation = || {
         plain_operation().prop_map(|mut operation| {
