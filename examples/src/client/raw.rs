@@ -27,6 +27,11 @@ pub(super) fn parse(words: &[OsString], input: impl Read) -> Result<Option<Clien
     let arguments: Vec<&[u8]> = arguments.iter().map(|argument| argument.as_bytes()).collect();
     let (literals, options) = match (&*name, &arguments[..]) {
         ("txn" | "role", _) => return Err(needs_literals(&name)),
+        // Either guess could store something that the script has not meant.
+        ("put", [_, word, ..]) if is_option_of_put(word) && word.contains(&b'=') => {
+            let problem = "the value looks like an option: pass it on standard input, or write the option without =";
+            return Err(UsageError::Syntax(problem.into()));
+        }
         ("put", [key, options @ ..]) if options.first().is_none_or(|word| is_option_of_put(word)) => {
             (vec![literal(key), literal(&read_value(input)?)], options)
         }
@@ -139,7 +144,7 @@ mod tests {
             ("get 1 --at 2", "get b'1' --at 2"),
             ("put 'a' --end", r#"put b"'a'" b'--end'"#),
             ("put a", "put b'a' b'input'"),
-            ("put a --ttl=5", "put b'a' b'input' --ttl 5"),
+            ("put a --ttl 5", "put b'a' b'input' --ttl 5"),
             ("cas a  -", "cas b'a' b'' b'-'"),
             ("del --prefix", "del b'--prefix'"),
             ("scan 7 7", "scan b'7' 7"),
@@ -150,7 +155,9 @@ mod tests {
         ] {
             assert_eq!(parse_raw(raw, &b"input"[..]).unwrap(), ClientCommand::parse(with_literals).unwrap(), "{raw}");
         }
-        for wrong in ["get", "get'a'", "put a b c", "cas a b", "get a --details", "txn get 1", "del a --end"] {
+        for wrong in
+            ["get", "get'a'", "put a b c", "put a --ttl=5", "cas a b", "get a --details", "txn get 1", "del a --end"]
+        {
             assert!(parse_raw(wrong, std::io::empty()).is_err(), "{wrong}");
         }
     }
