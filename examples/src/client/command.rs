@@ -16,7 +16,7 @@ mod users;
 use arguments::Arguments;
 pub(crate) use arguments::time;
 pub use help::HelpPage;
-pub(crate) use help::{short_help, unknown_command};
+pub(crate) use help::unknown_command;
 pub use leases::{LeaseCommand, LockCommand};
 pub use users::UserCommand;
 
@@ -111,7 +111,7 @@ pub enum ClientCommand {
     Backup(String),
     /// `auth ...`, `user ...` or `role ...`, with that name
     Users(&'static str, UserCommand),
-    /// `help [all]`
+    /// `help [command|all]`
     Help(HelpPage),
     /// `exit`
     Exit,
@@ -227,8 +227,8 @@ role grant <role> read|write|readwrite <keys>, role revoke <role> <keys>
 auth enable|disable|status  check the permissions of all requests; this needs a user root with the role root
 auth login <name> <password>
                             send the next commands as this user, like the option --user
-help [all]                  show the first commands to learn, or all
-exit                        leave this prompt
+help [command|all]          show the first commands to learn, one command, or all
+exit                        leave this prompt; also: quit
 Keys and values are Python literals: 1  'text'  [1, (2, 3), None]  {'a': 1.5}";
 
 impl ClientCommand {
@@ -282,7 +282,7 @@ impl ClientCommand {
             "auth" => all_of(rest, users::AUTH_USAGE, users::auth),
             "user" => all_of(rest, users::USER_USAGE, users::user),
             "role" => all_of(rest, users::ROLE_USAGE, users::role),
-            "help" => help::help(rest),
+            "help" => Ok(help::help(rest)),
             "exit" | "quit" => without_arguments(rest, Self::Exit),
             _ => {
                 let word = line.split(' ').next().unwrap_or(line);

@@ -1,18 +1,48 @@
-//! The short form of `help`, and the error for an unknown command.
+//! The pages of `help`, and the error for an unknown command.
 
-use super::{ClientCommand, NAMES, UsageError};
+use super::{ClientCommand, HELP, NAMES, UsageError};
 
 /// The extent of `help`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HelpPage {
     /// `help`: the first commands to learn.
     Short,
     /// `help all`
     All,
+    /// `help <command>`
+    Command(String),
+}
+
+impl HelpPage {
+    /// Returns the text of this page. Each prompt has its own commands that make servers fail: `short_faults` describes
+    /// the first ones to learn, and `all_faults` all of them.
+    pub(crate) fn text(&self, short_faults: &str, all_faults: &str) -> Result<String, UsageError> {
+        let all = format!("{HELP}\n{all_faults}");
+        match self {
+            Self::Short => Ok(short_help(short_faults)),
+            Self::All => Ok(all),
+            Self::Command(name) => command_help(&all, name),
+        }
+    }
+}
+
+/// Returns the lines of `all` that name this command, each with the indented lines that follow it.
+fn command_help(all: &str, name: &str) -> Result<String, UsageError> {
+    let mut lines = Vec::new();
+    let mut is_in_command = false;
+    for line in all.lines() {
+        if !line.starts_with(' ') {
+            is_in_command = line.split(' ').next() == Some(name) || line.ends_with(&format!("also: {name}"));
+        }
+        if is_in_command {
+            lines.push(line);
+        }
+    }
+    if lines.is_empty() { Err(unknown_command(name)) } else { Ok(lines.join("\n")) }
 }
 
 /// The output of `help`, which fits 24 lines of 80 columns. `faults` describes the commands that make servers fail.
-pub(crate) fn short_help(faults: &str) -> String {
+fn short_help(faults: &str) -> String {
     format!(
         "\
 get <key>                   print the value of a key: get 'greeting'
@@ -23,7 +53,7 @@ del <key>                   delete a key
 scan                        list all keys and values
 watch [key]                 print each change, until Ctrl-C
 status                      show each server, and whether all is well
-help all                    show all commands and their options
+help <command>, help all    show the options of one command, or of all
 exit                        leave this prompt
 
 Keys and values are Python literals: 1  'text'  [1, (2, 3), None]  {{'a': 1.5}}
@@ -31,12 +61,13 @@ Ctrl-C ends a command that waits."
     )
 }
 
-pub(super) fn help(text: &str) -> Result<ClientCommand, UsageError> {
-    match text.trim() {
-        "" => Ok(ClientCommand::Help(HelpPage::Short)),
-        "all" => Ok(ClientCommand::Help(HelpPage::All)),
-        _ => Err(UsageError::Syntax("usage: help, or help all for all commands and their options".into())),
-    }
+pub(super) fn help(text: &str) -> ClientCommand {
+    // Further words, as in `help lease grant`, are on the page of the first.
+    ClientCommand::Help(match text.split_whitespace().next() {
+        None => HelpPage::Short,
+        Some("all") => HelpPage::All,
+        Some(name) => HelpPage::Command(name.into()),
+    })
 }
 
 /// The error for a first word that this prompt does not accept. It may belong to another prompt, or to another store.
@@ -59,3 +90,20 @@ pub(crate) fn unknown_command(word: &str) -> UsageError {
 }
 
 const SERVER_NAMES: [&str; 4] = ["failProcess", "failLink", "fixLink", "print"];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_command_has_a_page_with_its_own_options() {
+        let page = |name: &str| HelpPage::Command(name.into()).text("", "");
+        for name in NAMES {
+            assert!(page(name).unwrap().starts_with(name));
+        }
+        let put = page("put").unwrap();
+        assert!(put.contains("--ttl") && !put.contains("--prefix"), "{put}");
+        assert_eq!(page("quit"), page("exit"));
+        assert_eq!(page("set"), Err(unknown_command("set")));
+    }
+}

@@ -150,3 +150,14 @@ const MAY_HAPPEN: &str = "The write may have happened, or may still: check befor
 
 /// Enough for a handshake and a request between continents. Only a server that hangs delays the error this long.
 const PROBE_TIME: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cause_does_not_include_the_outcome_of_the_status_request() {
+        let cause = unavailability(&[(NodeId(1), Err(ClientError::Timeout { unknown: false }))]).unwrap();
+        assert!(cause.starts_with("no server responds (no response in time)."), "{cause}");
+    }
+}
