@@ -2,6 +2,9 @@
 //!
 //! A cut link silently drops Raft messages, requests and responses in both directions. The TCP connection stays open
 //! and pings continue, as in a network that loses packets.
+//!
+//! The handshake of a client gets no response over a cut link either. The client then reaches the server through a
+//! tunnel of another one, as it does behind a firewall. A tunnel needs the links on both sides of that other server.
 
 use std::fmt;
 

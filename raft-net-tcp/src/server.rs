@@ -31,10 +31,11 @@ use raft_core::storage::Incarnation;
 use raft_core::{GroupId, Message, NodeId, Transport};
 use raft_kv::log::ClusterId;
 use raft_runtime::{Cause, Error, HostInbox, HostTransport, Inbox, OneGroup, StatusWatch};
+use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinHandle, spawn_local};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use crate::buffer_budget::BufferBudget;
@@ -343,6 +344,13 @@ impl Endpoint {
             // Our hello names this process, which is all that a probe asks for.
             Ok(PeerIdentity::Probe) => handshake::send(&mut socket, FrameKind::Hello, &response).await?,
             Ok(PeerIdentity::Client(client)) => {
+                // A cut link delays the response until it is restored, so that the client tries its other routes.
+                while self.tcp.is_cut(client.link) {
+                    let has_client_left = timeout(CHECK_INTERVAL, socket.read_u8()).await.is_ok();
+                    if has_client_left {
+                        return Ok(());
+                    }
+                }
                 let group = match self.group(hello.group) {
                     Ok(group) => group,
                     Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
@@ -542,7 +550,7 @@ fn malformed(error: impl std::fmt::Display) -> CloseReason {
 }
 
 /// The time between two calls of `Peers::keep_alive`, and so the precision of the timeouts between servers.
-/// `BUSY_CHECKS` in `peers.rs` counts these intervals.
+/// `BUSY_CHECKS` in `peers.rs` counts these intervals. A handshake on a cut link polls at this interval too.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The metric that counts the connections of clients and operators together.

@@ -63,13 +63,12 @@ fn an_isolated_leader_is_replaced_and_becomes_a_follower() {
 }
 
 #[test]
-fn a_client_without_a_link_to_the_leader_cannot_write() {
+fn a_client_without_a_link_to_the_leader_writes_through_another_server() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader();
     cluster.server(leader).console("failLink 7005", |line| line.ends_with("cut"));
-    let put = cluster.client(5, &["--timeout=1s", "put", "1", "1"]);
-    assert!(!put.status.success(), "the leader receives nothing from client 5: {}", put.stdout);
-    cluster.client(6, &["put", "1", "2"]).ok();
+    cluster.client(5, &["put", "1", "1"]).ok();
+    assert_eq!(cluster.client(5, &["get", "1"]).ok()["result"], "1");
     cluster.server(leader).console("fixLink 7005", |line| line.ends_with("restored"));
     cluster.client(5, &["put", "1", "3"]).ok();
     assert_eq!(cluster.client(6, &["get", "1"]).ok()["result"], "3");

@@ -128,9 +128,10 @@ impl ClientConnection {
         let hello = Hello { role: Role::Tunnel(server), ..identity.hello(gateway) };
         let mut inner = identity.hello(Some(server));
         loop {
-            let tunnel = handshake::connect(address, gateway, tls, hello).await?.socket;
+            let tunnel = handshake::connect(address, gateway, tls, hello).await?;
+            inner.process = tunnel.server.0.into();
             on_tunnel();
-            let error = match handshake::establish(tunnel, address, Some(server), tls, inner).await {
+            let error = match handshake::establish(tunnel.socket, address, Some(server), tls, inner).await {
                 Ok(connection) => return Ok(Self::new(connection, true)),
                 Err(error) => error,
             };

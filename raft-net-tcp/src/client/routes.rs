@@ -18,7 +18,6 @@
 //! another server soon, and still use a slow one later (fault N13).
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind::ConnectionRefused;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
@@ -301,8 +300,7 @@ impl Connector {
             Ok(connection) => Ok(Some(connection)),
             Err(error) if is_first => {
                 self.head_start.end();
-                let is_closed = matches!(&error, HandshakeError::Io(error) if error.kind() == ConnectionRefused);
-                self.was_port_closed.store(is_closed && route.id.is_some(), Relaxed);
+                self.was_port_closed.store(error.is_port_closed() && route.id.is_some(), Relaxed);
                 let is_final = match error {
                     // Another server has this address now. A tunnel may still reach the right one.
                     HandshakeError::Refused(HandshakeRefusal::NotForMe { .. }) => false,

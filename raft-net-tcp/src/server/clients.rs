@@ -93,6 +93,11 @@ impl TcpState {
         let is_authenticated = true;
         open.admit(client.id, is_authenticated).ok_or(HandshakeRefusal::TooManyConnections)
     }
+
+    /// Returns whether a simulated network failure affects this link (`link.rs`).
+    pub(super) fn is_cut(&self, link: Link) -> bool {
+        self.has_cut_a_link.load(Relaxed) && lock(&self.peers).cut_links.contains(&link)
+    }
 }
 
 impl GroupEndpoint {
@@ -328,8 +333,7 @@ impl ClientTask {
 
     /// Returns whether a simulated network failure affects this client (`link.rs`).
     fn is_cut(&self) -> bool {
-        let tcp = &self.endpoint.tcp;
-        tcp.has_cut_a_link.load(Relaxed) && lock(&tcp.peers).cut_links.contains(&Link::Client(self.requester.client.id))
+        self.endpoint.tcp.is_cut(self.requester.client.link)
     }
 
     /// Records how long the connection has been idle, for its timeout and for the choice of a connection to evict.

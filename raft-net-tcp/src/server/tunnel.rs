@@ -36,7 +36,7 @@ impl GroupEndpoint {
         hello: Hello,
     ) -> Result<(), HandshakeError> {
         let unreachable = HandshakeRefusal::NoTunnel { id: server };
-        let Some(address) = self.tunnel_address(client, server) else {
+        let Some(address) = self.tunnel_address(server) else {
             // This is normal while a server is down, so it is not logged.
             drop(handshake::refuse::<()>(&mut socket, unreachable).await);
             return Ok(());
@@ -55,22 +55,21 @@ impl GroupEndpoint {
         };
         handshake::send(&mut socket, FrameKind::Hello, &hello.response(self.policy.this, self.policy.process)).await?;
         let endpoint = self.clone();
-        spawn_local(async move { endpoint.copy_both_ways(socket, Box::new(far), &places).await });
+        let links = [client.link, Link::Server(server)];
+        spawn_local(async move { endpoint.copy_both_ways(socket, Box::new(far), links, &places).await });
         Ok(())
     }
 
     /// Returns the address of `server` if a tunnel may lead there. Tunnels lead only to members that are connected to
     /// this server, and to this server itself.
-    fn tunnel_address(&self, client: ClientIdentity, server: NodeId) -> Option<String> {
+    fn tunnel_address(&self, server: NodeId) -> Option<String> {
         if server == self.policy.this {
             return self.tcp.address.get().map(ToString::to_string);
         }
         let address = self.member_address(server)?;
-        let peers = lock(&self.tcp.peers);
-        let is_connected = peers.connected().any(|id| id == server);
+        let is_connected = lock(&self.tcp.peers).connected().any(|id| id == server);
         // A tunnel must not bypass a simulated network failure (`link.rs`).
-        let is_cut = [Link::Client(client.id), Link::Server(server)].iter().any(|link| peers.cut_links.contains(link));
-        if is_connected && !is_cut { Some(address) } else { None }
+        if is_connected && !self.tcp.is_cut(Link::Server(server)) { Some(address) } else { None }
     }
 
     fn member_address(&self, server: NodeId) -> Option<String> {
@@ -79,9 +78,9 @@ impl GroupEndpoint {
         member.address.clone()
     }
 
-    /// Copies bytes until one side closes, the tunnel is idle for too long, or one of its places gets an order to
-    /// close.
-    async fn copy_both_ways(&self, near: Socket, far: Socket, places: &[ConnectionPlace]) {
+    /// Copies bytes until one side closes, the tunnel is idle for too long, one of its links is cut, or one of its
+    /// places gets an order to close.
+    async fn copy_both_ways(&self, near: Socket, far: Socket, links: [Link; 2], places: &[ConnectionPlace]) {
         let (mut near_input, mut near_output) = split(near);
         let (mut far_input, mut far_output) = split(far);
         let mut copying = pin!(async {
@@ -94,7 +93,8 @@ impl GroupEndpoint {
         let idle_max = self.tcp.options.connections.client_idle_max;
         let mut timer = pin!(sleep(idle_max));
         poll_fn(|context| {
-            if timer.is_elapsed() || places.iter().any(|place| place.poll_order(context).is_ready()) {
+            let is_cut = links.iter().any(|link| self.tcp.is_cut(*link));
+            if is_cut || timer.is_elapsed() || places.iter().any(|place| place.poll_order(context).is_ready()) {
                 return Poll::Ready(());
             }
             // Apart from the timer and an order, only traffic wakes this task. So the idle time begins again.

@@ -25,6 +25,7 @@ use tokio::time::timeout;
 
 use crate::address::connect_tcp;
 use crate::identity::CertificateOwner;
+use crate::link::Link;
 use crate::tls::{self, PeerCertificate, Socket, Stream, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 
@@ -53,7 +54,8 @@ pub struct Hello {
     pub role: Role,
     /// The group of all requests of a client. Servers send 0, because all groups share their connections.
     pub group: GroupId,
-    /// A random number that a server draws at its start. It tells two processes with the same id apart. Clients send 0.
+    /// A random number that a server draws at its start. It tells two processes with the same id apart. A client
+    /// sends the id of the server whose tunnel it uses, or 0. Only simulated failures depend on that ([`Link`]).
     pub process: u64,
 }
 
@@ -163,6 +165,13 @@ pub enum HandshakeError {
     Io(#[from] io::Error),
 }
 
+impl HandshakeError {
+    /// Whether no process listens at the address.
+    pub(crate) fn is_port_closed(&self) -> bool {
+        matches!(self, Self::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused)
+    }
+}
+
 /// Describes an I/O error during a handshake by its likely cause.
 fn io_message(error: &io::Error) -> String {
     match error.kind() {
@@ -211,6 +220,8 @@ pub(crate) struct ClientIdentity {
     pub(crate) is_admin: bool,
     /// The protocol version of its connection.
     pub(crate) version: u32,
+    /// The link over which its bytes arrive: its own, or that of the server whose tunnel it uses.
+    pub(crate) link: Link,
     /// The owner of its certificate. `None` without TLS.
     pub(crate) owner: Option<CertificateOwner>,
     /// The fingerprint of its certificate, to which its sessions belong. `None` without TLS.
@@ -247,6 +258,10 @@ impl HandshakePolicy {
                 version: hello.version,
                 id: hello.sender,
                 is_admin: hello.role == Role::Admin,
+                link: match u32::try_from(hello.process) {
+                    Ok(gateway @ 1..) => Link::Server(NodeId(gateway)),
+                    _ => Link::Client(hello.sender),
+                },
                 owner: certificate.map(|it| it.owner),
                 fingerprint: certificate.map(|it| it.fingerprint),
             })),
@@ -469,7 +484,7 @@ mod tests {
             receiver: Some(1),
             role,
             group: GroupId(0),
-            process: 2,
+            process: 0,
         }
     }
 
@@ -484,6 +499,7 @@ mod tests {
                 id,
                 is_admin,
                 version: PROTOCOL_VERSION,
+                link: Link::Client(id),
                 owner: None,
                 fingerprint: None,
             })

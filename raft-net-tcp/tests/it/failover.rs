@@ -9,7 +9,7 @@ use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
 use raft_net_tcp::{Client, ClientError, ClientOptions, Link};
 use raft_typed::session::OperationId;
 
-use crate::cluster::{Cluster, PATIENCE, expect_at_deadline, key, send, value, within};
+use crate::cluster::{Cluster, PATIENCE, key, send, value, within};
 
 #[tokio::test]
 async fn a_cluster_elects_a_leader_and_serves_all_operations() {
@@ -84,23 +84,39 @@ async fn an_isolated_follower_catches_up_after_its_link_is_restored() {
 }
 
 #[tokio::test]
+async fn c8_a_client_with_a_cut_link_to_the_leader_writes_until_its_tunnel_is_cut_too() {
+    let cluster = Cluster::new(3);
+    let leader = cluster.leader().await;
+    let mut client = cluster.client(7001);
+    client.put(key("k"), value("direct")).await.unwrap();
+
+    cluster.cut(leader, Link::Client(7001));
+    client.cluster().set_timeouts(PATIENCE, ClientOptions::default().attempt_max);
+    client.put(key("k"), value("through a tunnel")).await.unwrap();
+
+    cluster.others(leader).into_iter().for_each(|other| cluster.cut(other, Link::Client(7001)));
+    client.cluster().set_timeouts(Duration::from_millis(400), Duration::from_millis(100));
+    client.put(key("k"), value("lost")).await.unwrap_err();
+    assert_eq!(cluster.client(7002).get(Bytes::from("k")).await.unwrap().value, Some(value("through a tunnel")));
+}
+
+#[tokio::test]
 async fn a_write_without_a_response_has_an_unknown_outcome() {
     let cluster = Cluster::new(3);
     cluster.leader().await;
     let mut client = cluster.client(7001);
     client.put(key("k"), value("1")).await.unwrap();
     client.cluster().set_timeouts(Duration::from_millis(400), Duration::from_millis(100));
+    let mut reader = cluster.client(7001);
+    reader.get(Bytes::from("k")).await.unwrap();
+    reader.cluster().set_timeouts(Duration::from_millis(400), Duration::from_millis(100));
     for id in cluster.ids() {
         cluster.cut(id, Link::Client(7001));
     }
     let lost = client.put(key("k"), value("2")).await.unwrap_err();
     assert_eq!(lost, KvError::Client(ClientError::Timeout { unknown: true }));
-    // The write had an open connection, but the read must open one before its deadline.
-    let read = async |options: ClientOptions| {
-        client.cluster().set_timeouts(options.deadline, options.deadline / 4);
-        client.get(Bytes::from("k")).await
-    };
-    expect_at_deadline(read, |error| *error == KvError::Client(ClientError::Timeout { unknown: false })).await;
+    let unanswered = reader.get(Bytes::from("k")).await.unwrap_err();
+    assert_eq!(unanswered, KvError::Client(ClientError::Timeout { unknown: false }));
     let other = cluster.client(7002).get(Bytes::from("k")).await.unwrap();
     assert_eq!(other.value, Some(value("1")), "the links of other clients work");
     for id in cluster.ids() {
