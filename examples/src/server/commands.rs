@@ -1,8 +1,11 @@
 //! Executes the commands that a server reads from its standard input.
 
 use std::error::Error;
-use std::io::{BufRead as _, IsTerminal as _};
+use std::io::{BufRead as _, IsTerminal as _, stdin};
+use std::time::Duration;
 
+use nix::sys::signal::{SIGTTIN, SigSet};
+use nix::unistd::{getpgrp, tcgetpgrp};
 use raft_core::status::MemberStatus;
 use raft_core::{NodeId, Payload};
 use raft_net_tcp::Link;
@@ -26,12 +29,12 @@ get <key>                type this in a client: print the value of a key
 put <key> <value>        type this in a client: set the value of a key
 failProcess              kill this server (SIGKILL)
 failLink <port>          cut the link to the server or client with this port
-fixLink <port>           restore a link that was cut
+fixLink <port>           restore a link that this server has cut
 print blockchain | bc    all blocks: height, term, requests, hashes
 print kvstore | kv       all keys and values
 print depth              height of the last block
 print requestQueue | rq  requests that are not yet applied
-print brokenLinks | bl   links that are cut
+print brokenLinks | bl   links that this server has cut
 print serverList | sl    members and their addresses
 status                   role, term, log and followers of this server
 help                     show this help
@@ -40,12 +43,32 @@ exit                     transfer the leadership, and stop this server";
 const PRINT_USAGE: &str =
     "usage: print blockchain|bc, kvstore|kv, depth, requestQueue|rq, brokenLinks|bl, serverList|sl";
 
+/// `fg` need not send a signal to a job that runs, so the console polls. It takes longer than this to type a command.
+const FOREGROUND_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
 /// The server continues after the end of standard input. In the demo, a command waits until the server has started, and an
 /// empty line ends its output.
 pub(super) fn read(args: &ServerArgs, server: &Server) {
     let Ok(runtime) = crate::runtime() else { return };
-    let had_terminal = std::io::stdin().is_terminal();
-    for line in std::io::stdin().lock().split(b'\n').map_while(Result::ok) {
+    let had_terminal = stdin().is_terminal();
+    // Ctrl-Z and `bg` can move the server to the background during a read. The terminal would then suspend the whole
+    // process. If this thread blocks the signal, only the read fails.
+    let _ = SigSet::from(SIGTTIN).thread_block();
+    let mut lines = stdin().lock().split(b'\n');
+    loop {
+        while is_in_background() {
+            std::thread::sleep(FOREGROUND_CHECK_INTERVAL);
+            // A server in the background outlives its terminal.
+            if tcgetpgrp(stdin()).is_err() {
+                return;
+            }
+        }
+        let line = match lines.next() {
+            Some(Ok(line)) => line,
+            Some(Err(_)) if is_in_background() => continue,
+            Some(Err(_)) | None => break,
+        };
+
         if args.is_in_demo {
             // The command reports an error of the start.
             let _ = runtime.block_on(server.raft.started());
@@ -60,9 +83,14 @@ pub(super) fn read(args: &ServerArgs, server: &Server) {
         }
     }
     // The terminal was closed. Its SIGHUP only reloads the certificate.
-    if had_terminal && !std::io::stdin().is_terminal() {
+    if had_terminal && !stdin().is_terminal() {
         drop(runtime.block_on(server.raft.shutdown()));
     }
+}
+
+/// Whether standard input is a terminal that another job of the shell uses now, as after `server 1 &`.
+fn is_in_background() -> bool {
+    tcgetpgrp(stdin()).is_ok_and(|foreground| foreground != getpgrp())
 }
 
 async fn run_line(args: &ServerArgs, server: &Server, line: &str) -> Output {
@@ -84,7 +112,7 @@ async fn run_line(args: &ServerArgs, server: &Server, line: &str) -> Output {
         }
         ["print", "depth"] => server.status().await?.last_index.to_string(),
         ["print", "requestQueue" | "rq"] => server.raft.inbox().inspect(|server| request_queue(server)).await?,
-        ["print", "brokenLinks" | "bl"] => lines_or(server.status().await?.cut, "no link is cut"),
+        ["print", "brokenLinks" | "bl"] => lines_or(server.status().await?.cut, "this server has cut no link"),
         ["print", "serverList" | "sl"] => lines_or(server.status().await?.members.iter().map(member_address), ""),
         ["print", ..] => PRINT_USAGE.into(),
         ["status"] => status_text(&server.status().await?),
@@ -106,9 +134,12 @@ async fn change_link(args: &ServerArgs, server: &Server, port: u16, cut: bool) -
     };
     let state = match (cut, if cut { server.tcp.cut(link) } else { server.tcp.restore(link) }) {
         (true, true) => "cut",
-        (true, false) => "already broken",
+        (true, false) => "already cut",
         (false, true) => "restored",
-        (false, false) => "not broken",
+        (false, false) if matches!(link, Link::Server(_)) => {
+            "not cut at this end. If that server has cut it, type fixLink in its terminal"
+        }
+        (false, false) => "not cut",
     };
     Ok(format!("the link to {link} is {state}"))
 }

@@ -76,7 +76,11 @@ fn a_line_that_is_not_utf8_fails_and_the_script_continues() {
     assert!(lines[1]["error"].as_str().unwrap().contains("not UTF-8"), "{}", lines[1]);
     assert_eq!(lines[2]["result"], "1");
     assert!(cluster.server(1).console(b"\xff", |_| true)[0].starts_with("unknown command"));
-    assert_eq!(cluster.server(1).console("print bl", |_| true), ["no link is cut"], "the console continues");
+    assert_eq!(
+        cluster.server(1).console("print bl", |_| true),
+        ["this server has cut no link"],
+        "the console continues"
+    );
 }
 
 #[test]
@@ -169,7 +173,7 @@ fn a_server_prints_its_chain_its_store_and_its_links() {
     let depth = run("\n print  depth ").parse().expect("empty lines and extra spaces are ignored");
     assert!((put["height"].as_u64()..=cluster.converged()["last"].as_u64()).contains(&Some(depth)), "{depth}");
     assert_eq!(["print requestQueue", "print rq"].map(run), ["no requests are pending"; 2]);
-    assert_eq!(run("print bl"), "no link is cut");
+    assert_eq!(run("print bl"), "this server has cut no link");
     for command in ["print serverList", "print sl"] {
         assert_eq!(cluster.server(leader).console(command, |line| line.starts_with("server 3")).len(), 3);
     }
@@ -185,7 +189,7 @@ fn a_server_prints_its_chain_its_store_and_its_links() {
     assert!(run(&format!("failLink {port}")).contains("already"));
     assert_eq!(run("print brokenLinks"), format!("server {other}"));
     assert_eq!(run(&format!("fixLink {port}")), format!("the link to server {other} is restored"));
-    assert!(run(&format!("fixLink {port}")).contains("not"));
+    assert!(run(&format!("fixLink {port}")).ends_with("type fixLink in its terminal"));
     assert!(run("failLink 1").starts_with("no link for port 1"));
     let status = cluster.server(leader).console("status", |line| line.starts_with("  "));
     assert!(status[0].contains(": leader in term "), "{status:?}");

@@ -18,6 +18,7 @@ fn help_fits_one_screen_and_begins_with_the_first_commands_to_learn() {
         assert!(names.take(5).eq(["get", "put", "failProcess", "failLink", "fixLink"]), "{help}");
     }
     client("help all\n").prints("lease grant");
+    client("help put\n").prints("--ttl");
 }
 
 #[test]
@@ -49,9 +50,7 @@ fn the_commands_after_an_interrupted_write_get_their_own_results() {
     let cluster = Cluster::start(1);
     let mut command = cluster.client_command(1);
     command.args(["--output=repr", "--timeout=10min"]);
-    let words = std::iter::once(command.get_program()).chain(command.get_args());
-    let line: String = words.map(|word| format!(" '{}'", word.display())).collect();
-    let client = Process::start(Command::new("script").args(["-qec", &format!("exec{line}"), "/dev/null"]));
+    let client = in_terminal(&format!("exec {}", shell_words(&command)));
     let type_until = |input: &str, text: &str| {
         let before = client.output().len();
         client.send(input);
@@ -67,4 +66,24 @@ fn the_commands_after_an_interrupted_write_get_their_own_results() {
     type_until("del 'b'", "KEY_DOES_NOT_EXIST");
     type_until("put 'a' 3", "success");
     type_until("scan", "'a': 3");
+}
+
+#[test]
+#[ignore = "needs script, from util-linux"]
+fn a_server_runs_in_the_background_and_reads_commands_after_fg() {
+    let cluster = Cluster::new(1);
+    let mut shell = in_terminal(&format!("set -m; {} & read line; fg", shell_words(&cluster.server_command(1))));
+    cluster.client(1, &["put", "1", "2"]).ok();
+    shell.send("this line is for the shell");
+    shell.send("exit");
+    assert!(shell.wait().success());
+}
+
+fn in_terminal(line: &str) -> Process {
+    Process::start(Command::new("script").env("SHELL", "/bin/sh").args(["-qec", line, "/dev/null"]))
+}
+
+fn shell_words(command: &Command) -> String {
+    let words = std::iter::once(command.get_program()).chain(command.get_args());
+    words.map(|word| format!("'{}' ", word.display())).collect()
 }
