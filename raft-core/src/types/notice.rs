@@ -319,11 +319,9 @@ impl fmt::Display for Notice {
             Self::PeerClosed { peer } => {
                 write!(f, "server {peer} has closed or deleted this group: waiting for a member that has it open")
             }
-            Self::ClusterFound { peer, is_member: true } => write!(
-                f,
-                "server {peer} has the data of this cluster: waiting for a leader instead of creating a cluster. If a \
-                 majority has lost its files, stop all servers and force a new cluster on one that has the data"
-            ),
+            Self::ClusterFound { peer, is_member: true } => {
+                write!(f, "server {peer} has the data of this cluster: this server gets them from the leader")
+            }
             Self::ClusterFound { peer, is_member: false } => {
                 write!(f, "server {peer} runs in a cluster without this server, which therefore creates no cluster")
             }

@@ -54,12 +54,18 @@ impl Endpoint {
         let target = Target { peer, lane, address };
         let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
         let mut logged_reason = None;
+        let mut was_port_closed = false;
         loop {
-            let role = self.wait_until_needed(&target).await;
+            let needed = self.wait_until_needed(&target).await;
+            // A server that starts dials at once, and two connections at the same time would replace each other. So its
+            // head start begins only when a probe has found it running.
+            let awaits_start = was_port_closed && needed == Role::Server && self.peer_dials_first(&target);
+            let role = if awaits_start { Role::Probe } else { needed };
             let attempt = tokio::select! {
                 attempt = self.connect_as(&target, role) => attempt,
-                () = self.wait_until_superseded(&target, role) => continue,
+                () = self.wait_until_superseded(&target, needed) => continue,
             };
+            was_port_closed = attempt.as_ref().is_err_and(HandshakeError::is_port_closed);
 
             match attempt {
                 Ok(connection) => {

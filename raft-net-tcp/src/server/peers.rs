@@ -266,9 +266,11 @@ impl Peers {
     /// Adds a connection after its handshake. A control connection is dropped if the main one has ended meanwhile.
     pub(super) fn connect(&mut self, id: ProcessId, lane: Lane, connection: PeerConnection) {
         if lane == Lane::Main {
+            let was_connected = self.process(id).is_some();
             let peer = self.peers.entry(id.server).or_default();
             peer.connect(id.number, connection);
             match peer.processes.len() {
+                _ if was_connected => {}
                 1 => info!("server {} is connected", id.server),
                 count => info!("server {} is connected: {count} processes have this id", id.server),
             }

@@ -15,7 +15,7 @@ use raft_net_tcp::internals::{ConnectionError, Identity};
 use raft_net_tcp::{ClientError, Options, Raw, ServerError, TcpError};
 use raft_typed::session::Sessions;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use crate::cluster::{Cluster, Log, PATIENCE, Running, expect_at_deadline, identity, key, send, value, wait_for};
 use crate::disk::Disk;
@@ -104,6 +104,27 @@ async fn n4_a_half_open_connection_is_closed_and_dialed_again() {
         assert_eq!(kinds.first(), Some(&FrameKind::Hello));
         log.wait_for("server 1 is disconnected: no data received for too long").await;
     }
+}
+
+#[tokio::test]
+async fn a_server_that_has_just_started_gets_time_to_dial_first() {
+    // This test acts as server 2, which starts late and does not dial.
+    let port = TcpSocket::new_v4().unwrap();
+    port.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let members = [(1, "127.0.0.1:0".into()), (2, port.local_addr().unwrap().to_string())];
+    let log = Log::default();
+    let _server = Running::start(Options::new(1, members, "unused"), Disk::default(), &log);
+    log.wait_for("cannot connect to server 2").await;
+
+    let listener = port.listen(1).unwrap();
+    let accept = async || {
+        let (mut socket, _) = tokio::time::timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
+        socket.write_all(&hello(2, 1, Role::Server)).await.unwrap();
+        socket
+    };
+    assert_eq!(kinds_until_closed(accept().await).await, [FrameKind::Hello], "a probe ends with its handshake");
+    let _connection = accept().await;
+    log.wait_for("server 2 is connected").await;
 }
 
 #[tokio::test]
