@@ -214,7 +214,7 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
 
     /// Handles a message from another server. The messages of the Raft protocol are dropped.
     pub fn receive(&mut self, message: Message) {
-        let Message { from, from_incarnation, to, term, lineage, body, .. } = message;
+        let Message { from, to, term, lineage, body, .. } = message;
         let is_misrouted = to != self.config.id || from == to;
         if is_misrouted || matches!(self.phase, Phase::Ended) {
             return;
@@ -241,7 +241,7 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
             // Only responses matter from here on. One to an earlier recovery of this server is out of date.
             _ if run != self.run_id() => return,
             Content::Entries { first, entries } => self.on_entries(from, lineage, first, entries),
-            Content::Leading(leading) => self.on_leading(from, from_incarnation, lineage, term, leading),
+            Content::Leading(leading) => self.on_leading(from, lineage, term, leading),
             Content::Following { leader, address } => return self.on_following(lineage, leader, address),
             // This server has no leader to name, and has not asked for the other three.
             Content::WhoLeads | Content::Closed | Content::GroupClosed | Content::Open => return,

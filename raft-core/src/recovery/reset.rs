@@ -94,7 +94,6 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
     pub(super) fn on_leading(
         &mut self,
         peer: NodeId,
-        peer_disk: Incarnation,
         lineage: LineageId,
         term: Term,
         leading: Leading,
@@ -118,8 +117,9 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
         }
 
         let reason = core::mem::take(&mut watch.reason);
-        // The empty storage would keep the member's vote. The leader's disk shows that, because damage can hide this one.
-        if !peer_disk.is_known() {
+        // Without incarnations, the empty storage would keep the member's vote. Damage may hide that of this storage,
+        // but a cluster that has recorded any also has a lineage.
+        if !self.incarnation.is_known() && !lineage.is_known() {
             return Err(RecoveryError::NoIncarnations { what: reason, place: self.storage.place() });
         }
         match (leading.is_voter, self.storage.former_membership()) {
