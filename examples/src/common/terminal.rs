@@ -4,8 +4,10 @@ use std::collections::VecDeque;
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use nix::unistd::{getpgrp, tcgetpgrp};
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
@@ -75,6 +77,9 @@ impl CommandInput {
                 if let Some(line) = pasted.pop_front() {
                     return Ok(Some(line.into_bytes()));
                 }
+                if !wait_for_foreground() {
+                    return Ok(None);
+                }
                 match editor.readline(prompt) {
                     // A terminal with bracketed paste passes several lines at once.
                     Ok(text) => {
@@ -94,6 +99,26 @@ impl CommandInput {
         }
     }
 }
+
+/// Waits until this process may read its terminal, which would otherwise suspend it. Returns `false` if the terminal is
+/// closed meanwhile.
+pub(crate) fn wait_for_foreground() -> bool {
+    while is_in_background() {
+        std::thread::sleep(FOREGROUND_CHECK_INTERVAL);
+        if tcgetpgrp(std::io::stdin()).is_err() {
+            return false;
+        }
+    }
+    true
+}
+
+/// Whether standard input is a terminal that another job of the shell uses now, as after `server 1 &`.
+pub(crate) fn is_in_background() -> bool {
+    tcgetpgrp(std::io::stdin()).is_ok_and(|foreground| foreground != getpgrp())
+}
+
+/// `fg` need not send a signal to a job that runs, so the job polls. It takes longer than this to type a command.
+const FOREGROUND_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Prints a line to standard output. Returns `false` if that accepts nothing more.
 pub fn print_line(text: &str) -> bool {

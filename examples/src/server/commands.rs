@@ -2,10 +2,8 @@
 
 use std::error::Error;
 use std::io::{BufRead as _, IsTerminal as _, stdin};
-use std::time::Duration;
 
 use nix::sys::signal::{SIGTTIN, SigSet};
-use nix::unistd::{getpgrp, tcgetpgrp};
 use raft_core::status::MemberStatus;
 use raft_core::{NodeId, Payload};
 use raft_net_tcp::Link;
@@ -17,7 +15,7 @@ use crate::client::command::unknown_command;
 use crate::client::execute::{member_address, status_text};
 use crate::common::block_text::{self, request};
 use crate::common::options::CLIENT_MAX;
-use crate::common::terminal::print_line;
+use crate::common::terminal::{is_in_background, print_line, wait_for_foreground};
 
 mod blockchain;
 
@@ -43,9 +41,6 @@ exit                     transfer the leadership, and stop this server";
 const PRINT_USAGE: &str =
     "usage: print blockchain|bc, kvstore|kv, depth, requestQueue|rq, brokenLinks|bl, serverList|sl";
 
-/// `fg` need not send a signal to a job that runs, so the console polls. It takes longer than this to type a command.
-const FOREGROUND_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-
 /// The server continues after the end of standard input. In the demo, a command waits until the server has started, and an
 /// empty line ends its output.
 pub(super) fn read(args: &ServerArgs, server: &Server) {
@@ -56,12 +51,9 @@ pub(super) fn read(args: &ServerArgs, server: &Server) {
     let _ = SigSet::from(SIGTTIN).thread_block();
     let mut lines = stdin().lock().split(b'\n');
     loop {
-        while is_in_background() {
-            std::thread::sleep(FOREGROUND_CHECK_INTERVAL);
-            // A server in the background outlives its terminal.
-            if tcgetpgrp(stdin()).is_err() {
-                return;
-            }
+        // A server in the background outlives its terminal.
+        if !wait_for_foreground() {
+            return;
         }
         let line = match lines.next() {
             Some(Ok(line)) => line,
@@ -86,11 +78,6 @@ pub(super) fn read(args: &ServerArgs, server: &Server) {
     if had_terminal && !stdin().is_terminal() {
         drop(runtime.block_on(server.raft.shutdown()));
     }
-}
-
-/// Whether standard input is a terminal that another job of the shell uses now, as after `server 1 &`.
-fn is_in_background() -> bool {
-    tcgetpgrp(stdin()).is_ok_and(|foreground| foreground != getpgrp())
 }
 
 async fn run_line(args: &ServerArgs, server: &Server, line: &str) -> Output {
