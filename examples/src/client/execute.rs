@@ -142,6 +142,9 @@ impl From<&KvError> for Exit {
 /// Output for a key that does not exist.
 pub const MISSING: &str = "KEY_DOES_NOT_EXIST";
 
+/// The time after `--timeout` in which a request may still return its own error, which tells more than a timeout.
+const ERROR_TIME: Duration = Duration::from_secs(1);
+
 /// Executes `command`. The caller handles `Help` and `Exit`.
 ///
 /// At a prompt, Ctrl-C abandons the command. The client remains usable: it skips late responses by their numbers, and
@@ -153,6 +156,17 @@ pub async fn execute_in(console: Console, client: &mut KvClient, command: &Clien
                 revisions::watch(client, (key.as_ref(), keys), *from, *limit, console).await
             }
             ClientCommand::Lock(command) => lock::run(client, command, console).await,
+            // These commands take several requests, each of which has the whole timeout.
+            ClientCommand::Init
+            | ClientCommand::Add(..)
+            | ClientCommand::AddLearner(..)
+            | ClientCommand::Promote(_)
+            | ClientCommand::Remove(_)
+            | ClientCommand::Activate(_) => {
+                let limit = console.timeout.unwrap_or(Duration::MAX).saturating_add(ERROR_TIME);
+                let ended = tokio::time::timeout(limit, try_execute(client, command, console.timeout)).await;
+                ended.unwrap_or_else(|_| Err(ClientError::Timeout { unknown: true }.into()))
+            }
             _ => try_execute(client, command, console.timeout).await,
         };
         failure::explained(client, command, result).await

@@ -258,7 +258,8 @@ impl Cluster {
     }
 
     pub fn statuses(&self) -> Vec<Value> {
-        let ran = self.client(998, &["--timeout=5s", "status"]);
+        // A paused server delays the status for most of this time.
+        let ran = self.client(998, &["--timeout=2s", "status"]);
         let line: Value = serde_json::from_str(ran.stdout.trim()).unwrap_or_default();
         let servers = line["result"].as_array().cloned().unwrap_or_default();
         servers.into_iter().filter(|server| server["role"].is_string()).collect()

@@ -40,7 +40,8 @@ impl Client {
 
             responses.extend(statuses.into_iter().map(|status| (status.id, status)));
             // Like any request, this one waits until its deadline for a first response.
-            let end = if responses.is_empty() { search.deadline } else { last_poll };
+            let is_rejected = matches!(search.last_error, ClientError::Rejected { .. });
+            let end = if responses.is_empty() && !is_rejected { search.deadline } else { last_poll };
             if Instant::now() >= end {
                 // Servers that wait to be added have no list, and an empty one would look like success to a script.
                 let listing = members_without_leader(&responses).filter(|status| !status.members.is_empty());

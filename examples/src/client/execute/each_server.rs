@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use raft_core::NodeId;
 use raft_kv::store::DataSummary;
 use raft_net_kv::{KvClient, KvError};
@@ -11,36 +12,50 @@ use serde_json::json;
 use super::{CommandOutput, CommandResult, Exit, merged, unreachable, with_timeout};
 
 pub(super) async fn snapshot(client: &mut KvClient, timeout: Option<Duration>) -> CommandResult {
-    let (servers, mut client) = members(client, timeout).await?;
-    let mut results = Vec::new();
-    for server in servers {
-        let started = client.cluster().operator().create_snapshot(server).await;
-        results.push((server, started.map(|()| "snapshot started".into()).map_err(KvError::from)));
-    }
-    Ok(listed("snapshot", results))
+    let start = Instant::now();
+    let calls = members(client).await?.into_iter().map(|server| {
+        let mut client = for_rest_of(timeout, start, client);
+        async move {
+            let started = client.cluster().operator().create_snapshot(server).await;
+            (server, started.map(|()| "snapshot started".into()).map_err(KvError::from))
+        }
+    });
+    Ok(listed("snapshot", join_all(calls).await))
 }
 
 pub(super) async fn scrub(client: &mut KvClient, timeout: Option<Duration>) -> CommandResult {
-    let (servers, mut client) = members(client, timeout).await?;
-    let mut results = Vec::new();
-    for server in servers {
-        let started = client.cluster().operator().scrub(server).await;
-        results
-            .push((server, started.map(|()| "scrub started; status shows its result".into()).map_err(KvError::from)));
-    }
-    Ok(listed("scrub", results))
+    let start = Instant::now();
+    let calls = members(client).await?.into_iter().map(|server| {
+        let mut client = for_rest_of(timeout, start, client);
+        async move {
+            let started = client.cluster().operator().scrub(server).await;
+            (server, started.map(|()| "scrub started; status shows its result".into()).map_err(KvError::from))
+        }
+    });
+    Ok(listed("scrub", join_all(calls).await))
 }
 
 pub(super) async fn hash(client: &mut KvClient, timeout: Option<Duration>) -> CommandResult {
-    let (servers, mut client) = members(client, timeout).await?;
+    let start = Instant::now();
     let mut results = Vec::new();
     let mut summaries = BTreeMap::new();
-    for server in servers {
-        // Writes may continue meanwhile, so the others are asked for the revision of the first.
+    let mut servers = members(client).await?.into_iter();
+
+    // Writes may continue meanwhile, so the others are asked for the revision of the first summary.
+    while let Some(next) = servers.next() {
         let revision = summaries.values().next().map(|first: &DataSummary| first.revision);
-        let summary = client.summary(server, revision).await;
-        summaries.extend(summary.iter().map(|summary| (server.to_string(), *summary)));
-        results.push((server, summary.map(|summary| summary.to_string())));
+        let mut asked = vec![next];
+        if revision.is_some() {
+            asked.extend(servers.by_ref());
+        }
+        let calls = asked.into_iter().map(|server| {
+            let mut client = for_rest_of(timeout, start, client);
+            async move { (server, client.summary(server, revision).await) }
+        });
+        for (server, summary) in join_all(calls).await {
+            summaries.extend(summary.iter().map(|summary| (server.to_string(), *summary)));
+            results.push((server, summary.map(|summary| summary.to_string())));
+        }
     }
     let mut output = listed("hash", results);
     if summaries.values().any(|summary| Some(summary) != summaries.values().next()) {
@@ -50,18 +65,24 @@ pub(super) async fn hash(client: &mut KvClient, timeout: Option<Duration>) -> Co
     Ok(output)
 }
 
-/// Returns the members, and a client that gives each of them an equal share of the rest of `timeout`.
-async fn members(client: &mut KvClient, timeout: Option<Duration>) -> Result<(Vec<NodeId>, KvClient), KvError> {
-    let start = Instant::now();
-    let servers: Vec<NodeId> = client.cluster().members().await?.members.iter().map(|member| member.id).collect();
-    let client = match timeout {
-        Some(timeout) => with_timeout(client, timeout.saturating_sub(start.elapsed()) / servers.len().max(1) as u32),
-        None => client.clone(),
-    };
-    Ok((servers, client))
+/// Returns the members. One that has just responded comes first.
+async fn members(client: &mut KvClient) -> Result<Vec<NodeId>, KvError> {
+    let status = client.cluster().members().await?;
+    let mut servers: Vec<NodeId> = status.members.iter().map(|member| member.id).collect();
+    servers.sort_by_key(|server| *server != status.id);
+    Ok(servers)
 }
 
-fn listed(name: &str, results: Vec<(NodeId, Result<String, KvError>)>) -> CommandOutput {
+/// Returns a client for one server, which waits for the rest of a `timeout` that has begun at `start`.
+fn for_rest_of(timeout: Option<Duration>, start: Instant, client: &KvClient) -> KvClient {
+    match timeout {
+        Some(timeout) => with_timeout(client, timeout.saturating_sub(start.elapsed())),
+        None => client.clone(),
+    }
+}
+
+fn listed(name: &str, mut results: Vec<(NodeId, Result<String, KvError>)>) -> CommandOutput {
+    results.sort_by_key(|(server, _)| *server);
     let is_ok = results.iter().all(|(_, result)| result.is_ok());
     let line = |(server, result)| match result {
         Ok(text) => format!("server {server}: {text}"),
