@@ -220,7 +220,8 @@ fn d8_a_server_is_reset_if_every_peer_has_compacted_the_missing_entries() {
     servers.settle();
     servers.running.values_mut().for_each(Replica::create_snapshot);
     servers.settle();
-    let mut servers = Servers::with_damaged(servers.running.into_values().take(2), recovery(3, 3, files((1, 1))));
+    let files = Files { incarnation: Incarnation(3), ..files((1, 1)) };
+    let mut servers = Servers::with_damaged(servers.running.into_values().take(2), recovery(3, 3, files));
     assert!(servers.recover(&[1, 2], 4 * T).unwrap().starts_with("reset: no other server has blocks 1 to 1 any more"));
     assert_eq!(servers.logged("its log begins with block"), 2);
 }
