@@ -229,7 +229,7 @@ fn m10_members_are_listed_without_a_leader() {
     });
     assert_eq!(voters(&cluster, &members).len(), 2, "{members}");
     let get = cluster.client(1, &["--timeout=1s", "get", "'a'"]);
-    assert!(get.lines()[0]["error"].as_str().unwrap().contains("members"), "{}", get.stdout);
+    assert!(get.lines()[0]["error"].as_str().unwrap().contains("have lost their disks"), "{}", get.stdout);
     let text = run_program(cluster.client_command(9).args(["-o", "repr", "members"]), "").stdout;
     assert!(text.starts_with("there is no leader; according to server "), "{text}");
     assert!(text.contains(&MemberRole::Replaced.to_string()), "{text}");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_core::status::{MemberRole, Readiness, RoleName};
+use raft_core::status::{MemberRole, RoleName};
 use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::{ClientError, Link, ServerStatus};
 use tracing::instrument::WithSubscriber as _;
@@ -130,9 +130,11 @@ fn missing_leader(statuses: &[&ServerStatus]) -> Option<String> {
 
 /// Whether this server runs on another disk than the recorded one.
 fn has_lost_disk(server: &ServerStatus, statuses: &[&ServerStatus]) -> bool {
-    // An empty server that joins has no members, so only another server lists it.
-    let is_listed = statuses.iter().any(|other| other.member_role(server.id).is_some());
-    let is_empty_member = server.members.is_empty() && server.readiness == Readiness::NoMember && is_listed;
+    // A server that joins learns of its loss only from a leader. But it is empty, and yet a voter of a cluster that has
+    // committed entries.
+    let lists_voter =
+        |other: &&ServerStatus| other.commit_index.0 > 0 && other.member_role(server.id) == Some(MemberRole::Voter);
+    let is_empty_member = server.members.is_empty() && statuses.iter().any(lists_voter);
     is_empty_member || server.member_role(server.id) == Some(MemberRole::Replaced)
 }
 
