@@ -117,8 +117,9 @@ fn may_fail(leader: &ServerStatus, voters: &[NodeId], statuses: &[&ServerStatus]
 /// Lists the worst problem of each server, and the missing links between the servers that work.
 fn problems(leader: &ServerStatus, statuses: &[&ServerStatus]) -> Vec<String> {
     let silent = leader.members.iter().filter(|member| statuses.iter().all(|status| status.id != member.id));
-    let mut problems: Vec<String> =
-        silent.map(|member| format!("server {} gives no status: start it, or check its log", member.id)).collect();
+    let mut problems: Vec<String> = silent
+        .map(|member| format!("server {} gives no status: start or resume it, or check its log", member.id))
+        .collect();
 
     let mut working: Vec<&ServerStatus> = Vec::new();
     for status in statuses {
