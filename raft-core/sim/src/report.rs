@@ -1,3 +1,5 @@
+//! The result of a run: its counters, its trace, and the rule that it broke, if any.
+
 use std::collections::BTreeMap;
 
 use crate::plan::RunPlan;

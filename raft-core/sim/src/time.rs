@@ -1,3 +1,5 @@
+//! Simulated time, and the seeded random draws that make a run reproducible.
+
 use std::fmt;
 use std::ops::{Add, Sub};
 

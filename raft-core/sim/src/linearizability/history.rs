@@ -1,3 +1,6 @@
+//! The history in the form that the search needs: sorted operations, and a list of their invocations and returns. An
+//! operation is *placed* once the search has given it a position in the sequential order.
+
 use super::{ModelOperation, SequentialModel};
 use crate::time::Time;
 

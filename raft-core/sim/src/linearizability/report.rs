@@ -1,3 +1,5 @@
+//! The explanation of why a history is not linearizable.
+
 use std::fmt::Write as _;
 
 use super::{ModelOperation, SequentialModel};

@@ -1,3 +1,6 @@
+//! The cache of the linearizability search, which keeps it from exploring a configuration twice. A *configuration* is a
+//! set of placed operations, together with the state of the model after them.
+
 use std::collections::HashMap;
 use std::hash::Hash;
 

@@ -1,3 +1,5 @@
+//! Tests of the minimizer. A predicate on the plan stands in for a failing run.
+
 use super::*;
 use crate::plan::DiskProfile;
 

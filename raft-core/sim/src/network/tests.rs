@@ -1,3 +1,5 @@
+//! Tests of the simulated network: latency, loss, duplication, order, capacity and link faults.
+
 use super::*;
 use crate::plan::{FaultTarget, InjectedFault};
 use crate::time::rng;

@@ -1,3 +1,5 @@
+//! The text that describes each injected fault in a trace.
+
 use std::fmt;
 
 use crate::plan::{FaultTarget, InjectedFault};

@@ -1,3 +1,5 @@
+//! Renders the trace of a run as a self-contained HTML page.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
 

@@ -1,3 +1,5 @@
+//! Tests of the text and HTML timelines, on a handwritten trace.
+
 use std::collections::BTreeMap;
 
 use raft_core::status::RoleName;

@@ -1,3 +1,5 @@
+//! Renders the trace of a run as text, with one line per event and one column per server.
+
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 

@@ -1,3 +1,5 @@
+//! Parsers for command-line values: ranges of seeds, and durations.
+
 use std::ops::Range;
 use std::time::Duration;
 

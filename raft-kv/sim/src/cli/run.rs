@@ -1,3 +1,5 @@
+//! `raft-sim run`: runs a range of seeds, reports the failures, and can minimize their plans.
+
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::io::{self, Write as _};

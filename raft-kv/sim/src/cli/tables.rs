@@ -1,3 +1,5 @@
+//! Adds up the reports of many runs, and formats the totals.
+
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;

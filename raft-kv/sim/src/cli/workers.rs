@@ -1,3 +1,5 @@
+//! Runs a range of seeds on worker threads, and passes each report to the calling thread.
+
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,3 +1,5 @@
+//! One simulated client of the key-value store: its session, its operations and their retries.
+
 use bytes::Bytes;
 use raft_core::NodeId;
 use raft_core::error::Refusal;

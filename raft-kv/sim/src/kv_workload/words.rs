@@ -1,3 +1,5 @@
+//! Short descriptions of commands, queries and replies, for the trace.
+
 use raft_kv::store::{KvQuery, Operation, QueryReply, Value};
 
 use super::mix::name;

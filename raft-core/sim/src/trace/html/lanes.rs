@@ -1,3 +1,5 @@
+//! Draws the lanes of the HTML timeline as SVG. A *lane* is the row that shows the roles and events of one server.
+
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 

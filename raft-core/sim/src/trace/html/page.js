@@ -1,3 +1,4 @@
+// The controls of the HTML timeline: zoom, filters and the time cursor. html.rs embeds this file in each page.
 'use strict';
 // Horizontal positions are in pixels at the initial scale. Zooming multiplies them; heights, text and marks keep their size.
 const svg = document.getElementById('lanes'), scroll = document.getElementById('scroll');

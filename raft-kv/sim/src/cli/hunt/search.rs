@@ -1,3 +1,5 @@
+//! The search behind `raft-sim hunt`: runs seeds until one fails, and prints the result for `hunt` to read.
+
 use std::io::{self, Write as _};
 use std::ops::Range;
 use std::process::ExitCode;

@@ -1,3 +1,5 @@
+//! Tests of `raft-sim hunt`, and of the check for marks that runs reach too rarely.
+
 use std::ops::Range;
 
 use super::*;

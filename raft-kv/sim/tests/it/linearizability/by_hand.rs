@@ -1,3 +1,5 @@
+//! Tests of the linearizability checker on handwritten histories with known verdicts.
+
 use std::collections::BTreeMap;
 
 use raft_kv::store::{OperationOutcome, Value};

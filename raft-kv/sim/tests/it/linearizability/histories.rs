@@ -1,3 +1,5 @@
+//! Generates random histories of one key. They are linearizable by construction, and a test can then falsify them.
+
 use raft_kv_sim::Rng;
 use raft_kv_sim::Time;
 use raft_kv_sim::model::{KvInput, KvOperation, KvOutput};

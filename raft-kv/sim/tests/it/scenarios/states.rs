@@ -1,3 +1,5 @@
+//! Scenarios in which the state of one server is altered. That server must stop, and no other (invariant 12).
+
 use raft_core::NodeId;
 use raft_kv_sim::Time;
 use raft_kv_sim::plan::{InjectedFault, RunPlan};

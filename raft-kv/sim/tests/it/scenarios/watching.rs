@@ -1,3 +1,5 @@
+//! Wraps the key-value workload to record the log positions of each write, so that a scenario can detect duplicates.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
