@@ -1,8 +1,56 @@
-//! The oracle checks the invariants of Raft on the whole cluster, after every input of every server.
+//! The oracle checks the invariants of Raft on the whole cluster, after every *input* of every server: a message, a
+//! tick, a request or the end of a sync.
 //!
-//! It does not rely on what a server claims. A wrapper around the storage (`WatchedStorage`) reports each write when
-//! it begins and when it is durable. From these reports the oracle rebuilds the log, the term and the vote of every
-//! server. A wrapper around the state machine (`WatchedMachine`) reports each command that is applied.
+//! It does not rely on what a server claims. A wrapper around the storage (`WatchedStorage`) reports each write when it
+//! begins and when it is durable. From these reports, the server's *tap* rebuilds its log, term and vote. A wrapper
+//! around the state machine (`WatchedMachine`) reports each command that is applied. `oracle/recovery.rs` defines
+//! *lineage* and *outsider*, and `oracle/states.rs` defines *dispute*.
+//!
+//! # From a violation to its check
+//!
+//! A violation has the form `time: rule: details`. Find the rule in this list. If several files check it, search them
+//! for the words of the details.
+//!
+//! * `oracle.rs`: commit evidence; durable responses; durable state; no unverified answers; state machine safety
+//! * `oracle/audit.rs`: budgets; configurations; equal logs; equal states; match index is durable;
+//!   nothing is sent too early; order; settled; snapshots; the log matches the writes
+//! * `oracle/past.rs`: election safety; equal applies; equal states; log matching; one vote per term;
+//!   state machine safety
+//! * `oracle/recovery.rs`: acknowledged writes stay; lineages are not mixed; no second cluster
+//! * `oracle/states.rs`: servers with a different state stop; the past stays
+//! * `oracle/steps.rs`: applied is committed; applied never falls; commit by counting only in the own term;
+//!   commit evidence; commit never falls; configurations; election evidence; leader append-only; leader completeness;
+//!   order; readiness; term and vote; voters have no later log
+//! * `oracle/submissions.rs`: fencing; writes apply once and in order
+//! * `oracle/tap.rs`: a vote is durable; acknowledged is durable; appends; applied is durable; committed entries stay;
+//!   configurations; durable state; durable term and vote; no commands on a full disk; nothing is sent too early;
+//!   snapshots; term and vote
+//! * `oracle/times.rs`: equal applies; log time
+//! * `oracle/transfers.rs`: transfers continue
+//! * `world.rs`: traffic
+//! * `world/clocks.rs`: timers fire
+//! * `world/damage.rs`, `world/recovery.rs`: recovery
+//! * `world/group.rs`: deleting; preferred leader; routing; starts
+//! * `world/healing.rs`: answered once; healing; linearizable; readiness; settled
+//! * `world/hung.rs`: handover
+//! * `world/leases.rs`: a lease excludes other leaders
+//! * `world/lists.rs`: addresses
+//! * `world/maintenance.rs`: snapshots
+//! * `world/old_machine.rs`: old machine
+//! * `world/operator.rs`: done is done; members stay; settled
+//! * `world/process.rs`: addresses; starts
+//! * `world/quota.rs`: quota
+//! * `world/releases.rs`: versions
+//! * `world/requests.rs`: done is done; members stay; old machine; versions
+//! * `world/server/outputs.rs`: answered once; equal states; exactly once; halts only where its disk fails;
+//!   log matching; log time
+//! * `world/steady.rs`: progress
+//!
+//! The details of "exactly once" come from the workload's `applied`, and those of "linearizable" from its `check`.
+//!
+//! # The invariants
+//!
+//! Comments and tests refer to these numbers. One invariant can have several rules.
 //!
 //! | | invariant | check |
 //! |---|---|---|
@@ -77,19 +125,20 @@ use tap::{StepChanges, Tap};
 pub(crate) use times::{AppliedBatch, LogTimes};
 pub(crate) use watched::{WatchedMachine, WatchedStorage};
 
-/// Checks the invariants of one run.
+/// Checks the invariants of one group in one run.
 #[derive(Debug)]
 pub(crate) struct Oracle {
     limits: ServerLimits,
+    /// Whether equal replies and states may have different bytes. See [`typed`](Self::typed).
     is_typed: bool,
     servers: BTreeMap<NodeId, ObservedServer>,
     lost_disks: Vec<LostDisk>,
     past: ClusterPast,
-    /// The entries with which the operator has begun new lineages.
+    /// The entries with which the operator has begun new lineages. Their count is the number of the current lineage.
     recoveries: Vec<LogIndex>,
     /// The newest entry of the current lineage that was acknowledged to a client.
     acknowledged: Option<(LogIndex, EntryMark)>,
-    /// An empty value whose allocations are reused.
+    /// An empty spare, which is swapped with the changes of a tap so that their allocations are reused.
     changes: StepChanges,
 }
 
@@ -106,21 +155,29 @@ pub(crate) struct AppliedCommand {
     pub(crate) tag: Option<usize>,
 }
 
+/// The oracle's data about one server. It survives a crash, and is reset when the disk is replaced.
 #[derive(Debug)]
 struct ObservedServer {
+    /// The model of its storage, shared with the wrappers that report to it.
     tap: Rc<RefCell<Tap>>,
+    /// The id of its disk, as the storage reports it.
     incarnation: Incarnation,
+    /// The oracle's number for that disk: how many disks the server has lost.
     disk: u32,
+    /// Whether the tap has a model of the disk. `false` before the first start on it, and after a forced recovery.
     is_known: bool,
-    /// `None` while the server is down.
+    /// The node after its last input. `None` while the server is down.
     view: Option<NodeView>,
+    /// The index of the newest configuration in its log after the previous input, or 0 during a start.
     configuration: LogIndex,
+    /// The number of inputs so far, which decides when an audit is due.
     inputs: u64,
     /// The number of recoveries and the last committed entry when the process started.
     started_after: (usize, LogIndex),
     disk_history: DiskHistory,
 }
 
+/// The durable log of a disk when it was lost. A leader may still count the acknowledgements that came from it.
 #[derive(Debug)]
 struct LostDisk {
     server: NodeId,
@@ -128,6 +185,7 @@ struct LostDisk {
     log: ShadowLog,
 }
 
+/// The variables of a node that the oracle compares before and after an input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct NodeView {
     role: RoleName,
@@ -184,14 +242,15 @@ impl Oracle {
         WatchedMachine::new(machine, self.tap(server))
     }
 
+    /// Returns the tap of a server, and registers the server if it is new.
     fn tap(&mut self, id: NodeId) -> Rc<RefCell<Tap>> {
         Rc::clone(&self.servers.entry(id).or_insert_with(|| ObservedServer::new(id, self.is_typed)).tap)
     }
 
-    /// Call this when a server has started, before its first input.
+    /// Checks the storage of a server that has started. Call this before its first input.
     ///
     /// # Errors
-    /// The storage lacks something that was durable.
+    /// The storage lacks something that was durable, or the server breaks another invariant.
     pub(crate) fn started<S: Storage, T: Transport, M: StateMachine>(
         &mut self,
         id: NodeId,
@@ -202,8 +261,8 @@ impl Oracle {
         server.started_after = started_after;
         let node = replica.node();
         let incarnation = replica.node().storage().incarnation();
-        let is_same = !server.is_known || incarnation == server.incarnation;
-        check(is_same, "durable state", || format!("server {id} starts with a different disk"))?;
+        let is_same_disk = !server.is_known || incarnation == server.incarnation;
+        check(is_same_disk, "durable state", || format!("server {id} starts with a different disk"))?;
         server.tap.borrow_mut().start(node.storage().inner(), server.is_known)?;
         server.tap.borrow_mut().recoveries.clone_from(&self.recoveries);
         server.is_known = true;
@@ -213,7 +272,7 @@ impl Oracle {
         self.stepped(id, replica)
     }
 
-    /// Call this when a server has crashed.
+    /// Records that a server has crashed. Its pending writes remain in the tap, because some may have reached the disk.
     pub(crate) fn crashed(&mut self, server: NodeId) {
         if let Some(server) = self.servers.get_mut(&server) {
             server.view = None;
@@ -222,7 +281,7 @@ impl Oracle {
         }
     }
 
-    /// Call this when a server has lost its files.
+    /// Records that a server has lost its files. It continues with a new, empty disk.
     pub(crate) fn wiped(&mut self, id: NodeId) {
         let Some(server) = self.servers.get_mut(&id) else { return };
         let log = server.tap.borrow().durable.log.clone();
@@ -271,7 +330,7 @@ impl ObservedServer {
 }
 
 impl Oracle {
-    /// Call this for each message that a server sends, after [`stepped`](Self::stepped) for the input that caused it.
+    /// Checks a message that a server sends. Call this after [`stepped`](Self::stepped) for the input that caused it.
     ///
     /// # Errors
     /// The message is wrong, or promises something that is not durable.
@@ -284,6 +343,7 @@ impl Oracle {
         tap.failure.take().map_or(Ok(()), Err)?;
         drop(tap);
         match body {
+            // The terms and indexes of another lineage cannot be compared with those of the current one.
             _ if server.disk_history.is_outsider => Ok(()),
             Body::RequestVoteResponse(response) if response.vote_granted => {
                 self.past.record_vote(*from, disk, *term, *to)
@@ -294,11 +354,13 @@ impl Oracle {
                 self.check_leader_message(*from, *term, chunk.meta.last_included_index)?;
                 self.check_committed(*from, chunk.meta.last_included_index, EntryMark::of(&chunk.meta))
             }
+            // Only a leader sends this message.
             Body::TimeoutNow => self.past.record_leader(*from, *term),
             _ => Ok(()),
         }
     }
 
+    /// Checks that the sender is the only leader of `term`, and that `commit` is committed (invariants 1 and 8).
     fn check_leader_message(&mut self, server: NodeId, term: Term, commit: LogIndex) -> Result<(), Failure> {
         self.past.record_leader(server, term)?;
         let committed = self.committed();
@@ -308,16 +370,17 @@ impl Oracle {
         check(commit <= committed, "commit evidence", what)
     }
 
+    /// Checks that the entry that a server refers to is the committed one (invariant 6).
     fn check_committed(&self, server: NodeId, index: LogIndex, mark: EntryMark) -> Result<(), Failure> {
         let first = self.past.committed(index);
-        let is_so = index <= self.committed() && first.is_none_or(|first| first.agrees(mark));
-        check(is_so, "state machine safety", || {
+        let is_committed = index <= self.committed() && first.is_none_or(|first| first.agrees(mark));
+        check(is_committed, "state machine safety", || {
             let first = first.map_or_else(|| String::from("nothing"), |first| first.to_string());
             format!("server {server} refers to {mark} at {index}; committed there: {first}")
         })
     }
 
-    /// Call this for each response to a client.
+    /// Checks a response to a client (invariants 11 and 12).
     ///
     /// # Errors
     /// The response is wrong, or may be lost.
@@ -351,7 +414,9 @@ impl Oracle {
     }
 }
 
+/// Continues the hash `seed` with `bytes`. The hash is not cryptographic: it only has to reveal accidental differences.
 fn hash(seed: u64, bytes: &[u8]) -> u64 {
+    // 2^64 divided by the golden ratio. The factor is odd, so the multiplication loses no information.
     const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
     let mix = |hash: u64, word: u64| (hash ^ word).wrapping_mul(ODD).rotate_left(29);
     let (words, rest) = bytes.as_chunks::<8>();

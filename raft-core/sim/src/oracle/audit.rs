@@ -1,4 +1,8 @@
-//! Slower checks: of the status of a node, and of all servers at the end of a run.
+//! The checks that are too slow for every input, and those at the end of a run.
+//!
+//! An *audit* compares the [`Status`] that a server reports with its writes and its limits. `steps.rs` runs one
+//! periodically, so the cause of a violation may be some inputs earlier. At the end of a run, the servers must be
+//! *settled*: equal and idle. `oracle.rs` lists the invariants by number.
 
 use std::rc::Rc;
 
@@ -13,7 +17,7 @@ use super::{Oracle, WatchedMachine, WatchedStorage};
 use crate::plan::ServerLimits;
 use crate::report::Failure;
 
-/// Invariants 9 and 15. Also checks that the node's view of its log matches its writes.
+/// Checks that the status of a server matches its writes, and is within its limits (invariants 9 and 15).
 pub(super) fn check_status<S: Storage, T: Transport, M: StateMachine>(
     limits: &ServerLimits,
     tap: &Tap,
@@ -24,6 +28,7 @@ pub(super) fn check_status<S: Storage, T: Transport, M: StateMachine>(
     check_progress(limits, status)?;
     let id = status.id;
     let bytes = status.uncommitted_bytes;
+    // A leader without uncommitted proposals accepts one that exceeds the limit.
     let most = limits.max_uncommitted_bytes.max(tap.largest_append);
     check(bytes <= most, "budgets", || format!("server {id} has {bytes} uncommitted bytes; the limit is {most}"))?;
     let is_idle = status.commit_index == status.last_index;
@@ -34,6 +39,7 @@ pub(super) fn check_status<S: Storage, T: Transport, M: StateMachine>(
     check(queued <= most, "budgets", || format!("server {id} has {queued} queued bytes; the limit is {most}"))
 }
 
+/// Checks the reported range of the log, the durable index and the configuration against the server's writes.
 fn check_log_bounds(tap: &Tap, status: &Status) -> Result<(), Failure> {
     let log = &tap.live.log;
     let id = status.id;
@@ -53,6 +59,7 @@ fn check_log_bounds(tap: &Tap, status: &Status) -> Result<(), Failure> {
     })
 }
 
+/// Checks a leader's `match_index`, `next_index` and appends in flight for each follower (invariants 9 and 15).
 fn check_progress(limits: &ServerLimits, status: &Status) -> Result<(), Failure> {
     let id = status.id;
     let end = status.last_index.next();
@@ -70,12 +77,14 @@ fn check_progress(limits: &ServerLimits, status: &Status) -> Result<(), Failure>
 }
 
 impl Oracle {
-    /// Invariant 11: a leader's match index is on the disk of the follower, unless the follower has a later term.
+    /// Checks that each follower has the entry at the leader's `match_index` on disk. Commits rely on that.
     pub(super) fn check_match_indexes(&self, tap: &Tap, status: &Status) -> Result<(), Failure> {
         for (follower, progress) in &status.followers {
             let matched = progress.match_index();
             let term = status.term;
+            // The leader may have compacted the entry, which leaves nothing to compare.
             let Some(mark) = tap.live.log.get(matched) else { continue };
+            // In a later term, another leader may have replaced the follower's entry.
             let follows = |server: &super::ObservedServer| server.tap.borrow().live.hard_state.current_term <= term;
             if self.servers.get(follower).is_some_and(follows) {
                 // The disk may be an old one: the log is also sent to a disk that replaces it.
@@ -102,6 +111,7 @@ impl Oracle {
         T: Transport + 'a,
         M: StateMachine + 'a,
     {
+        // The first server, its digest and its sorted snapshot. All others are compared with it.
         let mut first: Option<(NodeId, Digest, Vec<u8>)> = None;
         for (id, replica) in replicas {
             self.check_settled(*id, replica)?;
@@ -112,21 +122,23 @@ impl Oracle {
             let unreadable =
                 |error| Failure::new("snapshots", format!("at the end server {id} has no snapshot: {error}"));
             let mut bytes = Vec::from(snapshot.map_err(unreadable)?);
-            // A `HashMap` in the state has another order on each server.
+            // A `HashMap` in the state has another order on each server, so the order of the bytes is ignored.
             bytes.sort_unstable();
-            let (other, expected, equal) = first.get_or_insert_with(|| (*id, state, bytes.clone()));
+            let (other, expected, expected_bytes) = first.get_or_insert_with(|| (*id, state, bytes.clone()));
             check(state == *expected, "equal states", || {
                 format!("at the end server {id} has state {state:.8}, and server {other} has {expected:.8}")
             })?;
-            // A machine that caches its digest may return the old one after its state has changed. The files of equal databases
-            // may differ, and so may the encodings of equal typed states.
-            check(bytes == *equal || machine.is_durable || self.is_typed, "equal states", || {
+            // A machine that caches its digest may return the old one after its state has changed. The files of equal
+            // databases may differ, and so may the encodings of equal typed states.
+            let may_encode_differently = machine.is_durable || self.is_typed;
+            check(bytes == *expected_bytes || may_encode_differently, "equal states", || {
                 format!("at the end servers {id} and {other} have different states with the same digest, {state:.8}")
             })?;
         }
         Ok(())
     }
 
+    /// Checks that a server's whole log is the committed one, applied and durable, and that it is idle (invariant 17).
     fn check_settled<S: Storage, T: Transport, M: StateMachine>(
         &self,
         id: NodeId,

@@ -1,8 +1,9 @@
-//! Invariants 18 and 19, which also hold when the operator begins a new lineage (faults M12, M13).
+//! Invariants 18 and 19: lineages are not mixed, and acknowledged writes stay (faults M12, M13 of docs/FAULTS.md).
 //!
-//! The oracle numbers the lineages itself, and does not rely on the ids that the servers send. It checks invariants 1
-//! to 17 for the current lineage. For the *outsiders*, which belong to an earlier lineage or were wiped, it makes only
-//! the checks that concern a single server.
+//! A *lineage* is all logs that grew from one beginning: a new cluster, a forced recovery or a restore. The oracle
+//! numbers the lineages itself, and does not rely on the ids that the servers send. It compares only the servers of the
+//! current lineage. For the *outsiders*, which belong to an earlier lineage or were wiped, it makes only the checks
+//! that concern a single server. A server *has data* if its disk has had a write that was acknowledged to a client.
 
 use raft_core::error::StorageError;
 use raft_core::{Configuration, LogIndex, NodeId, Storage};
@@ -12,14 +13,14 @@ use super::shadow::{EntryMark, ShadowState};
 use super::{NodeView, ObservedServer, Oracle};
 use crate::report::Failure;
 
-/// The number of a lineage that wiped servers have begun.
+/// The number of a lineage that wiped servers have begun. The other lineages count from 0, and never reach it.
 const WIPED_LINEAGE: u32 = u32::MAX;
 
 /// Where a server's data comes from.
 #[derive(Debug, Default)]
 pub(super) struct DiskHistory {
     pub(super) is_outsider: bool,
-    /// `None` for an outsider that began with an empty disk, until it leads.
+    /// The lineage of an outsider. `None` for one that began with an empty disk, until it leads.
     lineage: Option<u32>,
     /// The newest acknowledged write that this disk has had.
     acknowledged: Option<(LogIndex, EntryMark)>,
@@ -30,16 +31,16 @@ pub(super) struct DiskHistory {
 }
 
 impl Oracle {
-    /// Call this when a server no longer belongs to the current lineage. It does again once it is
-    /// [`wiped`](Self::wiped).
+    /// Makes a server an outsider, until it is [`wiped`](Self::wiped) or [`recovered`](Self::recovered).
     pub(crate) fn excluded(&mut self, id: NodeId) {
         if let Some(server) = self.servers.get_mut(&id) {
             server.disk_history.is_outsider = true;
-            server.disk_history.lineage = server.is_known.then_some(self.recoveries.len() as u32);
+            server.disk_history.lineage = if server.is_known { Some(self.recoveries.len() as u32) } else { None };
         }
     }
 
-    /// Call this when the operator has made a stopped server the only member. Its whole log will be committed.
+    /// Begins a new lineage, after the operator has made a stopped server the only member. Its whole log counts as
+    /// committed.
     ///
     /// # Errors
     /// The storage cannot be read.
@@ -48,19 +49,21 @@ impl Oracle {
         self.past = ClusterPast::default();
         self.acknowledged = None;
         for index in (log.base().0..=log.last().0).map(LogIndex) {
+            let Some(mark) = log.get(index) else { continue };
             // The past is empty, so nothing can contradict the entry.
-            let _ = log.get(index).map(|mark| self.past.record_commit(id, mark.term, index, mark));
+            let _ = self.past.record_commit(id, mark.term, index, mark);
         }
         self.lost_disks.clear();
         self.recoveries.push(log.last());
         if let Some(server) = self.servers.get_mut(&id) {
+            // The recovery has bypassed the tap, so the next start must read the storage afresh.
             server.is_known = false;
             server.disk_history.is_outsider = false;
         }
         Ok(())
     }
 
-    /// Call this before a server handles a message.
+    /// Records the origin of a message, for the checks after the input. Call this before the server handles it.
     pub(crate) fn delivered(&mut self, from: NodeId, to: NodeId) {
         let Some(sender) = self.servers.get(&from) else { return };
         let has_data = sender.disk_history.acknowledged.is_some();
@@ -68,32 +71,42 @@ impl Oracle {
         let own = self.servers.get(&to).and_then(|receiver| self.lineage_of(receiver));
         let Some(receiver) = self.servers.get_mut(&to) else { return };
         receiver.disk_history.has_reached_data |= has_data;
-        if receiver.disk_history.acknowledged.is_some() && lineage.zip(own).is_some_and(|(lineage, own)| lineage != own)
-        {
+        let is_foreign = lineage.zip(own).is_some_and(|(lineage, own)| lineage != own);
+        // A server without data loses nothing if it joins another lineage.
+        if is_foreign && receiver.disk_history.acknowledged.is_some() {
             receiver.disk_history.foreign_input = Some((from, receiver.tap.borrow().live.log.last()));
         }
     }
 
+    /// Returns the number of a server's lineage, or `None` if it has none yet.
     fn lineage_of(&self, server: &ObservedServer) -> Option<u32> {
         if server.disk_history.is_outsider { server.disk_history.lineage } else { Some(self.recoveries.len() as u32) }
     }
 
+    /// Records that a write was acknowledged to a client. Each disk that has the entry must keep it from now on.
     pub(super) fn record_acknowledged(&mut self, index: LogIndex, mark: EntryMark) {
-        self.acknowledged = self.acknowledged.filter(|(newest, _)| *newest > index).or(Some((index, mark)));
+        if self.acknowledged.is_none_or(|(newest, _)| newest <= index) {
+            self.acknowledged = Some((index, mark));
+        }
         self.servers.values_mut().for_each(|server| server.note_acknowledged(Some((index, mark))));
     }
 }
 
 impl ObservedServer {
+    /// Records that this disk must keep an acknowledged write, if it has the entry.
     pub(super) fn note_acknowledged(&mut self, write: Option<(LogIndex, EntryMark)>) {
-        let Some((index, mark)) = write.filter(|_| !self.disk_history.is_outsider) else { return };
+        // The write belongs to the current lineage, so it does not bind an outsider.
+        if self.disk_history.is_outsider {
+            return;
+        }
+        let Some((index, mark)) = write else { return };
         let is_newer = self.disk_history.acknowledged.is_none_or(|(known, _)| known < index);
         if is_newer && self.tap.borrow().durable.log.get(index).is_some_and(|held| held.agrees(mark)) {
             self.disk_history.acknowledged = Some((index, mark));
         }
     }
 
-    /// A crash may undo what the server has learned from messages.
+    /// Forgets that the server has reached one with data, because a crash may undo the effects of received messages.
     pub(super) const fn forget_messages(&mut self) {
         self.disk_history.has_reached_data = false;
     }
@@ -104,7 +117,8 @@ impl ObservedServer {
         let disk_history = &mut self.disk_history;
         let id = tap.server;
         let log = &tap.live.log;
-        if let Some((from, last)) = disk_history.foreign_input.take() {
+        let foreign_input = disk_history.foreign_input.take();
+        if let Some((from, last)) = foreign_input {
             // After any input, a server may apply entries that it already knew to be committed.
             let is_unchanged = NodeView { applied: now.applied, ..*before } == *now && log.last() == last;
             check(is_unchanged, "lineages are not mixed", || {
@@ -118,19 +132,28 @@ impl ObservedServer {
             disk_history.lineage.get_or_insert(WIPED_LINEAGE);
         } else if disk_history.lineage == Some(WIPED_LINEAGE) && tap.live.hard_state.lineage.is_known() {
             // Until its log records disks, a former leader has no commands, and may join the lineage of another server.
-            disk_history.lineage.take_if(|_| !tap.configurations.iter().any(|(_, held)| records_disks(held)));
+            let has_recorded_disks = tap.configurations.iter().any(|(_, held)| records_disks(held));
+            if !has_recorded_disks {
+                disk_history.lineage = None;
+            }
         }
+        // A new leader whose only entry is its own was elected with an empty log.
         let creates_cluster = now.leads() && !before.leads() && log.last() == LogIndex(1);
         check(!(creates_cluster && disk_history.has_reached_data), "no second cluster", || {
             format!("server {id} has reached a server with data, but creates a cluster")
         })?;
-        let Some((index, mark)) = disk_history.acknowledged.filter(|_| tap.changes.any) else { return Ok(()) };
+        // Only a write or a restart can remove an entry.
+        if !tap.changes.any {
+            return Ok(());
+        }
+        let Some((index, mark)) = disk_history.acknowledged else { return Ok(()) };
         check(log.holds(index, mark), "acknowledged writes stay", || {
             format!("server {id} has lost {mark} at {index}, which a client has seen acknowledged")
         })
     }
 }
 
+/// Whether the configuration has the incarnation, which is the id of the disk, of any voter.
 fn records_disks(configuration: &Configuration) -> bool {
     configuration.voters().iter().any(|id| configuration.incarnation(*id).is_known())
 }

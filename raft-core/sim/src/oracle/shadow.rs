@@ -1,4 +1,5 @@
-//! The oracle's copy of a server's storage, rebuilt from its writes. It contains digests instead of payloads.
+//! The oracle's copy, or *shadow*, of a server's storage, rebuilt from its writes. In place of each entry it has a
+//! *mark*: the term and the digest. This file reports no violations; `tap.rs` checks the writes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,35 +9,46 @@ use raft_core::message::Entries;
 use raft_core::storage::{HardState, SnapshotMeta};
 use raft_core::{Digest, LogIndex, Storage, Term};
 
+/// Identifies the entry at a given index.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct EntryMark {
     pub(super) term: Term,
-    /// The digest covers all earlier entries. `None` if the storage computes no digests; only terms are compared then.
+    /// The digest of this entry and all earlier ones. `None` if the storage computes no digests; only terms are
+    /// compared then.
     pub(super) digest: Option<Digest>,
 }
 
-/// The identity of the entry at `base` is in `before`.
+/// The marks of a log.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ShadowLog {
+    /// The last entry that compaction has removed, or 0.
     base: LogIndex,
+    /// The mark of the entry at `base`.
     before: EntryMark,
+    /// The marks of the entries after `base`.
     marks: VecDeque<EntryMark>,
+    /// The last entry that the snapshot covers. It is above `base` if the log keeps some covered entries.
     pub(super) snapshot: LogIndex,
 }
 
+/// The content of a storage at one moment.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ShadowState {
     pub(super) hard_state: HardState,
     pub(super) log: ShadowLog,
 }
 
+/// The effect of a write on a [`ShadowState`].
 #[derive(Clone, Debug)]
 pub(super) enum ShadowWrite {
     HardState(HardState),
+    /// Removes the entries from this index on.
     Truncate(LogIndex),
+    /// Appends entries, with their digests if the storage computes any.
     Append(Entries, Option<Arc<[Digest]>>),
-    /// Part of a snapshot that is not installed yet.
+    /// Has no effect, like writing or discarding a part of a snapshot that is not installed yet.
     Chunk,
+    /// Installs the snapshot that ends at `index`. Removes the entries before `keep_from`, or all if that is `None`.
     Install {
         index: LogIndex,
         mark: EntryMark,
@@ -45,6 +57,7 @@ pub(super) enum ShadowWrite {
 }
 
 impl EntryMark {
+    /// Returns the mark of the last entry that a snapshot covers.
     pub(super) fn of(meta: &SnapshotMeta) -> Self {
         Self { term: meta.last_included_term, digest: meta.digest }
     }
@@ -55,7 +68,7 @@ impl EntryMark {
     }
 }
 
-/// Unknown digests are equal to all others.
+/// Whether two digests may be equal. An unknown digest matches all others.
 pub(super) fn same(one: Option<Digest>, other: Option<Digest>) -> bool {
     one.zip(other).is_none_or(|(one, other)| one == other)
 }
@@ -76,6 +89,7 @@ impl ShadowLog {
         LogIndex(self.base.0.saturating_add(self.marks.len() as u64))
     }
 
+    /// Returns the mark at `index`, if that is from `base` to the last entry.
     pub(super) fn get(&self, index: LogIndex) -> Option<EntryMark> {
         if index == self.base {
             return Some(self.before);
@@ -83,10 +97,13 @@ impl ShadowLog {
         self.marks.get(self.offset(index)?).copied()
     }
 
+    /// Whether the log has this entry. A compacted entry counts as present: `steps.rs` checks each snapshot of the
+    /// current lineage against the committed entries.
     pub(super) fn holds(&self, index: LogIndex, mark: EntryMark) -> bool {
         index < self.base || self.get(index).is_some_and(|held| held.agrees(mark))
     }
 
+    /// Returns the position of an entry in `marks`. `None` up to and including `base`.
     fn offset(&self, index: LogIndex) -> Option<usize> {
         usize::try_from(index.0.checked_sub(self.base.0)?.checked_sub(1)?).ok()
     }
@@ -113,6 +130,7 @@ impl ShadowLog {
 }
 
 impl ShadowState {
+    /// Builds the shadow from the content of a storage.
     pub(super) fn read(storage: &impl Storage) -> Result<Self, StorageError> {
         let base = storage.first_index().prev();
         let mark = |index| -> Result<EntryMark, StorageError> {
@@ -142,6 +160,7 @@ impl ShadowState {
         }
     }
 
+    /// Whether the storage has exactly this content.
     pub(super) fn is_held_by(&self, storage: &impl Storage) -> Result<bool, StorageError> {
         let log = &self.log;
         let last = self.log.last();
@@ -149,12 +168,14 @@ impl ShadowState {
         if bounds != (log.base, last, log.snapshot) || storage.hard_state()? != self.hard_state {
             return Ok(false);
         }
+        // A digest covers all earlier entries, so those at both ends suffice.
         for index in [log.base, last] {
             let digest = storage.digest(index)?;
             if !log.get(index).is_some_and(|mark| same(mark.digest, digest)) {
                 return Ok(false);
             }
         }
+        // The terms are compared too, because a storage may compute no digests.
         for (mark, index) in log.marks.iter().zip(log.base.0.saturating_add(1)..) {
             if storage.term(LogIndex(index))? != mark.term {
                 return Ok(false);

@@ -1,4 +1,9 @@
-//! The checks after every input of a server.
+//! The checks after every input of a server. An *input* is one event that the server handles, such as a message, a tick
+//! or the end of a sync. `oracle.rs` lists the invariants by number.
+//!
+//! [`Oracle::stepped`] compares the node `before` the input with the node `now`. It also compares the writes and
+//! commands that the server's [`Tap`] has collected with those of the other servers (`past.rs`). An *outsider* is
+//! exempt from that, because its log belongs to another lineage (`recovery.rs`).
 
 use std::rc::Rc;
 
@@ -12,11 +17,12 @@ use super::tap::{StepChanges, Tap};
 use super::{NodeView, Oracle, WatchedMachine, WatchedStorage, audit};
 use crate::report::Failure;
 
-/// Computing the status of a node is slow.
+/// The number of inputs of a server per audit (`audit.rs`). An audit needs the status of the node, which is too slow to
+/// compute after every input.
 const AUDIT_EVERY: u64 = 64;
 
 impl Oracle {
-    /// Call this after every input of a server, before [`sent`](Self::sent) and [`replied`](Self::replied).
+    /// Checks a server after an input. Call this before [`sent`](Self::sent) and [`replied`](Self::replied).
     ///
     /// # Errors
     /// A broken invariant.
@@ -28,43 +34,45 @@ impl Oracle {
         let Some(server) = self.servers.get_mut(&id) else { return Ok(()) };
         let now = NodeView::of(replica.node());
         server.inputs = server.inputs.wrapping_add(1);
-        let is_due = server.inputs.is_multiple_of(AUDIT_EVERY);
-        let before = server.view.replace(now).unwrap_or(now);
+        let is_audit_due = server.inputs.is_multiple_of(AUDIT_EVERY);
+        let before = server.view.unwrap_or(now);
+        server.view = Some(now);
         // Reported last: the other rules name the cause more exactly.
         let disk_check = server.check_disk_history(&before, &now);
         server.note_acknowledged(self.acknowledged);
         let started_after = server.started_after;
         let is_outsider = server.disk_history.is_outsider;
         let mut tap = server.tap.borrow_mut();
+        // An input without effects needs no comparison with the other servers.
         if before != now || tap.changes.any || tap.failure.is_some() {
             tap.finish_entry();
             tap.was_full = !replica.node().storage().has_free_space();
-            let mut changes = std::mem::replace(&mut tap.changes, std::mem::take(&mut self.changes));
+            let spare = std::mem::take(&mut self.changes);
+            let mut changes = std::mem::replace(&mut tap.changes, spare);
             let failure = tap.failure.take();
             drop(tap);
-            let held = failure.map_or(Ok(()), Err).and_then(|()| self.check_changes(id, &before, &now, &changes));
+            let result = match failure {
+                Some(failure) => Err(failure),
+                None => self.check_changes(id, &before, &now, &changes),
+            };
             changes.clear();
             self.changes = changes;
-            held?;
+            result?;
         } else {
             drop(tap);
         }
         disk_check?;
-        // Invariant 23.
+        // Invariant 23: a server is not ready until it has applied what was committed before its start. That index has
+        // a meaning only in the lineage of that time.
         let (recoveries, committed) = started_after;
-        if now.applied < committed && recoveries == self.recoveries.len() && !is_outsider {
-            check(
-                replica.node().leader().is_none() || replica.status().readiness != Readiness::Ready,
-                "readiness",
-                || {
-                    format!(
-                        "server {id} is ready at entry {}; {committed} was committed before it started",
-                        now.applied
-                    )
-                },
-            )?;
+        let is_same_lineage = recoveries == self.recoveries.len() && !is_outsider;
+        if now.applied < committed && is_same_lineage {
+            let is_ready = replica.node().leader().is_some() && replica.status().readiness == Readiness::Ready;
+            check(!is_ready, "readiness", || {
+                format!("server {id} is ready at entry {}; {committed} was committed before it started", now.applied)
+            })?;
         }
-        if is_due
+        if is_audit_due
             && !replica.is_halted()
             && let Some(server) = self.servers.get(&id).filter(|server| !server.disk_history.is_outsider)
         {
@@ -76,6 +84,7 @@ impl Oracle {
         Ok(())
     }
 
+    /// Checks the effects of one input, and records them for later checks.
     fn check_changes(
         &mut self,
         id: NodeId,
@@ -87,16 +96,19 @@ impl Oracle {
         let Some(server) = self.servers.get(&id) else { return Ok(()) };
         let tap = Rc::clone(&server.tap);
         let disk = server.disk;
+        // An outsider is not compared with other servers. Its tap still needs the commit index, to check truncations.
         if server.disk_history.is_outsider {
             tap.borrow_mut().commit = now.commit;
             return Ok(());
         }
-        let term_led = (before.leads() && now.leads() && before.term == now.term).then_some(now.term);
+        let stays_leader = before.leads() && now.leads() && before.term == now.term;
+        let term_led = if stays_leader { Some(now.term) } else { None };
         self.check_appends(&tap.borrow(), changes, term_led)?;
         for (term, candidate) in &changes.votes {
             self.past.record_vote(id, disk, *term, *candidate)?;
         }
-        if now.leads() && term_led.is_none() {
+        let is_newly_elected = now.leads() && !stays_leader;
+        if is_newly_elected {
             self.past.record_leader(id, now.term)?;
             self.check_election(&tap.borrow(), now.term)?;
             self.check_leader_completeness(&tap.borrow(), now.term, self.past.last_committed_before(now.term))?;
@@ -114,10 +126,11 @@ impl Oracle {
         Ok(())
     }
 
-    /// Invariant 1.
+    /// Checks that a quorum has durably voted for a new leader (invariant 1).
     fn check_election(&self, tap: &Tap, term: Term) -> Result<(), Failure> {
         let Some((_, configuration)) = tap.configurations.back() else { return Ok(()) };
         let has_voted = |voter: NodeId| {
+            // A vote still counts if the voter has lost its disk since.
             let disks = self.servers.get(&voter).map_or(0, |server| server.disk);
             (0..=disks).any(|disk| self.past.recorded_vote(voter, disk, term) == Some(tap.server))
         };
@@ -133,17 +146,23 @@ impl Oracle {
         self.check_voter_logs(tap, term, has_voted)
     }
 
-    /// Invariant 7, at the election: no voter has a more up-to-date log (§5.4.1) than the leader had before its no-op.
+    /// Checks that no voter has a more up-to-date log (§5.4.1) than the leader had before its no-op (invariant 7).
     fn check_voter_logs(&self, tap: &Tap, term: Term, has_voted: impl Fn(NodeId) -> bool) -> Result<(), Failure> {
         let end = |tap: &Tap, at: LogIndex| tap.live.log.get(at).map(|mark| (mark.term, at));
         let last = tap.live.log.last();
-        let Some(mine) = end(tap, last).filter(|(newest, _)| *newest == term).and_then(|_| end(tap, last.prev()))
-        else {
+        // The comparison assumes that the last entry is the one that the leader has appended at its election.
+        let ends_in_own_term = end(tap, last).is_some_and(|(newest, _)| newest == term);
+        if !ends_in_own_term {
             return Ok(());
-        };
+        }
+        let Some(mine) = end(tap, last.prev()) else { return Ok(()) };
         for (id, server) in self.servers.iter().filter(|(id, _)| **id != tap.server && has_voted(**id)) {
             let voter = server.tap.borrow();
-            let theirs = end(&voter, voter.live.log.last()).filter(|_| voter.live.hard_state.current_term == term);
+            // A voter that has left this term may have another log than when it voted.
+            if voter.live.hard_state.current_term != term {
+                continue;
+            }
+            let theirs = end(&voter, voter.live.log.last());
             check(theirs.is_none_or(|theirs| theirs <= mine), "voters have no later log", || {
                 format!(
                     "server {id} voted for {} in term {term}, but has a more up-to-date log: {theirs:?}, {mine:?}",
@@ -154,7 +173,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Invariants 4 and 5. `term_led` is the term if the server was its leader before and after the input.
+    /// Checks the appended and removed entries (invariants 4 and 5). `term_led` is the term if the server was its
+    /// leader before and after the input.
     fn check_appends(&mut self, tap: &Tap, changes: &StepChanges, term_led: Option<Term>) -> Result<(), Failure> {
         let id = tap.server;
         if let Some((term, from)) = term_led.zip(changes.removed) {
@@ -164,6 +184,7 @@ impl Oracle {
         changes.majority_states.iter().for_each(|decided| self.past.record_majority_state(*decided));
         let Some(first) = changes.appended else { return Ok(()) };
         let log = &tap.live.log;
+        // A snapshot in the same input may already have replaced some of the appended entries.
         for index in first.max(log.base().next()).0..=log.last().0 {
             let index = LogIndex(index);
             let Some(mark) = log.get(index) else { continue };
@@ -174,7 +195,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Invariant 7.
+    /// Checks that the leader of `term` has the committed entry at `index` (invariant 7). By log matching, it then has
+    /// all earlier ones too.
     fn check_leader_completeness(&self, tap: &Tap, term: Term, index: LogIndex) -> Result<(), Failure> {
         let Some(mark) = self.past.committed(index) else { return Ok(()) };
         let log = &tap.live.log;
@@ -187,22 +209,25 @@ impl Oracle {
         })
     }
 
-    /// Invariants 6, 7 and 8.
+    /// Checks the entries that the server has committed in this input (invariants 6, 7 and 8).
     fn check_commits(&mut self, tap: &Tap, before: &NodeView, now: &NodeView) -> Result<(), Failure> {
         if now.commit <= before.commit {
             return Ok(());
         }
         let log = &tap.live.log;
         let known = self.committed();
+        // The highest entry that no server has committed before. Its evidence covers the earlier entries too.
         let mut first_seen = None;
         for index in before.commit.next().max(log.base()).0..=now.commit.0 {
             let index = LogIndex(index);
-            let Some(mark) = log.get(index).filter(|_| index.0 > 0) else { continue };
-            if self.past.record_commit(tap.server, now.term, index, mark)? && index > known {
+            let Some(mark) = log.get(index) else { continue };
+            let is_first_report = self.past.record_commit(tap.server, now.term, index, mark)?;
+            if is_first_report && index > known {
                 first_seen = Some((index, mark));
             }
         }
-        // A restarted leader may find in its database, or in a digest entry, that an entry was committed before.
+        // A leader counts replicas only for an entry of its own term (§5.4.2). Entries up to `known` are exempt: a
+        // restarted leader may find in its database, or in a digest entry, that they were committed before.
         if before.leads() && now.leads() && before.term == now.term && now.commit > known {
             let is_own = log.get(now.commit).is_none_or(|mark| mark.term == now.term);
             let what = || {
@@ -212,6 +237,8 @@ impl Oracle {
         }
         let Some((index, mark)) = first_seen else { return Ok(()) };
         self.check_commit_evidence(tap, now, index, mark)?;
+        // An old leader may commit after the election of its successor. The check at that election did not cover this
+        // entry.
         for server in self.servers.values().filter(|server| !server.disk_history.is_outsider) {
             if let Some(seen) = server.view.filter(|seen| seen.leads() && seen.term > now.term) {
                 self.check_leader_completeness(&server.tap.borrow(), seen.term, index)?;
@@ -220,9 +247,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// Invariant 8. For a leader, the configuration must have been active since the last input, as the step that
-    /// commits may also change it. A follower learns the commit index from others, so any known configuration is
-    /// accepted.
+    /// Checks that a quorum has a newly committed entry on disk (invariant 8).
     fn check_commit_evidence(
         &self,
         tap: &Tap,
@@ -230,16 +255,18 @@ impl Oracle {
         index: LogIndex,
         mark: EntryMark,
     ) -> Result<(), Failure> {
+        // The input that commits may also change the configuration, so a leader may use any that was active during the
+        // input. A follower receives the commit index from others, so each of its configurations is accepted.
         let floor = match self.servers.get(&tap.server) {
             Some(server) if now.leads() => server.configuration,
             _ => LogIndex(0),
         };
         let known = tap.configurations.iter();
-        let earlier = tap.configurations.iter().skip(1).take_while(|(next, _)| *next <= floor).count();
+        let superseded = tap.configurations.iter().skip(1).take_while(|(next, _)| *next <= floor).count();
         let holds = |configuration: &Configuration| {
             configuration.is_quorum(|id| self.has_on_disk(id, configuration.incarnation(id), index, mark))
         };
-        check(known.skip(earlier).any(|(_, held)| holds(held)), "commit evidence", || {
+        check(known.skip(superseded).any(|(_, held)| holds(held)), "commit evidence", || {
             let configuration = tap.configurations.back().map(|(_, held)| held.to_string()).unwrap_or_default();
             let disks: Vec<String> =
                 self.servers.values().map(|server| describe_disk(&server.tap.borrow(), index)).collect();
@@ -252,22 +279,23 @@ impl Oracle {
         })
     }
 
-    /// Whether the disk `meant` of a server has the entry, or had it when it was lost. An unknown disk matches all.
-    pub(super) fn has_on_disk(&self, id: NodeId, meant: Incarnation, index: LogIndex, mark: EntryMark) -> bool {
-        let has = |disk, log: &ShadowLog| meant.matches(disk) && log.holds(index, mark);
+    /// Whether the `expected` disk of a server has the entry, or had it when it was lost. `UNKNOWN` matches any disk.
+    pub(super) fn has_on_disk(&self, id: NodeId, expected: Incarnation, index: LogIndex, mark: EntryMark) -> bool {
+        let has = |disk, log: &ShadowLog| expected.matches(disk) && log.holds(index, mark);
         self.servers.get(&id).is_some_and(|server| has(server.incarnation, &server.tap.borrow().durable.log))
             || self.lost_disks.iter().any(|lost| lost.server == id && has(lost.incarnation, &lost.log))
     }
 
-    /// Invariants 6 and 12.
+    /// Checks that applied entries and snapshots are committed, and that replies and states equal those of the other
+    /// servers (invariants 6 and 12).
     fn check_applied(&mut self, id: NodeId, now: &NodeView, changes: &StepChanges) -> Result<(), Failure> {
         for (index, sum) in &changes.executed {
             let what = || format!("server {id} has applied {index}, but committed only {}", now.commit);
             check(*index <= now.commit, "applied is committed", what)?;
             self.past.record_execution(id, *index, *sum)?;
         }
-        for (group, state) in &changes.states {
-            self.past.request_digest_entry(id, *group, *state)?;
+        for (checkpoint, state) in &changes.states {
+            self.past.request_digest_entry(id, *checkpoint, *state)?;
         }
         for (index, mark, state) in &changes.snapshots {
             self.check_committed(id, *index, *mark)?;
@@ -278,7 +306,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// Invariants 9 and 10.
+    /// Checks the order of the server's indexes, and that at most one configuration is uncommitted (invariants 9, 10).
     fn check_order(&self, tap: &Tap, now: &NodeView) -> Result<(), Failure> {
         let snapshot = tap.live.log.snapshot;
         let last = tap.live.log.last();
@@ -287,9 +315,10 @@ impl Oracle {
             let NodeView { commit, applied, .. } = now;
             format!("server {}: snapshot {snapshot}, applied {applied}, commit {commit}, last {last}", tap.server)
         })?;
+        // The server's own commit index may lag, for example after a restart, so that of the cluster counts.
         let committed = self.committed();
-        let open = tap.configurations.iter().rev().take_while(|(index, _)| *index > committed).count();
-        check(open <= 1, "configurations", || {
+        let uncommitted = tap.configurations.iter().rev().take_while(|(index, _)| *index > committed).count();
+        check(uncommitted <= 1, "configurations", || {
             let open: Vec<String> =
                 tap.configurations.iter().map(|(index, held)| format!("{held} at {index}")).collect();
             format!("server {} has more than one uncommitted configuration: {}", tap.server, open.join(", "))
@@ -297,7 +326,7 @@ impl Oracle {
     }
 }
 
-/// Invariant 3, between two inputs.
+/// Checks that the term, the vote, the commit index and the applied index have not gone back (invariant 3).
 fn check_monotonic(id: NodeId, before: &NodeView, now: &NodeView) -> Result<(), Failure> {
     let is_other_vote = before.voted_for.is_some() && before.voted_for != now.voted_for;
     let rules = [
@@ -310,6 +339,7 @@ fn check_monotonic(id: NodeId, before: &NodeView, now: &NodeView) -> Result<(), 
         .map_or(Ok(()), |(rule, _)| Err(Failure::new(rule, format!("server {id} changed from {before:?} to {now:?}"))))
 }
 
+/// Describes a server's durable entry at `index`, or the range of its durable log if it has no such entry.
 fn describe_disk(tap: &Tap, index: LogIndex) -> String {
     let log = &tap.durable.log;
     let held = log

@@ -1,7 +1,8 @@
 //! Invariant 20: a submitted command applies at most once, as its outcome says, and in the order of the calls.
 //!
-//! The simulator appends a unique tag to each command that it submits, and the [`WatchedMachine`](super::WatchedMachine)
-//! removes it. So this check depends neither on batch numbers nor on the sessions of the application.
+//! The simulator appends a unique tag to each command that it submits, and the
+//! [`WatchedMachine`](super::WatchedMachine) removes it. So this check depends neither on batch numbers nor on the
+//! sessions of the application.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,19 +25,21 @@ pub(crate) struct Submissions {
 /// A server and its boot id.
 type ProcessId = (NodeId, u64);
 
+/// One submitted command, and what has happened to it.
 #[derive(Debug)]
 struct Submission {
     process: ProcessId,
-    /// The time on the fastest clock (`times.rs`).
+    /// The time of the submission on the fastest clock (`times.rs`).
     submitted: Duration,
-    /// The term of a fenced command.
+    /// The only term in which the command may apply, if it is *fenced*.
     fence: Option<Term>,
+    /// Where the command was first applied: the entry, and the number of the command in it.
     applied_at: Option<(LogIndex, u32)>,
     is_refused: bool,
 }
 
 impl Submissions {
-    /// Returns the tag, and the command with it.
+    /// Records a submission. Returns its tag, and the command with the tag appended.
     pub(crate) fn submit(
         &mut self,
         process: ProcessId,
@@ -49,11 +52,13 @@ impl Submissions {
         (tag, [command, &(tag as u64).to_le_bytes(), TAG_MARK].concat())
     }
 
+    /// Returns the time of a submission on the fastest clock.
     pub(crate) fn submitted(&self, tag: usize) -> Option<Duration> {
         self.commands.get(tag).map(|command| command.submitted)
     }
 
-    /// Call this for each command that any server applies. The first calls for all commands are in the order of the log.
+    /// Checks and records a command that any server applies. The first calls for all commands must be in the order of
+    /// the log.
     pub(crate) fn applied(&mut self, tag: usize, at: &Position) -> Result<(), Failure> {
         let Some(command) = self.commands.get_mut(tag) else { return Ok(()) };
         let server = command.process.0;
@@ -61,14 +66,18 @@ impl Submissions {
         let fails = |what: &str| format!("command {tag}, submitted to server {server}, is applied at {index}, {what}");
         check(!command.is_refused, RULE, || fails("although it was refused"))?;
         check(command.fence.is_none_or(|term| term == at.term), "fencing", || fails("after the end of its term"))?;
+        // Other servers and replays apply the command again, which is correct at the same position.
         if let Some(first) = command.applied_at {
             return check(first == (index, at.number), RULE, || fails(&format!("and at {}", first.0)));
         }
         command.applied_at = Some((index, at.number));
+        // Tags ascend in the order of the submissions.
         let previous = self.last_applied.insert(command.process, tag);
         check(previous.is_none_or(|previous| previous < tag), RULE, || fails("after one that was submitted later"))
     }
 
+    /// Checks that the outcome agrees with whether and where the command was applied. Records a refusal, after which
+    /// the command must never apply.
     pub(crate) fn replied(&mut self, tag: usize, outcome: &Outcome) -> Result<(), Failure> {
         let Some(command) = self.commands.get_mut(tag) else { return Ok(()) };
         command.is_refused = matches!(outcome, Outcome::Refused(_));
@@ -77,6 +86,7 @@ impl Submissions {
             Outcome::ReplyLost => command.applied_at.is_some(),
             Outcome::Refused(_) => command.applied_at.is_none(),
             Outcome::Unknown => true,
+            // These are outcomes of reads and cluster requests, never of commands.
             Outcome::Readable { .. } | Outcome::Done | Outcome::Blocked(_) => false,
         };
         let server = command.process.0;
@@ -86,7 +96,7 @@ impl Submissions {
         })
     }
 
-    /// A new lineage begins. Its entries after `snapshot` may differ from those that were applied.
+    /// Forgets the applications after `snapshot` when a new lineage begins, because its entries there may differ.
     pub(crate) fn recovered(&mut self, snapshot: LogIndex) {
         self.last_applied.clear();
         for command in &mut self.commands {
@@ -95,13 +105,15 @@ impl Submissions {
     }
 }
 
-/// The application's command, and its tag if it has one. Zeros after the tag only make the command larger.
+/// Returns the application's command, and its tag if it has one. A tagged command consists of the command, the tag as 8
+/// bytes, [`TAG_MARK`], and any number of zeros as padding.
 pub(crate) fn split_tag(tagged: &[u8]) -> (&[u8], Option<usize>) {
     let unpadded = tagged.iter().rposition(|byte| *byte != 0).and_then(|last| tagged.get(..=last));
     let split = unpadded.and_then(|bytes| bytes.strip_suffix(TAG_MARK)).and_then(<[u8]>::split_last_chunk);
     split.map_or((tagged, None), |(command, tag)| (command, usize::try_from(u64::from_le_bytes(*tag)).ok()))
 }
 
+/// The suffix that identifies a tagged command. Its last byte is not zero, so that it differs from the padding.
 const TAG_MARK: &[u8] = b"\xfftag";
 
 const RULE: &str = "writes apply once and in order";
@@ -129,6 +141,7 @@ mod tests {
 
     #[test]
     fn a_second_or_late_application_is_found() {
+        // In this order: a replay, the next command, a second application, and a command that was overtaken.
         let passes =
             [(1, 5), (2, 6), (1, 6), (0, 6)].map(|(tag, index)| submissions().applied(tag, &at(index)).is_ok());
         assert_eq!(passes, [true, true, false, false]);

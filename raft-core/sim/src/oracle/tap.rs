@@ -1,8 +1,8 @@
-//! Follows the storage of one server. Each write must fit the writes before it; messages and applied entries may rely
-//! only on what is durable at that moment.
+//! A *tap* follows the storage of one server. Each write must fit the writes before it; messages and applied entries
+//! may rely only on what is durable at that moment.
 //!
-//! The tap keeps two models of the storage: `live` has every write that has begun, and `durable` has those that survive a
-//! crash. The `check_…` methods for writes also record their effects.
+//! The tap keeps two models of the storage: `live` has every write that has begun, and `durable` has those that survive
+//! a crash. The `check_…` methods for writes also record their effects.
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -21,57 +21,71 @@ use super::transfers::Transfers;
 use super::{AppliedBatch, AppliedCommand, hash};
 use crate::report::Failure;
 
+/// The model of one server's storage, and the reports of its wrappers (`watched.rs`).
+///
 /// Invariants: `live` equals `durable` with all `pending` writes applied. `configurations` are those of `live` from the
 /// latest committed one on, in ascending order.
 #[derive(Debug)]
 pub(super) struct Tap {
     pub(super) server: NodeId,
+    /// Whether equal replies may have different bytes.
     is_typed: bool,
     pub(super) live: ShadowState,
     pub(super) durable: ShadowState,
+    /// The writes that have begun, and that the storage has not reported as durable, oldest first.
     pending: VecDeque<(WriteId, ShadowWrite)>,
     pub(super) configurations: VecDeque<(LogIndex, Rc<Configuration>)>,
     /// Configurations at these indexes were forced by the operator, and need not overlap with the previous one.
     pub(super) recoveries: Vec<LogIndex>,
     /// The snapshot whose chunks are being written.
     receiving: Option<Box<SnapshotMeta>>,
+    /// The commit index of the server after its previous input.
     pub(super) commit: LogIndex,
     /// Size of the largest append so far, in bytes.
     pub(super) largest_append: usize,
     pub(super) changes: StepChanges,
+    /// The applied commands that the simulator has not taken yet.
     pub(super) applied: Vec<AppliedCommand>,
+    /// The applied batches that the simulator has not taken yet.
     pub(super) batches: Vec<AppliedBatch>,
     /// The entry that is being applied, and a hash of its commands and replies so far.
     applying: Option<(LogIndex, u64)>,
-    /// The first violation. Checks inside calls of the storage or transport cannot return it, so the oracle collects it here.
+    /// The first violation. Checks inside calls of the storage or transport cannot return it, so the oracle collects it
+    /// here.
     pub(super) failure: Option<Failure>,
     pub(super) state: OwnState,
     pub(super) transfers: Transfers,
-    /// Whether the disk was full at the end of the previous step.
+    /// Whether the disk was full after the last input that changed the server.
     pub(super) was_full: bool,
 }
 
 /// The effects of the last input to the server, such as a message or a tick, for the checks that compare servers.
 #[derive(Debug, Default)]
 pub(super) struct StepChanges {
+    /// Whether the server has started, a write has begun or become durable, or a command was applied.
     pub(super) any: bool,
     /// The lowest index that was appended.
     pub(super) appended: Option<LogIndex>,
     /// The lowest index that was removed.
     pub(super) removed: Option<LogIndex>,
+    /// The votes that have become durable: the term and the candidate.
     pub(super) votes: Vec<(Term, NodeId)>,
+    /// The installed snapshots: the index and mark of the last covered entry, and the state digest.
     pub(super) snapshots: Vec<(LogIndex, EntryMark, Option<Digest>)>,
     /// Applied entries, each with a hash of its commands and replies.
     pub(super) executed: Vec<(LogIndex, u64)>,
-    /// Samples of this server's state: the number of a group of [`STRIDE`] entries, and the digest before its first command.
+    /// Samples of this server's state: the number of a checkpoint (see [`STRIDE`]), and the state digest there.
     pub(super) states: Vec<(u64, Digest)>,
-    /// Digests of the state that a majority agreed on, as far as the log records them.
+    /// The digest entries that were appended.
     pub(super) majority_states: Vec<MajorityState>,
 }
 
+/// The number of entries between two *checkpoints*, at which the oracle compares states. Checkpoint N is before the
+/// first command from entry `N * STRIDE` on. A smaller value finds a difference sooner, but computes more digests.
 pub(super) const STRIDE: u64 = 64;
 
 impl StepChanges {
+    /// Removes all changes, and keeps the allocations.
     pub(super) fn clear(&mut self) {
         self.any = false;
         self.appended = None;
@@ -108,7 +122,7 @@ impl Tap {
         }
     }
 
-    /// `what` continues a sentence that begins with the server.
+    /// Records a violation, unless there is an earlier one. `what` continues a sentence that begins with the server.
     fn fail(&mut self, rule: &'static str, what: impl Display) {
         self.failure.get_or_insert_with(|| Failure::new(rule, format!("server {} {what}", self.server)));
     }
@@ -127,6 +141,7 @@ impl Tap {
         self.receiving = None;
         self.live = self.durable.clone();
         self.commit = self.live.log.snapshot;
+        // The whole log and the vote count as new, so that they are compared with those of the other servers.
         self.changes = StepChanges { any: true, appended: Some(self.live.log.base().next()), ..StepChanges::default() };
         self.changes.votes.extend(vote(&self.live.hard_state));
         self.applying = None;
@@ -138,6 +153,8 @@ impl Tap {
         Ok(())
     }
 
+    /// Updates `durable` and `configurations` to what the storage contains after a start. Returns a violation if no
+    /// prefix of the pending writes explains that content.
     fn reconcile(&mut self, storage: &impl Storage, is_known: bool) -> Result<Option<Failure>, StorageError> {
         let meta = storage.snapshot_meta()?;
         let held = storage.configurations()?.into_iter().map(|(index, held)| (index, Rc::new(held)));
@@ -154,6 +171,7 @@ impl Tap {
             return Ok(Some(Failure::new("durable term and vote", what)));
         }
         let durable = self.durable.to_string();
+        // Any prefix of the pending writes may have survived the crash, so try each, shortest first.
         while !self.durable.is_held_by(storage)? {
             let Some((_, op)) = self.pending.pop_front() else {
                 let found = ShadowState::read(storage)?;
@@ -164,6 +182,8 @@ impl Tap {
         Ok(None)
     }
 
+    /// Describes a storage that has lost data. `durable` describes the model without the pending writes, which
+    /// `self.durable` includes by now.
     fn lost(&self, durable: &str, found: &ShadowState) -> Failure {
         let what = format!(
             "server {} had at least {durable} on disk, and at most {}; it starts with {found}",
@@ -174,8 +194,7 @@ impl Tap {
 }
 
 impl Tap {
-    /// If the disk has been full since the previous input, the write must not contain commands (fault D6 of
-    /// docs/FAULTS.md).
+    /// Checks a write that begins, and applies it to `live`.
     pub(super) fn begin_write(&mut self, write: &Write, has_free_space: bool) {
         let op = match &write.op {
             WriteOp::HardState(hard_state) => self.check_hard_state(*hard_state),
@@ -193,6 +212,8 @@ impl Tap {
             WriteOp::InstallSnapshot { index, keep_from } => self.check_install(*index, *keep_from),
             WriteOp::Append { entries, digests } => {
                 let is_command = |entry: &Entry| matches!(entry.payload, Payload::Command(_));
+                // A full disk must get no commands (fault D6 of docs/FAULTS.md). If it has only just become full, the
+                // node may have accepted them before.
                 if self.was_full && !has_free_space && entries.iter().any(is_command) {
                     self.fail("no commands on a full disk", "appends commands");
                 }
@@ -205,6 +226,7 @@ impl Tap {
         self.changes.any = true;
     }
 
+    /// Checks that neither the term nor the vote goes back (invariants 2 and 3).
     fn check_hard_state(&mut self, next: HardState) -> ShadowWrite {
         let before = self.live.hard_state;
         if goes_back(before, next) {
@@ -213,12 +235,14 @@ impl Tap {
         ShadowWrite::HardState(next)
     }
 
+    /// Checks that no committed entry is removed (invariant 9).
     fn check_truncate(&mut self, from: LogIndex) -> ShadowWrite {
         if from <= self.commit {
             let what = format!("removes entries from {from} on, but {} is committed", self.commit);
             self.fail("committed entries stay", what);
         }
         self.note_removed(from);
+        // The removed entries take their configurations with them. The first one is committed, and stays.
         while self.configurations.len() > 1 && self.configurations.back().is_some_and(|(index, _)| *index >= from) {
             self.configurations.pop_back();
         }
@@ -229,6 +253,8 @@ impl Tap {
         self.changes.removed = Some(self.changes.removed.map_or(from, |lowest| lowest.min(from)));
     }
 
+    /// Checks that the server has written chunks of this snapshot, and that it keeps its log only if that matches the
+    /// snapshot. If `keep_from` is `None`, the snapshot replaces the whole log.
     fn check_install(&mut self, index: LogIndex, keep_from: Option<LogIndex>) -> ShadowWrite {
         let received = self.receiving.take().filter(|meta| meta.last_included_index == index);
         let Some(meta) = received else {
@@ -248,6 +274,7 @@ impl Tap {
         ShadowWrite::Install { index, mark, keep_from }
     }
 
+    /// Checks that the entries begin at the end of the log, and checks the configurations among them.
     fn check_append(&mut self, entries: &[Entry]) {
         let last = self.live.log.last();
         let Some(first) = entries.first() else { return };
@@ -266,6 +293,7 @@ impl Tap {
         self.largest_append = self.largest_append.max(bytes);
     }
 
+    /// Checks that an appended configuration may follow the previous one (invariant 10).
     fn check_configuration(&mut self, index: LogIndex, bytes: &[u8]) {
         let Some(next) = Configuration::from_bytes(bytes) else {
             self.fail("configurations", format!("appends an invalid configuration at {index}"));
@@ -282,6 +310,7 @@ impl Tap {
         self.configurations.push_back((index, Rc::new(next)));
     }
 
+    /// Records that all writes up to and including `write` are durable.
     pub(super) fn complete_writes(&mut self, write: WriteId) {
         while let Some((_, op)) = self.pending.pop_front_if(|(id, _)| *id <= write) {
             self.durable.apply(&op);
@@ -292,6 +321,7 @@ impl Tap {
         }
     }
 
+    /// Drops the configurations before the latest committed one.
     pub(super) fn forget_configurations(&mut self) {
         while self.configurations.get(1).is_some_and(|(index, _)| *index <= self.commit) {
             self.configurations.pop_front();
@@ -301,6 +331,7 @@ impl Tap {
 
 // Actions and messages: they must promise only what is durable.
 impl Tap {
+    /// Checks the actions of one step of the node (invariants 16 and 24).
     pub(super) fn check_actions(&mut self, actions: &[Action]) {
         for action in actions {
             if let Err(what) = self.transfers.check(action) {
@@ -318,6 +349,7 @@ impl Tap {
         }
     }
 
+    /// Checks that the term, the vote and the acknowledgement in a message are durable (invariant 16).
     pub(super) fn check_message(&mut self, message: &Message) {
         let Message { to, term, body, .. } = message;
         let HardState { current_term, voted_for, .. } = self.durable.hard_state;
@@ -325,8 +357,9 @@ impl Tap {
             let what = format!("sends to {to} in term {term}; only term {current_term} is durable");
             self.fail("nothing is sent too early", what);
         }
-        let promised = match body {
+        let promised_vote = match body {
             Body::RequestVoteResponse(response) if response.vote_granted => Some(*to),
+            // A candidate votes for itself.
             Body::RequestVote(_) => Some(self.server),
             Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }) => {
                 if let Err(what) = self.check_durable(*match_index) {
@@ -337,19 +370,22 @@ impl Tap {
             }
             _ => None,
         };
-        if promised.is_some() && current_term == *term && voted_for != promised {
+        // If a later term is durable, the disk no longer has this vote, and the server cannot vote in this term again.
+        if promised_vote.is_some() && current_term == *term && voted_for != promised_vote {
             let durable = voted_for.map_or_else(|| String::from("none"), |candidate| format!("one for {candidate}"));
             let what = format!("sends its vote to {to} in term {term}; the durable vote is {durable}");
             self.fail("a vote is durable", what);
         }
     }
 
+    /// Checks that the entry at `index` is durable. The error describes what the disk has instead.
     pub(super) fn check_durable(&self, index: LogIndex) -> Result<(), String> {
         let durable = &self.durable.log;
         let live = &self.live.log;
         if index > durable.last() {
             return Err(format!("only {} is durable", durable.last()));
         }
+        // The disk may still have an older entry at this index, which a pending write replaces.
         match live.get(index).zip(durable.get(index)) {
             Some((live, durable)) if !live.agrees(durable) => {
                 Err(format!("the log has {live}, the disk has {durable}"))
@@ -360,6 +396,7 @@ impl Tap {
 }
 
 impl Tap {
+    /// Records an applied command, and adds it and its reply to the hash of its entry.
     pub(super) fn record_applied(&mut self, applied: AppliedCommand) {
         let index = applied.position.index;
         let before = match self.applying {
@@ -376,16 +413,20 @@ impl Tap {
         self.changes.any = true;
     }
 
-    /// A database has failed at this entry, so the server may have applied only some of its commands.
+    /// Discards the hash of an entry at which a database has failed: the server may have applied only some of its
+    /// commands.
     pub(super) fn abort_entry(&mut self, index: LogIndex) {
         self.applying.take_if(|(at, _)| *at == index);
     }
 
+    /// Moves the hash of the current entry to `changes`, for the comparison with other servers.
     pub(super) fn finish_entry(&mut self) {
         self.changes.executed.extend(self.applying.take());
     }
 }
 
+/// Continues the hash `seed` with the reply of a typed state machine. Equal values may encode their elements in
+/// different orders, which [`reply_hash`] ignores. A reply without a session header is hashed as bytes.
 fn hash_typed_reply(seed: u64, reply: &[u8]) -> u64 {
     let mut value = reply;
     let Ok(head) = codec::decode_next::<SessionReply<()>>(&mut value) else { return hash(seed, reply) };
@@ -398,6 +439,7 @@ fn goes_back(before: HardState, after: HardState) -> bool {
     after.current_term < before.current_term || (after.current_term == before.current_term && is_other_vote)
 }
 
+/// Returns the term and the candidate, if the server has voted.
 fn vote(hard_state: &HardState) -> Option<(Term, NodeId)> {
     hard_state.voted_for.map(|candidate| (hard_state.current_term, candidate))
 }
@@ -405,17 +447,18 @@ fn vote(hard_state: &HardState) -> Option<(Term, NodeId)> {
 /// Checks that every quorum of one configuration overlaps with every quorum of the next, and that no voter changes its
 /// disk. The first configuration is exempt from the second rule: servers may start with different incarnations in it.
 fn check_transition(before: &Configuration, next: &Configuration, is_genesis: bool) -> Result<(), &'static str> {
-    let shares = match (before.is_joint(), next.is_joint()) {
+    // The voters change only through a joint configuration: from old, to old and new, to new (§6).
+    let quorums_overlap = match (before.is_joint(), next.is_joint()) {
         (false, true) => before.voters() == next.voters_outgoing(),
         (false, false) | (true, false) => before.voters() == next.voters(),
         (true, true) => false,
     };
     let members = || next.voters().iter().chain(next.voters_outgoing()).chain(next.learners());
     let votes = |id| before.is_voter(id) || next.is_voter(id);
-    let keeps = |id| !votes(id) || before.incarnation(id).matches(next.incarnation(id));
-    if !shares {
+    let keeps_disk = |id| !votes(id) || before.incarnation(id).matches(next.incarnation(id));
+    if !quorums_overlap {
         Err("quorums may be disjoint")
-    } else if !is_genesis && !members().all(|id| keeps(*id)) {
+    } else if !is_genesis && !members().all(|id| keeps_disk(*id)) {
         Err("a voter changes its disk")
     } else {
         Ok(())

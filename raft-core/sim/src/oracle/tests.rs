@@ -1,4 +1,5 @@
-//! The oracle with small groups of real servers.
+//! Tests of the oracle, with small groups of real servers (`tests/group.rs`). Those in this file show that it accepts
+//! correct servers; those in `tests/wrong.rs` show that it reports violations.
 
 mod group;
 mod wrong;
@@ -6,7 +7,7 @@ mod wrong;
 use raft_core::storage::Incarnation;
 use rand::RngExt;
 
-use group::TestGroup;
+use group::{JOINING_INCARNATION_MIN, TestGroup};
 
 #[test]
 fn correct_servers_are_accepted() {
@@ -30,9 +31,10 @@ fn a_server_that_lost_its_disk_is_accepted() {
                 group.random_step();
             }
             group.heal();
-            let lost = 1 + group.rng.random_range(0..5);
-            group.wipe(lost, Incarnation(u64::from(1000 * (round + 1) + lost)));
+            let lost = 1 + group.rng.random_range(0..5_u32);
+            group.wipe(lost, Incarnation(JOINING_INCARNATION_MIN * u64::from(round + 1) + u64::from(lost)));
             group.settle();
+            // A server with a new disk gets its vote back only by being removed and added again.
             group.set_voters((1..=5).filter(|id| *id != lost), false);
             group.set_voters(1..=5, true);
         }

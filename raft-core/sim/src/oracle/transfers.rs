@@ -1,7 +1,8 @@
-//! Invariant 24: log compaction does not restart the transfer of a snapshot that makes progress (fault S14).
+//! Invariant 24: log compaction does not restart the transfer of a snapshot that makes progress (fault S14 of
+//! docs/FAULTS.md).
 //!
-//! A check of the follower's progress would rarely notice this. The interval between snapshots grows with the state, so the second
-//! transfer usually ends in time.
+//! A check of the follower's progress would rarely notice this. The interval between snapshots grows with the state, so
+//! the second transfer usually ends in time.
 
 use std::collections::BTreeMap;
 
@@ -17,25 +18,32 @@ use super::Oracle;
 pub(super) struct Transfers {
     /// The followers that have accepted a chunk, and have not been sent the last one.
     open: BTreeMap<NodeId, Transfer>,
+    /// The last entry that this process has applied or restored.
     applied: LogIndex,
-    /// A snapshot that the operator has requested does not wait for transfers.
+    /// Whether the operator has requested a snapshot, which does not wait for transfers. The process is then exempt
+    /// until it restarts.
     was_snapshot_requested: bool,
     /// Whether the current event is the response to a chunk. A chunk that follows a timeout shows no progress.
     is_after_response: bool,
 }
 
+/// The transfer of a snapshot to one follower.
 #[derive(Clone, Copy, Debug)]
 struct Transfer {
+    /// The last entry that the snapshot covers.
     snapshot: LogIndex,
+    /// The offset of the last chunk that a response has caused, in bytes.
     offset: u64,
-    /// The leader's last applied entry at the first progress. A snapshot of a later entry has begun during the transfer.
+    /// The leader's last applied entry at the first progress. A snapshot of a later entry has begun during the
+    /// transfer.
     applied_at_start: LogIndex,
     /// Ticks since a response has caused a chunk.
     idle_ticks: u32,
 }
 
 impl Oracle {
-    /// Call this before [`Replica::create_snapshot`](raft_core::Replica::create_snapshot).
+    /// Exempts the process of a server from invariant 24. Call this before
+    /// [`Replica::create_snapshot`](raft_core::Replica::create_snapshot).
     pub(crate) fn snapshot_requested(&mut self, id: NodeId) {
         if let Some(server) = self.servers.get(&id) {
             server.tap.borrow_mut().transfers.was_snapshot_requested = true;
@@ -44,6 +52,7 @@ impl Oracle {
 }
 
 impl Transfers {
+    /// Records the event that the node is about to handle.
     pub(super) fn observe(&mut self, event: &Event) {
         self.is_after_response =
             matches!(event, Event::Message(message) if matches!(message.body, Body::InstallSnapshotResponse(..)));
@@ -54,11 +63,12 @@ impl Transfers {
         }
     }
 
-    /// The error continues a sentence that begins with the server.
+    /// Checks and records an action of the node. The error continues a sentence that begins with the server.
     pub(super) fn check(&mut self, action: &Action) -> Result<(), String> {
         match action {
             Action::Send(message) => match &message.body {
                 Body::InstallSnapshot(chunk) => return self.check_chunk(message.to, chunk),
+                // The leader replicates from its log again, so the transfer has ended.
                 Body::AppendEntries(_) => {
                     self.open.remove(&message.to);
                 }
@@ -75,6 +85,7 @@ impl Transfers {
         Ok(())
     }
 
+    /// Checks that the chunk does not replace an active transfer by that of a snapshot that has begun during it.
     fn check_chunk(&mut self, to: NodeId, chunk: &SnapshotChunk) -> Result<(), String> {
         let snapshot = chunk.meta.last_included_index;
         let previous = self.open.remove(&to);
@@ -88,6 +99,7 @@ impl Transfers {
                 "sends snapshot {snapshot} to {to}, while snapshot {old} makes progress at offset {offset}"
             ));
         }
+        // The first chunk shows no progress yet, and the last one ends the transfer.
         if chunk.offset > 0 && !chunk.done {
             let applied_at_start = active.map_or(self.applied, |open| open.applied_at_start);
             let advanced = Transfer { snapshot, offset: chunk.offset, applied_at_start, idle_ticks: 0 };
@@ -98,5 +110,6 @@ impl Transfers {
     }
 }
 
-/// A leader waits for 16 election timeouts, each of at least two ticks.
+/// The ticks without progress after which a leader may abandon a transfer. A leader waits for at least 16 election
+/// timeouts, each of at least two ticks.
 const IDLE_TICKS_MAX: u32 = 32;

@@ -1,3 +1,6 @@
+//! A group of real replicas under an oracle, without the simulator's event loop. There is no clock: a test gives each
+//! tick, message and sync to a server itself, so it can forge an input at an exact point.
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -16,12 +19,18 @@ use crate::report::Failure;
 use crate::storage::{SimStorage, SimulatedDisk};
 use crate::time::{Rng, chance, rng};
 
+/// A server whose disk has at least this incarnation joins the cluster, and does not start as an initial member.
+pub(super) const JOINING_INCARNATION_MIN: u64 = 1000;
+
 pub(super) type TestReplica = Replica<WatchedStorage<SimStorage>, Vec<Message>, WatchedMachine<SumMachine>>;
 
+/// A state machine whose state is a checksum of its commands. It can make one deliberate mistake.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SumMachine {
     pub(super) sum: u64,
+    /// The first command at or after this index corrupts the sum.
     pub(super) wrong_from: Option<u64>,
+    /// Whether all replies are empty, so that a mistake shows only in the state.
     pub(super) silent: bool,
 }
 
@@ -29,7 +38,8 @@ impl StateMachine for SumMachine {
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
         self.sum = self.sum.wrapping_mul(31).wrapping_add(u64::from(command[0]));
         let reply = Bytes::from(self.sum.to_string());
-        if self.wrong_from.take_if(|from| *from <= at.index.0).is_some() {
+        if self.wrong_from.is_some_and(|from| from <= at.index.0) {
+            self.wrong_from = None;
             self.sum += 1;
             return if self.silent { Bytes::new() } else { Bytes::from_static(b"wrong") };
         }
@@ -54,21 +64,29 @@ impl StateMachine for SumMachine {
     }
 }
 
+/// The servers, their disks and their network. Server ids begin at 1.
 pub(super) struct TestGroup {
     pub(super) oracle: Oracle,
+    /// The running servers.
     pub(super) servers: BTreeMap<u32, TestReplica>,
+    /// The disks of the crashed servers.
     pub(super) disks: BTreeMap<u32, SimStorage>,
     pub(super) incarnations: BTreeMap<u32, Incarnation>,
+    /// The state machine that each start of a server copies.
     pub(super) machine: SumMachine,
     pub(super) state_digest_every: Option<u64>,
+    /// The messages in flight, in no particular order.
     pub(super) network: Vec<Message>,
     pub(super) rng: Rng,
     initial_members: Configuration,
+    /// The number of servers, including those that are not members.
     all: u32,
+    /// The number of starts so far, which gives each process its seed and boot id.
     starts: u64,
     requests: u64,
 }
 
+/// Returns small limits, so that a short test has snapshots of several chunks, and comparisons of states.
 pub(super) fn limits() -> ServerLimits {
     ServerLimits {
         max_append_bytes: 256,
@@ -88,6 +106,7 @@ pub(super) fn limits() -> ServerLimits {
 }
 
 impl TestGroup {
+    /// Starts `voters` initial members, and `others` servers that can be added later.
     pub(super) fn new(seed: u64, voters: u32, others: u32) -> Self {
         let mut group = Self {
             oracle: Oracle::new(&limits()),
@@ -116,13 +135,15 @@ impl TestGroup {
         self.try_start(id).unwrap();
     }
 
+    /// Starts a server on its disk, or on an empty one. Returns the violation that the oracle finds at the start.
     pub(super) fn try_start(&mut self, id: u32) -> Result<(), Failure> {
         self.starts += 1;
         let disk = self.disks.remove(&id).unwrap_or_else(|| SimStorage::new(format!("disk {id}")));
         let log = disk.open(self.initial_members.clone(), self.incarnations[&id]).unwrap();
         let limits = ServerLimits { state_digest_every: self.state_digest_every, ..limits() };
         let config = Config {
-            is_initial_member: self.incarnations[&id].0 < 1000 && self.initial_members.is_member(NodeId(id)),
+            is_initial_member: self.incarnations[&id].0 < JOINING_INCARNATION_MIN
+                && self.initial_members.is_member(NodeId(id)),
             election_timeout_ticks: 10,
             heartbeat_ticks: 2,
             seed: self.starts,
@@ -138,6 +159,7 @@ impl TestGroup {
         Ok(())
     }
 
+    /// Crashes a server. The first `unsynced` of its unsynced writes survive.
     pub(super) fn crash(&mut self, id: u32, unsynced: usize) {
         if let Some(mut server) = self.servers.remove(&id) {
             let disk = server.storage_mut().inner().clone();
@@ -147,6 +169,7 @@ impl TestGroup {
         }
     }
 
+    /// Restarts a server with an empty disk.
     pub(super) fn wipe(&mut self, id: u32, incarnation: Incarnation) {
         self.crash(id, 0);
         self.disks.remove(&id);
@@ -155,7 +178,7 @@ impl TestGroup {
         self.start(id);
     }
 
-    /// Panics if the oracle reports a failure.
+    /// Gives an input to a server if it runs, and passes its outputs to the oracle. Panics at a violation.
     pub(super) fn input(&mut self, id: u32, give: impl FnOnce(&mut TestReplica)) {
         let Some(server) = self.servers.get_mut(&id) else { return };
         let fail = |failure: Failure| panic!("{failure}");
@@ -173,6 +196,7 @@ impl TestGroup {
         }
     }
 
+    /// Makes the writes of a server durable.
     pub(super) fn sync(&mut self, id: u32) {
         self.input(id, |server| {
             let disk = server.storage_mut().inner();
@@ -181,6 +205,7 @@ impl TestGroup {
         });
     }
 
+    /// Delivers the message at this position of `network`.
     pub(super) fn deliver(&mut self, at: usize) {
         let message = self.network.swap_remove(at);
         self.input(message.to.0, |server| server.receive(message));
@@ -193,6 +218,7 @@ impl TestGroup {
         self.input(id, |server| server.submit(request, &command));
     }
 
+    /// Returns the leader with the highest term.
     pub(super) fn leader(&self) -> Option<u32> {
         let leading = self.servers.iter().filter(|(_, server)| server.node().role() == RoleName::Leader);
         leading.max_by_key(|(_, server)| server.node().current_term()).map(|(id, _)| *id)
@@ -204,6 +230,7 @@ impl TestGroup {
         self.settle();
     }
 
+    /// Asks the leader, if there is one, for a membership change, and does not wait for the reply.
     fn change(&mut self, change: MembershipChange) {
         if let Some(id) = self.leader() {
             self.input(id, |server| {
@@ -214,6 +241,7 @@ impl TestGroup {
         }
     }
 
+    /// Causes one random input or fault. The ranges and chances are in thousandths.
     pub(super) fn random_step(&mut self) {
         let id = self.rng.random_range(1..=self.all);
         match self.rng.random_range(0..1_000) {
@@ -223,6 +251,7 @@ impl TestGroup {
                     return;
                 }
                 let at = self.rng.random_range(0..self.network.len());
+                // The network duplicates some messages, and loses some.
                 if chance(&mut self.rng, 100) {
                     self.network.push(self.network[at].clone());
                 }
@@ -254,17 +283,20 @@ impl TestGroup {
 
     fn change_at_random(&mut self) {
         let mut voters: Vec<NodeId> = (1..=self.all).filter(|_| chance(&mut self.rng, 700)).map(NodeId).collect();
+        // A configuration needs at least one voter.
         voters.push(NodeId(1));
         let learners = (1..=self.all).filter(|_| chance(&mut self.rng, 300)).map(NodeId).collect();
         let catch_up = chance(&mut self.rng, 500);
         self.change(MembershipChange { voters, learners, catch_up, addresses: Vec::new() });
     }
 
+    /// Runs the group without faults for 40 election timeouts, with a few commands.
     pub(super) fn settle(&mut self) {
         for round in 0..400 {
             for id in 1..=self.all {
                 self.input(id, TestReplica::tick);
                 self.sync(id);
+                // The last rounds have no commands, so that the servers end idle.
                 if round % 40 == 0 && round < 300 {
                     self.submit(id);
                 }
@@ -276,6 +308,7 @@ impl TestGroup {
         }
     }
 
+    /// Starts all servers, makes them voters, and asserts that they become equal and idle.
     pub(super) fn heal(&mut self) {
         self.network.clear();
         self.start_all();
@@ -285,6 +318,7 @@ impl TestGroup {
         assert!(self.oracle.committed() > LogIndex(0));
     }
 
+    /// Runs the oracle's checks for the end of a run.
     pub(super) fn settled(&mut self) -> Result<(), Failure> {
         let ids: Vec<NodeId> = self.servers.keys().map(|id| NodeId(*id)).collect();
         self.oracle.settled(ids.iter().zip(self.servers.values()))

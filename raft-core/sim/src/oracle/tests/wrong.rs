@@ -1,4 +1,6 @@
-//! For each invariant, a violation that the oracle must report.
+//! Violations that the oracle must report. The servers are correct, so the tests forge writes, messages and responses,
+//! or tamper with a disk or the oracle. The prefix of a test, such as `i7`, is the number of its invariant in
+//! `oracle.rs`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -16,6 +18,7 @@ use super::group::{TestGroup, TestReplica};
 use crate::oracle::past::ClusterPast;
 use crate::oracle::shadow::EntryMark;
 
+/// Returns an idle group of three voters, its leader, and one follower.
 fn settled() -> (TestGroup, u32, u32) {
     let mut group = TestGroup::new(1, 3, 0);
     group.settle();
@@ -23,9 +26,16 @@ fn settled() -> (TestGroup, u32, u32) {
     (group, leader, 1 + leader % 3)
 }
 
+/// Returns the remaining one of the servers 1, 2 and 3.
+fn other_follower(leader: u32, follower: u32) -> u32 {
+    1 + 2 + 3 - leader - follower
+}
+
+/// Runs `act`, which must panic with a violation, and returns the name of the rule.
 fn broken_rule(act: impl FnOnce()) -> String {
     let panic = catch_unwind(AssertUnwindSafe(act)).expect_err("no violation was reported");
     let message = panic.downcast_ref::<String>().cloned().unwrap_or_default();
+    // The message has the form "time: rule: details".
     message.split(": ").nth(1).unwrap_or(&message).to_owned()
 }
 
@@ -33,19 +43,23 @@ fn term(group: &TestGroup, id: u32) -> Term {
     group.servers[&id].node().current_term()
 }
 
+/// Writes to the storage of a server, bypassing its node, and returns the rule that this breaks.
 fn forge(group: &mut TestGroup, id: u32, op: WriteOp) -> String {
     broken_rule(|| {
         group.input(id, |server| {
+            // The id is above all that the node has used. The tap sees the write even if the storage refuses it.
             let _ = server.storage_mut().write(Write { id: WriteId(1 << 40), op });
         });
     })
 }
 
+/// Returns an entry that continues the log of a server in its current term.
 fn entry(group: &TestGroup, id: u32, payload: Payload) -> Entry {
     let index = group.servers[&id].node().storage().last_index().next();
     Entry { index, term: term(group, id), payload }
 }
 
+/// Reports a forged message as sent, and returns the rule that it breaks.
 fn rule_broken_by(group: &mut TestGroup, from: u32, to: u32, term: Term, body: Body) -> &'static str {
     let message = Message::new(NodeId(from), NodeId(to), term, body);
     group.oracle.sent(&message).expect_err("no violation was reported").rule
@@ -64,10 +78,11 @@ fn i2_a_second_vote_and_a_vote_that_is_not_durable() {
     let (mut group, leader, follower) = settled();
     let now = term(&group, follower);
     let grant = || Body::RequestVoteResponse(RequestVoteResponse { vote_granted: true });
-    let other = 6 - leader - follower;
+    let other = other_follower(leader, follower);
     assert_eq!(rule_broken_by(&mut group, follower, other, now, grant()), "a vote is durable");
     assert_eq!(rule_broken_by(&mut group, follower, other, now.next(), grant()), "nothing is sent too early");
     let mut past = ClusterPast::default();
+    // A second vote in a term is allowed only with another disk.
     past.record_vote(NodeId(1), 0, Term(3), NodeId(2)).unwrap();
     past.record_vote(NodeId(1), 1, Term(3), NodeId(3)).unwrap();
     assert_eq!(past.record_vote(NodeId(1), 0, Term(3), NodeId(3)).unwrap_err().rule, "one vote per term");
@@ -75,6 +90,7 @@ fn i2_a_second_vote_and_a_vote_that_is_not_durable() {
 
 #[test]
 fn i3_a_durable_term_vote_or_entry_is_lost() {
+    // A server starts with an old copy of its disk, which lacks entries.
     let (mut group, _, follower) = settled();
     let old = group.servers.get_mut(&follower).unwrap().storage_mut().inner().durable_copy();
     group.submit(group.leader().unwrap());
@@ -85,6 +101,7 @@ fn i3_a_durable_term_vote_or_entry_is_lost() {
 
     let (mut group, leader, follower) = settled();
     let old = group.servers.get_mut(&follower).unwrap().storage_mut().inner().durable_copy();
+    // This time, the copy also lacks a term.
     let before = term(&group, follower);
     group.input(leader, TestReplica::resign_leadership);
     group.settle();
@@ -94,6 +111,7 @@ fn i3_a_durable_term_vote_or_entry_is_lost() {
     assert_eq!(group.try_start(follower).unwrap_err().rule, "durable term and vote");
 
     let (mut group, _, follower) = settled();
+    // A running server writes a lower term.
     let lower = HardState { current_term: Term(0), ..HardState::default() };
     assert_eq!(forge(&mut group, follower, WriteOp::HardState(lower)), "term and vote");
 }
@@ -132,6 +150,7 @@ fn i6_another_entry_is_committed() {
 #[test]
 fn i7_a_leader_lacks_a_committed_entry() {
     let (mut group, leader, follower) = settled();
+    // The oracle records a commit that no log has, so the next leader lacks it.
     let beyond = LogIndex(group.oracle.committed().0 + 5);
     let mark = EntryMark { term: term(&group, leader), digest: Some(Digest([9; 32])) };
     group.oracle.past.record_commit(NodeId(leader), mark.term, beyond, mark).unwrap();
@@ -146,7 +165,7 @@ fn i7_a_leader_lacks_a_committed_entry() {
 #[test]
 fn i7_i8_a_majority_of_the_disks_is_lost() {
     let (mut group, leader, follower) = settled();
-    group.crash(6 - leader - follower, 0);
+    group.crash(other_follower(leader, follower), 0);
     let rule = broken_rule(|| {
         group.wipe(leader, raft_core::storage::Incarnation(90));
         group.wipe(follower, raft_core::storage::Incarnation(91));
@@ -166,6 +185,7 @@ fn i8_a_commit_without_a_quorum() {
     group.submit(leader);
     group.network.clear();
     let term = term(&group, leader);
+    // The leader receives a forged acknowledgement of an entry that no follower has.
     let match_index = group.servers[&leader].node().storage().last_index();
     let body = Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index });
     let node = group.servers[&leader].node();
@@ -180,6 +200,7 @@ fn i8_a_commit_without_a_quorum() {
 
     let (mut group, leader, follower) = settled();
     let term = group.servers[&leader].node().current_term();
+    // The leader announces a commit index that nobody has reached.
     let body = Body::Heartbeat(Heartbeat { leader_commit: group.oracle.committed().next(), round: 1 });
     assert_eq!(rule_broken_by(&mut group, leader, follower, term, body), "commit evidence");
 }
@@ -198,11 +219,13 @@ fn i10_disjoint_quorums_and_two_uncommitted_changes() {
         Payload::Configuration(Configuration::joint(ids(new), ids(old), []).to_bytes().into())
     };
     let (mut group, _, follower) = settled();
+    // The voters change without a joint configuration.
     let forged = entry(&group, follower, configuration(&[1, 2, 4], &[]));
     let op = WriteOp::Append { entries: [forged].into(), digests: None };
     assert_eq!(forge(&mut group, follower, op), "configurations");
 
     let (mut group, _, follower) = settled();
+    // Both transitions are valid, and keep the voters' disks, but the second does not wait for the first to commit.
     let pinned = |payload: Payload, group: &TestGroup| {
         let known = Configuration::from_bytes(payload.bytes()).unwrap();
         let known =
@@ -275,6 +298,7 @@ fn i12_a_server_with_a_different_state_stops() {
 #[test]
 fn i15_a_queue_passes_its_budget() {
     let (mut group, leader, _) = settled();
+    // Only the oracle's limit is lowered. The inputs below are enough for an audit to become due.
     group.oracle.limits.max_inflight = 0;
     let rule = broken_rule(|| {
         (0..100).for_each(|_| {
