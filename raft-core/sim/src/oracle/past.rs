@@ -121,12 +121,7 @@ impl ClusterPast {
     }
 
     /// Records a server's state at a checkpoint, and checks that all servers have the same there (invariant 12).
-    pub(super) fn request_digest_entry(
-        &mut self,
-        server: NodeId,
-        checkpoint: u64,
-        state: Digest,
-    ) -> Result<(), Failure> {
+    pub(super) fn record_state(&mut self, server: NodeId, checkpoint: u64, state: Digest) -> Result<(), Failure> {
         let (other, first) = *self.states.entry(checkpoint).or_insert((server, state));
         let stride = super::tap::STRIDE;
         let what = || {

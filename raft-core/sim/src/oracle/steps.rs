@@ -295,7 +295,7 @@ impl Oracle {
             self.past.record_execution(id, *index, *sum)?;
         }
         for (checkpoint, state) in &changes.states {
-            self.past.request_digest_entry(id, *checkpoint, *state)?;
+            self.past.record_state(id, *checkpoint, *state)?;
         }
         for (index, mark, state) in &changes.snapshots {
             self.check_committed(id, *index, *mark)?;
