@@ -1,13 +1,15 @@
 //! The text form of blocks, requests and keys.
 
-use raft_core::Configuration;
+use std::collections::BTreeMap;
+
 use raft_core::message::StateDigest;
 use raft_core::replica::{Commands, SkipDecision};
+use raft_core::{Configuration, LogIndex, Payload};
 use raft_kv::literal::Literal;
 use raft_kv::log::GENESIS_KIND;
 use raft_kv::store::{KvCommand, Operation, Pair};
 use raft_kv::users::Caller;
-use raft_typed::session::client_id;
+use raft_typed::session::{OperationId, client_id};
 
 mod operations;
 
@@ -72,6 +74,32 @@ impl Content {
     }
 }
 
+/// Marks retries in a sequence of blocks. A client that gets no response sends its write again, with the same session
+/// and number. The log may then have several copies, which would look like a write that was applied twice.
+#[derive(Default)]
+pub(crate) struct RetryMarker {
+    /// The first block of the sequence that has each write.
+    first_blocks: BTreeMap<OperationId, LogIndex>,
+}
+
+impl RetryMarker {
+    /// Decodes the next block, and adds a remark to each request that repeats an earlier one.
+    pub(crate) fn content(&mut self, index: LogIndex, payload: &Payload) -> Content {
+        let mut content = Content::of(payload.kind(), payload.bytes());
+        let Content::Requests(lines) = &mut content else { return content };
+        let requests = Commands::of(payload.bytes()).filter(|command| internal_command(command).is_none());
+        for (line, command) in lines.iter_mut().zip(requests) {
+            let Ok((_, KvCommand::Write { request, .. })) = Caller::decode_command(command) else { continue };
+            if let Some(first) = self.first_blocks.get(&request) {
+                *line = format!("{line}  # retry of block {first}, not applied twice");
+            } else {
+                self.first_blocks.insert(request, index);
+            }
+        }
+        content
+    }
+}
+
 /// Describes a command that a client or a server sends by itself. Returns `None` for the request of a user.
 fn internal_command(command: &[u8]) -> Option<String> {
     match Caller::decode_command(command).ok()?.1 {
@@ -113,7 +141,6 @@ pub fn literal(bytes: &[u8]) -> String {
 mod tests {
     use raft_core::replica::Batch;
     use raft_kv::store::{Key, Value};
-    use raft_typed::session::OperationId;
 
     use super::*;
 
@@ -138,5 +165,26 @@ mod tests {
         let Content::Requests(lines) = content(&[&open, &write, &delete, b"garbage"]) else { panic!("no requests") };
         assert_eq!(lines[..2], ["(7, 2) put 'a' [1, None]", "(server) del 1"]);
         assert!(lines[2].starts_with("(unreadable request: "));
+    }
+
+    #[test]
+    fn only_a_write_with_the_same_session_and_number_is_marked_as_a_retry() {
+        let mut marker = RetryMarker::default();
+        let mut block = |index, session, number| {
+            let operation = Operation::Delete { key: Key::from(&Literal::parse("1").unwrap()) };
+            let request = OperationId { client: 7, session, number };
+            let mut batch = Batch::default();
+            // This command gets no line, and must not shift the remark.
+            batch.push(&KvCommand::OpenSession { client: 8, nonce: 0 }.encode());
+            batch.push(&KvCommand::Write { request, acknowledged: 0, operation: operation.into() }.encode());
+            marker.content(LogIndex(index), &Payload::Command(batch.into_payload()))
+        };
+        let line = |text: &str| Content::Requests(vec![text.into()]);
+        assert_eq!(block(10, 1, 1), line("(7, 1) del 1"));
+        assert_eq!(block(11, 2, 1), line("(7, 1) del 1"), "another session");
+        assert_eq!(block(12, 1, 2), line("(7, 2) del 1"), "another number");
+        for index in [13, 14] {
+            assert_eq!(block(index, 1, 1), line("(7, 1) del 1  # retry of block 10, not applied twice"));
+        }
     }
 }

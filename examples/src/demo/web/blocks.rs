@@ -1,18 +1,19 @@
 //! The newest blocks of a log for the page, newest first.
 
-use raft_core::{Digest, Entry, LogIndex, Term};
+use raft_core::{Digest, LogIndex, Term};
 use raft_kv::log::link;
 use raft_net_tcp::port::ServerView;
 use raft_net_tcp::{Client, ServerStatus};
 use serde_json::{Value, json};
 
 use crate::client::execute::merged;
-use crate::common::block_text::Content;
+use crate::common::block_text::{Content, RetryMarker};
 use crate::server::Server;
 
 /// The blocks of the server with this status, with their requests.
 pub(super) async fn with_contents(operator: &mut Client, status: &ServerStatus) -> Option<Vec<Value>> {
     let mut blocks = Vec::new();
+    let mut marker = RetryMarker::default();
     let mut next = first_shown(status.first_index, status.last_index);
     // Large blocks need several responses.
     while next <= status.last_index {
@@ -20,7 +21,8 @@ pub(super) async fn with_contents(operator: &mut Client, status: &ServerStatus) 
         let mut previous = previous?;
         for entry in &entries {
             let hash = link(&previous, entry);
-            blocks.insert(0, merged(header(entry.index, entry.term, previous, hash), contents(entry)));
+            let content = marker.content(entry.index, &entry.payload);
+            blocks.insert(0, merged(header(entry.index, entry.term, previous, hash), contents(content)));
             previous = hash;
         }
         next = entries.last()?.index.next();
@@ -52,8 +54,8 @@ fn header(index: LogIndex, term: Term, previous: Digest, hash: Digest) -> Value 
     json!({ "height": index.0, "term": term.0, "hash": format!("{hash:.8}"), "previous": format!("{previous:.8}") })
 }
 
-fn contents(entry: &Entry) -> Value {
-    match Content::of(entry.payload.kind(), entry.payload.bytes()) {
+fn contents(content: Content) -> Value {
+    match content {
         Content::Requests(requests) => json!({ "commands": requests }),
         Content::Internal(purpose) => json!({ "note": purpose }),
     }

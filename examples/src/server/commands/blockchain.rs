@@ -7,7 +7,7 @@ use raft_net_tcp::port::ServerView;
 use raft_typed::session::Sessions;
 
 use super::Output;
-use crate::common::block_text::{Content, ONLY_REQUESTS};
+use crate::common::block_text::{Content, ONLY_REQUESTS, RetryMarker};
 use crate::common::options::CLIENT_MAX;
 use crate::common::terminal::print_line;
 use crate::server::Server;
@@ -24,7 +24,13 @@ pub(super) async fn print(server: &Server, is_in_demo: bool) -> Output {
     };
     print_line(&format!("{HEADING}\n{}", inbox.inspect(genesis).await?.unwrap_or_default()));
     let mut next = LogIndex(1);
-    while let Some((rows, last)) = inbox.inspect(move |server| rows(server, next, BLOCKS_PER_PART)).await?? {
+    let mut marker = RetryMarker::default();
+    loop {
+        // The marker moves to the event loop and back, because a retry may be in a later part than its first copy.
+        let part;
+        (part, marker) =
+            inbox.inspect(move |server| (rows(server, next, BLOCKS_PER_PART, &mut marker), marker)).await?;
+        let Some((rows, last)) = part? else { break };
         print_line(&rows);
         next = last.next();
     }
@@ -44,7 +50,12 @@ pub(super) async fn print(server: &Server, is_in_demo: bool) -> Output {
 }
 
 /// Returns at most `count` rows, and the index of their last block; `None` after the end of the log.
-fn rows(server: &dyn ServerView, first: LogIndex, count: u64) -> Result<Option<(String, LogIndex)>, String> {
+fn rows(
+    server: &dyn ServerView,
+    first: LogIndex,
+    count: u64,
+    marker: &mut RetryMarker,
+) -> Result<Option<(String, LogIndex)>, String> {
     let status = server.status();
     if first > status.last_index {
         return Ok(None);
@@ -56,7 +67,7 @@ fn rows(server: &dyn ServerView, first: LogIndex, count: u64) -> Result<Option<(
     let last = status.last_index.min(LogIndex(first.0.saturating_add(count.saturating_sub(1))));
     let entries = server.entries(first, last).map_err(|error| format!("block {first} cannot be read: {error}"))?;
     let row_of = |Entry { index, term, payload }: &Entry| {
-        let content = Content::of(payload.kind(), payload.bytes());
+        let content = marker.content(*index, payload);
         row(*index, *term, server.digest(index.prev()), server.digest(*index), content)
     };
     let rows: Vec<String> = entries.iter().map(row_of).collect();
