@@ -27,7 +27,7 @@ use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
 
 use crate::client::command::ClientCommand;
-use crate::client::execute::{Exit, MISSING, execute};
+use crate::client::execute::{CommandOutput, Exit, MISSING, execute};
 use crate::common::options::{CLIENT_MAX, SharedArgs};
 use crate::demo::processes::ServerProcesses;
 use crate::server::DELAY_MS_MAX;
@@ -54,7 +54,7 @@ struct WebPage {
 }
 
 #[derive(Debug, Deserialize)]
-#[serde(tag = "do", rename_all = "lowercase")]
+#[serde(tag = "do", rename_all = "snake_case")]
 enum PageAction {
     Stop { server: u16 },
     Start { server: u16 },
@@ -64,6 +64,7 @@ enum PageAction {
     Delay { ms: u16 },
     Put { key: String, value: String },
     Get { key: String },
+    CutAndWrite,
 }
 
 impl SharedProcesses {
@@ -165,9 +166,14 @@ impl WebPage {
             PageAction::Delay { ms } if u64::from(ms) <= DELAY_MS_MAX => self.processes.lock().set_delay(ms)?,
             PageAction::Delay { .. } => return Err(format!("the delay can be at most {DELAY_MS_MAX} ms")),
             PageAction::Put { key, value } => {
-                return self.execute(&format!("put {} {}", literal("key", &key)?, literal("value", &value)?)).await;
+                let line = format!("put {} {}", literal("key", &key)?, literal("value", &value)?);
+                return self.execute(self.take_client()?, &line).await;
             }
-            PageAction::Get { key } => return self.execute(&format!("get {}", literal("key", &key)?)).await,
+            PageAction::Get { key } => {
+                let line = format!("get {}", literal("key", &key)?);
+                return self.execute(self.take_client()?, &line).await;
+            }
+            PageAction::CutAndWrite => return self.cut_and_write().await,
         }
         Ok(json!({}))
     }
@@ -178,24 +184,38 @@ impl WebPage {
         self.shared.server_id(id).map_err(|_| format!("the demo has not started server {id}: {advice}"))
     }
 
-    async fn execute(&self, line: &str) -> Result<Value, String> {
-        let start = Instant::now();
-        let Some(command) = ClientCommand::parse(line).map_err(|error| error.to_string())? else {
-            return Ok(json!({}));
-        };
-        let options = ClientOptions {
-            deadline: Duration::from_secs(10),
-            attempt_max: super::ATTEMPT_MAX,
-            ..ClientOptions::default()
-        };
-        let idle = lock(&self.idle_clients).pop();
-        let mut client = idle.map_or_else(|| self.shared.client(CLIENT_MAX, options).map(KvClient::new), Ok)?;
-        // Its lines about the wait would appear at the prompt.
-        let output = execute(&mut client, &command).with_subscriber(NoSubscriber::new()).await;
-        lock(&self.idle_clients).push(client);
-        if let Some(error) = output.note.filter(|_| output.exit != Exit::Ok) {
-            return Err(error);
+    /// Cuts the links of the leader, and sends it a write that it cannot commit. The client retries that write until
+    /// the next leader commits it, so the logs of the two leaders diverge.
+    async fn cut_and_write(&self) -> Result<Value, String> {
+        // A leader that is cut off steps down after an election timeout. This first write opens the session and
+        // connects the client to the leader, so that the second one needs only a single message to arrive.
+        let mut client = self.take_client()?;
+        let output = request(&mut client, "put 'cut' 'before'").await?;
+        let (leader, _) = output.answered_by.ok_or("the leader is unknown: try again")?;
+        let leader = self.shared.server_id(leader)?;
+        for other in (1..=self.shared.servers).filter(|id| *id != leader) {
+            // The link may already be cut.
+            drop(self.processes.lock().cut(leader, other));
         }
+        self.execute(client, "put 'cut' 'after'").await
+    }
+
+    /// Returns an idle client, or a new one.
+    fn take_client(&self) -> Result<KvClient, String> {
+        let idle = lock(&self.idle_clients).pop();
+        let new = || self.shared.client(CLIENT_MAX, ClientOptions::default()).map(KvClient::new);
+        let mut client = idle.map_or_else(new, Ok)?;
+        let delay = Duration::from_millis(self.processes.lock().delay_ms.into());
+        client.cluster().set_timeouts(REQUEST_DEADLINE + delay * DELAYS_PER_REQUEST, super::ATTEMPT_MAX);
+        Ok(client)
+    }
+
+    /// Executes a put or a get, and returns the answer for the page. The client becomes idle.
+    async fn execute(&self, mut client: KvClient, line: &str) -> Result<Value, String> {
+        let start = Instant::now();
+        let output = request(&mut client, line).await;
+        lock(&self.idle_clients).push(client);
+        let output = output?;
         let ms = start.elapsed().as_secs_f64() * 1000.0;
         let is_put = line.starts_with("put");
         let value = Some(output.text).filter(|text| !is_put && text != MISSING);
@@ -203,10 +223,27 @@ impl WebPage {
     }
 }
 
+/// Sends a command in the syntax of the prompt, and returns its output if it succeeds.
+async fn request(client: &mut KvClient, line: &str) -> Result<CommandOutput, String> {
+    let command = ClientCommand::parse(line).map_err(|error| error.to_string())?.ok_or("the command is empty")?;
+    // Its lines about the wait would appear at the prompt.
+    let output = execute(client, &command).with_subscriber(NoSubscriber::new()).await;
+    match output.note {
+        Some(error) if output.exit != Exit::Ok => Err(error),
+        _ => Ok(output),
+    }
+}
+
 /// Checks that a field of the form has exactly one literal.
 fn literal<'a>(field: &str, text: &'a str) -> Result<&'a str, String> {
     Literal::parse(text).map(|_| text).map_err(|error| format!("the {field} is not a Python literal: {}", error.kind))
 }
+
+/// Long enough for several elections without a message delay, and short enough to try a write without a majority.
+const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
+
+/// The deadline grows by this many message delays: enough for three elections of up to 15 delays each, and a commit.
+const DELAYS_PER_REQUEST: u32 = 50;
 
 /// A server that hangs is shown in its last state for this time. On one machine, a running server responds much sooner.
 const POLL_DEADLINE: Duration = Duration::from_millis(500);

@@ -119,6 +119,22 @@ fn the_page_shows_refused_pre_votes_and_paused_servers_as_such() {
 }
 
 #[test]
+fn a_leader_that_the_page_cuts_off_keeps_a_diverged_log_until_its_links_are_restored() {
+    let demo = Demo::start(3);
+    // The delay lengthens the election timeout, so that the leader gets the write on a busy machine too.
+    assert_eq!(demo.click(json!({"do": "delay", "ms": 200})), json!({}));
+    assert_eq!(demo.click(json!({"do": "cut_and_write"}))["error"], Value::Null);
+    assert_eq!(demo.click(json!({"do": "get", "key": "'cut'"}))["value"], "'after'");
+
+    // The logs are so short that the state has the term of each entry.
+    let log = |state: &Value, at: usize| state["servers"][at]["terms"].as_array().cloned().unwrap_or_default();
+    let conflicts = |state: &Value, at| log(state, 0).into_iter().zip(log(state, at)).any(|(a, b)| a != b);
+    demo.wait_for("the logs to diverge", |state| (1..3).any(|at| conflicts(state, at)));
+    demo.click(json!({"do": "restore", "links": [[1, 2], [1, 3], [2, 3]]}));
+    demo.wait_for("equal logs", |state| (1..3).all(|at| log(state, 0) == log(state, at)));
+}
+
+#[test]
 fn other_web_sites_cannot_use_the_page() {
     let demo = Demo::start(3);
     let (status, _) = demo.act("http://example.com", &json!({"do": "stop", "server": 1}));

@@ -21,6 +21,7 @@
 //   {"do": "delay", "ms": 200}                                               {}
 //   {"do": "put", "key": "'a'", "value": "1"}                                {"block": 122, "ms": 4.2}
 //   {"do": "get", "key": "'a'"}                                              {"value": "1"}, null if there is no such key
+//   {"do": "cut_and_write"}                       cuts off the leader        as for "put"
 'use strict';
 
 let state = null;
@@ -28,7 +29,8 @@ let map = null;
 
 const list = ids => ids.length < 2 ? ids.join() : `${ids.slice(0, -1).join(', ')} and ${ids.at(-1)}`;
 const idsOf = servers => servers.map(server => server.id);
-const shortened = text => text.length > 300 ? `${text.slice(0, 300)}…` : text;
+/** Keeps the end of the text, which may mark a retry. */
+const shortened = text => text.length > 300 ? `${text.slice(0, 240)}…${text.slice(-60)}` : text;
 const isRemoved = server => state.members !== null && !state.members.includes(server.id);
 const duration = ms => ms < 1000 ? `${Math.ceil(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
 
@@ -121,8 +123,8 @@ function withLeader(leader, up) {
   if (up[0].term > leader.term) {
     return [`${leads} Server ${up[0].id} is already in term ${up[0].term}.`, 'A leader steps down when it receives a response with a higher term.'];
   }
-  const commitRule = `The leader commits a block of its own term once ${majority()} ${state.voters && quorum() > 1 ? 'have' : 'has'} confirmed it on disk. `
-    + 'Blocks of earlier terms are committed only together with such a block.';
+  const commitRule = `The leader commits a block of its own term once ${majority()} ${state.voters && quorum() > 1 ? 'have' : 'has'} confirmed it on disk.`;
+  const earlierTermRule = 'A leader commits blocks of earlier terms only together with a block of its own term.';
   const preVoteRule = 'A voter without heartbeats asks for pre-votes. Its requests are lost on cut links, and refused by servers that still receive heartbeats.';
   const removed = state.servers.filter(isRemoved);
   const members = state.servers.filter(server => !isRemoved(server));
@@ -133,7 +135,24 @@ function withLeader(leader, up) {
     sentences.push(troubleText(members.filter(server => server.trouble === trouble)));
   }
   if (removed.length > 0) sentences.push(`${subject(removed, 'is not a member', 'are not members')}.`);
-  return [sentences.join(' '), cutOff.length > 0 ? preVoteRule : commitRule];
+  const headline = sentences.join(' ');
+  const diverged = cutOff.find(server => firstConflict(server, leader));
+  if (diverged) {
+    const index = firstConflict(diverged, leader);
+    return [headline, `The logs have diverged: block ${index} has term ${termAt(diverged, index)} on server `
+      + `${diverged.id}, which has not committed it, and term ${termAt(leader, index)} on the leader.`];
+  }
+  if (cutOff.length > 0) return [headline, preVoteRule];
+  return [headline, termAt(leader, leader.commit + 1) < leader.term ? earlierTermRule : commitRule];
+}
+
+/** The term of an entry, or undefined if the server has not reported it. */
+const termAt = ({ terms, last }, index) => terms[terms.length - 1 - (last - index)];
+
+/** The first index for which two servers have reported different terms, if there is one. */
+function firstConflict(a, b) {
+  const indexes = a.terms.map((_, at) => a.last - a.terms.length + 1 + at);
+  return indexes.find(index => termAt(b, index) !== undefined && termAt(a, index) !== termAt(b, index));
 }
 
 // ==== Servers and links =====================================================================================================
@@ -202,7 +221,7 @@ function buildLinks() {
     const others = ids.filter(other => other !== id);
     addButton(add(row, 'th'), others.map(other => [id, other]), `Cut all links of server ${id}`, id);
     for (const other of others.filter(other => other < id)) {
-      addButton(add(row, 'td'), [[other, id]], `Cut the link between servers ${other} and ${id}`, `${other}–${id}`);
+      addButton(add(row, 'td'), [[other, id]], `Cut the link ${other}–${id}`, `${other}–${id}`);
     }
   }
 }
@@ -217,9 +236,9 @@ function drawBlocks() {
   write($('chain-title'), state.blocks ? `The newest blocks of server ${state.blocks_of}` : 'The blocks are unknown');
   $('blocks').replaceChildren();
   for (const { height, term, previous, hash, commands, note = '' } of state.blocks ?? []) {
-    const content = commands?.join('\n') ?? note;
+    const content = commands?.map(shortened).join('\n') ?? note;
     const row = add($('blocks'), 'tr', { class: commands ? 'requests' : '' });
-    for (const text of [height, term, previous, hash, shortened(content)]) add(row, 'td', {}, text);
+    for (const text of [height, term, previous, hash, content]) add(row, 'td', {}, text);
   }
 }
 
@@ -278,6 +297,35 @@ function drawLanes() {
   });
 }
 
+// ==== Controls ======================================================================================================
+
+/** Whether the action "cut_and_write" is waiting for its answer. */
+let isCutting = false;
+
+async function cutAndWrite() {
+  isCutting = true;
+  drawControls();
+  await showAnswer({ do: 'cut_and_write' });
+  isCutting = false;
+}
+
+function drawControls() {
+  const up = state.servers.filter(server => server.up);
+  const leader = up.find(server => server.role === 'leader');
+  // The logs diverge only if the other voters can elect a new leader.
+  const hasSpareVoter = state.voters && up.filter(server => state.voters.includes(server.id)).length > quorum();
+  $('diverge').disabled = isCutting || !leader || !hasSpareVoter || state.cut.length > 0;
+  $('repair').disabled = state.cut.length === 0 && !state.servers.some(needsRepair);
+  write($('hint'), nextStep(leader, up));
+}
+
+function nextStep(leader, up) {
+  if (isCutting) return 'Watch the logs: one write before the cut, and one after it.';
+  const hasDiverged = leader && up.some(server => firstConflict(server, leader));
+  if (hasDiverged && state.cut.length > 0) return 'Press Repair: the leader replaces the blocks that differ.';
+  return 'Click a server to stop or start it, a link to cut or restore it.';
+}
+
 // ==== The page ==============================================================================================================
 
 function show(next) {
@@ -291,7 +339,9 @@ function show(next) {
   if (!state) return;
   document.body.classList.toggle('read-only', state.read_only);
   write($('where'), `Cluster ${state.cluster}${state.read_only ? ` · read-only view from server ${state.via}` : ''}`);
-  $('repair').disabled = state.cut.length === 0 && !state.servers.some(needsRepair);
+  $('last-seen').hidden = state.servers.every(server => server.up);
+  $('in-snapshot').hidden = !state.servers.some(server => server.first > 1);
+  drawControls();
   onChange('delay', state.delay_ms, () => { $('delay').value = state.delay_ms; });
   onChange('map', [idsOf(state.servers), state.read_only], buildMap);
   onChange('links', idsOf(state.servers), buildLinks);
@@ -323,20 +373,27 @@ async function act(action) {
   write($('failure'), (await send(action)).error ?? '');
 }
 
-/** The newest put or get. */
+/** The newest action that reads or writes a key. */
 let lastRequest = null;
 
-async function putOrGet(event) {
+function putOrGet(event) {
   event.preventDefault();
   const { key, value } = event.target.elements;
   const isPut = event.submitter?.value !== 'get';
-  const request = isPut ? { do: 'put', key: key.value, value: value.value } : { do: 'get', key: key.value };
+  showAnswer(isPut ? { do: 'put', key: key.value, value: value.value } : { do: 'get', key: key.value });
+}
+
+/** Sends an action that reads or writes a key, and shows its answer below the form. */
+async function showAnswer(request) {
   lastRequest = request;
   write($('answer'), 'Waiting for the cluster…');
   const answer = await send(request);
   // A late answer would be mistaken for that of the newer request.
   if (request !== lastRequest) return;
-  const result = isPut ? `Committed in block ${answer.block} after ${duration(answer.ms)}.` : answer.value ?? 'There is no such key.';
+  const committed = request.do === 'put' ? 'Committed' : 'The write after the cut was committed';
+  const result = request.do !== 'get'
+    ? `${committed} in block ${answer.block} after ${duration(answer.ms)}.`
+    : answer.value ?? 'There is no such key.';
   write($('answer'), shortened(answer.error ?? result));
 }
 
@@ -351,6 +408,7 @@ for (const look of ['leader', 'candidate', 'pre-candidate', 'follower', 'trouble
   key.append(look === 'trouble' ? 'stopped or unknown' : look);
 }
 $('client').onsubmit = putOrGet;
+$('diverge').onclick = cutAndWrite;
 $('delay').onchange = () => act({ do: 'delay', ms: Number($('delay').value) });
 $('repair').onclick = () => {
   act({ do: 'restore', links: state.cut });
