@@ -62,14 +62,17 @@ scripts! {
     l6_a_late_rejection_does_not_reset_the_progress
     l7_a_follower_that_needs_compacted_entries_receives_a_snapshot
     l8_an_append_from_before_the_snapshot_adds_only_new_entries
-    lesson_1_election
-    lesson_2_split_vote
-    lesson_3_write
-    lesson_4_cut_off_leader
-    lesson_5_figure_7
-    lesson_6_figure_8_replaced
-    lesson_7_figure_8_committed
-    lesson_8_members
+    lesson_01_why
+    lesson_02_election
+    lesson_03_split_vote
+    lesson_04_write
+    lesson_05_cut_off_leader
+    lesson_06_pre_vote
+    lesson_07_figure_7
+    lesson_08_figure_8_replaced
+    lesson_09_figure_8_committed
+    lesson_10_members
+    lesson_11_try_it
     m10_a_node_with_a_new_disk_does_not_count_as_a_voter
     m1_a_new_leader_commits_an_entry_before_it_changes_members
     m2_a_configuration_is_active_while_its_entry_is_in_the_log

@@ -53,9 +53,11 @@ fn steps_of(name: &str) -> Vec<Value> {
     let mut interpreter = Interpreter::new(true);
     let mut text = Vec::new();
     let mut steps = Vec::new();
+    let mut client = None;
     for line in script.lines() {
         if is_command(line) {
             interpreter.execute_all(line);
+            client = client_after(line, client, &interpreter.cluster);
         } else if let Some(words) = line.strip_prefix("> ") {
             text.push(words);
         } else if let Some(link) = line.strip_prefix("@ ") {
@@ -68,6 +70,9 @@ fn steps_of(name: &str) -> Vec<Value> {
                 "file": format!("raft-core/src/node/{file}"),
                 "function": function,
                 "servers": cluster.ids().map(|id| server(cluster, id)).collect::<Value>(),
+                "client": client.map(|Client { server, command, has_succeeded }| {
+                    json!({ "server": server, "command": command, "has_succeeded": has_succeeded })
+                }),
                 "cut": cluster.cut,
                 "messages": cluster.network.iter().map(message).collect::<Value>(),
             }));
@@ -78,12 +83,41 @@ fn steps_of(name: &str) -> Vec<Value> {
     steps
 }
 
-/// A server in the format of `draw.js`.
+/// The sender of the latest `propose`.
+#[derive(Clone, Copy)]
+struct Client<'a> {
+    server: u32,
+    command: &'a str,
+    /// Whether that server has executed the command. A later crash does not take the reply back.
+    has_succeeded: bool,
+}
+
+/// Returns the client after the cluster has executed a line of the script.
+fn client_after<'a>(line: &'a str, before: Option<Client<'a>>, cluster: &Cluster) -> Option<Client<'a>> {
+    let words: Vec<&str> = line.split_whitespace().collect();
+    let mut client = match words[..] {
+        ["nodes", ..] => return None,
+        ["propose", server, .., command] => Client { server: server.parse().unwrap(), command, has_succeeded: false },
+        _ => before?,
+    };
+    client.has_succeeded |= executed(cluster, client.server).iter().any(|command| command == client.command);
+    Some(client)
+}
+
+/// The commands that the state machine of a server has executed.
+fn executed(cluster: &Cluster, id: u32) -> Vec<String> {
+    cluster.applied[id as usize - 1].iter().map(notation::payload).collect()
+}
+
+/// A server in the format of `draw.js`. Only the lesson reads `configuration`, `executed` and `followers`.
 fn server(cluster: &Cluster, id: u32) -> Value {
     let node = cluster.node(id);
     let status = node.status();
     let entries = all_entries(node);
     let (elapsed, timeout) = node.election_timer();
+    let followers = status.followers.iter().map(|(follower, progress)| {
+        json!({ "id": follower.0, "next": progress.next_index().0, "match": progress.match_index().0 })
+    });
     json!({
         "id": id,
         "trouble": cluster.down.contains(&id).then_some("crashed"),
@@ -100,6 +134,8 @@ fn server(cluster: &Cluster, id: u32) -> Value {
         "commit": status.commit_index.0,
         "terms": entries.iter().map(|entry| entry.term.0).collect::<Value>(),
         "contents": entries.iter().map(content).collect::<Value>(),
+        "executed": executed(cluster, id),
+        "followers": followers.collect::<Value>(),
     })
 }
 
