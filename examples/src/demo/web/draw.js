@@ -131,7 +131,11 @@ class ClusterMap {
     add(server, 'circle', { class: 'disc', r: ClusterMap.SERVER_RADIUS });
     add(server, 'circle', { class: 'timer', r: ClusterMap.SERVER_RADIUS, pathLength: 1, transform: 'rotate(-90)' });
     add(server, 'text', { class: 'id', y: -17 }, id);
-    for (const [name, y] of Object.entries({ role: -1, term: 12, votes: 25 })) add(server, 'text', { class: name, y });
+    for (const [name, y] of Object.entries({ role: -1, term: 12, votes: 25 })) {
+      // Without the space, the lines would form one word, which does not match the server's `aria-label`.
+      server.append(' ');
+      add(server, 'text', { class: name, y });
+    }
     return server;
   }
 }
