@@ -7,14 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::{Value, json};
 
 use crate::redis_keys::assert_transactions_work;
-use crate::support::{Cluster, run_program, wait_for, wait_until};
+use crate::support::{Cluster, Process, run_program, wait_for, wait_until};
 
 #[test]
 #[ignore = "needs the programs of two releases: run .ci/upgrade"]
 fn v2_a_rolling_upgrade_under_load_loses_no_write_and_can_be_undone_until_its_activation() {
-    let programs = |name| PathBuf::from(std::env::var_os(name).expect("set by .ci/upgrade"));
-    let old = programs("OLD_PROGRAMS");
-    let new = programs("NEW_PROGRAMS");
+    let [old, new] = releases();
     let mut cluster = Cluster::new(3);
     cluster.programs = old.clone();
     cluster.redis = true;
@@ -58,6 +56,48 @@ fn v2_a_rolling_upgrade_under_load_loses_no_write_and_can_be_undone_until_its_ac
 }
 
 #[test]
+#[ignore = "needs the programs of two releases: run .ci/upgrade"]
+fn old_clients_keep_their_login_their_lease_and_their_watch_through_an_upgrade_with_tls() {
+    let [old, new] = releases();
+    let mut cluster = Cluster::new(3);
+    cluster.programs = old.clone();
+    cluster.create_certificates(1);
+    cluster.start_all();
+    let users = "user add root 'secret'\nuser grant root root\nauth enable\n";
+    cluster.script(1, &[], users).code(0);
+
+    // These three processes of the old release run until the end. The holder of the lock renews its lease.
+    let start = |words: &[&str]| {
+        Process::start(cluster.client_command(1).args(["--user=root:secret", "--timeout=10min"]).args(words))
+    };
+    let writer = start(&[]);
+    let watcher = start(&["watch", "'count'", "--from", "1"]);
+    let mut holder = start(&["lock", "'job'", "--ttl", "20s", "--", "sh", "-c", "echo locked; read line"]);
+    wait_until("the lock", || holder.output().iter().any(|line| line == "locked"));
+
+    let mut count = 0;
+    for (id, release) in [(1, &new), (2, &new), (2, &old), (2, &new), (3, &new)] {
+        // The writer works through these lines while the server restarts.
+        for _ in 0..200 {
+            count += 1;
+            writer.send(format!("put 'count' {count}"));
+        }
+        restart(&mut cluster, id, release);
+        // So each release leads the other one.
+        cluster.client(1, &["--user=root:secret", "transfer", &id.to_string()]).ok();
+        wait_until("an event for each write", || watcher.output().len() >= count);
+    }
+
+    assert_eq!(writer.answers().iter().filter(|answer| answer["ok"] == true).count(), count);
+    let value_of = |event: &String| serde_json::from_str::<Value>(event).unwrap()["value"].clone();
+    let watched: Value = watcher.output().iter().map(value_of).collect();
+    assert_eq!(watched, (1..=count).map(|n| n.to_string()).collect::<Value>());
+    holder.send("release");
+    assert!(holder.wait().success(), "the lock was lost: {holder:?}");
+    cluster.client(1, &["get", "'count'"]).code(1).prints("permission denied");
+}
+
+#[test]
 fn a_server_refuses_files_of_the_previous_format() {
     let cluster = Cluster::new(3);
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../raft-kv/tests/golden/v13");
@@ -67,6 +107,11 @@ fn a_server_refuses_files_of_the_previous_format() {
     before.iter().for_each(|(name, bytes)| std::fs::write(dir.join(name), bytes).unwrap());
     run_program(&mut cluster.server_command(1), "").code(1).logs("use the release that wrote it");
     assert!(contents(&dir) == before, "the files have changed");
+}
+
+/// The folders with the programs of the old release and of the new one.
+fn releases() -> [PathBuf; 2] {
+    ["OLD_PROGRAMS", "NEW_PROGRAMS"].map(|name| std::env::var_os(name).expect("set by .ci/upgrade").into())
 }
 
 /// Kills a server if it runs, and starts it with these programs. Returns its status once it has caught up.
