@@ -14,33 +14,30 @@ from .charts import chart
 from .results import ENTRY_COST, MEMORY, RATES, RESTART, Results, counted
 
 CHARTED_UNITS = (*RATES, MEMORY, RESTART, ENTRY_COST)
-# The sections that have a chart, and a pattern for the rows that the chart of the README shows.
-CHARTED_SECTIONS = {
-    "etcd": r"(puts|gets|gets of 2 kB), 64 clients",
-    "sizes": r"1,000,000 keys.*",
-    "redis": r"SET, 1 client|(SET|GET), 64 clients",
-    "protocol": r".* of 256 B.*",
-}
+CHARTED_SECTIONS = ("etcd", "sizes", "redis", "protocol")
+# The chart of the README has one row of a section for each kind of peer.
+OVERVIEW_ROWS = {"etcd": "puts, 64 clients", "redis": "SET, 64 clients", "protocol": "entries of 256 B, in batches of 1"}
 
 
 def write(root, name, results):
     parts = [tables.of_peers(results), caption(results)]
+    folder = root / "docs/performance"
     if name in CHARTED_SECTIONS:
-        folder = root / "docs/performance"
         folder.mkdir(exist_ok=True)
-        (folder / f"{name}.json").write_text(json.dumps(results.rows) + "\n")
         (folder / f"{name}.svg").write_text(chart([(results, *cell) for cell in charted(results)]))
         parts.insert(0, f"![A chart of the table below.](performance/{name}.svg)")
+    if name in OVERVIEW_ROWS:
+        (folder / f"{name}.json").write_text(json.dumps(results.rows) + "\n")
         write_overview(folder)
     replace(root / "docs/PERFORMANCE.md", name, parts)
 
 
 def write_overview(folder):
     panels = []
-    for name, pattern in CHARTED_SECTIONS.items():
+    for name, shown_row in OVERVIEW_ROWS.items():
         if (path := folder / f"{name}.json").exists():
             results = Results(json.loads(path.read_text()))
-            panels += [(results, row, unit) for row, unit in charted(results) if re.fullmatch(pattern, row)]
+            panels += [(results, row, unit) for row, unit in charted(results) if row == shown_row]
     (folder / "overview.svg").write_text(chart(panels))
 
 

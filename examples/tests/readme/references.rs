@@ -13,6 +13,7 @@ fn the_program_in_the_readme_is_an_example() {
 fn the_lists_of_faults_mistakes_and_claims_name_tests_that_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let tables = [
+        section(include_str!("../../../README.md"), "Guarantees"),
         include_str!("../../../docs/FAULTS.md"),
         section(include_str!("../../../docs/GUIDE.md"), "Mistakes"),
         section(include_str!("../../../docs/TESTING.md"), "The claims of the README"),
