@@ -8,6 +8,7 @@
 //! The page can change the cluster. It is therefore served to this machine only, and requests that come from other web
 //! sites are refused. Each server has the same page without its buttons (`web/read_only.rs`).
 
+use std::fmt::Display;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -179,7 +180,7 @@ impl WebPage {
     }
 
     /// Checks that the demo controls this server. The page also shows members that were started by hand.
-    fn own_server(&self, id: u16) -> Result<u16, String> {
+    fn own_server(&self, id: impl Display + Copy) -> Result<u16, String> {
         let advice = "type failProcess, failLink or fixLink in its terminal";
         self.shared.server_id(id).map_err(|_| format!("the demo has not started server {id}: {advice}"))
     }
@@ -192,7 +193,7 @@ impl WebPage {
         let mut client = self.take_client()?;
         let output = request(&mut client, "put 'cut' 'before'").await?;
         let (leader, _) = output.answered_by.ok_or("the leader is unknown: try again")?;
-        let leader = self.shared.server_id(leader)?;
+        let leader = self.own_server(leader)?;
         for other in (1..=self.shared.servers).filter(|id| *id != leader) {
             // The link may already be cut.
             drop(self.processes.lock().cut(leader, other));

@@ -236,10 +236,17 @@ function drawBlocks() {
   write($('chain-title'), state.blocks ? `The newest blocks of server ${state.blocks_of}` : 'The blocks are unknown');
   $('blocks').replaceChildren();
   for (const { height, term, previous, hash, commands, note = '' } of state.blocks ?? []) {
-    const content = commands?.map(shortened).join('\n') ?? note;
+    const content = commands ? listed(commands) : note;
     const row = add($('blocks'), 'tr', { class: commands ? 'requests' : '' });
     for (const text of [height, term, previous, hash, content]) add(row, 'td', {}, text);
   }
+}
+
+/** One line per command. Under load a block has hundreds, which would hide the other blocks. */
+function listed(commands) {
+  const lines = commands.slice(0, 5).map(shortened);
+  if (commands.length > lines.length) lines.push(`… and ${commands.length - lines.length} more`);
+  return lines.join('\n');
 }
 
 // ==== Time ==================================================================================================================
@@ -323,6 +330,7 @@ function nextStep(leader, up) {
   if (isCutting) return 'Watch the logs: one write before the cut, and one after it.';
   const hasDiverged = leader && up.some(server => firstConflict(server, leader));
   if (hasDiverged && state.cut.length > 0) return 'Press Repair: the leader replaces the blocks that differ.';
+  if ($('diverge').disabled && !$('repair').disabled) return 'To cut off the leader and write, repair the cluster first.';
   return 'Click a server to stop or start it, a link to cut or restore it.';
 }
 

@@ -30,7 +30,10 @@ fn run(name: &str) {
         return;
     }
     if std::env::var_os("UPDATE").is_some() {
-        fs::write(&path, actual).unwrap();
+        // The test of the lesson may be reading this script, and must not see a part of it.
+        let temporary = path.with_extension("new");
+        fs::write(&temporary, actual).unwrap();
+        fs::rename(temporary, &path).unwrap();
         return;
     }
     let difference = diffy::create_patch(&expected, &actual);
