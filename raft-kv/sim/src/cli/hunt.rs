@@ -9,7 +9,6 @@ use indicatif::ProgressBar;
 
 use super::engine::SimEngine;
 use super::interrupt::Interrupt;
-use super::parse;
 
 pub(crate) mod bugs;
 mod scratch;
@@ -31,11 +30,8 @@ pub(crate) struct HuntArgs {
     /// Hunt only this bug; may be repeated [default: all]
     #[arg(long = "bug", value_name = "NAME")]
     pub(crate) bugs: Vec<String>,
-    /// Start no more seeds for a bug after S seconds
-    #[arg(long, value_name = "S", value_parser = parse::wall_seconds, default_value = "120")]
-    pub(crate) seconds_max: Duration,
     /// Run at most N seeds for a bug
-    #[arg(long, value_name = "N", default_value_t = 100_000)]
+    #[arg(long, value_name = "N", default_value_t = 2_000)]
     pub(crate) seeds_max: u64,
     /// Number of seeds that run in parallel
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=1024))]
@@ -64,7 +60,7 @@ pub(crate) fn main(args: &HuntArgs, engine: SimEngine) -> Result<bool, String> {
     spinner.enable_steady_tick(Duration::from_millis(200));
     let scratch = ScratchCopy::build(&SEEDED_BUGS, args.threads)?;
     spinner.finish_and_clear();
-    let search = |bug: &_, seeds, time| scratch.search(bug, &seeds, time);
+    let search = |bug: &_, seeds| scratch.search(bug, &seeds);
     hunt(args, &SEEDED_BUGS, engine, search, &interrupt, &mut io::stdout())
 }
 
@@ -72,7 +68,7 @@ pub(crate) fn hunt(
     args: &HuntArgs,
     all: &[SeededBug],
     engine: SimEngine,
-    mut search: impl FnMut(&SeededBug, Range<u64>, Duration) -> Result<Search, String>,
+    mut search: impl FnMut(&SeededBug, Range<u64>) -> Result<Search, String>,
     interrupt: &Interrupt,
     out: &mut impl io::Write,
 ) -> Result<bool, String> {
@@ -109,7 +105,7 @@ fn choose<'a>(names: &[String], all: &'a [SeededBug]) -> Result<Vec<&'a SeededBu
 /// A seed that fails without a bug would catch every bug.
 fn check_baseline(args: &HuntArgs, engine: SimEngine, interrupt: &Interrupt) -> Result<(), String> {
     let seeds = args.first_seed..args.first_seed.saturating_add(args.baseline);
-    match Search::run(engine, seeds, args.threads, Duration::MAX, interrupt).finding {
+    match Search::run(engine, seeds, args.threads, interrupt).finding {
         Some(BugFound::Seed(seed, rule)) => Err(format!(
             "seed {seed} fails without a bug ({rule}), so a failure proves nothing\n  \
              fix that first, or choose another --first-seed"
@@ -122,13 +118,13 @@ fn hunt_one<'a>(
     args: &HuntArgs,
     engine: SimEngine,
     bug: &'a SeededBug,
-    search: &mut impl FnMut(&SeededBug, Range<u64>, Duration) -> Result<Search, String>,
+    search: &mut impl FnMut(&SeededBug, Range<u64>) -> Result<Search, String>,
 ) -> HuntedBug<'a> {
     let began = Instant::now();
     let end = args.first_seed.saturating_add(args.seeds_max);
     let mut next = args.first_seed;
     loop {
-        let found = search(bug, next..end, args.seconds_max);
+        let found = search(bug, next..end);
         let (seeds, finding) = match found {
             Err(error) => (0, Err(error)),
             Ok(Search { seeds, finding: None }) => (next - args.first_seed + seeds, Err(String::from("NOT CAUGHT"))),

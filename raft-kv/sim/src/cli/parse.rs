@@ -32,10 +32,6 @@ pub(crate) fn seconds(text: &str) -> Result<Time, String> {
     u64::try_from(duration.as_micros()).map(Time).map_err(|_| format!("{text} seconds is too long"))
 }
 
-pub(crate) fn wall_seconds(text: &str) -> Result<Duration, String> {
-    duration(text, 1.0, "seconds")
-}
-
 pub(crate) fn minutes(text: &str) -> Result<Duration, String> {
     duration(text, 60.0, "minutes")
 }

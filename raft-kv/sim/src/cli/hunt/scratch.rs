@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 use std::{fs, io};
 
 use super::bugs::{NoticingTest, SeededBug};
@@ -34,14 +33,14 @@ impl ScratchCopy {
     }
 
     /// For a bug that only a test notices, runs that test.
-    pub(crate) fn search(&self, bug: &SeededBug, seeds: &Range<u64>, seconds_max: Duration) -> Result<Search, String> {
+    pub(crate) fn search(&self, bug: &SeededBug, seeds: &Range<u64>) -> Result<Search, String> {
         if let Some(test) = bug.test {
             return self.run_test(bug, test);
         }
         let mut run = Command::new(self.root.join("target/release/raft-sim"));
         run.env(switches::VARIABLE, bug.name);
         run.args(["search", "--seeds", &format!("{}..{}", seeds.start, seeds.end)]);
-        run.args(["--threads", &self.threads.to_string(), "--seconds-max", &seconds_max.as_secs_f64().to_string()]);
+        run.args(["--threads", &self.threads.to_string()]);
         Search::parse(&output(&mut run)?)
     }
 

@@ -3,7 +3,6 @@
 use std::io::{self, Write as _};
 use std::ops::Range;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
 
 use crate::cli::engine::SimEngine;
 use crate::cli::interrupt::Interrupt;
@@ -17,8 +16,6 @@ pub(crate) struct SearchArgs {
     seeds: Range<u64>,
     #[arg(long)]
     threads: u16,
-    #[arg(long, value_parser = parse::wall_seconds)]
-    seconds_max: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,15 +31,9 @@ pub(crate) enum BugFound {
 }
 
 impl Search {
-    pub(crate) fn run(
-        engine: SimEngine,
-        seeds: Range<u64>,
-        threads: u16,
-        time: Duration,
-        interrupt: &Interrupt,
-    ) -> Self {
-        let deadline = Instant::now().checked_add(time);
-        let seeds = SeedRange { engine, seeds, threads: threads.into(), deadline, until_failure: true };
+    pub(crate) fn run(engine: SimEngine, seeds: Range<u64>, threads: u16, interrupt: &Interrupt) -> Self {
+        // With a deadline, the result would depend on the speed of the machine.
+        let seeds = SeedRange { engine, seeds, threads: threads.into(), deadline: None, until_failure: true };
         let mut ended = 0;
         let mut failed = None::<(u64, &'static str)>;
         work(&seeds, interrupt, |done| {
@@ -79,7 +70,7 @@ impl Search {
 }
 
 pub(crate) fn main(args: &SearchArgs, engine: SimEngine) -> ExitCode {
-    let search = Search::run(engine, args.seeds.clone(), args.threads, args.seconds_max, &Interrupt::listen());
+    let search = Search::run(engine, args.seeds.clone(), args.threads, &Interrupt::listen());
     let _ = writeln!(io::stdout(), "{}", search.to_line());
     ExitCode::SUCCESS
 }

@@ -13,11 +13,11 @@ fn hunted(line: &str) -> (Result<bool, String>, String) {
         .map(|(name, fault)| SeededBug::new(name, fault).effect("a bug of the fake simulator."));
     let mut out = Vec::new();
     let interrupt = Interrupt::default();
-    let search = |bug: &SeededBug, seeds: Range<u64>, time| {
+    let search = |bug: &SeededBug, seeds: Range<u64>| {
         if bug.name == "Unbuildable" {
             return Err(String::from("does not compile"));
         }
-        Ok(Search::run(toy::engine_with_bug(Some(bug.name)), seeds, args.threads, time, &interrupt))
+        Ok(Search::run(toy::engine_with_bug(Some(bug.name)), seeds, args.threads, &interrupt))
     };
     let result = hunt::hunt(&args, &bugs, toy::engine_with_bug(None), search, &interrupt, &mut out);
     (result, String::from_utf8(out).unwrap())
@@ -41,8 +41,6 @@ fn a_missed_bug_is_named_and_fails_the_hunt() {
     assert!(text.contains("Unbuildable  T4           0 seeds ") && text.contains("s  does not compile\n"), "{text}");
     assert!(text.contains("not caught: Harmless (T3): a bug of the fake simulator.\n"), "{text}");
     assert!(text.contains("\nhunt: caught 2 of 4 bugs"), "{text}");
-    let (all, text) = hunted("raft-sim hunt --bug Sevens --seconds-max 0");
-    assert!(all == Ok(false) && text.contains(" 0 seeds "), "{text}");
 }
 
 #[test]
