@@ -94,7 +94,8 @@ fn old_clients_keep_their_login_their_lease_and_their_watch_through_an_upgrade_w
     assert_eq!(watched, (1..=count).map(|n| n.to_string()).collect::<Value>());
     holder.send("release");
     assert!(holder.wait().success(), "the lock was lost: {holder:?}");
-    cluster.client(1, &["get", "'count'"]).code(1).prints("permission denied");
+    // Users are still on. The certificate of the operator would need no login.
+    cluster.client(1, &[&cluster.tls_option("client-1"), "get", "'count'"]).code(1).prints("permission denied");
 }
 
 #[test]
