@@ -146,6 +146,12 @@ impl KvMachine {
         self.store.status()
     }
 
+    /// Returns the number of leases.
+    #[must_use]
+    pub fn lease_count(&self) -> usize {
+        self.store.timers.lease_count()
+    }
+
     /// Counts and hashes all keys, which scans each of them.
     #[must_use]
     pub fn summary(&self) -> DataSummary {

@@ -356,13 +356,10 @@ impl Client {
         search: &mut LeaderSearch,
         deadline: Instant,
     ) -> Result<ServerStatus, ClientError> {
-        match self.ask_within(server, RequestBody::Status, self.options.attempt_max, search, deadline).await? {
-            ResponseBody::Status(status) => {
-                self.discover_from(&status);
-                Ok(*status)
-            }
-            _ => Err(ClientError::UnexpectedReply),
-        }
+        let response = self.ask_within(server, RequestBody::Status, self.options.attempt_max, search, deadline).await?;
+        let status = response.into_status().ok_or(ClientError::UnexpectedReply)?;
+        self.discover_from(&status);
+        Ok(status)
     }
 
     /// Sends a request to one particular server, and waits until the deadline. Use it only for requests that can be

@@ -66,7 +66,7 @@ pub use raft_typed::codec;
 pub use server::{Tcp, TcpOptions};
 pub use tls::Tls;
 pub use wire::handshake::HandshakeRefusal;
-pub use wire::status::ServerStatus;
+pub use wire::status::{ServerDetails, ServerStatus};
 
 /// The ports of a server: their limits, and the parts for [another protocol](Tcp::listen) or for
 /// [further requests](Tcp::extend) in this one. `raft-net-kv` serves the clients of Redis and etcd with them.

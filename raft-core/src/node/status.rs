@@ -43,8 +43,10 @@ pub struct Status {
     pub term: Term,
     /// The leader of that term, if known.
     pub leader: Option<NodeId>,
-    /// Whether it has a leader and has caught up. Never `Ready` in the status of a [`Node`].
+    /// Whether it has a leader, has caught up, and takes part in writes. Never `Ready` in the status of a [`Node`].
     pub readiness: Readiness,
+    /// The same without the reasons that only concern writes: `Rejoining`, `DiskStalled` and `CommitStalled`.
+    pub read_readiness: Readiness,
     /// The configuration in effect, committed or not.
     pub configuration: Configuration,
     /// Index of the configuration's entry, or of its snapshot.
@@ -91,6 +93,8 @@ pub struct Status {
     /// Leader only: how long ago each follower has last responded, in whole [ticks](crate::Config::tick). `None` if it
     /// has not responded since the election.
     pub since_response: BTreeMap<NodeId, Option<Duration>>,
+    /// The time of the faster one of its last two writes, in whole ticks.
+    pub disk_latency: Duration,
     /// Whether there is enough disk space for all commands.
     pub has_free_space: bool,
     /// The [size](crate::machine::MachineUsage::size) of the state, if a [`Replica`](crate::Replica) has it.
@@ -182,6 +186,7 @@ impl<S: Storage> Node<S> {
             term: self.current_term,
             leader: self.leader(),
             readiness: self.unmeasured_readiness(),
+            read_readiness: self.unmeasured_readiness(),
             configuration: self.configurations.current().clone(),
             configuration_index: self.configurations.index(),
             members: Vec::new(),
@@ -204,6 +209,7 @@ impl<S: Storage> Node<S> {
             promotion: leader.and_then(|leader| leader.promotion.as_ref()).map(|promotion| promotion.change.clone()),
             followers: followers.to_vec(),
             since_response: followers.iter().map(|(id, progress)| (*id, progress.last_response.map(since))).collect(),
+            disk_latency: self.config.tick.saturating_mul(self.disk.latency()),
             has_free_space: self.storage.has_free_space(),
             state_bytes: None,
             growth_refusal: None,

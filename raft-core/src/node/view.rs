@@ -4,6 +4,7 @@
 //! rest of the crate read access.
 
 use super::Node;
+use super::state::disk_latency::DiskLatency;
 use super::state::forwarded_reads::ForwardedReads;
 use super::state::known_peers::RefusedPeer;
 use super::state::log::Log;
@@ -33,6 +34,10 @@ impl<S> Node<S> {
 
     pub(crate) const fn log(&self) -> &Log {
         &self.log
+    }
+
+    pub(crate) const fn disk(&self) -> &DiskLatency {
+        &self.disk
     }
 
     /// Returns the state of the leadership, or `None` unless this server leads.

@@ -12,6 +12,11 @@
 //! After a restart, a server may have replayed commands that no digest in the log covers. It then also waits until the
 //! servers have compared their states. So a rolling restart ends at the first server whose release applies these
 //! commands differently (fault A1).
+//!
+//! All that decides whether the server can answer reads: its *read readiness*. To be ready, it must also do its part
+//! for writes. A voter that rejoins does not until it has its vote. Nor does a server with a *write stall*: its disk
+//! completes no write, or it leads and commits nothing. Lag checks cannot show a write stall of a quorum, because
+//! nothing is committed then, so no server falls behind.
 
 use core::time::Duration;
 
@@ -22,6 +27,7 @@ use crate::traits::transport::Transport;
 use crate::types::LogIndex;
 use crate::types::action::RoleName;
 use crate::types::event::Event;
+use crate::types::notice::Notice;
 use crate::types::readiness::Readiness;
 
 /// Measures how far the state of this server is behind the cluster.
@@ -36,6 +42,17 @@ pub(super) struct LagMonitor {
     /// The beginning of the last complete lag check: the state has all that was committed then. `None` unless the
     /// server has caught up.
     current_at: Option<Moment>,
+}
+
+/// Detects a write stall. It counts ticks, so the time in which the process was paused or overloaded does not count.
+#[derive(Debug, Default)]
+pub(super) struct WriteMonitor {
+    /// The commit index at the last tick.
+    commit_index: LogIndex,
+    /// The ticks for which this leader has waited to commit the entry after that.
+    uncommitted_ticks: u32,
+    /// The kind of the write stall, if there is one.
+    stall: Option<Readiness>,
 }
 
 /// One measurement of the lag.
@@ -73,9 +90,22 @@ impl LagMonitor {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Whether this server has a leader and has caught up. Unlike [`status`](Self::status), this allocates nothing.
+    /// Whether this server has a leader, has caught up, and takes part in writes. Unlike [`status`](Self::status), this
+    /// allocates nothing.
     #[must_use]
     pub fn readiness(&self) -> Readiness {
+        let awaits_vote = self.former_membership().is_some_and(|former| former.was_voter);
+        match (self.read_readiness(), self.write_monitor.stall) {
+            (failure @ (Readiness::Halted | Readiness::StatesDiffer), _) => failure,
+            // A disk that hangs also makes its server fall behind, or step down. Report the cause.
+            (_, Some(stall)) => stall,
+            (Readiness::Ready | Readiness::CatchingUp, None) if awaits_vote => Readiness::Rejoining,
+            (readiness, None) => readiness,
+        }
+    }
+
+    /// Whether this server has a leader and has caught up.
+    pub(super) fn read_readiness(&self) -> Readiness {
         // A server that waits for an operator after a panic serves no client, so it is reported like a halted one.
         if self.blocked_at().is_some() {
             Readiness::Halted
@@ -85,6 +115,37 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Readiness::Ready
         } else {
             self.node.unmeasured_readiness()
+        }
+    }
+
+    /// Decides whether this server has a write stall, and reports each change.
+    pub(super) fn tick_write_stall(&mut self) {
+        // A halted server has reported the real cause.
+        if self.is_halted() {
+            return;
+        }
+        let commit_index = self.node.commit_index();
+        let awaits_commit = self.node.role() == RoleName::Leader && self.node.log().last().index > commit_index;
+        let monitor = &mut self.write_monitor;
+        if !awaits_commit || monitor.commit_index != commit_index {
+            monitor.commit_index = commit_index;
+            monitor.uncommitted_ticks = 0;
+        } else if !self.node.is_transferring() {
+            // A large entry on a narrow link only suspends the count. It must not restart it, because the leader also
+            // repeats such an entry to a follower whose disk hangs.
+            monitor.uncommitted_ticks = monitor.uncommitted_ticks.saturating_add(1);
+        }
+
+        let stall = if self.is_write_stall(self.node.disk().stalled_ticks()) {
+            Some(Readiness::DiskStalled)
+        } else if self.is_write_stall(self.write_monitor.uncommitted_ticks) {
+            Some(Readiness::CommitStalled)
+        } else {
+            None
+        };
+        if self.write_monitor.stall != stall {
+            self.write_monitor.stall = stall;
+            self.notice(stall.map_or(Notice::WriteStallEnded, Notice::WriteStall));
         }
     }
 
@@ -150,6 +211,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         index
     }
 
+    /// Whether this number of ticks without progress is a write stall.
+    fn is_write_stall(&self, ticks: u32) -> bool {
+        u64::from(ticks) >= self.election_timeouts(WRITE_STALL.election_timeouts)
+            && self.node.config().tick.saturating_mul(ticks) >= WRITE_STALL.time
+    }
+
     /// Whether more than `span` has passed, both by the clock and in ticks.
     fn has_passed(&self, span: Span, since: Moment) -> bool {
         self.lag.time.saturating_sub(since.time) > span.time
@@ -164,3 +231,7 @@ const SHORT_LAG_CHECK: Span = Span { time: Duration::from_millis(1500), election
 /// A server has fallen behind if its last complete lag check began longer ago than this. Just before a lag check ends,
 /// that age includes two lag checks, so this limit is about three times `SHORT_LAG_CHECK`.
 const LAG_MAX: Span = Span { time: Duration::from_secs(5), election_timeouts: 3 };
+
+/// A wait for a write or a commit is a stall from this length on. The slowest disk that is tolerated needs four
+/// election timeouts per sync, and a write may wait for two syncs (fault E15).
+const WRITE_STALL: Span = Span { time: Duration::from_secs(5), election_timeouts: 10 };

@@ -18,8 +18,8 @@ use crate::types::{Incarnation, LineageId, NodeId};
 pub struct Config {
     /// This server.
     pub id: NodeId,
-    /// The time between two ticks. The protocol only counts them: this converts ticks for the status, and for the delay
-    /// of a reset. Default: 20 ms.
+    /// The time between two ticks. The protocol only counts them: this converts ticks for the status, the readiness
+    /// and the delay of a reset. Default: 20 ms.
     pub tick: Duration,
     /// The election timeout T. Default: 15.
     ///

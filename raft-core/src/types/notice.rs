@@ -16,6 +16,7 @@ use crate::types::action::RoleName;
 use crate::types::entry::skip::{ApplyStep, MachineCall, MachinePanic};
 use crate::types::error::{Fault, Mismatch, PeerFault, Refusal, RejoinDelay};
 use crate::types::quorum::Configuration;
+use crate::types::readiness::Readiness;
 use crate::types::{LogIndex, NodeId, Term};
 
 /// An event of interest to an operator, or the result of an operator's request. Its text is one line. A server works
@@ -176,6 +177,11 @@ pub enum Notice {
     GrowthRefused(Refusal),
     /// This server accepts the commands that may grow the state again.
     GrowthAccepted,
+    /// This server is not ready, because its [disk](Readiness::DiskStalled) or its [commits](Readiness::CommitStalled)
+    /// make no progress.
+    WriteStall(Readiness),
+    /// That stall has ended.
+    WriteStallEnded,
     /// This leader's state machine makes no progress, so it transfers its leadership (fault A6).
     MachineStalled {
         /// A voter whose state machine has done the same work.
@@ -240,6 +246,7 @@ impl Notice {
             | Self::SnapshotDiscarded(_)
             | Self::PeerRefused { .. } => Severity::Error,
             Self::GrowthRefused(_)
+            | Self::WriteStall(_)
             | Self::Removed
             | Self::AddressMissing { .. }
             | Self::TimerStaysDue
@@ -333,6 +340,8 @@ impl fmt::Display for Notice {
             Self::RejoinCancelled => f.write_str("was removed from the cluster, and only returns if it is added again"),
             Self::GrowthRefused(reason) => write!(f, "refusing writes that add data: {reason}"),
             Self::GrowthAccepted => f.write_str("accepting all writes again"),
+            Self::WriteStall(reason) => write!(f, "not ready: {reason}"),
+            Self::WriteStallEnded => f.write_str("no longer waiting for the disk or for a commit"),
             Self::MachineStalled { target } => {
                 write!(f, "the state machine makes no progress: transferring leadership to server {target}")
             }

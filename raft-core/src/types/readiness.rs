@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 /// Whether a server is ready for requests, or why not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Readiness {
-    /// It has a leader, and has applied everything that was committed until a few seconds ago.
+    /// It has a leader, and has applied everything that was committed until a few seconds ago. It takes part in
+    /// writes, as far as its role requires.
     Ready,
     /// It has no leader.
     NoLeader,
@@ -22,6 +23,12 @@ pub enum Readiness {
     Halted,
     /// The servers have different states, and none has a majority.
     StatesDiffer,
+    /// It was a voter, has lost or discarded its disk, and does not have its vote again yet.
+    Rejoining,
+    /// Its disk has completed no pending write for 5 s, or for ten election timeouts if that is longer.
+    DiskStalled,
+    /// It leads, but has committed no pending entry for as long.
+    CommitStalled,
 }
 
 impl fmt::Display for Readiness {
@@ -33,6 +40,9 @@ impl fmt::Display for Readiness {
             Self::NoMember => "this server is not a member, or has lost its disk",
             Self::Halted => "this server has halted",
             Self::StatesDiffer => "the servers have different states, and none has a majority",
+            Self::Rejoining => "this server rejoins with a new disk, and does not have its vote yet",
+            Self::DiskStalled => "the disk of this server hangs: it completes no write",
+            Self::CommitStalled => "this leader commits nothing: no quorum stores its entries",
         })
     }
 }

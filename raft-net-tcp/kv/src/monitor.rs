@@ -28,7 +28,7 @@ mod metrics;
 /// | path | response |
 /// |---|---|
 /// | `/livez` | 200 while the server runs or repairs its files |
-/// | `/readyz` | 200 while it has a leader and has caught up, else 503 with the reason |
+/// | `/readyz` | 200 while it has a leader, has caught up and takes part in writes, else 503 with the reason |
 /// | `/health` | the same in JSON, but an alarm also gives 503, unless `exclude` names it. `serializable=true` needs no leader |
 /// | `/metrics` | numbers for Prometheus |
 #[derive(Clone)]
@@ -124,7 +124,8 @@ impl Monitor {
         let status = self.tcp.status(&self.inbox).await?;
         self.inbox.record_gauges();
         // If the state machine is busy or cannot be read, only the metrics of the store are left out.
-        let store = timeout(SHORT_WAIT, self.inbox.read_local(|store: &StoreMachine| store.machine().status())).await;
+        let read = |store: &StoreMachine| (store.machine().status(), store.machine().lease_count());
+        let store = timeout(SHORT_WAIT, self.inbox.read_local(read)).await;
         let text = metrics::of_status(&status, store.ok().and_then(Result::ok));
         #[cfg(feature = "etcd")]
         let text = text + &calls::text(&self.inbox).await;

@@ -128,7 +128,7 @@ impl Client {
         // server fails.
         if server == Self::ANY_SERVER {
             let response = connection.request(RequestBody::Status, Instant::now(), timeout, &mut deadline).await?;
-            if let ResponseBody::Status(status) = response {
+            if let Some(status) = response.into_status() {
                 self.discover_from(&status);
             }
         }

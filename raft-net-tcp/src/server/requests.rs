@@ -20,6 +20,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use raft_core::error::{Refusal, StorageError};
 use raft_core::replica::ClusterRequest;
+use raft_core::status::Status;
 use raft_core::{LogIndex, NodeId, Term};
 use raft_runtime::{Error, Inbox, Rejection, ServerView};
 
@@ -29,7 +30,7 @@ use crate::client::connection::{ClientConnection, Identity};
 use crate::sync::lock;
 use crate::wire::handshake::{ClientIdentity, PROTOCOL_OF_RELEASE_0_1, Role};
 use crate::wire::protocol::{CloseReason, RequestBody, Response, ResponseBody};
-use crate::wire::status::ServerStatus;
+use crate::wire::status::{ServerDetails, ServerStatus};
 
 /// The response to a request that has been started.
 pub(super) type PendingResponse = LocalBoxFuture<'static, Response>;
@@ -114,7 +115,9 @@ impl GroupEndpoint {
                 from.service = self.service(from.client, Some(token));
                 immediate(number, ResponseBody::Done)
             }
-            RequestBody::Status => pending(number, report_status(self.tcp.clone(), self.inbox.clone())),
+            RequestBody::Status => {
+                pending(number, report_status(self.tcp.clone(), self.inbox.clone(), from.client.version))
+            }
             RequestBody::Extension(request) => {
                 let reply = from.service.respond(request, from.connection, from.ip);
                 pending(number, async move {
@@ -253,8 +256,8 @@ impl GroupEndpoint {
     /// outcome is unknown, so the cause is derived from the time and the status.
     async fn explain_unfinished_change(&self, start: Instant, timeout: Duration) -> ResponseBody {
         match self.tcp.status(&self.inbox).await {
-            // The status shows the client what the change still waits for.
-            Ok(status) if start.elapsed() >= timeout => ResponseBody::ChangeTimedOut(status.into()),
+            // The status shows the client what the change still waits for. The oldest form is enough for that.
+            Ok(status) if start.elapsed() >= timeout => ResponseBody::ChangeTimedOut(status.for_release_0_2().into()),
             // It has ended early on a healthy server: another change or an election has interrupted it.
             Ok(status) if status.fault.is_none() => ResponseBody::ChangeInterrupted,
             // This server has halted or stopped, so the client continues with another one.
@@ -308,7 +311,16 @@ impl TcpState {
         };
         let (status, last_terms, (silence, election_timeout, votes), applied_commands) = inbox.inspect(look).await?;
 
-        let skipped = if status.skipped.steps.is_empty() { None } else { Some(status.skipped.to_string()) };
+        let members = &status.configuration;
+        let details = ServerDetails {
+            release: env!("CARGO_PKG_VERSION").into(),
+            address: inbox.options().own_address().map(String::from),
+            state_bytes: status.state_bytes,
+            quota_bytes: inbox.options().limits.max_state_bytes,
+            disk: status.incarnation,
+            recorded_disks: members.members().into_iter().map(|id| (id, members.incarnation(id))).collect(),
+        };
+        let remarks = remarks(&status, details.quota_bytes);
         let peers = lock(&self.peers);
         Ok(ServerStatus {
             id: status.id,
@@ -331,7 +343,7 @@ impl TcpState {
             has_free_space: status.has_free_space,
             growth_refusal: status.growth_refusal,
             readiness: status.readiness,
-            remarks: inbox.remarks().into_iter().chain(skipped).chain(peers.clock_remarks()).collect(),
+            remarks: inbox.remarks().into_iter().chain(remarks).chain(peers.clock_remarks()).collect(),
             lineage: status.lineage,
             refused: status.refused,
             snapshot_progress: status.snapshot_progress,
@@ -343,8 +355,27 @@ impl TcpState {
             votes,
             applied_commands,
             sent: peers.sent().collect(),
+            details: Some(details),
         })
     }
+}
+
+/// Returns the lines for operators that follow from the status of a replica.
+fn remarks(status: &Status, quota_bytes: Option<u64>) -> Vec<String> {
+    let mut remarks = Vec::new();
+    if !status.skipped.steps.is_empty() {
+        remarks.push(status.skipped.to_string());
+    }
+    if status.disk_latency >= SLOW_DISK {
+        remarks.push(format!("slow disk: its last writes took {:.1} s each", status.disk_latency.as_secs_f64()));
+    }
+    // A full store refuses writes, which the status reports by itself.
+    if let (Some(size), Some(quota)) = (status.state_bytes, quota_bytes)
+        && let Some(percent @ NEARLY_FULL_PERCENT..100) = size.saturating_mul(100).checked_div(quota)
+    {
+        remarks.push(format!("nearly full: the data use {percent} % of the quota. Delete data, or raise the quota"));
+    }
+    remarks
 }
 
 /// Returns the terms at the end of the log, oldest first, as far back as the storage can provide them.
@@ -397,9 +428,9 @@ async fn answer_query(inbox: Inbox, query: Vec<u8>) -> Result<ResponseBody, Erro
     Ok(ResponseBody::Answered { index, hash, reply })
 }
 
-async fn report_status(tcp: Arc<TcpState>, inbox: Inbox) -> Result<ResponseBody, Error> {
+async fn report_status(tcp: Arc<TcpState>, inbox: Inbox, version: u32) -> Result<ResponseBody, Error> {
     let status = tcp.status(&inbox).await?;
-    Ok(ResponseBody::Status(status.into()))
+    Ok(ResponseBody::of_status(status, version))
 }
 
 async fn check_stoppable(inbox: Inbox, id: NodeId) -> Result<ResponseBody, Error> {
@@ -445,6 +476,12 @@ fn read_snapshot(server: &mut dyn ServerView, offset: u64) -> ResponseBody {
         Err(_) => ResponseBody::Unreadable,
     }
 }
+
+/// A disk gets a remark from this latency on. A healthy one needs milliseconds, and rarely 100 ms for a large batch.
+const SLOW_DISK: Duration = Duration::from_millis(300);
+
+/// The share of the quota from which a store gets a remark, as in the alert `QuotaNearlyReached`.
+const NEARLY_FULL_PERCENT: u64 = 80;
 
 /// The number of terms in a status: enough to show where the logs of two servers differ, in one row of a page.
 const LAST_TERMS_MAX: usize = 16;

@@ -14,7 +14,8 @@ use raft_core::storage::SnapshotChunk;
 use raft_core::{Digest, Entry, LogIndex, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
-use super::status::ServerStatus;
+use super::handshake::PROTOCOL_OF_RELEASE_0_2;
+use super::status::{ServerDetails, ServerStatus};
 
 /// A client's request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -152,7 +153,7 @@ pub enum ResponseBody {
     Refused(Refusal),
     /// The command may have been applied, or may be applied later.
     Unknown,
-    /// The current status.
+    /// The current status, if the server or the client has release 0.2.0 or an older one.
     #[serde(serialize_with = "rare")]
     Status(Box<ServerStatus>),
     /// The hash of the entry before the first requested one, and as many of the entries as the server has and can send.
@@ -186,6 +187,32 @@ pub enum ResponseBody {
     /// The server has no data, and waits to join a cluster.
     #[serde(serialize_with = "rare")]
     Empty(Box<EmptyServer>),
+    /// The current status, and its details.
+    #[serde(serialize_with = "rare")]
+    DetailedStatus(Box<(ServerStatus, Option<ServerDetails>)>),
+}
+
+impl ResponseBody {
+    /// Returns the response to [`RequestBody::Status`] on a connection with this protocol version.
+    pub(crate) fn of_status(mut status: ServerStatus, version: u32) -> Self {
+        if version <= PROTOCOL_OF_RELEASE_0_2 {
+            return Self::Status(status.for_release_0_2().into());
+        }
+        let details = status.details.take();
+        Self::DetailedStatus((status, details).into())
+    }
+
+    /// Returns the status in a response to [`RequestBody::Status`], or `None` for any other response.
+    pub(crate) fn into_status(self) -> Option<ServerStatus> {
+        match self {
+            Self::Status(status) => Some(*status),
+            Self::DetailedStatus(parts) => {
+                let (status, details) = *parts;
+                Some(ServerStatus { details, ..status })
+            }
+            _ => None,
+        }
+    }
 }
 
 /// Encodes as usual, but lets the compiler optimize for the other responses (`benches/instructions`).

@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft_core::error::{Fault, Mismatch, Refusal};
 use raft_core::message::MessageKind;
 use raft_core::status::{MemberRole, MemberStatus, PendingUpgrade, Readiness, RoleName, SnapshotProgress};
-use raft_core::storage::LineageId;
+use raft_core::storage::{Incarnation, LineageId};
 use raft_core::{Digest, LogIndex, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
@@ -58,7 +58,8 @@ pub struct ServerStatus {
     pub growth_refusal: Option<Refusal>,
     /// Whether the server is ready for requests, or why not.
     pub readiness: Readiness,
-    /// Lines for operators: the results of repairs and of the checks of the files, the skipped steps, and wrong clocks.
+    /// Lines for operators: the results of repairs and of the checks of the files, a rejoin, the skipped steps, a slow
+    /// disk, a nearly full store, and wrong clocks.
     pub remarks: Vec<String>,
     /// The lineage of its log.
     pub lineage: LineageId,
@@ -82,6 +83,28 @@ pub struct ServerStatus {
     pub applied_commands: u64,
     /// The number of messages sent since the start, by receiver and kind. It includes those that were lost.
     pub sent: BTreeMap<(NodeId, MessageKind), u64>,
+    /// `None` if the server runs release 0.2.0 or an older one. It is not serialized with the other fields, because the
+    /// clients of those releases must be able to decode them.
+    #[serde(skip)]
+    pub details: Option<ServerDetails>,
+}
+
+/// The part of a status that servers report since release 0.3.0.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ServerDetails {
+    /// The release of this library that the server runs, such as `0.3.0`.
+    pub release: String,
+    /// Its address, according to its own options.
+    pub address: Option<String>,
+    /// The size of its state as the quota counts it, if the state machine reports one.
+    pub state_bytes: Option<u64>,
+    /// Its own quota.
+    pub quota_bytes: Option<u64>,
+    /// The disk on which it runs.
+    pub disk: Incarnation,
+    /// The disk of each member, as its configuration records it.
+    pub recorded_disks: BTreeMap<NodeId, Incarnation>,
 }
 
 impl ServerStatus {
@@ -89,5 +112,14 @@ impl ServerStatus {
     #[must_use]
     pub fn member_role(&self, id: NodeId) -> Option<MemberRole> {
         self.members.iter().find(|member| member.id == id).map(|member| member.role)
+    }
+
+    /// Returns this status in the terms of release 0.2.0. A newer reason to be not ready becomes a remark.
+    pub(crate) fn for_release_0_2(mut self) -> Self {
+        if matches!(self.readiness, Readiness::Rejoining | Readiness::DiskStalled | Readiness::CommitStalled) {
+            self.remarks.push(self.readiness.to_string());
+            self.readiness = Readiness::CatchingUp;
+        }
+        Self { details: None, ..self }
     }
 }

@@ -19,8 +19,8 @@ impl Inbox {
     ///
     /// # Errors
     /// The server has halted, is being repaired or has a dispute. Or it has not been
-    /// [ready](raft_core::status::Readiness) and has applied nothing for 3 s, or for 10 s if it has no leader. An
-    /// election timeout above 500 ms extends both times.
+    /// [ready for reads](raft_core::status::Status::read_readiness) and has applied nothing for 3 s, or for 10 s if it
+    /// has no leader. An election timeout above 500 ms extends both times.
     pub fn check_available(&self) -> Result<(), Error> {
         // Fails after a halt or a stop, and during a repair or a dispute. A server that is starting passes.
         self.shared.state.borrow().machine().transpose()?;

@@ -1,8 +1,8 @@
 //! Decides when a server refuses its remote clients. They switch to another server only after an error, so a server
 //! that cannot serve them must not keep them waiting (fault K3).
 //!
-//! A server is *unavailable* once it has been [not ready](Readiness) for some seconds, and has applied nothing in that
-//! time. So neither an election nor a backlog under load counts.
+//! A server is *unavailable* once it has been [not ready](Readiness) for reads for some seconds, and has applied
+//! nothing in that time. So neither an election nor a backlog under load counts.
 //!
 //! The event loop *reports* at each tick, but the client thread counts the time in periodic *checks*
 //! (`inbox/availability.rs`). A server whose event loop hangs therefore becomes unavailable too, and one whose whole
@@ -21,7 +21,7 @@ pub(crate) struct Availability {
 }
 
 impl Availability {
-    /// Records the readiness of the server, and whether it has made progress since the last report.
+    /// Records the read readiness of the server, and whether it has made progress since the last report.
     pub(crate) fn report(&mut self, readiness: Readiness, has_progress: bool) {
         // A change also restarts the count. Otherwise a long election would use up the shorter time for catching up.
         if has_progress || readiness == Readiness::Ready || readiness != self.readiness {
@@ -34,6 +34,8 @@ impl Availability {
         let (reason, checks_max) = match self.readiness {
             // The replica refuses all requests itself, and names the cause.
             Readiness::Halted | Readiness::StatesDiffer => return None,
+            // These only concern writes, and reads must continue.
+            Readiness::Rejoining | Readiness::DiskStalled | Readiness::CommitStalled => return None,
             Readiness::CatchingUp | Readiness::NoMember => (self.readiness, CHECKS_MAX),
             Readiness::NoLeader => (self.readiness, LEADERLESS_CHECKS_MAX),
             // Each report of `Ready` resets the count. So it reaches the limit only if the event loop hangs.

@@ -67,7 +67,7 @@ impl Oracle {
         let (recoveries, committed) = started_after;
         let is_same_lineage = recoveries == self.recoveries.len() && !is_outsider;
         if now.applied < committed && is_same_lineage {
-            let is_ready = replica.node().leader().is_some() && replica.status().readiness == Readiness::Ready;
+            let is_ready = replica.node().leader().is_some() && replica.status().read_readiness == Readiness::Ready;
             check(!is_ready, "readiness", || {
                 format!("server {id} is ready at entry {}; {committed} was committed before it started", now.applied)
             })?;

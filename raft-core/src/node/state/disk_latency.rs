@@ -63,7 +63,7 @@ impl DiskLatency {
 
     /// Returns the lower of the last two samples. So a slow write after a fast one does not count: the disk may have
     /// been stuck only once.
-    fn latency(&self) -> u32 {
+    pub(crate) fn latency(&self) -> u32 {
         let last = self.last.unwrap_or(0);
         self.previous.map_or(last, |previous| previous.min(last))
     }
@@ -77,6 +77,11 @@ impl DiskLatency {
     fn time_for_writes(&self, count: u32, election_timeout: u32) -> u32 {
         let latency = self.latency().min(election_timeout.saturating_mul(Self::TIMEOUTS_MAX));
         election_timeout.max(latency.saturating_mul(count))
+    }
+
+    /// Returns the ticks for which the disk has made no progress with the pending writes.
+    pub(crate) const fn stalled_ticks(&self) -> u32 {
+        self.stalled
     }
 
     /// Whether the disk needs a longer timeout.

@@ -198,7 +198,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let is_due = self.members.addresses.updated_with != Some(index) && index <= commit_index;
         // The book dates the changes of the list with the commit index. With an outdated index, an older `add` would
         // count as newer than the list.
-        if is_due && (self.node.has_committed_in_term() || self.readiness() == Readiness::Ready) {
+        if is_due && (self.node.has_committed_in_term() || self.read_readiness() == Readiness::Ready) {
             let own = &mut self.members.addresses;
             own.book.update(self.node.configuration(), commit_index);
             own.invalidate_peers();

@@ -3,7 +3,7 @@
 use raft_core::error::Refusal;
 use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Outcome, RequestId};
-use raft_core::status::Readiness;
+use raft_core::status::{MemberRole, Notice, Readiness};
 use raft_core::{Message, NodeId};
 
 use crate::support::servers::{Servers, address};
@@ -122,6 +122,64 @@ fn p7_a_server_is_ready_only_as_a_member_with_a_leader() {
     servers.run_until(|servers| readiness(servers, 3) == Readiness::NoMember);
     servers.stop(2);
     servers.run_until(|servers| [1, 4].map(|id| readiness(servers, id)) == [Readiness::NoLeader; 2]);
+}
+
+#[test]
+fn p7_a_voter_that_rejoins_is_ready_only_with_its_vote() {
+    let mut servers = ready_servers();
+    servers.reset(3, true);
+    servers.run_until(|servers| servers[3].status().last_index.0 > 0);
+    // Its request for the vote is lost.
+    servers.is_lost = |message| message.from == NodeId(3) && matches!(message.body, Body::Cluster(_));
+    servers.run_until(|servers| servers[3].status().read_readiness == Readiness::Ready);
+    assert_eq!((servers.role(1, 3), readiness(&servers, 3)), (Some(MemberRole::Learner), Readiness::Rejoining));
+
+    servers.is_lost = |_| false;
+    servers.run_until(|servers| readiness(servers, 3) == Readiness::Ready);
+    servers.stop(2);
+    assert!(matches!(servers.write(1, &[1]), Outcome::Applied { .. }));
+}
+
+/// 5 s, with the default length of a tick.
+const STALL_TICKS: u32 = 250;
+
+#[test]
+fn p7_hung_disks_of_all_followers_end_the_readiness_but_not_the_reads() {
+    let mut servers = ready_servers();
+    let all = |servers: &Servers| [1, 2, 3].map(|id| readiness(servers, id));
+    (2..=3).for_each(|id| servers[id].storage_mut().hangs = true);
+    servers.submit(1, &[1]);
+    servers.run(STALL_TICKS - 5);
+    assert_eq!(all(&servers), [Readiness::Ready; 3]);
+
+    servers.run(4 * STALL_TICKS);
+    assert_eq!(all(&servers), [Readiness::CommitStalled, Readiness::DiskStalled, Readiness::DiskStalled]);
+    assert_eq!([1, 2, 3].map(|id| servers[id].status().read_readiness), [Readiness::Ready; 3]);
+    assert_eq!(servers.count(2, &Notice::WriteStall(Readiness::DiskStalled)), 1);
+    let read = servers.query(1);
+    assert!(matches!(servers.outcome(read), Outcome::Readable { .. }));
+
+    // One disk recovers. The other server falls behind, and still names its disk.
+    servers[2].storage_mut().hangs = false;
+    servers.run_until(|servers| servers[3].status().read_readiness == Readiness::CatchingUp);
+    assert_eq!(all(&servers), [Readiness::Ready, Readiness::Ready, Readiness::DiskStalled]);
+    assert_eq!(servers.count(2, &Notice::WriteStallEnded), 1);
+}
+
+#[test]
+fn e15_slow_disks_that_always_have_pending_writes_are_ready() {
+    let mut servers = ready_servers();
+    (2..=3).for_each(|id| servers[id].storage_mut().hangs = true);
+    for tick in 1..4 * STALL_TICKS {
+        // Each sync takes four election timeouts.
+        if tick % 60 == 0 {
+            (2..=3).for_each(|id| servers[id].storage_mut().sync());
+        }
+        servers.submit(1, &[1]);
+        servers.run(1);
+        assert_eq!([1, 2, 3].map(|id| readiness(&servers, id)), [Readiness::Ready; 3]);
+    }
+    assert!(servers[2].status().disk_latency.as_millis() > 1000);
 }
 
 #[test]

@@ -138,8 +138,9 @@ impl ClusterView {
 
         // The state of a restarted server may be far behind. Like etcd, it answers no local read until it has caught up
         // once.
-        let is_ready =
-            |it: &Option<raft_core::status::Status>| it.as_ref().is_some_and(|it| it.readiness == Readiness::Ready);
+        let is_ready = |it: &Option<raft_core::status::Status>| {
+            it.as_ref().is_some_and(|it| it.read_readiness == Readiness::Ready)
+        };
         let wait = async { matches!(timeout(CATCH_UP_WAIT, self.status.clone().wait_for(is_ready)).await, Ok(Ok(_))) };
         let became_ready = Box::pin(wait).await;
         if !became_ready {

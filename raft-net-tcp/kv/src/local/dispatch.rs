@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use metrics::gauge;
 use raft_kv::KvMachine;
 use raft_kv::store::{EventPage, StoreError};
 use raft_kv::watch::{Dispatcher, EventFilter, EventQuery, WatchId};
@@ -48,6 +49,7 @@ impl LocalStore {
         let task = self.get_or_start_task();
         let wakeup = Arc::new(Notify::new());
         let id = lock(&task.watches).add(query, filter, wakeup.clone());
+        gauge!("raft_store_watches").increment(1);
         Subscription { task, id, wakeup }
     }
 
@@ -105,6 +107,7 @@ impl Subscription {
 impl Drop for Subscription {
     fn drop(&mut self) {
         lock(&self.task.watches).remove(self.id);
+        gauge!("raft_store_watches").decrement(1);
         // A future from `active` can outlive the subscription, and would otherwise wait forever.
         self.wakeup.notify_one();
     }

@@ -17,7 +17,7 @@ pub(super) fn describe_recorded_metrics() {
 
 const COUNTERS: &[(&str, &str)] = &[
     ("raft_disk_repairs_total", "Repairs of damaged files since the start."),
-    ("raft_disk_resets_total", "Resets since the start. A reset replaces the log by an empty one."),
+    ("raft_disk_resets_total", "Losses of the log since the start: resets, and rejoins with an empty disk."),
     ("raft_network_peer_sent_failures_total", "Messages to a server that were dropped."),
     ("raft_server_leader_changes_seen_total", "Terms in which this server has had a leader, since the start."),
     ("raft_server_proposals_failed_total", "Writes that have failed since the start."),
@@ -41,7 +41,7 @@ const GAUGES: &[(&str, &str)] = &[
     ("raft_server_has_leader", "1 if this server has a leader."),
     ("raft_server_is_halted", "1 if this server has halted after a fault."),
     ("raft_server_is_leader", "1 if this server is the leader."),
-    ("raft_server_is_ready", "1 if this server is a member, has a leader and has caught up."),
+    ("raft_server_is_ready", "1 if this server is a member, has a leader, has caught up and takes part in writes."),
     ("raft_server_proposals_applied_total", "The index of the last applied entry."),
     ("raft_server_proposals_committed_total", "The index of the last committed entry."),
     ("raft_server_term", "The current term."),
@@ -49,6 +49,7 @@ const GAUGES: &[(&str, &str)] = &[
     ("raft_snapshot_index", "The index of the last entry that the snapshot covers."),
     ("raft_state_bytes", "The size of the state, as the quota counts it."),
     ("raft_state_quota_bytes", "The size of the state from which writes that add data are refused."),
+    ("raft_store_watches", "The open watches on this server, including those of waiting locks."),
     ("raft_tls_expiry_timestamp_seconds", "The Unix time at which a certificate or its authority expires."),
     ("raft_voters", "The members that vote."),
 ];

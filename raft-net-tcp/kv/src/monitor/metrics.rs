@@ -3,13 +3,14 @@
 //! The runtime records most metrics itself, with the crate `metrics`. This file adds those that come from the status of
 //! the server and of the store. It also repeats some under etcd's names, so that alerts for etcd work unchanged.
 
-use metrics::{counter, histogram};
+use metrics::{counter, gauge, histogram};
 use raft_core::NodeId;
 use raft_kv::store::StoreStatus;
 use raft_net_tcp::ServerStatus;
 
-/// Returns the metrics that the runtime does not record. `store` is `None` if the state machine could not be read.
-pub(super) fn of_status(status: &ServerStatus, store: Option<StoreStatus>) -> String {
+/// Returns the metrics that the runtime does not record. `store` has the status of the store and the number of its
+/// leases, or is `None` if the state machine could not be read.
+pub(super) fn of_status(status: &ServerStatus, store: Option<(StoreStatus, usize)>) -> String {
     let mut text = String::new();
     // Appends one metric. Each of its values comes with its labels.
     let mut add = |name: &str, kind: &str, help: &str, values: Vec<(String, u64)>| {
@@ -18,10 +19,14 @@ pub(super) fn of_status(status: &ServerStatus, store: Option<StoreStatus>) -> St
     };
     let one = |value: u64| vec![(String::new(), value)];
 
+    let release = status.details.iter().map(|details| (format!("{{release=\"{}\"}}", details.release), 1));
+    add("raft_server_info", "gauge", "Always 1. Its label names the release of this server.", release.collect());
     let commands = one(status.applied_commands);
     add("raft_server_commands_applied_total", "counter", "Applied commands since the start.", commands);
 
-    if let Some(StoreStatus { revision, history_bytes, revisions_lost_early, .. }) = store {
+    if let Some((StoreStatus { revision, keys, history_bytes, revisions_lost_early, .. }, leases)) = store {
+        add("raft_store_keys", "gauge", "The number of keys.", one(keys));
+        add("raft_store_leases", "gauge", "The number of leases.", one(leases as u64));
         add("raft_store_revision", "counter", "The revision of the last change.", one(revision));
         add("raft_store_history_bytes", "gauge", "The memory of the history.", one(history_bytes));
         let lost = one(revisions_lost_early);
@@ -45,6 +50,7 @@ pub(super) fn register_rare_events() {
     counter!("raft_server_proposals_failed_total").increment(0);
     counter!("raft_disk_repairs_total").increment(0);
     counter!("raft_disk_resets_total").increment(0);
+    gauge!("raft_store_watches").increment(0);
     drop(histogram!("raft_disk_wal_fsync_duration_seconds"));
     drop(histogram!("raft_disk_snapshot_fsync_duration_seconds"));
 }

@@ -46,7 +46,7 @@ async fn catch_up(store: &LocalStore) -> Result<(), Error> {
 
 /// Whether this server has a leader, and has caught up.
 fn is_ready(store: &LocalStore) -> bool {
-    store.inbox.status().borrow().as_ref().is_some_and(|status| status.readiness == Readiness::Ready)
+    store.inbox.status().borrow().as_ref().is_some_and(|status| status.read_readiness == Readiness::Ready)
 }
 
 /// After this time without events, the server responds anyway. So the client notices a server that hangs.
