@@ -36,7 +36,7 @@ groups:
         expr: raft_server_is_ready == 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: The server has no leader or has not caught up. See its /readyz.}
+        annotations: {summary: The server has no leader or lags or cannot write. See its /readyz.}
       - alert: WritesRefused
         expr: raft_growth_is_refused == 1
         for: 10s
@@ -64,7 +64,7 @@ groups:
       - alert: ServerReset
         expr: raft_disk_resets_total > 0 unless raft_disk_resets_total == raft_disk_resets_total offset 1h
         labels: {severity: warning}
-        annotations: {summary: The server has discarded its log. Check its disk and its memory.}
+        annotations: {summary: The server has lost or discarded its log. Run client status and check its volume.}
       - alert: SlowDisk
         expr: histogram_quantile(0.99, rate(raft_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
         for: 5m

@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_core::config::SharedSettings;
 use raft_core::error::{Fault, Mismatch, StartError, StorageError};
-use raft_core::status::Status;
+use raft_core::status::{Readiness, Status};
 use raft_kv::KvMachine;
 use raft_kv::log::OpenError;
 use raft_kv::log::inspect::Inspection;
@@ -234,6 +234,8 @@ async fn force_new_cluster(args: &ServerArgs, options: Options, assume_stopped: 
 async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     // Registered first, so that a signal during the start stops the server cleanly.
     let stop = stop_signal();
+    let span = info_span!("server", message = args.id);
+    span.in_scope(|| info!("starting raftkv {}", env!("CARGO_PKG_VERSION")));
     let cluster = args.shared.cluster.clone();
     let tls = options.tcp.tls.clone();
     let recorded = (args.http.is_some() || args.etcd_port.is_some()).then(monitoring::record_metrics).transpose()?;
@@ -262,7 +264,6 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     }
     let console_args = args.clone();
     let console = server.clone();
-    let span = info_span!("server", message = args.id);
     std::thread::spawn(move || commands::read(&console_args, &console));
     let result = tokio::select! {
         () = stop => server.raft.shutdown().await,
@@ -289,6 +290,7 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
 async fn watch_status(args: &ServerArgs, server: &Server) -> String {
     let mut status = server.raft.status();
     let mut logged = BTreeSet::new();
+    let mut was_ready = false;
     loop {
         if let Some(status) = status.borrow_and_update().as_ref() {
             if let Some(Fault::Storage(StorageError::Poisoned { what })) = &status.fault {
@@ -297,6 +299,13 @@ async fn watch_status(args: &ServerArgs, server: &Server) -> String {
             for hint in option_hints(args, status) {
                 if logged.insert(hint.clone()) {
                     error!("{hint}");
+                }
+            }
+            // This is checked only once, because a later `remove` is no mistake.
+            if !was_ready && status.readiness == Readiness::Ready {
+                was_ready = true;
+                if let Some(hint) = long_list_hint(&args.shared, status) {
+                    warn!("{hint}");
                 }
             }
         }
@@ -319,14 +328,37 @@ fn option_hints(args: &ServerArgs, status: &Status) -> Vec<String> {
         };
         hints.push(format!("the setting \"{name}\" depends on {options}"));
     }
-    // Only an `add` stores an address, so an initial member beyond --servers has none.
-    let members = &status.configuration;
-    let is_unlisted = |id: &NodeId| id.0 > args.shared.servers.into() && members.address(*id).is_none();
-    if args.shared.peers.is_empty() && members.members().iter().any(is_unlisted) {
-        hints
-            .push(format!("the cluster was created with more than {} servers: correct --servers", args.shared.servers));
+    // A server that catches up passes through old configurations, whose members may be gone.
+    if matches!(status.read_readiness, Readiness::Ready | Readiness::NoLeader) {
+        hints.extend(short_list_hint(&args.shared, status));
     }
     hints
+}
+
+/// Reports that the list of servers lacks an initial member. Only an `add` stores an address, so that member has none.
+fn short_list_hint(shared: &SharedArgs, status: &Status) -> Option<String> {
+    let listed = shared.members();
+    let is_missing =
+        |id: &NodeId| *id != status.id && !listed.contains(id) && status.configuration.address(*id).is_none();
+    let missing = status.configuration.members().into_iter().find(is_missing)?;
+    Some(if shared.peers.is_empty() {
+        format!("the cluster was created with more than {} servers: correct --servers", shared.servers)
+    } else {
+        format!("server {missing} is a member, but is not listed: correct --peers")
+    })
+}
+
+/// Reports that the list of servers has one that is no member. The servers compare their lists only until the cluster
+/// exists, so a server that starts later is not refused for that.
+fn long_list_hint(shared: &SharedArgs, status: &Status) -> Option<String> {
+    // A number of servers cannot leave out a removed one, unless that is the last.
+    let (option, listed) = if shared.peers.is_empty() {
+        ("--servers", vec![NodeId(shared.servers.into())])
+    } else {
+        ("--peers", shared.members())
+    };
+    let surplus = listed.into_iter().find(|id| !status.configuration.is_member(*id))?;
+    Some(format!("server {surplus} is listed, but is not a member: `add` it, or correct {option}"))
 }
 
 /// Adds the names of the options that help.

@@ -77,8 +77,11 @@ pub enum ClientCommand {
     Lease(LeaseCommand),
     /// `lock <name> -- <command>`
     Lock(LockCommand),
-    /// `status`
-    Status,
+    /// `status [--details]`
+    Status {
+        /// Whether to add the term, the indexes and the hash of each server.
+        has_details: bool,
+    },
     /// `init`
     Init,
     /// `members`
@@ -202,7 +205,7 @@ lease renew|revoke|show <id>, lease list
 lock <name> -- <command>    wait for a lock, run a program, and release the lock. The program finds a fencing
                             token in $RAFT_LOCK_TOKEN, and is stopped before the lock can be lost
   --ttl <time>              before the --: the lock of a failed client is free after this time (default: 10s)
-status                      show each server, and whether all is well
+status [--details]          show each server, and whether all is well; the details are terms, indexes and hashes
 init                        create the cluster, once all its servers run with --join; safe to repeat
 members                     list the members of the cluster
 add <id> <host:port>        add a server to the cluster; start it first with `raftkv server <id> --join`
@@ -253,7 +256,7 @@ impl ClientCommand {
             "compact" => all_of(rest, "compact <revision>", |it| it.positive().map(Self::Compact)),
             "lease" => all_of(rest, leases::LEASE_USAGE, leases::lease),
             "lock" => leases::lock(Arguments::new(rest, leases::LOCK_USAGE)).map(Self::Lock),
-            "status" => without_arguments(rest, Self::Status),
+            "status" => status(rest),
             "init" => without_arguments(rest, Self::Init),
             "members" => without_arguments(rest, Self::Members),
             "add" => add(rest),
@@ -326,7 +329,7 @@ impl ClientCommand {
             Self::Compact(_) => "compact",
             Self::Lease(_) => "lease",
             Self::Lock(_) => "lock",
-            Self::Status => "status",
+            Self::Status { .. } => "status",
             Self::Init => "init",
             Self::Members => "members",
             Self::Add(..) | Self::AddLearner(..) => "add",
@@ -374,6 +377,14 @@ fn add(text: &str) -> Result<ClientCommand, UsageError> {
     let is_address = !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0);
     let id = server_id(id).filter(|_| is_address).ok_or_else(usage)?;
     Ok(command(id, address.into()))
+}
+
+fn status(text: &str) -> Result<ClientCommand, UsageError> {
+    match text.trim() {
+        "" => Ok(ClientCommand::Status { has_details: false }),
+        "--details" => Ok(ClientCommand::Status { has_details: true }),
+        _ => Err(UsageError::Syntax("usage: status [--details]".into())),
+    }
 }
 
 fn one_id(text: &str, name: &str) -> Result<NodeId, UsageError> {
@@ -456,7 +467,8 @@ mod tests {
         assert_eq!(error("put 1 2 3"), "usage: put <key> <value>");
         assert!(error("get abc").ends_with("(usage: get <key>)"), "{}", error("get abc"));
         assert_eq!(error("frobnicate 1"), "unknown command: frobnicate; type help for a list of commands");
-        assert_eq!(error("status now"), "status takes no arguments");
+        assert_eq!(error("members now"), "members takes no arguments");
+        assert_eq!(error("status now"), "usage: status [--details]");
         assert_eq!(error("activate 0"), "usage: activate <version>, for example: activate 2");
     }
 

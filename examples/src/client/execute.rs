@@ -25,8 +25,8 @@ mod status;
 mod users;
 
 pub(crate) use failure::failed;
-pub(crate) use status::status_json;
 pub use status::status_text;
+pub(crate) use status::{Overview, status_json};
 
 /// Result of a command.
 #[derive(Clone, Debug, PartialEq)]
@@ -203,7 +203,7 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand, timeout: Op
         ClientCommand::Compact(revision) => revisions::compact(client, *revision).await?,
         ClientCommand::Lease(command) => leases::lease(client, *command).await?,
         ClientCommand::Users(_, command) => users::run(client, name, command).await?,
-        ClientCommand::Status => status::status(client, timeout).await,
+        ClientCommand::Status { has_details } => status::status(client, timeout, *has_details).await,
         ClientCommand::Init => init(client).await?,
         ClientCommand::Members => members(client.cluster().members().await?),
         ClientCommand::Add(id, address) => {

@@ -8,9 +8,9 @@ mod linux;
 mod portable;
 
 #[cfg(target_os = "linux")]
-pub(crate) use linux::{cpu_time, end_with_parent, memory_bytes};
+pub(crate) use linux::{cpu_time, end_with_parent, memory_bytes, resident_bytes};
 #[cfg(not(target_os = "linux"))]
-pub(crate) use portable::{cpu_time, end_with_parent, memory_bytes};
+pub(crate) use portable::{cpu_time, end_with_parent, memory_bytes, resident_bytes};
 
 /// Raises this process's limit of open files as far as the system allows. If that fails, a server accepts fewer clients.
 pub fn raise_open_files_max() {
@@ -37,6 +37,9 @@ mod tests {
         assert!(portable::cpu_time(own).unwrap() <= cpu_time(own).unwrap());
         assert_eq!(portable::cpu_time(u32::MAX), None);
         assert!(portable::memory_bytes().unwrap() >= memory_bytes().unwrap(), "a container may have less");
+        for bytes in [portable::resident_bytes(), resident_bytes()] {
+            assert!((1 << 20..1 << 30).contains(&bytes.unwrap()), "a test needs some MiB, not {bytes:?} bytes");
+        }
     }
 
     #[test]

@@ -23,6 +23,7 @@ use raft_net_tcp::{ClientOptions, Rejection, ServerStatus};
 use tokio::time::sleep;
 
 use crate::client::execute::status_json;
+use crate::common::system::resident_bytes;
 use crate::demo::web::read_only;
 use crate::server::Server;
 
@@ -39,7 +40,14 @@ pub(crate) fn record_metrics() -> Result<RecordedMetrics, String> {
             recorded.run_upkeep();
         }
     });
-    Ok(Arc::new(move || rendered.render()))
+    Ok(Arc::new(move || memory_metric() + &rendered.render()))
+}
+
+/// Returns the memory of this process, under the name that the libraries of Prometheus give it.
+fn memory_metric() -> String {
+    const NAME: &str = "process_resident_memory_bytes";
+    let Some(bytes) = resident_bytes() else { return String::new() };
+    format!("# HELP {NAME} The physical memory of this process.\n# TYPE {NAME} gauge\n{NAME} {bytes}\n")
 }
 
 /// Serves the state on this address, from a thread of its own. The page reaches the other servers as a client with these options.

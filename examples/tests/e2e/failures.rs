@@ -265,7 +265,7 @@ fn status_says_that_a_follower_has_not_responded_to_the_new_leader() {
     let old = cluster.leader();
     cluster.kill(old);
     let leader = cluster.leader();
-    cluster.client(1, &["-o", "repr", "status"]).prints(&format!("  follower {old}: no response\n"));
+    cluster.client(1, &["-o", "repr", "status", "--details"]).prints(&format!("  follower {old}: no response\n"));
     let status = cluster.statuses().into_iter().find(|status| status["server"] == leader).unwrap();
     let expected = serde_json::json!({"server": old, "responded": false, "match": null});
     assert!(status["followers"].as_array().unwrap().contains(&expected), "{status}");

@@ -82,6 +82,15 @@ fn n10_a_forgotten_number_of_servers_is_named_with_both_values() {
     cluster.options = vec!["--servers=3"];
     cluster.start_server(2);
     cluster.converged();
+
+    // But a server reports a list that is too short or too long.
+    cluster.server(2).wait_for_log("more than 3 servers: correct --servers");
+    cluster.options = vec!["--servers=6"];
+    cluster.start_server(2);
+    cluster.server(2).wait_for_log("server 6 is listed, but is not a member: `add` it, or correct --servers");
+    cluster.options = vec![format!("--peers=2=127.0.0.1:{}", cluster.base_port + 2).leak()];
+    cluster.start_server(2);
+    cluster.server(2).wait_for_log("server 1 is a member, but is not listed: correct --peers");
 }
 
 #[test]

@@ -3,14 +3,14 @@
 use std::io::read_to_string;
 use std::process::Command;
 
-use crate::support::{Cluster, Process, free_ports, http, program, run_program, wait_until};
+use crate::support::{Cluster, Process, free_ports, http, program, run_program, wait_for, wait_until};
 
 #[test]
 fn m10_servers_that_lose_their_volumes_in_turn_return_as_voters_with_all_writes() {
     let pods = Pods::new();
     let mut servers = IDS.map(|id| pods.start(id));
     run_program(pods.command(1, "client").args(["--timeout=60s", "init"]), "").code(0);
-    pods.wait_for_three_voters(|| ());
+    IDS.into_iter().for_each(|id| pods.wait_until_ready(id, || ()));
 
     // The writer gets its next command once it has answered the last one. Each command has its own key.
     let writer = Process::start(&mut pods.cluster.client_command(1));
@@ -33,14 +33,21 @@ fn m10_servers_that_lose_their_volumes_in_turn_return_as_voters_with_all_writes(
         server.wait();
         pods.cluster.delete_files(id);
         *server = pods.start(id);
-        pods.wait_for_three_voters(&mut keep_writing);
+        pods.wait_until_ready(id, &mut keep_writing);
     }
 
     // A majority has run all the time, so each write must have succeeded. None of the first disks is left.
     let answers = writer.answers();
     assert!(answers.len() == sent && answers.iter().all(|answer| answer["ok"] == true), "{answers:?}");
     pods.cluster.assert_stored("--timeout=30s", (0..sent).zip(0..));
-    wait_until("a healthy cluster", || run_program(pods.command(1, "client").arg("status"), "").status.success());
+
+    // The cluster is healthy, but each loss has left a trace.
+    let status = || run_program(pods.command(1, "client").arg("status"), "");
+    let status = wait_for("a healthy cluster", || Some(status()).filter(|ran| ran.status.success()));
+    for id in IDS {
+        assert!(status.stdout.contains(&format!("server {id}: rejoin: ")), "{status:?}");
+        assert!(pods.get(id, "/metrics").contains("\nraft_disk_resets_total 1\n"));
+    }
 }
 
 /// Runs programs as the pods of the manifest would.
@@ -65,25 +72,20 @@ impl Pods {
         server
     }
 
-    /// Waits until any one server may fail. Calls `meanwhile` before each check.
-    fn wait_for_three_voters(&self, mut meanwhile: impl FnMut()) {
-        // Readiness comes first: until the new disk is a member, the other servers may still count the old one.
-        for path in ["/readyz", "/stoppable"] {
-            wait_until(&format!("{path} of all servers"), || {
-                meanwhile();
-                IDS.into_iter().all(|id| self.probe(id, path))
-            });
-        }
-        wait_until("three voters", || {
+    /// Waits for the readiness probe of a pod, as Kubernetes does. Calls `meanwhile` before each check.
+    fn wait_until_ready(&self, id: u16, mut meanwhile: impl FnMut()) {
+        wait_until("the readiness probe", || {
             meanwhile();
-            let members = self.cluster.client(9, &["members"]).ok();
-            members["result"].as_array().unwrap().iter().filter(|member| member["standing"] == "votes").count() == 3
+            self.probe(id, "/readyz")
         });
     }
 
     fn probe(&self, id: u16, path: &str) -> bool {
-        let response = http(self.http_base_port + id, &format!("GET {path}"), "", "").and_then(read_to_string);
-        response.is_ok_and(|response| response.starts_with("HTTP/1.1 200"))
+        self.get(id, path).starts_with("HTTP/1.1 200")
+    }
+
+    fn get(&self, id: u16, path: &str) -> String {
+        http(self.http_base_port + id, &format!("GET {path}"), "", "").and_then(read_to_string).unwrap_or_default()
     }
 
     /// Returns `raftkv` with a subcommand, in the environment of a pod.

@@ -99,6 +99,38 @@ fn old_clients_keep_their_login_their_lease_and_their_watch_through_an_upgrade_w
 }
 
 #[test]
+#[ignore = "needs the programs of two releases: run .ci/upgrade"]
+fn the_status_of_each_release_shows_the_servers_of_the_other() {
+    let [old, new] = releases();
+    let mut cluster = Cluster::new(3);
+    cluster.programs = old.clone();
+    cluster.start_all();
+    let healthy_status = |cluster: &mut Cluster, client: &Path| {
+        cluster.programs = client.into();
+        let status = || cluster.client(1, &["-o", "repr", "status"]);
+        wait_for("a healthy cluster", || Some(status()).filter(|ran| ran.status.success()))
+    };
+    assert!(!healthy_status(&mut cluster, &new).stdout.contains("releases differ"));
+
+    (1..=2).for_each(|id| drop(restart(&mut cluster, id, &new)));
+    for leader in ["1", "3"] {
+        cluster.client(1, &["transfer", leader]).ok();
+        healthy_status(&mut cluster, &new).prints("the releases differ: 0.2.0 or older on server 3; ");
+        healthy_status(&mut cluster, &old);
+    }
+
+    // The old client cannot decode the readiness of a server that rejoins. The delay prolongs that state.
+    cluster.kill(1);
+    cluster.delete_files(1);
+    cluster.own_options.insert(1, vec!["--delay-ms=100".into()]);
+    cluster.programs = new;
+    cluster.start_server(1);
+    cluster.programs = old.clone();
+    wait_until("the reason as a remark", || status(&cluster, 1)["remarks"].to_string().contains("its vote"));
+    healthy_status(&mut cluster, &old).prints("rejoin: ");
+}
+
+#[test]
 fn a_server_refuses_files_of_the_previous_format() {
     let cluster = Cluster::new(3);
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../raft-kv/tests/golden/v13");

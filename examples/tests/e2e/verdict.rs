@@ -1,6 +1,9 @@
-//! The verdict of `status`.
+//! The rows, the remarks and the verdict of `status`.
 
-use crate::support::{Cluster, ProgramOutput, wait_for};
+use std::fs::rename;
+use std::process::Command;
+
+use crate::support::{Cluster, Process, ProgramOutput, wait_for};
 
 pub const DEGRADED: i32 = 5;
 const UNAVAILABLE: i32 = 3;
@@ -45,10 +48,78 @@ fn m10_the_verdict_explains_why_servers_wait_after_two_lost_disks() {
 fn the_verdict_names_a_listed_server_until_it_votes() {
     let mut cluster = Cluster::with_spare_ports(2, 3);
     (1..=3).for_each(|id| cluster.start_server(id));
-    status_with(&cluster, &["server 3: not a member", "problem: server 3 runs", "\ndegraded"]).code(DEGRADED);
+    status_with(&cluster, &["  not a member  ", "problem: server 3 runs", "\ndegraded"]).code(DEGRADED);
 
     cluster.client(1, &["add", "3", &format!("127.0.0.1:{}", cluster.base_port + 3), "learner"]).ok();
     status_with(&cluster, &["problem: server 3 is a learner", "`promote 3`", "\ndegraded"]).code(DEGRADED);
     cluster.client(1, &["promote", "3"]).ok();
     status_with(&cluster, &["\nhealthy: 1 more server may fail"]).code(0);
+}
+
+#[test]
+fn a_nearly_full_store_is_healthy_and_gets_a_remark() {
+    let cluster = Cluster::start_with(3, &["--quota-mib=1"]);
+    let empty = status_with(&cluster, &["\nhealthy"]);
+    assert!(!empty.stdout.contains("nearly full"), "{empty:?}");
+    cluster.script(1, &[], &format!("put 1 '{}'\n", "v".repeat(900_000))).code(0);
+
+    let status = status_with(&cluster, &["server 1: nearly full: the data use 85 % of the quota", "\nhealthy"]).code(0);
+    let row: Vec<&str> = status.stdout.lines().nth(1).unwrap().split_whitespace().collect();
+    let ["1", address, "leader" | "follower", release, _lag, _size, "KiB", "of", "1.00", "MiB"] = row[..] else {
+        panic!("{status:?}")
+    };
+    assert_eq!([address, release], [&format!("127.0.0.1:{}", cluster.base_port + 1), env!("CARGO_PKG_VERSION")]);
+    cluster.server(1).wait_for_log(release);
+}
+
+#[test]
+fn m10_the_verdict_names_the_servers_on_old_disks() {
+    let mut cluster = Cluster::storing(3, "'a'", "1");
+    cluster.converged();
+    let aside = |cluster: &Cluster, age: &str, id: u16| cluster.dir.path().join(format!("{age}-{id}"));
+    for id in [3, 2] {
+        cluster.kill(id);
+        rename(cluster.server_dir(id), aside(&cluster, "old", id)).unwrap();
+        cluster.start_server(id);
+        status_with(&cluster, &[&format!("server {id}: rejoin"), "\nhealthy"]);
+    }
+    cluster.client(1, &["put", "'a'", "2"]).ok();
+
+    let exchange_disks = |cluster: &mut Cluster, removed: &str, inserted: &str| {
+        cluster.kill_all();
+        for id in [2, 3] {
+            rename(cluster.server_dir(id), aside(cluster, removed, id)).unwrap();
+            rename(aside(cluster, inserted, id), cluster.server_dir(id)).unwrap();
+        }
+        (1..=3).for_each(|id| cluster.start_server(id));
+    };
+    exchange_disks(&mut cluster, "new", "old");
+    status_with(&cluster, &["are in use on servers 2, 3", "Do not wipe"]).code(UNAVAILABLE);
+
+    // The advice works.
+    exchange_disks(&mut cluster, "old", "new");
+    assert_eq!(cluster.client(1, &["get", "'a'"]).ok()["result"], "2");
+}
+
+#[test]
+#[ignore = "needs strace, and the right to trace a process"]
+fn p7_the_cluster_is_unavailable_while_the_disks_of_all_followers_hang() {
+    let cluster = Cluster::start_with(3, &["--election-timeout-ms=1000"]);
+    cluster.client(1, &["put", "'a'", "1"]).ok();
+    cluster.client(1, &["transfer", "1"]).ok();
+    cluster.converged();
+    let tracers = [2, 3].map(|id| {
+        let mut strace = Command::new("strace");
+        strace.args(["-f", "--trace=fdatasync", "--inject=fdatasync:delay_enter=100s"]);
+        let tracer = Process::start(strace.arg(format!("--attach={}", cluster.server(id).child.id())));
+        tracer.wait_for_log("attached");
+        tracer
+    });
+    assert!(!cluster.client(1, &["--timeout=2s", "put", "'b'", "2"]).status.success());
+    let reasons = ["server 1 is not ready: this leader commits nothing", "server 2 is not ready: the disk"];
+    status_with(&cluster, &reasons).code(UNAVAILABLE);
+    assert_eq!(cluster.client(1, &["get", "'a'"]).ok()["result"], "1");
+
+    drop(tracers);
+    status_with(&cluster, &["\nhealthy"]).code(0);
 }

@@ -166,10 +166,20 @@ fn a_server_reports_its_health_and_metrics() {
         [include_str!("../../../docs/deploy/grafana.json"), include_str!("../../../docs/deploy/alerts.yml")].concat();
     let expressions = documents.lines().filter(|line| line.contains("expr"));
     let words = expressions.flat_map(|line| line.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
-    for name in words.filter(|word| word.starts_with("raft_")).map(|name| name.trim_end_matches("_bucket")) {
+    for name in words
+        .filter(|word| word.starts_with("raft_") || word.starts_with("process_"))
+        .map(|name| name.trim_end_matches("_bucket"))
+    {
         assert!(metrics.contains(&format!("# TYPE {name} ")), "{name} is documented but does not exist");
     }
     assert!(get("/status").contains("\"server\":1"));
+
+    let shows = |line: &str| wait_until(line, || get("/metrics").lines().any(|it| it == line));
+    shows(concat!("raft_server_info{release=\"", env!("CARGO_PKG_VERSION"), "\"} 1"));
+    shows("raft_store_keys 1");
+    shows("raft_store_leases 0");
+    cluster.client(1, &["lease", "grant", "10min"]).ok();
+    shows("raft_store_leases 1");
 }
 
 #[test]
@@ -188,7 +198,9 @@ fn the_page_of_a_server_shows_all_servers_but_no_data_and_changes_nothing() {
         assert!(response.and_then(read_to_string).unwrap().starts_with("HTTP/1.1 403"));
     }
     cluster.kill(3);
-    wait_for_servers([true, true, false]);
+    let rows = &wait_for_servers([true, true, false])["overview"]["rows"];
+    assert!(rows[1][3] == env!("CARGO_PKG_VERSION") && rows[3][2] == "no status", "{rows}");
+    wait_until("the verdict", || self::state(port).is_some_and(|it| it["overview"].to_string().contains("degraded: ")));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_core::status::{MemberRole, RoleName};
+use raft_core::status::{MemberRole, Readiness, RoleName};
 use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::{ClientError, Link, ServerStatus};
 use tracing::instrument::WithSubscriber as _;
@@ -47,7 +47,7 @@ pub(super) fn interrupted(command: &ClientCommand) -> CommandOutput {
         | ClientCommand::History(_)
         | ClientCommand::Lease(LeaseCommand::Show(_) | LeaseCommand::List)
         | ClientCommand::Users(_, UserCommand::Query(_) | UserCommand::LogIn(..))
-        | ClientCommand::Status
+        | ClientCommand::Status { .. }
         | ClientCommand::Members
         | ClientCommand::Stoppable(_) => ("Nothing was changed", Exit::Failed),
         ClientCommand::Backup(_) => ("The file appears only if the backup was complete", Exit::Unknown),
@@ -77,7 +77,13 @@ pub(super) fn unavailability(servers: &[(NodeId, Result<ServerStatus, ClientErro
         let reason = unreachable(errors.first()?);
         return Some(format!("no server responds ({reason}). Start or resume the servers, or check --peers and --tls"));
     };
-    missing_majority(newest, &statuses).or_else(|| missing_leader(&statuses))
+    // Old disks are named beside a missing majority, which could lead an operator to force a new cluster on one.
+    match (missing_majority(newest, &statuses), old_disks(newest, &statuses)) {
+        (Some(missing), Some(old)) => Some(format!("{missing}. Also, {old}")),
+        (Some(missing), None) => Some(missing),
+        (None, Some(old)) => Some(format!("there is no leader: {old}")),
+        (None, None) => missing_leader(&statuses).or_else(|| stalled_leader(&statuses)),
+    }
 }
 
 fn missing_majority(newest: &ServerStatus, statuses: &[&ServerStatus]) -> Option<String> {
@@ -97,9 +103,42 @@ fn missing_majority(newest: &ServerStatus, statuses: &[&ServerStatus]) -> Option
     let noun = if total == newest.members.len() { "servers" } else { "voters" };
     let respond = if count == 1 { "responds" } else { "respond" };
     let are = if needed == 1 { "is" } else { "are" };
-    let servers = if missing.len() == 1 { "server" } else { "servers" };
-    let ids = missing.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    Some(format!("{count} of {total} {noun} {respond}; {needed} {are} needed. Start or resume {servers} {ids}"))
+    Some(format!("{count} of {total} {noun} {respond}; {needed} {are} needed. Start or resume {}", servers(&missing)))
+}
+
+/// Names the servers that have data, but on another disk than the configuration of `newest` records. Returns `None`
+/// while there is a leader, because a quorum then has all writes.
+fn old_disks(newest: &ServerStatus, statuses: &[&ServerStatus]) -> Option<String> {
+    let recorded_disks = &newest.details.as_ref()?.recorded_disks;
+    let is_old = |status: &ServerStatus| {
+        let (Some(details), Some(recorded)) = (&status.details, recorded_disks.get(&status.id)) else { return false };
+        // A server whose own log has another disk for it is the successor of that disk, and is catching up.
+        let is_successor = status.member_role(status.id) == Some(MemberRole::Replaced);
+        let has_data = status.lineage == newest.lineage && status.last_index.0 > 0;
+        has_data && !is_successor && !recorded.matches(details.disk)
+    };
+    let old: Vec<NodeId> = statuses.iter().filter(|status| is_old(status)).map(|status| status.id).collect();
+    if old.is_empty() || statuses.iter().any(|status| status.leader.is_some()) {
+        return None;
+    }
+    Some(format!(
+        "disks that were replaced are in use on {}, according to the configuration of server {}. Start each on its \
+         newer disk, which a mounted volume may hide. Do not wipe a disk, and do not use --force-new-cluster: the \
+         newest writes may be only on the newer disks",
+        servers(&old),
+        newest.id
+    ))
+}
+
+fn stalled_leader(statuses: &[&ServerStatus]) -> Option<String> {
+    let leader = statuses.iter().find(|status| status.readiness == Readiness::CommitStalled)?;
+    Some(format!("the leader, server {}, commits nothing. Run status, and check the disks of the others", leader.id))
+}
+
+/// Returns "server 1", or "servers 1, 2".
+pub(super) fn servers(ids: &[NodeId]) -> String {
+    let noun = if ids.len() == 1 { "server" } else { "servers" };
+    format!("{noun} {}", ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
 }
 
 fn missing_leader(statuses: &[&ServerStatus]) -> Option<String> {
@@ -118,6 +157,8 @@ fn missing_leader(statuses: &[&ServerStatus]) -> Option<String> {
          have theirs. If too few are left, see --force-new-cluster"
     } else if statuses.iter().any(|status| !status.refused.is_empty() || status.fault.is_some()) {
         "a server has halted or refuses another one. Its status gives the reason"
+    } else if statuses.iter().any(|status| status.readiness == Readiness::DiskStalled) {
+        "a server whose disk hangs cannot vote. Check the disks that status names"
     } else if statuses.iter().all(|status| status.members.is_empty()) {
         "the servers were started with --join, and wait for a cluster. To create a new one, run init"
     } else if statuses.iter().all(|status| status.last_index.0 == 0) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_core::error::Refusal;
-use raft_core::status::{MemberRole, PendingUpgrade, Readiness, RoleName};
+use raft_core::status::{MemberRole, PendingUpgrade, Readiness};
 use raft_core::{LogIndex, NodeId};
 use raft_net_kv::KvClient;
 use raft_net_tcp::{ClientError, ServerStatus};
@@ -12,44 +12,29 @@ use serde_json::{Value as Json, json};
 use super::failure::unavailability;
 use super::{CommandOutput, Exit, hash, unreachable, with_timeout};
 
+mod overview;
 mod verdict;
 
+pub(crate) use overview::Overview;
 use verdict::Verdict;
 
-pub(super) async fn status(client: &mut KvClient, timeout: Option<Duration>) -> CommandOutput {
-    let mut servers = match timeout {
+pub(super) async fn status(client: &mut KvClient, timeout: Option<Duration>, has_details: bool) -> CommandOutput {
+    let servers = match timeout {
         Some(timeout) => with_timeout(client, timeout).cluster().statuses().await,
         None => client.cluster().statuses().await,
     };
-    // A deposed leader may not have noticed its successor yet.
-    let leaders = servers.iter().flat_map(|(_, status)| status).filter(|status| status.role == RoleName::Leader);
-    let leader = leaders.max_by_key(|status| status.term).cloned();
-    let may_be_member = |id: NodeId| leader.as_ref().is_none_or(|leader| leader.member_role(id).is_some());
-    // The client's own list may have servers that were removed since.
-    servers.retain(|(id, status)| status.is_ok() || may_be_member(*id));
-
-    let statuses: Vec<&ServerStatus> = servers.iter().flat_map(|(_, status)| status).collect();
-    if statuses.is_empty()
+    if servers.iter().all(|(_, status)| status.is_err())
         && let Some(cause) = unavailability(&servers).or_else(|| first_rejection(&servers))
     {
         let output = CommandOutput::error("status", &cause, Exit::Unreachable);
         return with_verdict(output, &Verdict::without_leader(None, &[]));
     }
 
-    let describe =
-        |(id, status): &(NodeId, Result<ServerStatus, ClientError>)| match status.as_ref().map_err(unreachable) {
-            Ok(status) if status.role == RoleName::Follower && !may_be_member(*id) => {
-                (text_with_role(status, "not a member,"), status_json(status))
-            }
-            Ok(status) => (status_text(status), status_json(status)),
-            Err(error) => (format!("server {id}: {error}"), json!({"server": id.0, "error": error})),
-        };
-    let (text, result): (Vec<String>, Vec<Json>) = servers.iter().map(describe).unzip();
-    let verdict = match &leader {
-        Some(leader) => Verdict::new(leader, &statuses),
-        None => Verdict::without_leader(unavailability(&servers), &statuses),
-    };
-    with_verdict(CommandOutput::ok("status", text.join("\n"), json!({"result": result})), &verdict)
+    let overview = Overview::new(servers);
+    let mut lines = overview.table();
+    lines.extend(if has_details { overview.details() } else { overview.remarks() });
+    let output = CommandOutput::ok("status", lines.join("\n"), json!({"result": overview.servers_json()}));
+    with_verdict(output, &overview.verdict())
 }
 
 /// Appends the verdict to the text and to the JSON, and sets the exit code.
@@ -99,30 +84,39 @@ fn text_with_role(status: &ServerStatus, role: &str) -> String {
             None => format!("\n  follower {id}: no response"),
         });
     }
-    let progress = status.snapshot_progress.map(|it| it.to_string());
-    let upgrade = status.upgrade.as_ref().map(ToString::to_string);
-    for remark in remarks(status).iter().chain(&progress).chain(&upgrade) {
-        text.push_str(&format!("\n  {remark}"));
-    }
-    for (id, mismatch) in &status.refused {
-        text.push_str(&format!("\n  server {id} is refused: {mismatch}"));
-    }
-    for id in lost_disks(status) {
-        text.push_str(&format!("\n  server {id} has lost its disk, or runs on an old one"));
-    }
-    if !status.has_free_space {
-        text.push_str("\n  the disk is full, or too few others have space: delete data or free space, so that the server accepts writes again");
-    }
-    if let Some(fault) = &status.fault {
-        text.push_str(&format!("\n  halted: {fault}"));
+    for finding in findings(status) {
+        text.push_str(&format!("\n  {finding}"));
     }
     text
+}
+
+/// Returns a line for each remark, and for each unusual field of a status.
+fn findings(status: &ServerStatus) -> Vec<String> {
+    let mut lines = remarks(status);
+    lines.extend(status.snapshot_progress.map(|progress| progress.to_string()));
+    lines.extend(status.upgrade.as_ref().map(ToString::to_string));
+    lines.extend(status.refused.iter().map(|(id, mismatch)| format!("server {id} is refused: {mismatch}")));
+    lines.extend(lost_disks(status).map(|id| format!("server {id} has lost its disk, or runs on an old one")));
+    if !status.has_free_space {
+        let line = "the disk is full, or too few others have space: delete data or free space, so that the server \
+                    accepts writes again";
+        lines.push(line.into());
+    }
+    lines.extend(status.fault.as_ref().map(|fault| format!("halted: {fault}")));
+    lines
+}
+
+fn release(status: &ServerStatus) -> &str {
+    status.details.as_ref().map_or("0.2.0 or older", |details| &details.release)
 }
 
 /// The other reasons for a server to be not ready, or to refuse growth, have their own place in the output.
 fn remarks(status: &ServerStatus) -> Vec<String> {
     let mut remarks = status.remarks.clone();
-    if status.readiness == Readiness::CatchingUp {
+    if matches!(
+        status.readiness,
+        Readiness::CatchingUp | Readiness::Rejoining | Readiness::DiskStalled | Readiness::CommitStalled
+    ) {
         remarks.push(format!("not ready: {}", status.readiness));
     }
     if let Some(refusal @ Refusal::QuotaExceeded { .. }) = status.growth_refusal {
@@ -141,6 +135,7 @@ pub(crate) fn status_json(status: &ServerStatus) -> Json {
     let refused =
         |(id, mismatch): &(NodeId, raft_core::error::Mismatch)| json!({"server": id.0, "reason": mismatch.to_string()});
     let upgrade = |PendingUpgrade { version, blocked_by }: &PendingUpgrade| json!({"version": version, "blocked_by": blocked_by.iter().map(|id| id.0).collect::<Vec<u32>>()});
+    let details = status.details.as_ref();
     json!({
         "server": status.id.0,
         "role": status.role.to_string(),
@@ -161,5 +156,9 @@ pub(crate) fn status_json(status: &ServerStatus) -> Json {
         "disk_full": !status.has_free_space,
         "disks_lost": lost_disks(status).map(|id| id.0).collect::<Vec<u32>>(),
         "fault": status.fault.as_ref().map(ToString::to_string),
+        "ready": status.readiness == Readiness::Ready,
+        "release": release(status),
+        "state_bytes": details.and_then(|details| details.state_bytes),
+        "quota_bytes": details.and_then(|details| details.quota_bytes),
     })
 }

@@ -29,11 +29,19 @@ pub(crate) fn memory_bytes() -> Option<u64> {
     available_bytes(|path| std::fs::read_to_string(path).ok())
 }
 
+/// The physical memory that this process occupies.
+pub(crate) fn resident_bytes() -> Option<u64> {
+    bytes_of("VmRSS:", &std::fs::read_to_string("/proc/self/status").ok()?)
+}
+
+/// Returns the size in the line `LABEL 123 kB` of `text`.
+fn bytes_of(label: &str, text: &str) -> Option<u64> {
+    let kib = text.lines().find_map(|line| line.strip_prefix(label)?.strip_suffix("kB"))?;
+    kib.trim().parse::<u64>().ok()?.checked_mul(1024)
+}
+
 fn available_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let machine = read(Path::new("/proc/meminfo")).and_then(|info| {
-        let kib = info.lines().find_map(|line| line.strip_prefix("MemTotal:")?.strip_suffix("kB"))?;
-        kib.trim().parse::<u64>().ok()?.checked_mul(1024)
-    });
+    let machine = read(Path::new("/proc/meminfo")).and_then(|info| bytes_of("MemTotal:", &info));
     let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
     let groups = groups.lines().filter_map(|line| match line.split_once(':')?.1.split_once(":/")? {
         ("", group) => Some(("/sys/fs/cgroup", group, "memory.max")),

@@ -29,6 +29,12 @@ pub(crate) fn memory_bytes() -> Option<u64> {
         .or_else(|| number("getconf", &["_PHYS_PAGES"])?.checked_mul(rustix::param::page_size() as u64))
 }
 
+/// The physical memory that this process occupies.
+pub(crate) fn resident_bytes() -> Option<u64> {
+    let kib = output("ps", &["-o", "rss=", "-p", &std::process::id().to_string()])?;
+    kib.parse::<u64>().ok()?.checked_mul(1024)
+}
+
 fn output(program: &str, arguments: &[&str]) -> Option<String> {
     let output = Command::new(program).args(arguments).env("LC_ALL", "C").output().ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().into())

@@ -10,6 +10,9 @@
 //    "voters": [1, 2, 3],                null if unknown, or if a majority of one list is not the whole rule
 //    "cut": [[1, 2]],
 //    "messages": [...],                  sent since the last state, at most one per kind and direction
+//    "overview": {                       the output of `status`; null in the demo, and until each server was polled
+//      "rows": [["server", ...], ...],   the names of the columns, and a row per server
+//      "lines": ["healthy: ..."]},       the remarks, the problems, and at last the verdict
 //    "blocks_of": 2, "blocks": [{        the end of the log of this server, newest first; null if unknown
 //      "height": 121, "term": 5, "hash": "6f73d377", "previous": "113129b6",
 //      "commands": ["put 'a' 1"] }]}     or "note", with the purpose of a block that has no request of a user
@@ -230,6 +233,37 @@ function drawLinks() {
   for (const { button, links } of linkButtons) button.setAttribute('aria-pressed', links.length > 0 && areCut(links));
 }
 
+// ==== The output of `status` ========================================================================================
+
+function drawRows([names, ...rows]) {
+  $('rows').replaceChildren();
+  const table = add($('rows'), 'table');
+  const head = add(table, 'tr');
+  for (const name of names) add(head, 'th', {}, name);
+  for (const cells of rows) {
+    const row = add(table, 'tr');
+    for (const cell of cells) add(row, 'td', {}, cell);
+  }
+}
+
+function drawVerdict(lines) {
+  const verdict = lines.at(-1);
+  write($('verdict'), verdict);
+  $('verdict').classList.toggle('fault', !verdict.startsWith('healthy'));
+  $('findings').replaceChildren();
+  for (const line of lines.slice(0, -1)) {
+    add($('findings'), 'li', { class: line.startsWith('problem') ? 'fault' : '' }, line);
+  }
+}
+
+function drawOverview() {
+  $('overview').hidden = !state.overview;
+  if (!state.overview) return;
+  const { rows, lines } = state.overview;
+  onChange('rows', rows, () => drawRows(rows));
+  onChange('verdict', lines, () => drawVerdict(lines));
+}
+
 // ==== Blocks ================================================================================================================
 
 function drawBlocks() {
@@ -350,6 +384,7 @@ function show(next) {
   $('last-seen').hidden = state.servers.every(server => server.up);
   $('in-snapshot').hidden = !state.servers.some(server => server.first > 1);
   drawControls();
+  drawOverview();
   onChange('delay', state.delay_ms, () => { $('delay').value = state.delay_ms; });
   onChange('map', [idsOf(state.servers), state.read_only], buildMap);
   onChange('links', idsOf(state.servers), buildLinks);

@@ -1,6 +1,6 @@
 //! Polls the servers, and describes them in the format of `live.js`.
 //!
-//! Each fact about a server comes from its own status. Nothing is inferred from the leader's view of it.
+//! Each fact about a server comes from its own status. Only the overview also uses the leader's view of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,13 +10,14 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use raft_core::NodeId;
 use raft_core::status::{MemberRole, RoleName};
-use raft_net_tcp::{Client, ClientOptions, Link, ServerStatus};
+use raft_net_tcp::{Client, ClientError, ClientOptions, Link, ServerStatus};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
 
 use super::{SharedProcesses, blocks};
+use crate::client::execute::Overview;
 use crate::server::Server;
 
 pub(super) struct Observer {
@@ -95,7 +96,22 @@ impl Observer {
             "blocks": blocks,
             "blocks_of": self.reference().map(|status| status.id.0),
             "messages": messages,
+            "overview": self.overview().as_ref().map(Overview::for_page),
         })
+    }
+
+    /// Returns the output of `status`, for the page of a server. There is none before the first poll of each server has
+    /// ended, because its verdict would be wrong.
+    fn overview(&self) -> Option<Overview> {
+        let is_awaited = |id| self.servers.get(id).is_some_and(|it| it.trouble == ObservedServer::UNKNOWN.trouble);
+        if matches!(self.source, Source::Demo(_)) || self.clients.keys().any(is_awaited) {
+            return None;
+        }
+        let response = |server: &ObservedServer| match &server.status {
+            Some(status) if server.trouble != Some(NO_RESPONSE) => Ok(status.clone()),
+            _ => Err(ClientError::Unreachable { reason: NO_RESPONSE.into() }),
+        };
+        Some(Overview::new(self.servers.iter().map(|(id, server)| (*id, response(server))).collect()))
     }
 
     /// The server whose members and blocks the page shows: the one that serves it, or else a leader, or else the running server with
@@ -165,7 +181,7 @@ impl Observer {
     fn update(&mut self, id: NodeId, status: Option<ServerStatus>) {
         let server = self.servers.entry(id).or_insert(ObservedServer::UNKNOWN);
         let Some(status) = status else {
-            server.trouble = Some("no response");
+            server.trouble = Some(NO_RESPONSE);
             return;
         };
         // After a gap, the messages could be too old to be drawn as in flight.
@@ -181,7 +197,7 @@ impl Observer {
     fn expire_statuses(&mut self) {
         for server in self.servers.values_mut() {
             if server.responded.is_some_and(|at| at.elapsed() > STATUS_AGE_MAX) {
-                server.trouble = Some("no response");
+                server.trouble = Some(NO_RESPONSE);
             }
         }
     }
@@ -263,6 +279,8 @@ fn sent_between(before: &ServerStatus, now: &ServerStatus) -> impl Iterator<Item
     let increased = now.sent.iter().filter(|(key, count)| before.sent.get(key).is_none_or(|before| *count > before));
     increased.map(|((to, kind), _)| json!({ "from": now.id.0, "to": to.0, "kind": kind.name() }))
 }
+
+const NO_RESPONSE: &str = "no response";
 
 /// With a message delay of 200 ms, each phase of an election lasts for several intervals.
 const INTERVAL: Duration = Duration::from_millis(100);

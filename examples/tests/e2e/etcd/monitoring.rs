@@ -4,7 +4,7 @@ use std::io::{Write as _, read_to_string};
 use std::net::TcpStream;
 
 use super::*;
-use crate::support::wait_until;
+use crate::support::{Process, wait_until};
 
 /// Returns the status and the body. HTTP/1.0 has no chunks.
 pub(super) fn get(port: u16, path: &str) -> String {
@@ -111,4 +111,15 @@ fn the_metrics_of_an_idle_leader_show_a_dead_follower() {
     cluster.servers.kill(3);
     wait_until("server 3 to be silent", || has_responded() == Some(0.0));
     assert_eq!(metric(port, "raft_voters"), Some(3.0));
+}
+
+#[test]
+fn a_watch_counts_until_its_client_has_left() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let watches = || metric(cluster.port(1), "raft_store_watches");
+    assert_eq!(watches(), Some(0.0));
+    let watcher = Process::start(cluster.servers.client_command(1).arg("watch"));
+    wait_until("one watch", || watches() == Some(1.0));
+    drop(watcher);
+    wait_until("no watch", || watches() == Some(0.0));
 }

@@ -149,6 +149,8 @@ async function divergeAndHeal(delay) {
 
 async function readOnly() {
   await see('#where', 'read-only view from server 1');
+  await see('#verdict', 'healthy: 1 more server may fail');
+  assert.equal(await page.locator('#rows tr').count(), 4);
   await see('#headline', 'leads in term');
   for (const id of [1, 2, 3]) await see(`#logs .committed[aria-label^="Server ${id},"]`);
   assert.equal(await page.getByRole('button').count(), 0);

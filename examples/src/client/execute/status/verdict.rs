@@ -1,13 +1,15 @@
 //! Decides by the statuses of all servers whether a cluster is healthy, degraded or unavailable.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::NodeId;
 use raft_core::status::{MemberRole, Readiness};
 use raft_net_tcp::{Link, ServerStatus};
 
+use super::release;
 use crate::client::execute::Exit;
+use crate::client::execute::failure::servers;
 
 /// The state of a whole cluster.
 pub(super) struct Verdict {
@@ -31,12 +33,15 @@ impl Verdict {
 
         let voters = voters(leader, statuses);
         let mut problems = problems(leader, statuses);
-        let mut notes = Vec::new();
+        let mut notes = Vec::from_iter(mixed_releases(statuses));
         // A voter that has lost its disk may return as a learner, which looks like an intended one. It is a problem
         // if its vote would let one more server fail.
         let hints = if voters.len().is_multiple_of(2) { &mut problems } else { &mut notes };
         for id in leader.members.iter().filter(|member| member.role == MemberRole::Learner).map(|member| member.id) {
-            hints.push(format!("server {id} is a learner: if it should vote, run `promote {id}`"));
+            let promotes_itself = statuses.iter().any(|it| it.id == id && it.readiness == Readiness::Rejoining);
+            if !promotes_itself {
+                hints.push(format!("server {id} is a learner: if it should vote, run `promote {id}`"));
+            }
         }
         Self { may_fail: may_fail(leader, &voters, statuses), problems, notes }
     }
@@ -71,6 +76,16 @@ impl Verdict {
     }
 }
 
+/// Lists the servers of each release, if there are several releases.
+fn mixed_releases(statuses: &[&ServerStatus]) -> Option<String> {
+    let mut by_release: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
+    for status in statuses {
+        by_release.entry(release(status)).or_default().push(status.id);
+    }
+    let parts: Vec<String> = by_release.iter().map(|(release, ids)| format!("{release} on {}", servers(ids))).collect();
+    if parts.len() > 1 { Some(format!("the releases differ: {}", parts.join("; "))) } else { None }
+}
+
 fn has_several_lineages(statuses: &[&ServerStatus]) -> bool {
     // An empty server takes over another lineage without a loss.
     let with_data = statuses.iter().filter(|status| status.last_index.0 > 0);
@@ -94,7 +109,8 @@ fn may_fail(leader: &ServerStatus, voters: &[NodeId], statuses: &[&ServerStatus]
     let quorum = voters.len() / 2 + 1;
     let mut working = statuses.to_vec();
     working.retain(|it| voters.contains(&it.id) && failure(leader, it).is_none() && are_linked(leader, it));
-    if working.len() < quorum {
+    // The leader's report also covers causes that no follower reports, such as a hung disk under an older release.
+    if working.len() < quorum || leader.readiness == Readiness::CommitStalled {
         return None;
     }
     // A joint configuration also needs a majority of the old voters (§6), which a status does not list.
@@ -158,7 +174,7 @@ fn own_failure(status: &ServerStatus) -> Option<String> {
     let id = status.id;
     if status.fault.is_some() || status.readiness == Readiness::Halted {
         Some(format!("server {id} has halted: its status and its log give the reason"))
-    } else if status.readiness == Readiness::StatesDiffer {
+    } else if matches!(status.readiness, Readiness::StatesDiffer | Readiness::DiskStalled) {
         Some(format!("server {id} is not ready: {}", status.readiness))
     } else if status.member_role(id) == Some(MemberRole::Replaced) {
         Some(other_disk(id))
