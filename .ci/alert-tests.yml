@@ -78,6 +78,31 @@ tests:
           - {labels: '{alertname="ServerReset"}', value: 1}
       - {eval_time: 75m, expr: *firing, exp_samples: []}
 
+  - name: a reset at each start is reported each time
+    interval: 1m
+    input_series:
+      - {series: 'raft_server_has_leader', values: 1x90}
+      - {series: 'raft_disk_resets_total', values: 1x90}
+      - {series: 'process_start_time_seconds', values: 0x79 4800x10}
+    promql_expr_test:
+      - {eval_time: 75m, expr: *firing, exp_samples: []}
+      - eval_time: 85m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="ServerReset"}', value: 1}
+
+  - name: the leader commits nothing
+    interval: 1m
+    input_series:
+      - {series: 'raft_server_has_leader', values: 1x9}
+      - {series: 'raft_server_is_leader', values: 1x9}
+      - {series: 'raft_server_is_ready', values: 0x9}
+    promql_expr_test:
+      - eval_time: 1m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="LeaderNotReady"}', value: 1}
+
   - name: the majority fails, and then the last server
     interval: 1m
     input_series:

@@ -37,6 +37,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: The server has no leader or lags or cannot write. See its /readyz.}
+      - alert: LeaderNotReady
+        expr: raft_server_is_leader == 1 and raft_server_is_ready == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations: {summary: The leader commits nothing or applies too slowly. Run client status.}
       - alert: WritesRefused
         expr: raft_growth_is_refused == 1
         for: 10s
@@ -57,12 +62,15 @@ groups:
         labels: {severity: warning}
         annotations: {summary: A server has lost its disk and has not returned. Run client status.}
       - alert: FilesRepaired
-        # increase() would miss a repair at the start of a server, before its first scrape.
-        expr: raft_disk_repairs_total > 0 unless raft_disk_repairs_total == raft_disk_repairs_total offset 1h
+        # increase() would miss a repair at the start of a server, before its first scrape. After a restart, the
+        # same count as before stands for a new repair.
+        expr: raft_disk_repairs_total > 0 unless (raft_disk_repairs_total == raft_disk_repairs_total offset 1h
+          unless on (job, instance) changes(process_start_time_seconds[1h]) > 0)
         labels: {severity: warning}
         annotations: {summary: The server has repaired damaged files. Check its disk.}
       - alert: ServerReset
-        expr: raft_disk_resets_total > 0 unless raft_disk_resets_total == raft_disk_resets_total offset 1h
+        expr: raft_disk_resets_total > 0 unless (raft_disk_resets_total == raft_disk_resets_total offset 1h
+          unless on (job, instance) changes(process_start_time_seconds[1h]) > 0)
         labels: {severity: warning}
         annotations: {summary: The server has lost or discarded its log. Run client status and check its volume.}
       - alert: SlowDisk

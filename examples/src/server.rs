@@ -301,7 +301,7 @@ async fn watch_status(args: &ServerArgs, server: &Server) -> String {
                     error!("{hint}");
                 }
             }
-            // This is checked only once, because a later `remove` is no mistake.
+            // This is checked only once, because a later `remove` is not a mistake.
             if !was_ready && status.readiness == Readiness::Ready {
                 was_ready = true;
                 if let Some(hint) = long_list_hint(&args.shared, status) {
@@ -348,7 +348,7 @@ fn short_list_hint(shared: &SharedArgs, status: &Status) -> Option<String> {
     })
 }
 
-/// Reports that the list of servers has one that is no member. The servers compare their lists only until the cluster
+/// Reports that the list of servers has one that is not a member. The servers compare their lists only until the cluster
 /// exists, so a server that starts later is not refused for that.
 fn long_list_hint(shared: &SharedArgs, status: &Status) -> Option<String> {
     // A number of servers cannot leave out a removed one, unless that is the last.

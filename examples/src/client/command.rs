@@ -80,7 +80,7 @@ pub enum ClientCommand {
     /// `status [--details]`
     Status {
         /// Whether to add the term, the indexes and the hash of each server.
-        has_details: bool,
+        shows_details: bool,
     },
     /// `init`
     Init,
@@ -381,8 +381,8 @@ fn add(text: &str) -> Result<ClientCommand, UsageError> {
 
 fn status(text: &str) -> Result<ClientCommand, UsageError> {
     match text.trim() {
-        "" => Ok(ClientCommand::Status { has_details: false }),
-        "--details" => Ok(ClientCommand::Status { has_details: true }),
+        "" => Ok(ClientCommand::Status { shows_details: false }),
+        "--details" => Ok(ClientCommand::Status { shows_details: true }),
         _ => Err(UsageError::Syntax("usage: status [--details]".into())),
     }
 }

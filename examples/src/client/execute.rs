@@ -203,7 +203,7 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand, timeout: Op
         ClientCommand::Compact(revision) => revisions::compact(client, *revision).await?,
         ClientCommand::Lease(command) => leases::lease(client, *command).await?,
         ClientCommand::Users(_, command) => users::run(client, name, command).await?,
-        ClientCommand::Status { has_details } => status::status(client, timeout, *has_details).await,
+        ClientCommand::Status { shows_details } => status::status(client, timeout, *shows_details).await,
         ClientCommand::Init => init(client).await?,
         ClientCommand::Members => members(client.cluster().members().await?),
         ClientCommand::Add(id, address) => {

@@ -9,7 +9,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
@@ -40,14 +40,24 @@ pub(crate) fn record_metrics() -> Result<RecordedMetrics, String> {
             recorded.run_upkeep();
         }
     });
-    Ok(Arc::new(move || memory_metric() + &rendered.render()))
+    let started = UNIX_EPOCH.elapsed().ok();
+    Ok(Arc::new(move || process_metrics(started) + &rendered.render()))
 }
 
-/// Returns the memory of this process, under the name that the libraries of Prometheus give it.
-fn memory_metric() -> String {
-    const NAME: &str = "process_resident_memory_bytes";
-    let Some(bytes) = resident_bytes() else { return String::new() };
-    format!("# HELP {NAME} The physical memory of this process.\n# TYPE {NAME} gauge\n{NAME} {bytes}\n")
+/// Returns the gauges of this process, under the names that the libraries of Prometheus use. `started` is a Unix time.
+fn process_metrics(started: Option<Duration>) -> String {
+    let gauges = [
+        ("process_resident_memory_bytes", "The physical memory of this process.", resident_bytes()),
+        (
+            "process_start_time_seconds",
+            "The Unix time at which the server started.",
+            started.map(|time| time.as_secs()),
+        ),
+    ];
+    let text = |(name, help, value): (&str, &str, Option<u64>)| {
+        Some(format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name} {}\n", value?))
+    };
+    gauges.into_iter().filter_map(text).collect()
 }
 
 /// Serves the state on this address, from a thread of its own. The page reaches the other servers as a client with these options.

@@ -99,6 +99,15 @@ fn m10_the_verdict_names_the_servers_on_old_disks() {
     // The advice works.
     exchange_disks(&mut cluster, "old", "new");
     assert_eq!(cluster.client(1, &["get", "'a'"]).ok()["result"], "2");
+
+    // An old disk is also named if a leader has rejected it before.
+    cluster.kill(3);
+    cluster.delete_files(3);
+    rename(aside(&cluster, "old", 3), cluster.server_dir(3)).unwrap();
+    cluster.start_server(3);
+    status_with(&cluster, &["server 3 has an empty or an old disk"]);
+    cluster.kill(1);
+    status_with(&cluster, &["are in use on server 3", "Do not wipe"]).code(UNAVAILABLE);
 }
 
 #[test]

@@ -45,7 +45,8 @@ pub struct Status {
     pub leader: Option<NodeId>,
     /// Whether it has a leader, has caught up, and takes part in writes. Never `Ready` in the status of a [`Node`].
     pub readiness: Readiness,
-    /// The same without the reasons that only concern writes: `Rejoining`, `DiskStalled` and `CommitStalled`.
+    /// Whether it can answer reads: it has a leader and has caught up. Never `Rejoining`, `DiskStalled` or
+    /// `CommitStalled`, which only concern writes.
     pub read_readiness: Readiness,
     /// The configuration in effect, committed or not.
     pub configuration: Configuration,
@@ -93,7 +94,7 @@ pub struct Status {
     /// Leader only: how long ago each follower has last responded, in whole [ticks](crate::Config::tick). `None` if it
     /// has not responded since the election.
     pub since_response: BTreeMap<NodeId, Option<Duration>>,
-    /// The time of the faster one of its last two writes, in whole ticks.
+    /// The lower latency of its last two writes, in whole ticks.
     pub disk_latency: Duration,
     /// Whether there is enough disk space for all commands.
     pub has_free_space: bool,

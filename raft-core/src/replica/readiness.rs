@@ -13,9 +13,9 @@
 //! servers have compared their states. So a rolling restart ends at the first server whose release applies these
 //! commands differently (fault A1).
 //!
-//! All that decides whether the server can answer reads: its *read readiness*. To be ready, it must also do its part
-//! for writes. A voter that rejoins does not until it has its vote. Nor does a server with a *write stall*: its disk
-//! completes no write, or it leads and commits nothing. Lag checks cannot show a write stall of a quorum, because
+//! These rules give the *read readiness*: whether the server can answer reads. A ready server must also take part in
+//! writes. So a voter that rejoins must have its vote again. And the server must have no *write stall*, in which its
+//! disk completes no write, or it leads and commits nothing. Lag checks cannot show a write stall of a quorum, because
 //! nothing is committed then, so no server falls behind.
 
 use core::time::Duration;

@@ -40,9 +40,9 @@ impl fmt::Display for Readiness {
             Self::NoMember => "this server is not a member, or has lost its disk",
             Self::Halted => "this server has halted",
             Self::StatesDiffer => "the servers have different states, and none has a majority",
-            Self::Rejoining => "this server rejoins with a new disk, and does not have its vote yet",
-            Self::DiskStalled => "the disk of this server hangs: it completes no write",
-            Self::CommitStalled => "this leader commits nothing: no quorum stores its entries",
+            Self::Rejoining => "this server is rejoining, and does not have its vote yet",
+            Self::DiskStalled => "the disk of this server hangs, and completes no write",
+            Self::CommitStalled => "this leader commits nothing, because no quorum stores its entries",
         })
     }
 }

@@ -73,7 +73,8 @@ pub(super) fn unavailability(servers: &[(NodeId, Result<ServerStatus, ClientErro
     }
     let statuses: Vec<&ServerStatus> = servers.iter().flat_map(|(_, status)| status).collect();
     // The list of this client may be wrong or outdated, so the members come from a server.
-    let Some(newest) = statuses.iter().max_by_key(|status| (status.configuration_index, status.members.len())) else {
+    let rank = |status: &ServerStatus| (status.configuration_index, status.members.len(), status.details.is_some());
+    let Some(newest) = statuses.iter().max_by_key(|status| rank(status)) else {
         let reason = unreachable(errors.first()?);
         return Some(format!("no server responds ({reason}). Start or resume the servers, or check --peers and --tls"));
     };
@@ -113,7 +114,7 @@ fn old_disks(newest: &ServerStatus, statuses: &[&ServerStatus]) -> Option<String
     let is_old = |status: &ServerStatus| {
         let (Some(details), Some(recorded)) = (&status.details, recorded_disks.get(&status.id)) else { return false };
         // A server whose own log has another disk for it is the successor of that disk, and is catching up.
-        let is_successor = status.member_role(status.id) == Some(MemberRole::Replaced);
+        let is_successor = details.recorded_disks.get(&status.id).is_some_and(|own| !own.matches(details.disk));
         let has_data = status.lineage == newest.lineage && status.last_index.0 > 0;
         has_data && !is_successor && !recorded.matches(details.disk)
     };

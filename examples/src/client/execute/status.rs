@@ -18,7 +18,7 @@ mod verdict;
 pub(crate) use overview::Overview;
 use verdict::Verdict;
 
-pub(super) async fn status(client: &mut KvClient, timeout: Option<Duration>, has_details: bool) -> CommandOutput {
+pub(super) async fn status(client: &mut KvClient, timeout: Option<Duration>, shows_details: bool) -> CommandOutput {
     let servers = match timeout {
         Some(timeout) => with_timeout(client, timeout).cluster().statuses().await,
         None => client.cluster().statuses().await,
@@ -32,7 +32,7 @@ pub(super) async fn status(client: &mut KvClient, timeout: Option<Duration>, has
 
     let overview = Overview::new(servers);
     let mut lines = overview.table();
-    lines.extend(if has_details { overview.details() } else { overview.remarks() });
+    lines.extend(if shows_details { overview.details() } else { overview.remarks() });
     let output = CommandOutput::ok("status", lines.join("\n"), json!({"result": overview.servers_json()}));
     with_verdict(output, &overview.verdict())
 }

@@ -72,7 +72,9 @@ impl Handler {
     /// Returns the status of this server. Needs no leader.
     pub(super) async fn status(&self, (): ()) -> Result<StatusResponse, Status> {
         let (status, revision) = self.own_status().await?;
-        // As in etcd, `errors` lists a missing leader and the alarms.
+        // As in etcd, `errors` lists a missing leader and the alarms. A write stall would otherwise look like health.
+        let is_stalled = matches!(status.readiness, Readiness::DiskStalled | Readiness::CommitStalled);
+        let stall = if is_stalled { Some(status.readiness.to_string()) } else { None };
         let no_leader = if status.leader.is_none() { Some(error::no_leader().message().to_owned()) } else { None };
         let alarms = Alarm::all_of(&status).map(|alarm| format!("memberID:{} alarm:{} ", status.id, alarm.name()));
         let size = signed(status.state_bytes.unwrap_or(0));
@@ -84,7 +86,7 @@ impl Handler {
             raft_index: status.commit_index.0,
             raft_term: status.term.0,
             raft_applied_index: status.last_applied.0,
-            errors: no_leader.into_iter().chain(alarms).collect(),
+            errors: no_leader.into_iter().chain(alarms).chain(stall).collect(),
             db_size_in_use: size,
             is_learner: status.members.iter().any(|member| member.id == status.id && is_learner(member.role)),
         })

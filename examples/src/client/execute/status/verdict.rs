@@ -186,7 +186,7 @@ fn own_failure(status: &ServerStatus) -> Option<String> {
 fn other_disk(id: NodeId) -> String {
     format!(
         "server {id} has an empty or an old disk, and does not count. With an empty one, it returns by itself while a \
-         majority works. With an old one, stop it, and start it on its newer disk or on an empty directory"
+         majority works. With an old one, stop it, and start it on its newer disk"
     )
 }
 
