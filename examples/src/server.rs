@@ -98,9 +98,10 @@ pub struct ServerArgs {
     #[arg(long, value_name = "IP:PORT", help_heading = "Monitoring", hide_short_help = true)]
     pub(crate) http: Option<SocketAddr>,
     /// Style of the log on standard error: only the texts, with time and level, or one JSON object per line
-    #[arg(long, value_name = "STYLE", value_enum, default_value_t = LogStyle::Short)]
+    /// [default: short on a terminal, otherwise full]
+    #[arg(long, value_name = "STYLE", value_enum)]
     #[arg(help_heading = "Monitoring", hide_short_help = true)]
-    pub(crate) log: LogStyle,
+    pub(crate) log: Option<LogStyle>,
     /// Elect another leader if the present one has sent nothing for this time. Use the same time on all servers. If a
     /// disk is slower, the server waits longer by itself
     #[arg(long, value_name = "MS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(30..=60_000))]

@@ -212,7 +212,8 @@ impl ServerProcesses {
         let Some(id) = (1..=self.shared.servers).find(|id| self.running(*id).is_err()) else { return Ok(()) };
         let log = std::fs::read_to_string(self.log(id)).unwrap_or_default();
         let last = log.lines().last().unwrap_or("its log is empty");
-        Err(format!("server {id} did not start: {}", last.strip_prefix(&format!("server {id}: ")).unwrap_or(last)))
+        let reason = last.split_once(&format!("server {id}: ")).map_or(last, |(_, reason)| reason);
+        Err(format!("server {id} did not start: {reason}"))
     }
 
     /// Stops all servers in an orderly way.

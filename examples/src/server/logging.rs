@@ -1,10 +1,12 @@
 //! The log of a server, on its standard error.
 
 use std::fmt;
+use std::io::IsTerminal as _;
 
 use tracing::{Event, Subscriber};
 use tracing_appender::non_blocking::WorkerGuard;
 use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFields};
 use tracing_subscriber::registry::{LookupSpan, Scope};
 
@@ -16,27 +18,37 @@ pub(crate) enum LogStyle {
 }
 
 /// Dropping the result writes the remaining lines.
-pub(super) fn start(style: LogStyle) -> WorkerGuard {
+pub(super) fn start(style: Option<LogStyle>) -> WorkerGuard {
+    // A person at a terminal sees each line when it appears. A file is read later, and needs the time.
+    let style = style.unwrap_or(if std::io::stderr().is_terminal() { LogStyle::Short } else { LogStyle::Full });
+
     // A thread of its own writes the log, so that a suspended terminal (Ctrl-S) or a full pipe cannot block the server.
     let (writer, guard) = tracing_appender::non_blocking(std::io::stderr());
     let log = tracing_subscriber::fmt().with_writer(writer);
     match style {
-        LogStyle::Short => log.event_format(ShortFormat).init(),
-        LogStyle::Full => log.with_ansi(false).init(),
+        LogStyle::Short => log.event_format(TextFormat { is_full: false }).init(),
+        LogStyle::Full => log.event_format(TextFormat { is_full: true }).init(),
         LogStyle::Json => log.json().init(),
     }
     guard
 }
 
 /// Prints an event as `server 1: leader of term 3`.
-struct ShortFormat;
+struct TextFormat {
+    /// Whether a line begins with the time in UTC and the level.
+    is_full: bool,
+}
 
-impl<S, N> FormatEvent<S, N> for ShortFormat
+impl<S, N> FormatEvent<S, N> for TextFormat
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
 {
     fn format_event(&self, context: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+        if self.is_full {
+            SystemTime.format_time(&mut writer)?;
+            write!(writer, " {:>5} ", event.metadata().level())?;
+        }
         for span in context.event_scope().into_iter().flat_map(Scope::from_root) {
             if let Some(fields) = span.extensions().get::<FormattedFields<N>>() {
                 write!(writer, "{} {fields}: ", span.name())?;
