@@ -24,6 +24,7 @@ mod crc;
 mod disk;
 #[cfg(feature = "kv")]
 pub mod literal;
+mod log_limit;
 #[cfg(feature = "kv")]
 mod machine;
 mod system;
@@ -35,6 +36,9 @@ mod varint;
 pub mod watch;
 
 pub use block_log::BlockLog;
+// Only for the ports in `raft-net-tcp` and `raft-net-kv`.
+#[doc(hidden)]
+pub use log_limit::LogLimit;
 #[cfg(feature = "kv")]
 pub use machine::KvMachine;
 

@@ -75,12 +75,9 @@ pub mod port {
 
     pub use crate::address::port_of;
     pub use crate::identity::CertificateOwner;
-    // Only for the logins of `raft-net-kv`.
-    #[doc(hidden)]
-    pub use crate::server::log_limit::LogLimit;
     pub use crate::server::{
         AcceptedSocket, AnonymousConnections, ClientService, ConnectionLimits, ConnectionPlace, OpenConnections,
-        ServiceError, ServiceFuture,
+        ServedRequest, ServiceError, ServiceFuture,
     };
     pub use crate::tls::{PortSecurity, PortTls};
 }

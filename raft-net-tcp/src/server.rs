@@ -29,6 +29,7 @@ use std::time::{Duration, Instant};
 use raft_core::config::PeerAddress;
 use raft_core::storage::Incarnation;
 use raft_core::{GroupId, Message, NodeId, Transport};
+use raft_kv::LogLimit;
 use raft_kv::log::ClusterId;
 use raft_runtime::{Cause, Error, HostInbox, HostTransport, Inbox, OneGroup, StatusWatch};
 use tokio::io::AsyncReadExt as _;
@@ -60,12 +61,12 @@ mod connection;
 mod dialing;
 mod init;
 mod listener;
-pub(crate) mod log_limit;
 mod open_connections;
 mod options;
 mod output;
 mod peer_clock;
 mod peers;
+mod pending_request;
 mod requests;
 mod service;
 mod tunnel;
@@ -73,12 +74,11 @@ mod tunnel;
 pub use accepted_socket::AcceptedSocket;
 pub use anonymous::AnonymousConnections;
 use listener::{Listener, discard};
-use log_limit::LogLimit;
 pub use open_connections::{ConnectionPlace, OpenConnections};
 pub use options::{ConnectionLimits, TcpOptions};
 use peers::{Loss, Peers, ProcessId};
 use service::Extension;
-pub use service::{ClientService, ServiceError, ServiceFuture};
+pub use service::{ClientService, ServedRequest, ServiceError, ServiceFuture};
 
 /// The TCP side of one server. Clones refer to the same one.
 ///
@@ -114,7 +114,7 @@ struct TcpState {
     /// Operators have a budget of their own, so that they can connect during a flood.
     admins: OpenConnections,
     /// Limits the log lines about closed connections of clients.
-    log_limit: Mutex<LogLimit>,
+    log_limit: LogLimit,
     extension: OnceLock<Extension>,
 }
 
@@ -171,7 +171,7 @@ impl Tcp {
             has_cut_a_link: false.into(),
             clients: OpenConnections::new(options.connections.clients_max, CLIENTS_GAUGE),
             admins: OpenConnections::new(options.connections.admins_max, CLIENTS_GAUGE),
-            log_limit: Mutex::default(),
+            log_limit: LogLimit::new("closed connections"),
             extension: OnceLock::new(),
             options,
         }))
@@ -257,12 +257,18 @@ impl Tcp {
                 let tcp = tcp.clone();
                 let authenticate = authenticate.clone();
                 async move {
-                    let ip = anonymous::client_ip(socket.peer_addr()?.ip());
+                    let address = socket.peer_addr()?;
                     let (socket, name) =
                         tls::accept_on_port(&tcp.options.port_security, tcp.options.tls.as_ref(), socket, protocols)
                             .await?;
-                    authenticate(AcceptedSocket { socket, ip, name, needs_password, buffers: tcp.buffers.share() })
-                        .await;
+                    authenticate(AcceptedSocket {
+                        socket,
+                        address,
+                        name,
+                        needs_password,
+                        buffers: tcp.buffers.share(),
+                    })
+                    .await;
                     Ok(())
                 }
             });
@@ -324,7 +330,7 @@ impl Endpoint {
 
     /// Receives the hello of a new connection, and passes the connection to the task that serves it.
     async fn identify(self, socket: TcpStream, event_loop: mpsc::Sender<IncomingPeer>) -> Result<(), HandshakeError> {
-        let ip = anonymous::client_ip(socket.peer_addr()?.ip());
+        let address = socket.peer_addr()?;
         let (mut socket, certificate) = tls::accept(self.tcp.options.tls.as_ref(), socket).await?;
         let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
         let hello = handshake::receive_hello(&mut socket, &mut frames).await?;
@@ -364,7 +370,7 @@ impl Endpoint {
                     Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
                 };
                 handshake::send(&mut socket, FrameKind::Hello, &response).await?;
-                group.serve_client(client, ip, place, socket, frames);
+                group.serve_client(client, address, place, socket, frames);
             }
             Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
         }

@@ -14,6 +14,7 @@ mod history;
 mod import;
 mod keys;
 mod leases;
+mod log;
 mod maintenance;
 mod monitoring;
 mod pressure;

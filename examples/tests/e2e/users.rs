@@ -60,7 +60,7 @@ fn the_log_and_the_chain_name_the_callers_but_no_password() {
     cluster.client(1, &["--user=root:a long password", "auth", "disable"]).ok();
     for line in [
         r#"users: user add "root", sent by an anonymous client, in block"#,
-        r#"a login of user "root" from 127.0.0.1 has failed"#,
+        r#"a login of user "root" from 127.0.0.1:"#,
         "a login of an unknown user",
         r#"users: auth disable, sent by a token of "root""#,
     ] {

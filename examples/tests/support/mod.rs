@@ -347,7 +347,13 @@ impl Process {
     }
 
     pub fn wait_for_log(&self, text: &str) {
-        wait_until(&format!("a server to log: {text}"), || self.log_line_count(text) > 0);
+        self.wait_for_line(&[text]);
+    }
+
+    /// Waits until one line of the log contains all these parts.
+    pub fn wait_for_line(&self, parts: &[&str]) {
+        let matches = |line: &String| parts.iter().all(|part| line.contains(part));
+        wait_until(&format!("a server to log {parts:?}"), || self.stderr.lock().unwrap().iter().any(matches));
     }
 
     pub fn log_line_count(&self, text: &str) -> usize {

@@ -6,7 +6,7 @@
 //! | layer | files | contents |
 //! |---|---|---|
 //! | connections | `connection.rs`, `grpc.rs`, `authority.rs`, `gateway.rs` | admission, the memory budget, HTTP/2 and HTTP/1.1 |
-//! | calls | `call.rs`, `call_options.rs`, `messages.rs`, `json.rs`, `error.rs` | the messages of a call, in either format |
+//! | calls | `call.rs`, `call_log.rs`, `call_options.rs`, `messages.rs`, `json.rs`, `error.rs` | the messages of a call, in either format |
 //! | services | `kv.rs`, `txn.rs`, `large_results.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `auth.rs`, `cluster.rs`, `maintenance.rs` | translation to operations and queries |
 //!
 //! A put or a get takes this path:
@@ -37,6 +37,7 @@ use tracing::info;
 mod auth;
 pub(crate) mod authority;
 mod call;
+mod call_log;
 mod call_options;
 mod cluster;
 mod connection;
@@ -56,6 +57,7 @@ mod txn;
 mod watch;
 
 use call::Call;
+use call_log::CallFacts;
 use call_options::CallOptions;
 use cluster::ClusterView;
 use connection::Reservation;
@@ -86,6 +88,8 @@ struct Handler {
     memory: Reservation,
     /// Whether a write of this call is applied, or may still be.
     may_have_written: Cell<bool>,
+    /// The first key and the sizes, for the log.
+    facts: CallFacts,
 }
 
 /// Serves etcd's clients on `address`.
@@ -139,7 +143,9 @@ impl Handler {
         // Only known methods are counted. Otherwise a client could create any number of metrics.
         if let Some(route) = routes::ROUTES.iter().find(|route| route.method == method) {
             let code = result.as_ref().map_or_else(Status::code, |()| Code::Ok);
-            calls::count(route.method, code, start.elapsed());
+            let duration = start.elapsed();
+            calls::count(route.method, code, duration);
+            self.log_call(route.method, result.as_ref().err(), *call.output.sent_bytes(), duration);
         }
         call.output.finish(result).await;
     }
@@ -173,7 +179,8 @@ impl Handler {
         Call { input, output }: &mut Call,
         respond: impl AsyncFnOnce(&Self, Q) -> Result<A, Status>,
     ) -> Result<(), Status> {
-        let request = input.only(&self.memory).await?;
+        let request: Q = input.only(&self.memory).await?;
+        self.facts.request_bytes.set(request.encoded_len());
         let response = tokio::select! {
             biased;
             response = respond(self, request) => response?,

@@ -5,7 +5,7 @@
 //! * A read does not enter the log. It runs a function on this server's state machine, and checks the permissions in
 //!   that same state. A linearizable read first waits until this state has all completed writes.
 //!
-//! The submodules add logins, watches, and the limits of the history.
+//! The submodules add logins, watches, the log of unusual requests, and the limits of the history.
 
 use std::borrow::Borrow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -19,6 +19,7 @@ use raft_typed::session::{DIRECT_PREFIX, Sessions};
 
 use dispatch::DispatchTask;
 use login::HashQueue;
+use request_log::RequestLog;
 use unauthenticated::UnauthenticatedFilter;
 
 mod dispatch;
@@ -26,6 +27,7 @@ pub(crate) mod history_limit;
 pub(crate) mod login;
 #[cfg(any(feature = "etcd", feature = "redis"))]
 mod port_callers;
+pub(crate) mod request_log;
 mod summary;
 mod unauthenticated;
 pub(crate) mod watchers;
@@ -34,7 +36,7 @@ pub(crate) mod watchers;
 pub(crate) type StoreMachine = Sessions<KvMachine>;
 
 /// A handle to the store for one caller, whose permissions apply to all writes, queries and watches. Clones share the
-/// watch dispatcher, the queue of logins, and the write filter.
+/// watch dispatcher, the queue of logins, the write filter, and the rate limits of the log.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalStore {
     /// Passes requests to the server's event loop, and gives access to its state machine.
@@ -46,6 +48,7 @@ pub(crate) struct LocalStore {
     hashes: Arc<HashQueue>,
     /// Keeps the writes of unauthenticated clients out of the log.
     write_filter: Arc<UnauthenticatedFilter>,
+    log: Arc<RequestLog>,
 }
 
 /// How recent the state must be that a read sees.
@@ -91,6 +94,7 @@ impl LocalStore {
             caller: Arc::default(),
             hashes: Arc::default(),
             write_filter: Arc::default(),
+            log: RequestLog::new().into(),
         }
     }
 

@@ -5,7 +5,7 @@
 //! and a share of the memory budget of all clients (`buffer_budget.rs`).
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -13,6 +13,7 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::time::timeout;
 
+use super::anonymous::client_ip;
 use super::listener::{LINGER, discard};
 use crate::buffer_budget::{self, BufferShare};
 use crate::tls::Socket;
@@ -21,7 +22,7 @@ use crate::tls::Socket;
 #[derive(Debug)]
 pub struct AcceptedSocket {
     pub(super) socket: Socket,
-    pub(super) ip: IpAddr,
+    pub(super) address: SocketAddr,
     pub(super) name: Option<String>,
     pub(super) needs_password: bool,
     pub(super) buffers: BufferShare,
@@ -33,8 +34,14 @@ impl AcceptedSocket {
 
     /// Returns the address of the client, or its /64 network in IPv6. Use it to share a resource between IP addresses.
     #[must_use]
-    pub const fn ip(&self) -> IpAddr {
-        self.ip
+    pub fn ip(&self) -> IpAddr {
+        client_ip(self.address.ip())
+    }
+
+    /// Returns the exact address and the port of the client.
+    #[must_use]
+    pub const fn address(&self) -> SocketAddr {
+        self.address
     }
 
     /// The common name in the verified certificate of the client.

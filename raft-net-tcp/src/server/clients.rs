@@ -10,14 +10,13 @@
 //! A client that receives nothing for a while sends its request again elsewhere. So the task sends pings while a
 //! request is slow but makes progress.
 
-use std::future::{Future as _, Ready, poll_fn, ready};
-use std::net::IpAddr;
+use std::future::{Future as _, poll_fn};
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use futures_util::future::{Join, join};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use raft_core::error::Refusal;
@@ -27,12 +26,12 @@ use tokio::io::{AsyncReadExt as _, ReadHalf, split};
 use tokio::task::coop::unconstrained;
 use tokio::task::{JoinSet, spawn_local};
 use tokio::time::{Sleep, sleep};
-use tracing::info;
 
 use super::connection::{AfterFlush, OpenConnection};
 use super::open_connections::{ConnectionPlace, Order};
 use super::output::SendQueue;
-use super::requests::{PendingResponse, Requester};
+use super::pending_request::{PendingRequest, RequestSummary};
+use super::requests::Requester;
 use super::{GroupEndpoint, TcpState, discard, malformed};
 use crate::buffer_budget::BufferShare;
 use crate::link::Link;
@@ -52,9 +51,9 @@ struct ClientTask {
     input: ReadHalf<Socket>,
     frames: FrameReader,
     output: OpenConnection,
-    /// The requests that have no response yet, each with its memory in bytes.
-    pending: FuturesUnordered<Join<PendingResponse, Ready<usize>>>,
-    /// Invariant: the sum of that memory.
+    /// The requests that have no response yet.
+    pending: FuturesUnordered<PendingRequest>,
+    /// Invariant: the sum of their memory.
     pending_bytes: usize,
     /// Counts the memory of the incomplete and the pending requests, and of the responses that the socket has not
     /// accepted.
@@ -105,7 +104,7 @@ impl GroupEndpoint {
     pub(super) fn serve_client(
         &self,
         client: ClientIdentity,
-        ip: IpAddr,
+        address: SocketAddr,
         place: ConnectionPlace,
         socket: Socket,
         mut frames: FrameReader,
@@ -120,7 +119,7 @@ impl GroupEndpoint {
         let queue = SendQueue::new(Duration::ZERO, CLIENT_FRAME_BYTES_MAX, options.connections.client_queue_bytes_max);
         let task = ClientTask {
             buffers: endpoint.tcp.buffers.share(),
-            requester: endpoint.requester(client, ip),
+            requester: endpoint.requester(client, address),
             endpoint,
             place,
             last_received: now,
@@ -139,11 +138,8 @@ impl GroupEndpoint {
     }
 
     /// Logs why a connection was closed, unless too many such lines were logged recently.
-    fn log_closed(&self, client: ClientIdentity, reason: &CloseReason) {
-        let line = format_args!("closed the connection of client {}: {reason}", client.id);
-        if let Some(line) = lock(&self.tcp.log_limit).admit(line) {
-            info!("{line}");
-        }
+    fn log_closed(&self, client: &str, reason: &CloseReason) {
+        self.tcp.log_limit.info(format_args!("closed the connection from {client}: {reason}"));
     }
 }
 
@@ -156,18 +152,22 @@ impl ClientTask {
         waiting.spawn_local(close_with_group(self.endpoint.inbox.clone(), self.place.closer()));
 
         // The handshake may have read more than the hello.
-        self.start_requests();
+        self.start_requests(Instant::now());
         let ending = poll_fn(|context| match self.poll(context) {
             Ok(()) => Poll::Pending,
             Err(ending) => Poll::Ready(ending),
         })
         .await;
 
+        // A client may leave because its requests are slow, so the service must see these too.
+        let now = Instant::now();
+        self.pending.iter().for_each(|request| request.summary.report(&ResponseBody::Unknown, now));
+
         // The braces drop the other fields now. The requests, the buffers and the stop guard must not outlast the
         // connection by the wait below.
-        let Self { endpoint, input, requester: Requester { client, .. }, is_closing, place, .. } = { self };
+        let Self { endpoint, input, requester: Requester { description, .. }, is_closing, place, .. } = { self };
         match ending {
-            Ending::Dropped(reason) => endpoint.log_closed(client, &reason),
+            Ending::Dropped(reason) => endpoint.log_closed(&description, &reason),
             // Unread input would reset the connection before the client has received the reason for closing it.
             Ending::Quiet if is_closing => discard(input).await,
             Ending::Quiet => {}
@@ -182,15 +182,16 @@ impl ClientTask {
 
         // Backpressure: while the pending requests are too large, further ones stay in the socket.
         let is_full = self.pending_bytes > self.endpoint.tcp.options.connections.client_queue_bytes_max;
-        let has_received = if self.is_closing || is_full { false } else { self.receive(context)? };
+        let has_received = if self.is_closing || is_full { false } else { self.receive(context, now)? };
         let is_cut = self.is_cut();
 
         // The socket wakes this task only after a read that has found nothing. So a successful read needs another poll.
         let mut must_poll_again = has_received;
         let slice_end = self.output.queued_bytes().saturating_add(RESPONSE_BYTES_PER_TIME_SLICE);
         // Tokio's budget would postpone ready responses again and again. `slice_end` limits the work instead.
-        while let Poll::Ready(Some((response, bytes))) = unconstrained(self.pending.next()).poll_unpin(context) {
-            self.pending_bytes = self.pending_bytes.saturating_sub(bytes);
+        while let Poll::Ready(Some((response, request))) = unconstrained(self.pending.next()).poll_unpin(context) {
+            self.pending_bytes = self.pending_bytes.saturating_sub(request.memory_bytes);
+            request.report(&response.body, now);
             // The read was skipped above, and there may be room for it now.
             must_poll_again |= is_full;
             self.respond(response).map_err(Ending::Dropped)?;
@@ -249,13 +250,13 @@ impl ClientTask {
     }
 
     /// Reads from the socket once, and starts the requests that are complete. Returns whether bytes have arrived.
-    fn receive(&mut self, context: &mut Context<'_>) -> Result<bool, Ending> {
+    fn receive(&mut self, context: &mut Context<'_>, now: Instant) -> Result<bool, Ending> {
         match pin!(self.input.read_buf(self.frames.read_buffer())).poll(context) {
             Poll::Pending => return Ok(false),
             Poll::Ready(Ok(0) | Err(_)) => return Err(Ending::Quiet),
             Poll::Ready(Ok(_)) => {}
         }
-        self.start_requests();
+        self.start_requests(now);
 
         // `read_buffer` also releases the memory of the frames that were just decoded.
         let buffered_bytes = self.frames.read_buffer().len().saturating_add(self.output.queued_bytes());
@@ -267,13 +268,13 @@ impl ClientTask {
     }
 
     /// Starts all complete requests in the input. Closes the connection if one is invalid or not allowed.
-    fn start_requests(&mut self) {
-        if let Err(reason) = self.try_start_requests() {
+    fn start_requests(&mut self, now: Instant) {
+        if let Err(reason) = self.try_start_requests(now) {
             self.close(&reason);
         }
     }
 
-    fn try_start_requests(&mut self) -> Result<(), CloseReason> {
+    fn try_start_requests(&mut self, now: Instant) -> Result<(), CloseReason> {
         let is_cut = self.is_cut();
         while let Some(frame) = self.frames.next_frame().map_err(malformed)? {
             self.has_slow_request |= frame.body.len() >= LARGE_REQUEST_BYTES;
@@ -292,8 +293,9 @@ impl ClientTask {
                     if matches!(body, RequestBody::Extension(_)) { EXTENSION_REQUEST_BYTES } else { REQUEST_BYTES };
                 let bytes = frame.body.len().saturating_add(overhead);
                 self.pending_bytes = self.pending_bytes.saturating_add(bytes);
+                let summary = RequestSummary::new(&body, bytes, self.requester.service.clone(), now);
                 let response = self.endpoint.start_request(&mut self.requester, number, body)?;
-                self.pending.push(join(response, ready(bytes)));
+                self.pending.push(PendingRequest { response, summary });
             } else {
                 self.respond(Response { number, body: ResponseBody::Refused(Refusal::Overloaded) })?;
             }
@@ -324,7 +326,7 @@ impl ClientTask {
         self.is_closing = true;
         // A shutdown would log one line per client.
         if is_first_reason && *reason != CloseReason::ShuttingDown {
-            self.endpoint.log_closed(self.requester.client, reason);
+            self.endpoint.log_closed(&self.requester.description, reason);
         }
         // This frees the buffered input. The new reader gets no bytes, so its limit for frames does not matter.
         self.frames = FrameReader::new(0);

@@ -1,15 +1,15 @@
 //! Listens on a port, and runs the handshake of each new connection in a task of its own.
 //!
 //! The server's own port and the further ports of `Tcp::listen` both use this. Anybody can connect, so the number of
-//! handshakes (`anonymous.rs`), their duration and their log lines (`log_limit.rs`) are limited.
+//! handshakes (`anonymous.rs`), their duration and their log lines are limited.
 
-use std::cell::RefCell;
 use std::io;
 use std::io::ErrorKind::{BrokenPipe, ConnectionReset, NotConnected, UnexpectedEof};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use raft_kv::LogLimit;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -17,7 +17,6 @@ use tokio::task::{spawn_local, yield_now};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use super::log_limit::LogLimit;
 use super::{AnonymousConnections, ConnectionLimits};
 use crate::error::TcpError;
 use crate::wire::handshake::HandshakeError;
@@ -65,7 +64,7 @@ impl Listener {
         };
         let ConnectionLimits { handshakes_max, handshake_deadline, .. } = limits;
         // All handshake tasks share the function and the limit for log lines.
-        let shared = Rc::new((handshake, RefCell::new(LogLimit::default())));
+        let shared = Rc::new((handshake, LogLimit::new("refused connections")));
         let (_, log_limit) = &*shared;
         let mut handshakes = AnonymousConnections::new(handshakes_max);
         loop {
@@ -74,7 +73,7 @@ impl Listener {
                 Err(error) => {
                     // Usually the process has too many open files. Pause instead of using a whole CPU.
                     let advice = "If this persists, raise the limit of open files";
-                    log(log_limit, format_args!("cannot accept connections, will retry: {error}. {advice}"));
+                    log_limit.warn(format_args!("cannot accept connections, will retry: {error}. {advice}"));
                     sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
@@ -92,7 +91,7 @@ impl Listener {
                     // The other side has hung up, which is not worth a line. This is the health check of a load
                     // balancer, or a client that has found a faster route.
                     Err(HandshakeError::Io(error)) if has_hung_up(&error) => {}
-                    Err(error) => log(log_limit, format_args!("refused a connection from {from}: {error}")),
+                    Err(error) => log_limit.warn(format_args!("refused a connection from {from}: {error}")),
                 }
             });
 
@@ -108,12 +107,6 @@ impl Listener {
 /// Whether the other side has ended the connection. After a reset, calls such as `peer_addr` report `NotConnected`.
 fn has_hung_up(error: &io::Error) -> bool {
     matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe | NotConnected)
-}
-
-fn log(limit: &RefCell<LogLimit>, line: std::fmt::Arguments<'_>) {
-    if let Some(line) = limit.borrow_mut().admit(line) {
-        warn!("{line}");
-    }
 }
 
 /// Reads and drops input until the other side closes, for at most `LINGER`.

@@ -12,7 +12,8 @@
 //! After `Unknown`, it may have had one, and the client continues with another server.
 
 use std::future::ready;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -24,9 +25,11 @@ use raft_core::status::Status;
 use raft_core::{LogIndex, NodeId, Term};
 use raft_runtime::{Error, Inbox, Rejection, ServerView};
 
+use super::anonymous::client_ip;
 use super::service::{ClientService, PlainService, ServiceError};
 use super::{GroupEndpoint, TcpState};
 use crate::client::connection::{ClientConnection, Identity};
+use crate::link::Link;
 use crate::sync::lock;
 use crate::wire::handshake::{ClientIdentity, PROTOCOL_OF_RELEASE_0_1, Role};
 use crate::wire::protocol::{CloseReason, RequestBody, Response, ResponseBody};
@@ -44,7 +47,9 @@ pub(super) struct Requester {
     /// A random number by which the service tells connections apart.
     connection: u64,
     ip: IpAddr,
-    service: Box<dyn ClientService>,
+    /// The address and the id of the client, for the log.
+    pub(super) description: String,
+    pub(super) service: Rc<dyn ClientService>,
 }
 
 /// A follower's handling of a request that only the leader can execute.
@@ -58,13 +63,19 @@ enum OnFollower {
 
 impl GroupEndpoint {
     /// Creates the state for the requests of a new connection.
-    pub(super) fn requester(&self, client: ClientIdentity, ip: IpAddr) -> Requester {
+    pub(super) fn requester(&self, client: ClientIdentity, address: SocketAddr) -> Requester {
+        let description = match client.link {
+            Link::Client(id) => format!("{address} (client {id})"),
+            // A tunnel hides the client's own address, so the line must not seem to blame the other server.
+            Link::Server(server) => format!("{address} (client {}, through server {server})", client.id),
+        };
         Requester {
             client,
             writer: client.fingerprint.map_or_else(rand::random, u64::from),
             connection: rand::random(),
-            ip,
-            service: self.service(client, None),
+            ip: client_ip(address.ip()),
+            service: self.service(client, &description, None),
+            description,
         }
     }
 
@@ -112,7 +123,7 @@ impl GroupEndpoint {
             RequestBody::Query(query) => pending(number, answer_query(self.inbox.clone(), from.service.query(query))),
             RequestBody::Token(token) => {
                 // A service is created for one token, so later requests need a new service.
-                from.service = self.service(from.client, Some(token));
+                from.service = self.service(from.client, &from.description, Some(token));
                 immediate(number, ResponseBody::Done)
             }
             RequestBody::Status => {
@@ -152,11 +163,11 @@ impl GroupEndpoint {
     }
 
     /// Creates the service of a connection: that of the application if it has one, or else one that changes nothing.
-    fn service(&self, client: ClientIdentity, token: Option<&[u8]>) -> Box<dyn ClientService> {
-        match self.tcp.extension.get() {
-            Some(extension) => extension.0(client.owner, token),
-            None => Box::new(PlainService),
-        }
+    fn service(&self, client: ClientIdentity, description: &str, token: Option<&[u8]>) -> Rc<dyn ClientService> {
+        let Some(extension) = self.tcp.extension.get() else { return Rc::new(PlainService) };
+        let mut service = extension.0(client.owner, token);
+        service.connected(description);
+        service.into()
     }
 
     /// Puts a command into the inbox, unless the client should send it to another server.

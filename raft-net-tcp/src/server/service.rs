@@ -7,6 +7,7 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::pin::Pin;
+use std::time::Duration;
 
 use raft_runtime::Error;
 
@@ -37,6 +38,51 @@ pub trait ClientService {
         let _ = reads_data;
         Box::pin(async { Ok(()) })
     }
+
+    /// Receives the address of the client as text for a log, before the first request. For example, it is
+    /// `10.0.0.7:41234 (client 5)`, or `10.0.0.2:41234 (client 5, through server 2)` if that server relays the bytes.
+    fn connected(&mut self, client: &str) {
+        let _ = client;
+    }
+
+    /// Observes a request that has ended, or whose client has left. It runs for each command and query, so it must be
+    /// fast.
+    fn served(&self, request: ServedRequest<'_>, duration: Duration) {
+        let _ = (request, duration);
+    }
+}
+
+/// A request that has ended: see [`ClientService::served`]. All lengths are in bytes.
+#[derive(Clone, Copy, Debug)]
+pub enum ServedRequest<'a> {
+    /// A command, as the client has sent it.
+    Command {
+        /// Its first 128 bytes.
+        head: &'a [u8],
+        /// Its whole length.
+        length: usize,
+        /// The reply of the state machine. Empty if there is none.
+        reply: &'a [u8],
+    },
+    /// A query, as the client has sent it.
+    Query {
+        /// Its first 128 bytes.
+        head: &'a [u8],
+        /// Its whole length.
+        length: usize,
+        /// The reply of the state machine. Empty if there is none.
+        reply: &'a [u8],
+    },
+    /// An operator has asked for a part of the snapshot. Each backup begins with that.
+    Snapshot {
+        /// The length of the response.
+        length: usize,
+    },
+    /// An operator has read entries of the log.
+    Entries {
+        /// The length of the response.
+        length: usize,
+    },
 }
 
 /// A result of a [`ClientService`].

@@ -19,7 +19,7 @@ use super::lock;
 #[derive(Debug)]
 pub(super) struct Device {
     /// A directory on the device.
-    path: PathBuf,
+    pub(super) path: PathBuf,
     groups: AtomicU64,
     /// The sum of all claims so far.
     claimed: AtomicU64,

@@ -28,6 +28,7 @@ use super::directory::{create_dir, free_gradually, parent, sync_dir};
 use super::pool::Pool;
 use super::queue::WriteQueue;
 use super::{DiskError, FileDisk, entries, lock};
+use crate::LogLimit;
 use crate::block_log::{belongs_to_log, has_log};
 use crate::crc::crc32c;
 use crate::disk::lock::DirectoryLock;
@@ -46,6 +47,7 @@ pub struct HostDirectory {
     /// The threads that prepare spare segments. A long one takes much longer than a group commit, so it must not occupy
     /// a writer.
     pub(super) preparers: Arc<Pool>,
+    pub(super) slow_sync_log: LogLimit,
     pub(super) _lock: DirectoryLock,
 }
 
@@ -91,6 +93,7 @@ impl HostDirectory {
             device,
             writers,
             preparers,
+            slow_sync_log: LogLimit::new("slow syncs of the disk"),
             _lock,
         };
 

@@ -19,11 +19,13 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use metrics::histogram;
+use tracing::Span;
 
 use super::device::Device;
 use super::directory::FileSystem;
 use super::pool::Pool;
 use super::{DiskError, HostDirectory, lock};
+use crate::LogLimit;
 use crate::block_log::{RECEIVING, SEGMENT};
 use crate::disk::clear_buffer;
 use crate::system::{ZEROS_SYNCED, ZEROS_WRITTEN};
@@ -37,6 +39,12 @@ const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
 /// The first write to an allocated block also changes the metadata of its file, which makes a sync slower. Writing
 /// zeros in advance avoids that, but writes each block twice. For large group commits, that costs more than it saves.
 const LARGE_GROUP_COMMIT_BYTES: usize = 64 << 10;
+
+/// A longer group commit is logged. It comes close to the default election timeout, and so may depose a leader.
+const SLOW_SYNC: Duration = Duration::from_millis(250);
+
+/// A large group commit may take longer by the time that it needs at this rate, which any healthy disk reaches.
+const SLOW_BYTES_PER_MILLISECOND: u64 = 20_000;
 
 /// A `FileOperation` that owns its data, so that another thread can perform it. `file` is the number of the file.
 #[derive(Debug)]
@@ -60,6 +68,9 @@ pub(super) struct WriteQueue {
     device: Arc<Device>,
     writers: Arc<Pool>,
     preparers: Arc<Pool>,
+    slow_sync_log: LogLimit,
+    /// Names the server in the lines of the writers, whose threads have no span.
+    span: Span,
 }
 
 #[derive(Debug, Default)]
@@ -108,6 +119,8 @@ impl WriteQueue {
             device: Arc::clone(&host.device),
             writers: Arc::clone(&host.writers),
             preparers: Arc::clone(&host.preparers),
+            slow_sync_log: host.slow_sync_log.clone(),
+            span: Span::current(),
         })
     }
 
@@ -224,6 +237,7 @@ impl WriteQueue {
         let failure = queue.failed.clone();
         drop(queue);
 
+        let start = Instant::now();
         let result = match failure {
             // Nothing becomes durable after a failure, so operations that were already waiting are dropped.
             Some(error) => Err(error),
@@ -233,7 +247,9 @@ impl WriteQueue {
                 catch_panic(|| perform(&*self.file_system, &operations, may_repeat)).flatten()
             }
         };
-        self.device.release(operations.iter().map(|operation| operation.bytes() as u64).sum());
+        let bytes = operations.iter().map(|operation| operation.bytes() as u64).sum();
+        self.log_if_slow(bytes, start.elapsed());
+        self.device.release(bytes);
         self.writers.end_job();
 
         // Operations that have arrived meanwhile get a new job, which waits behind the other groups. A loop would let
@@ -244,6 +260,16 @@ impl WriteQueue {
         }
         if let Err(error) = catch_panic(&self.notify) {
             self.fail(error);
+        }
+    }
+
+    /// Logs a slow group commit. Its writes count too, because a throttled disk may delay them instead of the sync.
+    fn log_if_slow(&self, bytes: u64, duration: Duration) {
+        if duration > SLOW_SYNC + Duration::from_millis(bytes / SLOW_BYTES_PER_MILLISECOND) {
+            let _entered = self.span.enter();
+            let dir = self.device.path.display();
+            let ms = duration.as_millis();
+            self.slow_sync_log.warn(format_args!("slow disk: a write and sync of {bytes} bytes in {dir} took {ms} ms"));
         }
     }
 

@@ -97,6 +97,7 @@ impl Output {
         memory: &Reservation,
     ) -> Result<(), Status> {
         let length: usize = responses.as_ref().iter().map(|it| grpc::PREFIX_BYTES + it.encoded_len()).sum();
+        *self.sent_bytes() = self.sent_bytes().saturating_add(length);
         // Only an estimate for the capacity: base64 needs 4 bytes for 3, and the fields have names.
         let json_length = length / 3 * 4 + 256;
         let (append, capacity): (fn(&A, &mut Vec<u8>), _) = match self {
@@ -127,6 +128,12 @@ impl Output {
             Self::Grpc(output) => output.send(payload).await,
             Self::Json(output) => output.send(payload).await,
         }
+    }
+
+    /// The size of the responses so far, in protobuf.
+    pub(super) const fn sent_bytes(&mut self) -> &mut usize {
+        let (Self::Grpc(GrpcOutput { sent_bytes, .. }) | Self::Json(JsonOutput { sent_bytes, .. })) = self;
+        sent_bytes
     }
 
     /// Waits until the client cancels the call or disconnects, and returns the error for that.

@@ -26,7 +26,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 use tonic::Status;
 
-use super::{EtcdServer, Handler, call_options, gateway, grpc};
+use super::{CallFacts, EtcdServer, Handler, call_options, gateway, grpc};
 use crate::local::LocalStore;
 
 /// The state that the calls of one connection share.
@@ -79,9 +79,10 @@ pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
     let id = rand::random();
     // The connection begins as unauthenticated, because the user is known only with a call.
     let Some(place) = server.open.admit(id, false) else { return };
+    let store = server.store.for_client().with_client_address(format!("{} (etcd)", socket.address()));
     let connection = Connection {
         server: server.clone(),
-        last_caller: RefCell::new((Vec::new(), server.store.for_client().for_socket(&socket, None).into())),
+        last_caller: RefCell::new((Vec::new(), store.for_socket(&socket, None).into())),
         id,
         socket: socket.into(),
         place,
@@ -152,6 +153,7 @@ impl Connection {
             store: store.clone(),
             memory: self.reservation(),
             may_have_written: Cell::new(false),
+            facts: CallFacts::new(),
         }
     }
 

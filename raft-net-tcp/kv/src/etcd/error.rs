@@ -4,6 +4,8 @@
 //! not change. Clients also conclude from an error whether a write may have happened: `timed_out` means that the
 //! outcome is unknown, and most others mean that nothing was done.
 
+use std::sync::Arc;
+
 use raft_core::error::Refusal;
 use raft_core::status::Readiness;
 use raft_kv::store::StoreError;
@@ -44,7 +46,7 @@ pub(super) fn of_store(error: StoreError) -> Status {
 /// Translates a denied request, or a failed change of users and roles.
 pub(super) fn of_user(error: UserError) -> Status {
     let precondition = |text| etcd(Code::FailedPrecondition, text);
-    match error {
+    let mut status = match error {
         UserError::NoUser | UserError::InvalidUserName => invalid("user name is empty"),
         UserError::InvalidRoleName => invalid("role name is empty"),
         UserError::InvalidToken => etcd(Code::Unauthenticated, "invalid auth token"),
@@ -61,7 +63,10 @@ pub(super) fn of_user(error: UserError) -> Status {
         UserError::NoRootRole => precondition("root user does not have root role"),
         UserError::RootIsNeeded | UserError::EmptyRange => invalid("invalid auth management"),
         UserError::TooManyUsers => Status::resource_exhausted(error.to_string()),
-    }
+    };
+    // The cause is only for the log. The client does not receive it.
+    status.set_source(Arc::new(error));
+    status
 }
 
 /// Returns the `cancel_reason` of a watch that is denied. As in etcd, it has the form in which Go prints an error.

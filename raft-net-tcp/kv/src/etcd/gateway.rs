@@ -49,6 +49,7 @@ pub(super) struct JsonOutput {
     lines: mpsc::Sender<(StatusCode, Payload)>,
     /// Whether the call may have several responses. Responses and errors then have another form.
     pub(super) is_stream: bool,
+    pub(super) sent_bytes: usize,
 }
 
 /// The body of an HTTP response.
@@ -90,7 +91,7 @@ async fn respond(connection: Rc<Connection>, request: Request<Incoming>) -> Resu
             Err(error) => Some((http_status(error.code()), Payload::uncounted(&connection, error.message().into()))),
         }
     } else {
-        spawn_local(handle(request, JsonOutput { connection, lines, is_stream: false }));
+        spawn_local(handle(request, JsonOutput { connection, lines, is_stream: false, sent_bytes: 0 }));
         rest.recv().await
     };
 

@@ -50,6 +50,7 @@ pub(super) struct GrpcOutput {
     respond: SendResponse<Payload>,
     /// Sends the messages and the trailers. `None` until the headers are sent.
     stream: Option<SendStream<Payload>>,
+    pub(super) sent_bytes: usize,
 }
 
 /// A connection of HTTP/2, which yields the calls of the client.
@@ -120,7 +121,7 @@ async fn accept_all(connection: &Rc<Connection>, socket: &BufferedSocket, calls:
     };
 
     while let Some(Ok((request, respond))) = poll_fn(&mut poll_accept).await {
-        let output = GrpcOutput { respond, stream: None };
+        let output = GrpcOutput { respond, stream: None, sent_bytes: 0 };
         match reserve_call(connection) {
             // Without the box, Tokio would copy the state of the call several times.
             Ok(memory) => drop(spawn_local(Box::pin(handle(request, output, memory)))),

@@ -28,6 +28,7 @@ use super::messages::{
     RangeRequest, RangeResponse, RequestOp, ResponseHeader, SortOrder, SortTarget,
 };
 use super::{Handler, error, on_other_thread_if};
+use crate::local::request_log::Request;
 use crate::local::{Consistency, LocalError, invalid, unexpected_reply};
 
 impl Handler {
@@ -90,6 +91,7 @@ impl Handler {
         loop {
             let slice = self.read_slice(&query, consistency).await?;
             let bytes: usize = slice.records.iter().map(record_bytes).sum();
+            self.facts.read_bytes.update(|read| read.saturating_add(bytes));
             // `grow` fails with Unavailable, after which clients retry. But a large range would fail again.
             self.memory.grow(bytes).map_err(|error| Status::resource_exhausted(error.message()))?;
             all_bytes += bytes;
@@ -124,6 +126,7 @@ impl Handler {
 
     /// Reads the first slice of a query.
     pub(super) async fn read_slice(&self, query: &RangeQuery, consistency: Consistency) -> Result<RangePage, Status> {
+        self.facts.add_key(&query.keys.start);
         let QueryReply::Range(slice) = self.store.query(&KvQuery::Range(query.clone().into()), consistency).await?
         else {
             return Err(unexpected_reply().into());
@@ -143,6 +146,7 @@ impl Handler {
     /// Applies the operations as one atomic command, and returns their outcomes. Records in `may_have_written` whether
     /// the command may have taken effect.
     pub(super) async fn write(&self, operations: Operations) -> Result<Outcomes, LocalError> {
+        self.facts.add_key(Request::default().with_operations(&operations).key);
         if let Some(what) = operations.size_error() {
             return Err(invalid(what));
         }

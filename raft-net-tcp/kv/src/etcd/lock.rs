@@ -21,6 +21,7 @@ use tonic::Status;
 
 use super::Handler;
 use super::call::Call;
+use super::call_log::CallFacts;
 use super::kv::{key_prefix, key_range, key_value, signed};
 use super::messages::{
     CampaignRequest, CampaignResponse, Compare, CompareTarget, DeleteRangeRequest, HeaderResponse, LeaderKey,
@@ -55,9 +56,11 @@ impl Handler {
     /// Enters the queue of an election, and waits until this candidate is the leader.
     pub(super) async fn campaign(&self, request: CampaignRequest) -> Result<CampaignResponse, Status> {
         let CampaignRequest { name, mut lease, value } = request;
+        let queue = candidates(&name);
+        self.facts.add_key(&queue.start);
         // The permission is checked first. Otherwise a candidate could enter a queue that it may not read, or get a
         // lease that it cannot use.
-        self.store.authorize(Right::Keys(&candidates(&name), Access::ReadWrite), Consistency::Local).await?;
+        self.store.authorize(Right::Keys(&queue, Access::ReadWrite), Consistency::Local).await?;
         if lease == 0 {
             lease = self.grant(LeaseGrantRequest { ttl: DEFAULT_TTL_SECONDS, id: 0 }).await?.id;
         }
@@ -153,6 +156,7 @@ impl Handler {
     /// record, and drops its guard.
     async fn enter_queue(&self, put: Operation, key: KeyRange) -> Result<Candidacy, Status> {
         let detached = Self {
+            facts: CallFacts::new(),
             server: self.server.clone(),
             store: self.store.clone(),
             memory: self.memory.connection.reservation(),

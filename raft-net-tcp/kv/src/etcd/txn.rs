@@ -28,6 +28,7 @@ use super::messages::{
     ResponseOp, TxnRequest, TxnResponse,
 };
 use super::{Handler, error};
+use crate::local::request_log::Request;
 use crate::local::{Consistency, LocalError, unexpected_reply};
 
 impl Handler {
@@ -114,6 +115,8 @@ impl Handler {
     /// Runs a transaction that only reads, without the log. `operations` are its translation, and serve only to check
     /// the permissions.
     async fn read_txn(&self, request: &TxnRequest, operations: Vec<Operation>) -> Result<TxnResponse, Status> {
+        self.facts.add_key(Request::default().with_operations(&operations).key);
+
         // A stale state is acceptable only if every operation says so. Comparisons have no such flag, so a transaction
         // without operations is linearizable.
         let is_serializable = |it: &RequestOp| it.request_range.as_ref().is_some_and(|range| range.serializable);

@@ -22,12 +22,10 @@ use std::sync::{Arc, Mutex, Weak};
 use raft_core::error::Refusal;
 use raft_kv::KvMachine;
 use raft_kv::users::{PasswordHash, UserError, Users};
-use raft_net_tcp::port::LogLimit;
 use raft_net_tcp::{Error, Readiness, Rejection, ServerError};
 use tokio::sync::{Mutex as FairMutex, OwnedMutexGuard};
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
-use tracing::{Instrument as _, Span, warn};
+use tracing::Span;
 
 use super::{Consistency, LocalError, LocalStore, lock};
 
@@ -39,8 +37,6 @@ pub(super) struct HashQueue {
     /// The last successful login of each user, by name. Redis clients log in with each connection, which would
     /// otherwise take a hash each.
     last_logins: Mutex<HashMap<String, SuccessfulLogin>>,
-    /// Limits the rate of warnings about failed logins.
-    failures: Mutex<LogLimit>,
 }
 
 /// The sender of a login.
@@ -81,13 +77,14 @@ impl LocalStore {
         let name = name.to_owned();
         let password = password.to_vec();
         let hashes = self.hashes.clone();
+        let log = self.log.clone();
         let span = Span::current();
         let checked = spawn_blocking(move || {
             // The permit is held until the hash is complete, and a failure is logged, even if the client has left.
             let _permit = permit;
             let token = hashes.check(&users, &name, &password);
             if token.is_none() {
-                span.in_scope(|| hashes.log_failure(&users, &name, source));
+                span.in_scope(|| log.failed_login(&name, users.password(&name).is_some()));
             }
             token
         });
@@ -139,22 +136,6 @@ impl HashQueue {
         logins.retain(|name, last| users.password(name) == Some(last.hash));
         logins.insert(name.into(), SuccessfulLogin { hash, fingerprint, token: token.clone() });
         Some(token)
-    }
-
-    /// Logs a failed login, unless too many have failed recently.
-    fn log_failure(self: Arc<Self>, users: &Users, name: &str, source: LoginSource) {
-        // An unknown name may be a password that was typed into the wrong field.
-        let user = if users.password(name).is_some() { format!("user {name:?}") } else { "an unknown user".into() };
-        let ip = source.ip;
-        if let Some(line) = lock(&self.failures).admit(format_args!("a login of {user} from {ip} has failed")) {
-            return warn!("{line}");
-        }
-        // The number of suppressed lines must appear even if no further login fails.
-        let flush = async move {
-            sleep(LogLimit::PERIOD).await;
-            lock(&self.failures).flush();
-        };
-        tokio::spawn(flush.in_current_span());
     }
 
     /// Passes all lines, and returns the permit for one hash. All logins lock in the same order, so they cannot

@@ -38,7 +38,8 @@ impl LocalStore {
             self.check_watch(store, &keys)?;
             Ok((store.revision(), from.and_then(|from| compaction_error(store, from))))
         };
-        let (revision, start_error) = self.read_checked(Consistency::Local, begin).await?;
+        let begun = self.read_checked(Consistency::Local, begin).await;
+        let (revision, start_error) = begun.inspect_err(|error| self.log_denial("watch", &keys.start, error))?;
 
         let from = from.unwrap_or(revision.saturating_add(1).into());
         let subscription = self.subscribe(EventQuery { keys: keys.clone(), from, detail }, filter);
@@ -89,7 +90,8 @@ impl Watcher {
             self.store.check_watch(store, &self.keys)?;
             self.subscription.read(store, last)
         };
-        self.store.read(Consistency::Local, read).await??.ok_or_else(unexpected_reply)
+        let page = self.store.read(Consistency::Local, read).await?.map_err(LocalError::from);
+        page.inspect_err(|error| self.store.log_denial("watch", &self.keys.start, error))?.ok_or_else(unexpected_reply)
     }
 }
 

@@ -6,33 +6,36 @@
 //! * puts the *caller*, the identity of the client, before each command and query, so that the state machine can check
 //!   its permissions;
 //! * answers the requests of a [`KvClient`](crate::KvClient) to one particular server, such as logins and watches;
-//! * decides who may send the requests of an operator, such as a change of the members or a backup.
+//! * decides who may send the requests of an operator, such as a change of the members or a backup;
+//! * logs unusual requests (`served.rs`).
 
 use std::future::ready;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use raft_kv::KvMachine;
 use raft_kv::users::{Caller, Right};
-use raft_net_tcp::port::{CertificateOwner, ClientService, ServiceError, ServiceFuture};
+use raft_net_tcp::port::{CertificateOwner, ClientService, ServedRequest, ServiceError, ServiceFuture};
 use raft_net_tcp::{Inbox, Tcp};
 use raft_typed::codec;
 use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::local::login::LoginSource;
+use crate::local::request_log::Request;
 use crate::local::{Consistency, LocalError, LocalStore};
 use crate::native::long_poll::poll;
 use crate::native::request::StoreRequest;
+use crate::native::served::ServedLog;
 
 /// Serves one connection.
-#[derive(Clone)]
 struct StoreService {
     /// The store, for the caller of this connection.
     store: LocalStore,
     /// The URLs of this server's etcd port. Other servers ask for them, for etcd's list of members.
     etcd_urls: Arc<[String]>,
+    served: ServedLog,
 }
 
 /// Lets the server with this inbox serve the logins and the watches of a [`KvClient`](crate::KvClient). Call it in
@@ -44,7 +47,8 @@ pub fn serve_logins_and_watches(tcp: &Tcp, inbox: &Inbox) {
 
 /// Installs the function that creates the service for a client's certificate and token.
 pub(crate) fn extend(tcp: &Tcp, store: &LocalStore, etcd_urls: &[String]) {
-    let service = StoreService { store: store.clone(), etcd_urls: etcd_urls.into() };
+    let store = store.clone();
+    let etcd_urls: Arc<[String]> = etcd_urls.into();
     tcp.extend(move |certificate, token| {
         // A login takes precedence over the certificate.
         let caller = match (token, certificate) {
@@ -53,7 +57,7 @@ pub(crate) fn extend(tcp: &Tcp, store: &LocalStore, etcd_urls: &[String]) {
             (None, Some(CertificateOwner::Operator | CertificateOwner::Server(_))) => Caller::Operator,
             (None, None) => Caller::Anonymous,
         };
-        StoreService { store: service.store.with_caller(caller), ..service.clone() }
+        StoreService { store: store.with_caller(caller), etcd_urls: etcd_urls.clone(), served: ServedLog::default() }
     });
 }
 
@@ -66,9 +70,13 @@ impl ClientService for StoreService {
                 let source = LoginSource { connection, ip };
                 Box::pin(async move { encode_result(store.log_in(&name, &password, source).await) })
             }
-            Ok(StoreRequest::Summary { revision }) => {
-                Box::pin(async move { encode_result(store.summarize(revision).await) })
-            }
+            Ok(StoreRequest::Summary { revision }) => Box::pin(async move {
+                let start = Instant::now();
+                let summary = store.summarize(revision).await;
+                let denial = summary.as_ref().err().and_then(LocalError::denial);
+                store.log_request(Request { name: "hash", duration: start.elapsed(), denial, ..Request::default() });
+                encode_result(summary)
+            }),
             Ok(StoreRequest::EtcdUrls) => Box::pin(ready(Ok(codec::encode(&self.etcd_urls)))),
             Err(error) => {
                 let reason =
@@ -88,7 +96,18 @@ impl ClientService for StoreService {
 
     fn admit_operator(&self, reads_data: bool) -> ServiceFuture<()> {
         let store = self.store.clone();
-        Box::pin(async move { Ok(require_root(&store, reads_data).await?) })
+        let name = if reads_data { "backup" } else { "administration" };
+        Box::pin(async move {
+            Ok(require_root(&store, reads_data).await.inspect_err(|error| store.log_denial(name, &[], error))?)
+        })
+    }
+
+    fn connected(&mut self, client: &str) {
+        self.store = self.store.with_client_address(client.into());
+    }
+
+    fn served(&self, request: ServedRequest<'_>, duration: Duration) {
+        self.served.log(&self.store, request, duration);
     }
 }
 

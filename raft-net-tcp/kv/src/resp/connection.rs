@@ -40,6 +40,7 @@ use super::store::error_reply;
 use super::transaction::RedisTransaction;
 use crate::local::{LocalError, LocalStore};
 
+mod command_log;
 mod login;
 mod pipelines;
 mod transactions;
@@ -81,7 +82,7 @@ pub(super) struct ConnectionClosed;
 impl RedisConnection {
     pub(super) fn new(server: Rc<RedisServer>, socket: AcceptedSocket, id: u64) -> Self {
         let limits = server.limits;
-        let store = server.store.for_socket(&socket, None);
+        let store = server.store.for_socket(&socket, None).with_client_address(format!("{} (Redis)", socket.address()));
         Self {
             stop: server.store.inbox.stop_guard(),
             cursors: server.cursors.of_user(store.caller.name()),
@@ -272,6 +273,9 @@ impl RedisConnection {
                 }
                 Err(skipped) => RedisCommand::skipped(skipped),
             };
+            if !self.server_commands.is_authenticated {
+                command_log::log_missing_login(&self.store, &command);
+            }
             self.server_commands.authorize(command)
         })
     }
@@ -314,7 +318,8 @@ impl RedisConnection {
         if spec.name != "info" {
             return self.server_commands.execute(spec, words, &mut self.replies);
         }
-        match self.store.info(self.server.open.count()).await {
+        let info = self.store.info(self.server.open.count()).await;
+        match info.inspect_err(|error| self.store.log_denial("info", &[], error)) {
             Ok(info) => self.replies.bulk(info.text().as_bytes()),
             Err(error) => self.replies.error(&error_reply(&error)),
         }

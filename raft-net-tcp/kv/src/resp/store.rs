@@ -29,12 +29,12 @@ impl LocalStore {
 
     /// Executes the operations of an `EXEC`. A transaction that only reads becomes a query. In the log, its reads would
     /// cost every server time, and again at every replay (fault P6).
-    pub(super) async fn execute(&self, operations: Vec<Operation>) -> Result<Outcomes, LocalError> {
-        let Some(queries) = transaction::only_queries(&operations) else {
+    pub(super) async fn execute(&self, operations: &[Operation]) -> Result<Outcomes, LocalError> {
+        let Some(queries) = transaction::only_queries(operations) else {
             return self.write(operations.iter().collect()).await;
         };
         let replies = if queries.is_empty() { Vec::new() } else { self.read_unexpired(queries).await? };
-        Ok(transaction::outcome_of_reads(&operations, replies))
+        Ok(transaction::outcome_of_reads(operations, replies))
     }
 
     /// Answers the queries with a linearizable read. Returns at least one reply, and as many more as fit into a

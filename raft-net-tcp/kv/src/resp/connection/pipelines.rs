@@ -8,6 +8,7 @@
 //! split, so that the others still succeed.
 
 use std::collections::VecDeque;
+use std::time::Instant;
 
 use raft_kv::store::{KeyRange, KvQuery, QUERIES_MAX, QueryReply, RangePage, RangeQuery, TRANSACTION_BYTES_MAX, Value};
 use tokio::task::yield_now;
@@ -28,16 +29,19 @@ impl RedisConnection {
         let mut reads = self.group_reads(first);
         let mut group_size = reads.len();
         while let Some(first) = reads.front() {
+            let start = Instant::now();
             let queries = reads.iter().take(group_size).flat_map(|read| &read.queries).take(QUERIES_MAX);
             let replies = match self.reserve_pipeline() {
                 Ok(()) => self.store.read_unexpired(queries.collect()).await,
                 Err(error) => Err(error),
             };
+            let duration = start.elapsed();
             let replies = match replies {
                 Ok(replies) => replies,
                 // The store denies a group as a whole. To find the denied commands, continue one by one.
                 Err(error) if lacks_permission(&error) => {
                     if group_size == 1 {
+                        self.log_read(&first.queries, 0, duration, Some(&error));
                         self.replies.error(&error_reply(&error));
                         reads.pop_front();
                     }
@@ -46,14 +50,19 @@ impl RedisConnection {
                 }
                 // Any other error, such as a missing leader, fails all remaining reads.
                 Err(error) => {
-                    reads.iter().for_each(|_| self.replies.error(&error_reply(&error)));
+                    for read in &reads {
+                        self.log_read(&read.queries, 0, duration, Some(&error));
+                        self.replies.error(&error_reply(&error));
+                    }
                     break;
                 }
             };
 
             // Not even the first command fits into one response, so sending it again would not help.
             if replies.len() < first.queries.len() {
-                Box::pin(self.read_in_parts(first)).await.unwrap_or_else(|error| self.replies.error(&error));
+                let mut values = ReplyBuffer::default();
+                let count = Box::pin(self.read_in_parts(first, &mut values)).await;
+                self.reply_with_array(first, count, values, start);
                 reads.pop_front();
                 self.flush().await?;
                 continue;
@@ -67,10 +76,14 @@ impl RedisConnection {
                     (read.keys_pattern(), &read.queries[..], own)
                 {
                     // For `KEYS`, the response has only the first slice of the range.
-                    let listed = Box::pin(self.list_keys(pattern, (**query).clone(), (**slice).clone())).await;
-                    listed.unwrap_or_else(|error| self.replies.error(&error));
+                    let mut names = ReplyBuffer::default();
+                    let count =
+                        Box::pin(self.list_keys(pattern, (**query).clone(), (**slice).clone(), &mut names)).await;
+                    self.reply_with_array(&read, count, names, start);
                 } else {
+                    let before = self.replies.unwritten().len();
                     read.reply(own, &self.cursors, &mut self.replies);
+                    self.log_read(&read.queries, self.replies.unwritten().len() - before, duration, None);
                 }
                 if read.is_slow() {
                     yield_now().await;
@@ -107,8 +120,28 @@ impl RedisConnection {
         reads
     }
 
-    /// Replies to an `MGET` that is too large for one response, with one query per key. Any other such command fails.
-    async fn read_in_parts(&mut self, read: &ReadCommand) -> Result<(), String> {
+    /// Replies with an array of `count` items, or with the error. The items were collected separately, so that an error
+    /// leaves no partial reply. They count for the log in either case.
+    fn reply_with_array(
+        &mut self,
+        read: &ReadCommand,
+        count: Result<usize, String>,
+        items: ReplyBuffer,
+        start: Instant,
+    ) {
+        self.log_read(&read.queries, items.unwritten().len(), start.elapsed(), None);
+        match count {
+            Ok(count) => {
+                self.replies.array(count);
+                self.replies.append(items);
+            }
+            Err(error) => self.replies.error(&error),
+        }
+    }
+
+    /// Collects the values of an `MGET` that is too large for one response, with one query per key, and returns their
+    /// number. Any other such command fails.
+    async fn read_in_parts(&mut self, read: &ReadCommand, values: &mut ReplyBuffer) -> Result<usize, String> {
         if !read.is_mget() {
             return Err("ERR the values are too large for one reply: the limit is 1 MiB".into());
         }
@@ -117,7 +150,6 @@ impl RedisConnection {
         // attempt was linearizable, and this server's state is at least as new.
         let store = &self.store;
         let revision = Some(store.status(Consistency::Local).await.map_err(|error| error_reply(&error))?.revision);
-        let mut values = ReplyBuffer::default();
         values.is_version_3 = self.replies.is_version_3;
         for query in &read.queries {
             let KvQuery::Get { key } = query else { return Err(UNEXPECTED_REPLY.into()) };
@@ -125,13 +157,9 @@ impl RedisConnection {
             let reply = self.store.query(&range, Consistency::Local).await.map_err(|error| error_reply(&error))?;
             let QueryReply::Range(page) = reply else { return Err(UNEXPECTED_REPLY.into()) };
             values.bulk_or_null(page.records.first().and_then(|record| Value::text(&record.value.0)).as_deref());
-            self.reserve_for(&values)?;
+            self.reserve_for(values)?;
         }
-
-        // The values were collected separately, so that an error leaves no partial reply.
-        self.replies.array(read.queries.len());
-        self.replies.append(values);
-        Ok(())
+        Ok(read.queries.len())
     }
 
     /// Counts a reply that is still being built in the memory budget. Fails if it has grown too large.
@@ -146,12 +174,18 @@ impl RedisConnection {
         }
     }
 
-    /// Replies to `KEYS`. The store returns a range in slices of limited size, and `slice` is the first one.
+    /// Collects the names for `KEYS`, and returns their number. The store returns a range in slices of limited size,
+    /// and `slice` is the first one.
     ///
     /// The range may contain all keys. So only the matching names are kept, and other tasks run between the slices.
-    async fn list_keys(&mut self, pattern: &[u8], mut query: RangeQuery, mut slice: RangePage) -> Result<(), String> {
+    async fn list_keys(
+        &mut self,
+        pattern: &[u8],
+        mut query: RangeQuery,
+        mut slice: RangePage,
+        names: &mut ReplyBuffer,
+    ) -> Result<usize, String> {
         let glob = Glob::new(pattern);
-        let mut names = ReplyBuffer::default();
         let mut count = 0;
         loop {
             let mut page = RangePage::default();
@@ -160,11 +194,9 @@ impl RedisConnection {
                 names.bulk(name);
                 count += 1;
             }
-            self.reserve_for(&names)?;
+            self.reserve_for(names)?;
             if is_complete {
-                self.replies.array(count);
-                self.replies.append(names);
-                return Ok(());
+                return Ok(count);
             }
             yield_now().await;
 
@@ -214,7 +246,14 @@ impl RedisConnection {
     /// Applies the writes as one transaction, and appends their replies. After an error, it has appended none.
     async fn apply_writes(&mut self, writes: &[WriteCommand]) -> Result<(), LocalError> {
         self.reserve_pipeline()?;
-        let outcomes = self.store.write(writes.iter().flat_map(|write| &write.operations).collect()).await?;
+        let start = Instant::now();
+        let outcomes = self.store.write(writes.iter().flat_map(|write| &write.operations).collect()).await;
+        // An invalid or denied group is split and retried, which finds the commands that deserve a line.
+        if writes.len() == 1 || !outcomes.as_ref().is_err_and(is_invalid) {
+            self.log_writes(writes, start.elapsed(), outcomes.as_ref().err());
+        }
+
+        let outcomes = outcomes?;
         let mut rest = &outcomes[..];
         for write in writes {
             let own = rest.split_off(..write.operations.len()).unwrap_or_default();

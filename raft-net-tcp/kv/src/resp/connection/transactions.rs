@@ -6,11 +6,15 @@
 //! [`RedisTransaction`] has the state, and builds the operations. This file sends the requests to the store, and
 //! replies.
 
-use raft_kv::store::{KvQuery, OperationOutcome};
+use std::time::Instant;
+
+use raft_kv::store::{KvQuery, Operation, OperationOutcome};
+use raft_typed::codec;
 use tokio::task::yield_now;
 
 use super::RedisConnection;
-use crate::local::Consistency;
+use crate::local::request_log::Request;
+use crate::local::{Consistency, LocalError};
 use crate::resp::command::{RedisCommand, UNEXPECTED_REPLY};
 use crate::resp::store::error_reply;
 use crate::resp::transaction::{RedisTransaction, TransactionCommand};
@@ -67,7 +71,10 @@ impl RedisConnection {
     async fn watch(&mut self, queries: Vec<KvQuery>) -> Result<(), String> {
         self.transaction.check_room(queries.len(), 0)?;
         self.reserve_pipeline().map_err(|error| error_reply(&error))?;
-        let replies = self.store.read_unexpired(queries.iter().collect()).await.map_err(|error| error_reply(&error))?;
+        let start = Instant::now();
+        let replies = self.store.read_unexpired(queries.iter().collect()).await;
+        self.log_read(&queries, 0, start.elapsed(), replies.as_ref().err());
+        let replies = replies.map_err(|error| error_reply(&error))?;
         // The status may be of a later state than the replies. The watch of the missing keys then begins there, which
         // is still before the client receives the reply.
         let status = self.store.status(Consistency::Local).await.map_err(|error| error_reply(&error))?;
@@ -82,7 +89,19 @@ impl RedisConnection {
         self.pipeline_bytes += 2 * transaction.memory_bytes();
         self.reserve_pipeline().map_err(|error| error_reply(&error))?;
 
-        let outcome = self.store.execute(transaction.operations()?).await;
+        let operations = transaction.operations()?;
+        let start = Instant::now();
+        let outcome = self.store.execute(&operations).await;
+        self.store.log_request(Request {
+            name: "transaction",
+            key: Request::default().with_operations(&operations).key,
+            bytes: operations.iter().map(Operation::bytes).sum::<usize>()
+                + outcome.as_ref().map_or(0, codec::encoded_len),
+            duration: start.elapsed(),
+            denial: outcome.as_ref().err().and_then(LocalError::denial),
+        });
+        drop(operations);
+
         let Some(results) = transaction.results(outcome.map_err(|error| error_reply(&error))?) else {
             // Nothing was applied: a watched key was written, or a `CAS` did not swap.
             self.replies.null_array();

@@ -1,0 +1,208 @@
+//! Logs the requests that an operator looks for: slow, very large and denied ones, failed logins, and backups.
+//!
+//! Each port describes its finished requests as a [`Request`], because only the port has their start and their end.
+//! This file decides which ones get a line, and formats it. An ordinary request costs only a few comparisons.
+//!
+//! A `Request` has no field for a value, a password or a token, so no port can log one.
+
+use std::fmt::{self, Display};
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_kv::LogLimit;
+use raft_kv::store::{Key, KvQuery, Operation, StoreError};
+use raft_kv::users::UserError;
+
+use super::{LocalError, LocalStore};
+
+/// The log of one connection. All connections of a server share the limits, one per kind of line, so a flood of one
+/// kind hides no other.
+#[derive(Debug)]
+pub(super) struct RequestLog {
+    /// The address of the client and its protocol, such as `10.0.0.7:41234 (Redis)`.
+    client: String,
+    limits: Arc<Limits>,
+}
+
+#[derive(Debug)]
+struct Limits {
+    slow: LogLimit,
+    large: LogLimit,
+    denied: LogLimit,
+    logins: LogLimit,
+    backups: LogLimit,
+}
+
+/// A request that has ended.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Request<'a> {
+    /// The kind of the request, such as `write`. Never text from the client.
+    pub(crate) name: &'static str,
+    /// The canonical bytes of its first key. Empty if it has none.
+    pub(crate) key: &'a [u8],
+    /// The size of the request and its response.
+    pub(crate) bytes: usize,
+    /// Zero for a request that waits on purpose, such as a watch or a lock.
+    pub(crate) duration: Duration,
+    pub(crate) denial: Option<UserError>,
+}
+
+impl LocalStore {
+    /// Returns a handle whose lines name this client.
+    pub(crate) fn with_client_address(&self, client: String) -> Self {
+        Self { log: Arc::new(RequestLog { client, limits: self.log.limits.clone() }), ..self.clone() }
+    }
+
+    /// Logs a request, unless it is ordinary.
+    #[inline]
+    pub(crate) fn log_request(&self, request: Request<'_>) {
+        if !request.is_ordinary() {
+            self.log_unusual(request);
+        }
+    }
+
+    /// Logs a request that cannot be slow or large, if `error` is a denial.
+    pub(crate) fn log_denial(&self, name: &'static str, key: &[u8], error: &LocalError) {
+        self.log_request(Request { name, key, denial: error.denial(), ..Request::default() });
+    }
+
+    /// Logs that the client has received a backup, or a part of one.
+    pub(crate) fn log_backup(&self, bytes: usize, duration: Duration) {
+        let RequestLog { client, limits } = &*self.log;
+        let request = Request { name: "backup", bytes, duration, ..Request::default() };
+        limits.backups.info(format_args!("request from {client}: {request}, sent by {}", self.caller));
+    }
+
+    #[cold]
+    fn log_unusual(&self, request: Request<'_>) {
+        let RequestLog { client, limits } = &*self.log;
+        let line = format_args!("request from {client}: {request}, sent by {}", self.caller);
+        match request.denial {
+            // The texts of the errors are advice for the client, so the line has its own.
+            Some(UserError::NoUser) => limits.denied.warn(format_args!("denied {line}: not logged in")),
+            Some(UserError::InvalidToken) => limits.denied.warn(format_args!("denied {line}: invalid token")),
+            Some(_) => limits.denied.warn(format_args!("denied {line}: no permission")),
+            // A large request makes others slow. It must not compete with their lines, even if it is slow itself.
+            None if request.is_large() => limits.large.warn(format_args!("large {line}")),
+            None => limits.slow.warn(format_args!("slow {line}")),
+        }
+    }
+}
+
+impl RequestLog {
+    /// Creates the limits of a server.
+    pub(super) fn new() -> Self {
+        let limits = Limits {
+            slow: LogLimit::new("slow requests"),
+            large: LogLimit::new("large requests"),
+            denied: LogLimit::new("denied requests"),
+            logins: LogLimit::new("failed logins"),
+            backups: LogLimit::new("backups"),
+        };
+        Self { client: "this server".into(), limits: limits.into() }
+    }
+
+    pub(super) fn failed_login(&self, name: &str, is_known: bool) {
+        // An unknown name may be a password that was typed into the wrong field.
+        let user = if is_known { format!("user {name:?}") } else { "an unknown user".into() };
+        self.limits.logins.warn(format_args!("a login of {user} from {} has failed", self.client));
+    }
+}
+
+impl<'a> Request<'a> {
+    /// Sets the name and the key to those of a query.
+    pub(crate) fn with_query(self, query: &'a KvQuery) -> Self {
+        let (name, key): (_, &[u8]) = match query {
+            KvQuery::Get { key } | KvQuery::Written { key } => ("read", key),
+            KvQuery::Range(range) => ("range", &range.keys.start),
+            KvQuery::Events { keys, .. } => ("history", &keys.start),
+            KvQuery::Lease { .. } | KvQuery::Leases { .. } => ("lease", &[]),
+            KvQuery::Status => ("status", &[]),
+            KvQuery::Users(_) => ("users", &[]),
+        };
+        Self { name, key, ..self }
+    }
+
+    /// Sets the name and the key to those of the first operation of a command.
+    pub(crate) fn with_operations(self, operations: &'a [Operation]) -> Self {
+        // A transaction of etcd begins with an `If` even if it has no condition.
+        let is_empty = |it: &Operation| matches!(it, Operation::If { conditions, .. } if conditions.is_empty());
+        let Some(first) = operations.iter().find(|it| !is_empty(it)) else { return self };
+        let (name, key): (_, &[u8]) = match first {
+            Operation::Write { key, .. }
+            | Operation::CompareAndSwap { key, .. }
+            | Operation::Add { key, .. }
+            | Operation::Edit { key, .. }
+            | Operation::Copy { key, .. } => ("write", &key.canonical),
+            Operation::Delete { key } => ("delete", &key.canonical),
+            Operation::DeleteRange { keys } => ("delete", &keys.start),
+            Operation::Read { query, .. } => ("transaction", self.with_query(query).key),
+            Operation::If { conditions, .. } => ("transaction", conditions.first().map_or(&[], |it| &it.keys.start)),
+            Operation::GrantLease { .. } | Operation::RenewLease { .. } | Operation::RevokeLease { .. } => {
+                ("lease", &[])
+            }
+            Operation::Compact { .. } | Operation::LimitHistory { .. } => ("compaction", &[]),
+            Operation::ChangeUsers(_) => ("users", &[]),
+        };
+        Self { name, key, ..self }
+    }
+
+    /// Whether the request gets no line. This needs neither its name nor its key.
+    pub(crate) fn is_ordinary(&self) -> bool {
+        self.denial.is_none() && !self.is_large() && self.duration < SLOW
+    }
+
+    pub(crate) const fn is_large(&self) -> bool {
+        self.bytes > LARGE_BYTES
+    }
+}
+
+/// For example `range b'jobs/', 5000000 bytes, 812 ms`.
+impl Display for Request<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name)?;
+        if !self.key.is_empty() {
+            let shown = shorten(self.key);
+            // A literal escapes all characters that are not printable.
+            let key = Key { canonical: shown.to_vec().into(), literal: None };
+            write!(f, " {key}{}", if shown.len() < self.key.len() { "..." } else { "" })?;
+        }
+        // A zero stands for a number that was not measured.
+        if self.bytes > 0 {
+            write!(f, ", {} bytes", self.bytes)?;
+        }
+        if !self.duration.is_zero() {
+            write!(f, ", {} ms", self.duration.as_millis())?;
+        }
+        Ok(())
+    }
+}
+
+impl LocalError {
+    /// Returns the reason if the request was refused because of who sent it.
+    pub(crate) const fn denial(&self) -> Option<UserError> {
+        match self {
+            Self::Store(StoreError::User(error)) if error.is_denial() => Some(*error),
+            _ => None,
+        }
+    }
+}
+
+/// Returns the part of a key that a line shows.
+fn shorten(key: &[u8]) -> &[u8] {
+    let Some(start) = key.get(..SHOWN_KEY_BYTES) else { return key };
+    match str::from_utf8(start) {
+        // A str that ends inside a character would appear in hexadecimal.
+        Err(error) if error.error_len().is_none() => start.split_at(error.valid_up_to()).0,
+        _ => start,
+    }
+}
+
+/// The start of a key is enough to find its application.
+pub(crate) const SHOWN_KEY_BYTES: usize = 64;
+
+/// This is above a commit between continents. etcd's 100 ms would log each write of such a cluster.
+const SLOW: Duration = Duration::from_millis(500);
+
+/// This is above the largest value, so the put or the get of one key is not large.
+const LARGE_BYTES: usize = 2 << 20;
