@@ -107,7 +107,7 @@ pub enum Operation<B = Bytes> {
     },
     /// Creates a lease: [`OperationOutcome::Lease`]. This and the following operations must be alone in their command.
     GrantLease {
-        /// `None` lets the store choose an id, below 2^63.
+        /// `None` lets the store choose an id, below 2^63. Prefer a random one: each new cluster chooses the same ids.
         id: Option<LeaseId>,
         /// The lease expires after this time without a renewal. Time without a leader does not count.
         ttl: Duration,

@@ -11,7 +11,9 @@ use std::borrow::Borrow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use raft_kv::KvMachine;
-use raft_kv::store::{InlineList, KvQuery, Operation, OperationOutcome, Outcomes, QueryReply, StoreError, StoreStatus};
+use raft_kv::store::{
+    InlineList, KvQuery, LeaseId, Operation, OperationOutcome, Outcomes, QueryReply, StoreError, StoreStatus,
+};
 use raft_kv::users::{Caller, UserError};
 use raft_net_tcp::{Error, Inbox, Rejection};
 use raft_typed::codec;
@@ -210,6 +212,14 @@ impl LocalStore {
             Consistency::Local => self.inbox.read_local(read).await,
         }
     }
+}
+
+/// Draws the id of a new lease. It is also positive as a signed number, which etcd's clients use.
+///
+/// The store would derive the id from the position in the log, which repeats in each new cluster. A client of an
+/// earlier cluster would then renew another's lease. A collision of 63 random bits is too rare to need a retry.
+pub(crate) fn random_lease_id() -> LeaseId {
+    LeaseId(rand::random_range(1..=i64::MAX.cast_unsigned()))
 }
 
 /// Returns the error for a reply whose type does not match the request.

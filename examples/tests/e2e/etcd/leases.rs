@@ -164,3 +164,16 @@ async fn k3_a_server_that_cannot_apply_ends_a_renewal_before_its_other_calls() {
         result = etcd.0.call::<()>(PUT, &write) => panic!("{result:?}"),
     }
 }
+
+#[tokio::test]
+async fn a_new_cluster_repeats_no_lease_id_on_any_port() {
+    let mut ids = Vec::new();
+    for _ in 0..2 {
+        let cluster = EtcdCluster::start(1, &[]);
+        ids.push(cluster.connect(1).await.grant(60).await);
+        let granted = cluster.servers.client(1, &["lease grant 60"]).ok();
+        ids.push(i64::from_str_radix(granted["result"].as_str().unwrap(), 16).unwrap());
+    }
+    ids.sort_unstable();
+    assert!(ids[0] > 0 && ids.windows(2).all(|pair| pair[0] != pair[1]), "{ids:?}");
+}

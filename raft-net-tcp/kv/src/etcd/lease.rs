@@ -19,19 +19,19 @@ use super::messages::{
     LeaseTimeToLiveResponse,
 };
 use super::{Handler, error};
-use crate::local::{Consistency, unexpected_reply};
+use crate::local::{Consistency, random_lease_id, unexpected_reply};
 
 mod keep_alive;
 
 impl Handler {
-    /// Creates a lease. With the id 0, the store chooses one.
+    /// Creates a lease. With the id 0, it gets a random one.
     pub(super) async fn grant(&self, request: LeaseGrantRequest) -> Result<LeaseResponse, Status> {
         if request.ttl > TTL_SECONDS_MAX {
             return Err(error::etcd(Code::OutOfRange, "too large lease TTL"));
         }
-        let id = if request.id == 0 { None } else { Some(lease_id(request.id)) };
+        let id = if request.id == 0 { random_lease_id() } else { lease_id(request.id) };
         let ttl = Duration::from_secs(unsigned(request.ttl)).max(TTL_MIN);
-        let outcomes = self.write(Operation::GrantLease { id, ttl }.into()).await?;
+        let outcomes = self.write(Operation::GrantLease { id: Some(id), ttl }.into()).await?;
         self.lease_response(outcomes)
     }
 

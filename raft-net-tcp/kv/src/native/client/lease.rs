@@ -17,6 +17,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, sleep_until, timeout_at};
 
 use super::{KvClient, select};
+use crate::local::random_lease_id;
 use crate::native::error::KvError;
 
 /// A lease that a task renews. After this is dropped, the task revokes it.
@@ -31,7 +32,7 @@ pub struct KeptLease {
 impl KvClient {
     /// Creates a lease that expires `ttl` after its last renewal. [`put_with`](Self::put_with) attaches keys to it.
     pub async fn grant_lease(&mut self, ttl: Duration) -> Result<ClientResponse<Lease>, KvError> {
-        select(self.write(Operation::GrantLease { id: None, ttl }).await?, lease_of)
+        select(self.write(Operation::GrantLease { id: Some(random_lease_id()), ttl }).await?, lease_of)
     }
 
     /// Restarts the time of a lease.
