@@ -146,6 +146,24 @@ async fn the_member_list_has_the_etcd_port_of_each_server() {
 }
 
 #[tokio::test]
+async fn the_status_of_an_empty_store_has_a_size_and_the_quota() {
+    let cluster = EtcdCluster::start(1, &["--quota-mib=64"]);
+    let status: StatusResponse = cluster.connect(1).await.0.call(STATUS, &()).await.unwrap();
+    assert_eq!((status.db_size, status.db_size_in_use, status.db_size_quota), (1, 1, 64 << 20));
+}
+
+#[tokio::test]
+async fn the_survivor_of_a_lost_majority_answers_its_first_serializable_read() {
+    let mut cluster = EtcdCluster::start(2, &[]);
+    let etcd = cluster.connect(1).await;
+    etcd.put("k", "v").await;
+    wait_until("both servers to be ready", || cluster.servers.client(1, &["status"]).status.success());
+    cluster.servers.kill(2);
+    in_time(async { while etcd.0.call::<StatusResponse>(STATUS, &()).await.unwrap().leader != 0 {} }).await;
+    assert_eq!(etcd.range(RangeRequest { serializable: true, ..prefix("k") }).await.count, 1);
+}
+
+#[tokio::test]
 async fn the_demo_has_an_etcd_port_per_server() {
     let cluster = Cluster::new(3);
     let first = free_ports(3) + 1;

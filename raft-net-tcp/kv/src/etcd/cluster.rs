@@ -4,7 +4,7 @@
 //! whether this server has a leader and has caught up. It also collects the *client URLs* of the members, at which
 //! their etcd ports can be reached. `cluster/changes.rs` has the calls that change the members.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -36,8 +36,8 @@ pub(super) struct ClusterView {
     status: StatusWatch,
     /// Whether this server has had no leader for longer than an election usually takes.
     is_leaderless: watch::Receiver<bool>,
-    /// Whether this server has caught up with a leader since it started.
-    was_ready: Cell<bool>,
+    /// Whether this server has caught up with a leader since it started, or since it began to rebuild its state.
+    was_ready: watch::Receiver<bool>,
     /// The options for requests to the other members.
     peers: ClientOptions,
     /// The lock lets only one call ask the members.
@@ -77,7 +77,8 @@ impl Handler {
         let stall = if is_stalled { Some(status.readiness.to_string()) } else { None };
         let no_leader = if status.leader.is_none() { Some(error::no_leader().message().to_owned()) } else { None };
         let alarms = Alarm::all_of(&status).map(|alarm| format!("memberID:{} alarm:{} ", status.id, alarm.name()));
-        let size = signed(status.state_bytes.unwrap_or(0));
+        // The file of etcd is never empty, so `etcdctl endpoint status` divides by its size.
+        let size = signed(status.state_bytes.unwrap_or(0).max(1));
         Ok(StatusResponse {
             header: self.header(revision),
             version: SERVER_VERSION.into(),
@@ -89,6 +90,7 @@ impl Handler {
             errors: no_leader.into_iter().chain(alarms).chain(stall).collect(),
             db_size_in_use: size,
             is_learner: status.members.iter().any(|member| member.id == status.id && is_learner(member.role)),
+            db_size_quota: self.server.store.inbox.options().limits.max_state_bytes.map_or(0, signed),
         })
     }
 
@@ -101,18 +103,20 @@ impl Handler {
 }
 
 impl ClusterView {
-    /// Creates the view, and starts the task that follows the leader. `urls` are the client URLs of this server.
+    /// Creates the view, and starts the tasks that follow the status. `urls` are the client URLs of this server.
     pub(super) fn start(inbox: &Inbox, urls: Vec<String>, peers: ClientOptions) -> Self {
         let id = inbox.options().id;
         let (sender, is_leaderless) = watch::channel(false);
         spawn_local(follow_leader(inbox.status(), inbox.options().election_timeout * LEADERLESS_TIMEOUTS, sender));
+        let (sender, was_ready) = watch::channel(false);
+        spawn_local(follow_readiness(inbox.status(), sender));
         let urls = Mutex::new(MemberUrls { by_member: Rc::new(RefCell::new([(id, urls)].into())), asked: None });
         Self {
             id,
             inbox: inbox.clone(),
             status: inbox.status(),
             is_leaderless,
-            was_ready: false.into(),
+            was_ready,
             peers: ClientOptions { deadline: ASK_TIME_MAX, ..peers },
             urls,
         }
@@ -134,22 +138,16 @@ impl ClusterView {
             Err(Error::NotApplied(Rejection::Refused(Refusal::Unavailable(Readiness::NoLeader)))) => {}
             checked => checked.map_err(LocalError::Server)?,
         }
-        if self.was_ready.get() {
+        if *self.was_ready.borrow() {
             return Ok(());
         }
 
         // The state of a restarted server may be far behind. Like etcd, it answers no local read until it has caught up
         // once.
-        let is_ready = |it: &Option<raft_core::status::Status>| {
-            it.as_ref().is_some_and(|it| it.read_readiness == Readiness::Ready)
-        };
-        let wait = async { matches!(timeout(CATCH_UP_WAIT, self.status.clone().wait_for(is_ready)).await, Ok(Ok(_))) };
+        let wait =
+            async { matches!(timeout(CATCH_UP_WAIT, self.was_ready.clone().wait_for(|it| *it)).await, Ok(Ok(_))) };
         let became_ready = Box::pin(wait).await;
-        if !became_ready {
-            return Err(error::no_leader());
-        }
-        self.was_ready.set(true);
-        Ok(())
+        if became_ready { Ok(()) } else { Err(error::no_leader()) }
     }
 
     /// Ends once this server has had no leader for longer than an election usually takes.
@@ -203,6 +201,19 @@ async fn follow_leader(mut status: StatusWatch, grace_period: Duration, is_leade
             }
             is_leaderless.send_replace(false);
         }
+    }
+}
+
+/// Sets `was_ready` once this server is ready. A read cannot check that itself: the first one may arrive after the
+/// leader is lost.
+async fn follow_readiness(mut status: StatusWatch, was_ready: watch::Sender<bool>) {
+    while status.wait_for(|it| it.as_ref().is_some_and(|it| it.read_readiness == Readiness::Ready)).await.is_ok() {
+        was_ready.send_replace(true);
+        // A server has no status during a repair or a reset. Afterwards, its state is as old as after a restart.
+        if status.wait_for(Option::is_none).await.is_err() {
+            return;
+        }
+        was_ready.send_replace(false);
     }
 }
 

@@ -333,6 +333,7 @@ messages! {
         8 errors: Vec<String> = (string, repeated),
         9 db_size_in_use as "dbSizeInUse": i64 = (int64),
         10 is_learner as "isLearner": bool = (bool),
+        12 db_size_quota as "dbSizeQuota": i64 = (int64),
     }
     AlarmRequest {
         1 action: i32 = (int32) in AlarmAction,
