@@ -162,13 +162,13 @@ impl Handler {
     }
 
     /// Runs `stream`, but fails once this server is unavailable, for example because it cannot apply entries. The
-    /// client would otherwise wait for responses that never come. The error has none of etcd's texts, so clients resume
-    /// the stream on another server.
+    /// client would otherwise wait for responses that never come. The error is never etcd's "no leader", so clients
+    /// resume the stream on another server.
     async fn while_available(&self, stream: impl Future<Output = Result<(), Status>>) -> Result<(), Status> {
         tokio::select! {
             biased;
             error = self.server.store.inbox.unavailable() => Err(Status::unavailable(error.to_string())),
-            result = stream => result,
+            result = stream => result.map_err(error::resumable),
         }
     }
 

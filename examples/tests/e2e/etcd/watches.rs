@@ -44,6 +44,24 @@ async fn a_watch_continues_across_a_failover_and_fails_without_a_leader() {
 }
 
 #[tokio::test]
+async fn a_stream_that_requires_no_leader_can_be_resumed_after_an_outage() {
+    let mut cluster = EtcdCluster::start(2, &[]);
+    cluster.servers.kill_all();
+    cluster.servers.start_server(1);
+    cluster.servers.server(1).wait_for_log("for etcd clients");
+    let etcd = cluster.connect(1).await;
+    let watch = etcd.0.open(WATCH).await.unwrap();
+    let mut observer = etcd.0.open("/v3electionpb.Election/Observe").await.unwrap();
+    observer.send(&LeaderRequest { name: "job".into() }).unwrap();
+    // Go's client logs in before it resumes a stream.
+    let login = failure(etcd.0.call::<()>(auth("Authenticate"), &()).await);
+    assert_ne!(login, "Unavailable: etcdserver: no leader");
+    for mut stream in [watch, observer] {
+        assert_eq!(failure(in_time(stream.next::<()>()).await), "Unavailable: there is no leader: use another server");
+    }
+}
+
+#[tokio::test]
 async fn watches_on_followers_do_not_wait_for_heartbeats() {
     const ELECTION_TIMEOUT: Duration = Duration::from_secs(6);
     const TICKS_PER_TIMEOUT: u32 = 15;
@@ -131,14 +149,17 @@ async fn a_slow_watcher_is_told_that_it_has_fallen_behind_and_a_quiet_one_does_n
 }
 
 #[tokio::test]
-async fn a_compaction_keeps_the_events_of_its_revision() {
+async fn a_compaction_keeps_the_events_of_its_revision_without_their_previous_values() {
     let cluster = EtcdCluster::start(1, &[]);
     let etcd = cluster.connect(1).await;
     etcd.put("k", "old").await;
     etcd.0.call::<()>(DELETE, &DeleteRangeRequest { key: "k".into(), ..Default::default() }).await.unwrap();
+    etcd.0.call::<()>(COMPACT, &CompactionRequest { revision: 2 }).await.unwrap();
+    let after_compaction = next_response(&mut etcd.watch("k", 3).await).await.events.remove(0);
+    assert_eq!(after_compaction.prev_kv.unwrap().value, "old");
     etcd.0.call::<()>(COMPACT, &CompactionRequest { revision: 3 }).await.unwrap();
     let Event { kind, kv, prev_kv } = next_response(&mut etcd.watch("k", 3).await).await.events.remove(0);
-    assert_eq!((kind, kv.unwrap().mod_revision, prev_kv.unwrap().value), (EventType::Delete as i32, 3, "old".into()));
+    assert_eq!((kind, kv.unwrap().mod_revision, prev_kv), (EventType::Delete as i32, 3, None));
     let response = next_response(&mut etcd.watch("k", 2).await).await;
     assert_eq!((response.canceled, response.compact_revision), (true, 3));
 }

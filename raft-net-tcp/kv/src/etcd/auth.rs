@@ -29,7 +29,9 @@ impl Handler {
     pub(super) async fn authenticate(&self, request: AuthenticateRequest) -> Result<AuthenticateResponse, Status> {
         let connection = &self.memory.connection;
         let source = LoginSource { connection: connection.id, ip: connection.ip() };
-        let token = self.store.log_in(&request.name, request.password.as_bytes(), source).await?;
+        let login = self.store.log_in(&request.name, request.password.as_bytes(), source).await;
+        // Go's client logs in again before it resumes a watch, and treats an error here like one of that watch.
+        let token = login.map_err(|cause| error::resumable(cause.into()))?;
         // The connection now leaves the small budget for unauthenticated clients.
         connection.count_as_client();
         Ok(AuthenticateResponse { header: self.current_header().await?, token })

@@ -99,6 +99,17 @@ pub(super) fn after_write(error: Status) -> Status {
     }
 }
 
+/// Returns the error for a stream that its client should resume.
+///
+/// Go's client gives a watch up for good after "no leader", because etcd sends that only to streams with `hasleader`.
+pub(super) fn resumable(error: Status) -> Status {
+    if error.message() == no_leader().message() {
+        Status::unavailable(Refusal::Unavailable(Readiness::NoLeader).to_string())
+    } else {
+        error
+    }
+}
+
 /// The error for a write that is applied, but whose deferred reads have failed (`large_results.rs`).
 pub(super) fn results_lost(cause: &Status) -> Status {
     Status::data_loss(format!("the write was applied, but its results cannot be read: {}", cause.message()))

@@ -65,6 +65,9 @@ struct Watch {
     /// The first revision that the client still needs: the start of the watch, or the one after the last response with
     /// events.
     resumes_at: u64,
+    /// The revision at which the history was compacted when the watch began. A later compaction does not count, because
+    /// Kubernetes lists all objects again if an event of a running watch lacks its `prev_kv`.
+    compact_revision: u64,
     /// The events of a revision are split into responses of this size. `usize::MAX` unless the client has asked for
     /// fragments.
     fragment_bytes: usize,
@@ -175,6 +178,7 @@ impl<'a> WatchStream<'a> {
             omits_puts: request.filters.contains(&(WatchFilter::NoPut as i32)),
             omits_deletes: request.filters.contains(&(WatchFilter::NoDelete as i32)),
         };
+        let compact_revision = self.handler.store.status(Consistency::Local).await?.compact_revision;
         let (watcher, revision) = match self.handler.store.watch(keys, from.map(Into::into), detail, filter).await {
             Ok(started) => started,
             // A missing permission concerns only this watch. Any other error ends the stream.
@@ -188,6 +192,7 @@ impl<'a> WatchStream<'a> {
             watcher,
             number: self.created_count,
             resumes_at: from.unwrap_or(revision.saturating_add(1)),
+            compact_revision,
             // etcd splits at the size of its largest request, which is also that of our largest value.
             fragment_bytes: if request.fragment { TEXT_BYTES_MAX } else { usize::MAX },
             notifies_progress: request.progress_notify,
@@ -274,7 +279,7 @@ impl<'a> WatchStream<'a> {
             if !page.events.is_empty() || follows_fragment {
                 let revision = header_revision(&page, last);
                 watch.record_sent(revision);
-                let events = page.events.into_iter().map(event).collect();
+                let events = page.events.into_iter().map(|it| event(it, watch.compact_revision)).collect();
                 for response in fragments(events, watch.fragment_bytes) {
                     let fragment = ends_inside_revision || response.fragment;
                     self.send(revision, WatchResponse { watch_id: id, fragment, ..response }).await?;
@@ -472,7 +477,7 @@ fn event_bytes(KeyEvent { key, new, previous, .. }: &KeyEvent) -> usize {
 }
 
 /// Translates an event of the store to one of etcd. A deletion has only the key, and the revision that deleted it.
-fn event(KeyEvent { revision, key, new, previous }: KeyEvent) -> Event {
+fn event(KeyEvent { revision, key, new, previous }: KeyEvent, compact_revision: u64) -> Event {
     let (kind, kv) = match new {
         Some(record) => (EventType::Put, key_value(record)),
         None => {
@@ -480,7 +485,9 @@ fn event(KeyEvent { revision, key, new, previous }: KeyEvent) -> Event {
             (EventType::Delete, kv)
         }
     };
-    Event { kind: kind as i32, kv: Some(kv), prev_kv: previous.map(key_value) }
+    // etcd reads the previous pair at the revision before the event, and omits it if that is compacted.
+    let prev_kv = if revision > compact_revision { previous.map(key_value) } else { None };
+    Event { kind: kind as i32, kv: Some(kv), prev_kv }
 }
 
 /// The id of a response that concerns all watches, or none.
