@@ -9,14 +9,14 @@
 //! format and the checks, `backup/info.rs` reads it without a server, and `handle/restore.rs` restores it.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, BufWriter, Seek as _};
+use std::io::{self, BufWriter, Seek as _, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft_core::error::{Fault, RestoreError, SnapshotError, UnreadableEntry};
 use raft_core::storage::{HardState, SnapshotChunk, SnapshotMeta};
-use raft_core::{Digest, Entry, GroupId, LogIndex, NodeId, Storage, Term};
+use raft_core::{Configuration, Digest, Entry, GroupId, LogIndex, NodeId, Storage, Term};
 use tokio::sync::oneshot;
 
 use crate::error::{Cause, ServerError};
@@ -26,7 +26,7 @@ use crate::threads::new_runtime;
 pub(crate) mod file;
 pub(crate) mod info;
 
-use file::{BackupSection, BackupWriter, EndMark};
+use file::{BackupSection, BackupWriter, EndMark, StreamEncoder};
 use info::BackupInfo;
 
 /// A server whose snapshot and log can be copied. [`Raft::backup`](crate::Raft::backup) reads its own server. Implement
@@ -62,6 +62,15 @@ pub trait BackupSource: Send + Sized + 'static {
     fn save(self, path: &Path) -> impl Future<Output = Result<BackupInfo, BackupError>> + Send {
         let path = path.to_owned();
         on_thread(Executor::Threads, move || save(self, path))
+    }
+
+    /// Writes a backup to `out`, which may block. A stream cannot begin again, so this makes only one attempt. After an
+    /// error, discard the output.
+    fn write_to(
+        self,
+        out: impl Write + Send + 'static,
+    ) -> impl Future<Output = Result<BackupInfo, BackupError>> + Send {
+        on_thread(Executor::Threads, move || write_stream(self, out))
     }
 }
 
@@ -205,6 +214,26 @@ async fn copy_with_retries(source: &mut impl BackupSource, mut file: &File) -> R
         file.rewind()?;
         tokio::time::sleep(RETRY_PAUSE).await;
     }
+}
+
+/// Writes a whole backup to `out`. Its end mark follows only if all sections have passed the checks of the encoder.
+async fn write_stream(mut source: impl BackupSource, mut out: impl Write) -> Result<BackupInfo, BackupError> {
+    let end = find_end(&mut source).await?;
+    let mut encoder = StreamEncoder::new()?;
+    let mut members = Configuration::new([]);
+    let write = async |section: BackupSection| {
+        if let Some(newer) = section.newest_members() {
+            members = newer;
+        }
+        Ok(out.write_all(&encoder.encode(&section)?)?)
+    };
+    let end = copy_state(&mut source, end, write).await?;
+
+    let (last_part, checksum) = encoder.finish(end)?;
+    out.write_all(&last_part)?;
+    out.write_all(&checksum.0)?;
+    out.flush()?;
+    Ok(BackupInfo { group: end.group, last: end.last, members, may_be_old: end.may_be_old })
 }
 
 /// Begins an attempt, and returns the entry that it must reach.

@@ -4,7 +4,9 @@
 //! [`BackupSource`], and this file implements that trait with the requests of a [`Client`]. Each attempt first chooses
 //! a server and the last entry to copy, and then reads everything from that server.
 
+use std::io::Write;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use raft_core::storage::SnapshotChunk;
 use raft_core::{Digest, Entry, GroupId, LogIndex, NodeId};
@@ -35,6 +37,14 @@ impl Client {
         RemoteSource { client: self.operator(), server: NodeId(0) }.save(path).await
     }
 
+    /// Like [`backup`](Self::backup), but writes to a stream, which may block. After an error, discard the output.
+    ///
+    /// A stream cannot begin again. So this may fail if `out` accepts less than 1 MiB in 16 election timeouts, after
+    /// which the server compacts its log.
+    pub async fn backup_to(&self, out: impl Write + Send + 'static) -> Result<BackupInfo, BackupError> {
+        RemoteSource { client: self.operator(), server: NodeId(0) }.write_to(out).await
+    }
+
     /// Returns the status of the server that has applied the most, and has not halted. Returns `None` if any server has
     /// a leader, if none has data, or if they belong to different lineages.
     pub async fn newest_without_leader(&mut self) -> Option<ServerStatus> {
@@ -51,6 +61,28 @@ impl Client {
     }
 }
 
+impl RemoteSource {
+    /// Waits for a snapshot in progress, which would interrupt the copy. The wait ends at the client's deadline,
+    /// because a server whose disk hangs may still give a backup.
+    async fn wait_for_snapshot(&mut self) -> Result<(), ClientError> {
+        let start = Instant::now();
+        loop {
+            self.delay_compaction().await?;
+            let status = self.client.status(self.server).await?;
+            if status.snapshot_progress.is_none() || start.elapsed() >= self.client.options.deadline {
+                return Ok(());
+            }
+            tokio::time::sleep(STATUS_INTERVAL).await;
+        }
+    }
+
+    /// Makes the server keep its snapshot and its log for a while. Each request for a chunk does that. One beyond the
+    /// end of the snapshot transfers no data.
+    async fn delay_compaction(&mut self) -> Result<(), ClientError> {
+        self.client.ask_server(self.server, RequestBody::SnapshotChunk { offset: BEYOND_SNAPSHOT }).await.map(drop)
+    }
+}
+
 impl BackupSource for RemoteSource {
     fn group(&self) -> GroupId {
         self.client.options.group
@@ -61,6 +93,7 @@ impl BackupSource for RemoteSource {
         // itself does not matter.
         let ClientResponse { server, index, hash, .. } = self.client.query(&[]).await.map_err(failed)?;
         self.server = server;
+        self.wait_for_snapshot().await.map_err(failed)?;
         Ok((index, hash))
     }
 
@@ -83,6 +116,7 @@ impl BackupSource for RemoteSource {
     }
 
     async fn entries(&mut self, first: LogIndex, last: LogIndex) -> Result<(Option<Digest>, Vec<Entry>), BackupError> {
+        self.delay_compaction().await.map_err(failed)?;
         self.client.blocks(self.server, first, last).await.map_err(failed)
     }
 }
@@ -96,3 +130,9 @@ fn failed(error: ClientError) -> BackupError {
         error => BackupError::Request(error.into()),
     }
 }
+
+/// The time between two requests while a snapshot is in progress. It adds little to a backup.
+const STATUS_INTERVAL: Duration = Duration::from_millis(50);
+
+/// An offset after the end of any snapshot, to which a storage can still add a length.
+const BEYOND_SNAPSHOT: u64 = 1 << 60;
