@@ -1,4 +1,4 @@
-//! `raftkv chain`: verifies and prints the block chain in the directory of a stopped server, and verifies backups.
+//! `raftkv chain`: verifies and prints the block chain in the directory of a stopped server, and the data in backups.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -10,6 +10,7 @@ use raft_core::storage::SnapshotMeta;
 use raft_core::{Digest, Entry, LogIndex, Payload, StateMachine as _};
 use raft_kv::KvMachine;
 use raft_kv::log::inspect::{FoundBlock, Inspection};
+use raft_kv::store::KeyRange;
 use raft_typed::session::Sessions;
 use serde_json::json;
 
@@ -19,6 +20,7 @@ use crate::common::terminal::{check_output, print_error, progress_bar};
 use noted_block::NotedBlock;
 
 mod backup;
+mod export;
 mod noted_block;
 mod text;
 mod verify;
@@ -63,16 +65,27 @@ enum ChainCommand {
         #[arg(short, long, value_name = "FORMAT", default_value = "text")]
         output: ChainOutputFormat,
     },
-    /// Print one line of JSON per block
+    /// Print one line of JSON per block of a directory, or per key of a backup
     ///
-    /// It has height, term, kind, hash, prev_hash, the transactions with their callers or other content, and committed, which is false if the cluster may
+    /// A block has height, term, kind, hash, prev_hash, the transactions with their callers or other content, and committed, which is false if the cluster may
     /// have replaced the block. If old blocks were deleted, the keys and values of the snapshot replace them, one per line: snapshot,
     /// key, value
+    ///
+    /// A key of a backup has key, value, created, modified, version, and perhaps lease or expires. Reading a backup needs as much memory
+    /// as a server
     Export {
-        /// Directory of a stopped server, or a copy of it
-        dir: PathBuf,
+        /// A backup, a snapshot of etcd, or the directory of a stopped server
+        path: PathBuf,
         #[command(flatten)]
         range: HeightRange,
+        /// Only the keys of a backup that begin with this literal: "'jobs/'", or "b'jobs/'" for Redis and etcd clients
+        #[arg(long, value_parser = export::parse_prefix)]
+        prefix: Option<KeyRange>,
+        /// Undo a delete: print a script for `raftkv client`, which writes those keys of a backup that are missing
+        ///
+        /// Keys with a lease or an expiry are skipped and counted
+        #[arg(long)]
+        script: bool,
     },
 }
 
@@ -115,7 +128,18 @@ pub fn main(args: &ChainArgs) -> ExitCode {
             verify::run(path, noted, *output)
         }
         ChainCommand::Show { dir, range, output } => show(dir, *range, *output),
-        ChainCommand::Export { dir, range } => show(dir, *range, ChainOutputFormat::Json),
+        ChainCommand::Export { path, range, prefix: None, script: false } if !path.is_file() => {
+            show(path, *range, ChainOutputFormat::Json)
+        }
+        ChainCommand::Export { path, .. } if path.is_dir() => Err(ChainError::Unusable(
+            "--prefix and --script need a file that `raftkv client backup` has written".into(),
+        )),
+        ChainCommand::Export { path, range: HeightRange { from: 0, to: u64::MAX }, prefix, script } => {
+            export::run(path, prefix.clone().unwrap_or(KeyRange::ALL), *script)
+        }
+        ChainCommand::Export { .. } => {
+            Err(ChainError::Unusable("--from and --to need the directory of a server".into()))
+        }
     };
     let (message, code) = match result {
         Ok(()) | Err(ChainError::OutputEnded) => return ExitCode::SUCCESS,

@@ -73,6 +73,13 @@ impl ClientArgs {
     const fn format(&self) -> ClientOutputFormat {
         if self.raw { ClientOutputFormat::Raw } else { self.output }
     }
+
+    /// Whether the command is `backup -`.
+    fn prints_backup(&self) -> bool {
+        let Ok((_, words)) = shell::split_id(&self.words) else { return false };
+        let command = ClientCommand::parse_bytes(words.join(" ".as_ref()).as_encoded_bytes());
+        matches!(command, Ok(Some(ClientCommand::Backup(path))) if path == "-")
+    }
 }
 
 /// The format of results on standard output.
@@ -179,12 +186,20 @@ fn print_output(args: &ClientArgs, output: &CommandOutput) -> bool {
     if let (Some(note), ClientOutputFormat::Repr) = (&output.note, args.output) {
         print_error(note);
     }
+    // Any other byte on standard output would damage the backup.
+    let print = |line: &str| {
+        if args.prints_backup() {
+            print_error(line);
+            return true;
+        }
+        print_line(line)
+    };
     match (args.format(), &output.raw) {
-        (ClientOutputFormat::Json, _) => print_line(&output.json.to_string()),
+        (ClientOutputFormat::Json, _) => print(&output.json.to_string()),
         (ClientOutputFormat::Raw, RawOutput::Bytes(bytes)) => print_bytes(bytes),
         (ClientOutputFormat::Raw, RawOutput::Missing) => true,
         (ClientOutputFormat::Raw, RawOutput::Text) | (ClientOutputFormat::Repr, _) => {
-            output.text.is_empty() || print_line(&output.text)
+            output.text.is_empty() || print(&output.text)
         }
     }
 }

@@ -32,7 +32,7 @@ use raft_core::{Digest, LogIndex, NodeId, StateMachine};
 use tracing::info;
 
 use crate::command::{
-    DataSummary, HistoryLimits, Operation, OperationOutcome, Operations, Outcomes, Pair, StoreStatus,
+    DataSummary, HistoryLimits, KeyRecord, Operation, OperationOutcome, Operations, Outcomes, Pair, StoreStatus,
 };
 use crate::users::{Caller, UserChange, Users};
 use raft_typed::codec;
@@ -122,6 +122,12 @@ impl KvMachine {
         self.store.pairs.iter().map(|(canonical, slot)| slot.stored.pair(canonical))
     }
 
+    /// All pairs with their revisions and lifetimes, in the order of the canonical keys.
+    pub fn records(&self) -> impl Iterator<Item = KeyRecord> {
+        // `true` includes the value.
+        self.store.pairs.iter().map(|(canonical, slot)| slot.stored.record(canonical, true))
+    }
+
     /// The value of this canonical key.
     #[must_use]
     pub fn value(&self, canonical: &[u8]) -> Option<&[u8]> {
@@ -156,10 +162,7 @@ impl KvMachine {
     #[must_use]
     pub fn summary(&self) -> DataSummary {
         let mut summary = DataSummary::new(self.store.revision());
-        for (canonical, slot) in self.store.pairs.iter() {
-            // `true` includes the value.
-            summary.add(&slot.stored.record(canonical, true));
-        }
+        self.records().for_each(|record| summary.add(&record));
         summary
     }
 }

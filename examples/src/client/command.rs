@@ -17,6 +17,7 @@ use arguments::Arguments;
 pub(crate) use arguments::time;
 pub use help::HelpPage;
 pub(crate) use help::unknown_command;
+pub(crate) use keys::prefix_range;
 pub use leases::{LeaseCommand, LockCommand};
 pub use users::UserCommand;
 
@@ -110,7 +111,7 @@ pub enum ClientCommand {
     Scrub,
     /// `hash`
     Hash,
-    /// `backup <file>`
+    /// `backup <file>`, where `-` is standard output
     Backup(String),
     /// `auth ...`, `user ...` or `role ...`, with that name
     Users(&'static str, UserCommand),
@@ -193,6 +194,7 @@ txn if <conditions> then <commands> [else <commands>]
                             conditions: <key> == <value>, exists <key>, missing <key>, lease <key> == <id>,
                             version|created|modified <key> == <number>; also with !=, and for numbers < and >
 txn <commands>              run several of get, put and del atomically: txn put 'a' 1; put 'b' 2
+                            in a txn, put <key> encoded <bytes> stores a value that no literal describes exactly
 watch [key]                 print each change of a key, or of all keys, until Ctrl-C
   --prefix, --end <key>     of a range, as for del
   --from <revision>         beginning with this revision, which may be in the past
@@ -221,6 +223,7 @@ snapshot                    take a snapshot on every server, which shortens the 
 scrub                       let every server read its files from the disk and repair damage; status shows the result
 hash                        show the revision, the number of keys and their hash, on each server
 backup <file>               save all data in a new file; `raftkv server <id> --restore <file>` reads it
+                            with - as the file, write to standard output: raftkv client backup - | gzip > backup.gz
 user add <name> [password]  create a user; without a password, it needs a certificate with this name
 user password <name> <password>, user grant|revoke <name> <role>, user show|delete <name>, user list
 role add|show|delete <role>, role list

@@ -1,6 +1,5 @@
 //! Executes a command of `client` and formats its result as text and as JSON.
 
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -8,13 +7,14 @@ use raft_core::error::Refusal;
 use raft_core::status::{MemberRole, MemberStatus};
 use raft_core::{Digest, NodeId};
 use raft_net_kv::{KvClient, KvError};
-use raft_net_tcp::{BackupError, BackupInfo, ClientError, ClientResponse, HandshakeRefusal, ServerStatus};
+use raft_net_tcp::{ClientError, ClientResponse, HandshakeRefusal, ServerStatus};
 use serde_json::{Value as Json, json};
 
 use crate::client::ClientOutputFormat;
 use crate::client::command::{ClientCommand, UsageError};
 use crate::common::signals::interruptible;
 
+mod backup;
 mod each_server;
 mod failure;
 mod keys;
@@ -25,6 +25,7 @@ mod status;
 mod users;
 
 pub(crate) use failure::failed;
+pub(crate) use keys::{TWINS, meta_json};
 pub use status::status_text;
 pub(crate) use status::{Overview, status_json};
 
@@ -156,6 +157,7 @@ pub async fn execute_in(console: Console, client: &mut KvClient, command: &Clien
                 revisions::watch(client, (key.as_ref(), keys), *from, *limit, console).await
             }
             ClientCommand::Lock(command) => lock::run(client, command, console).await,
+            ClientCommand::Backup(path) if path == "-" => backup::to_output(client, console).await,
             // These commands take several requests, each of which has the whole timeout.
             ClientCommand::Init
             | ClientCommand::Add(..)
@@ -174,7 +176,7 @@ pub async fn execute_in(console: Console, client: &mut KvClient, command: &Clien
     interruptible(running).await.unwrap_or_else(|| failure::interrupted(command))
 }
 
-/// The same without `Watch` and `Lock`, which need a console.
+/// The same without `Watch`, `Lock` and `backup -`, which need a console.
 pub(crate) async fn execute(client: &mut KvClient, command: &ClientCommand) -> CommandOutput {
     let result = try_execute(client, command, None).await;
     failure::explained(client, command, result).await
@@ -244,7 +246,7 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand, timeout: Op
         ClientCommand::Snapshot => each_server::snapshot(client, timeout).await?,
         ClientCommand::Scrub => each_server::scrub(client, timeout).await?,
         ClientCommand::Hash => each_server::hash(client, timeout).await?,
-        ClientCommand::Backup(path) => backup(client, path).await?,
+        ClientCommand::Backup(path) => backup::to_file(client, path).await?,
         ClientCommand::Watch { .. } | ClientCommand::Lock(_) | ClientCommand::Help(_) | ClientCommand::Exit => {
             CommandOutput::ok(name, String::new(), json!({}))
         }
@@ -299,21 +301,6 @@ async fn init(client: &mut KvClient) -> CommandResult {
     let is_created = client.cluster().operator().init().await?;
     let text = if is_created { "created the cluster" } else { "the cluster exists already; nothing was changed" };
     Ok(CommandOutput::ok("init", text.into(), json!({"created": is_created})))
-}
-
-async fn backup(client: &mut KvClient, path: &str) -> CommandResult {
-    match client.cluster().operator().backup(Path::new(path)).await {
-        Ok(BackupInfo { last, may_be_old, .. }) => {
-            let text = format!("saved all data up to block {last} in {path}");
-            let output = CommandOutput::ok("backup", text, json!({"height": last.0, "may_be_old": may_be_old}));
-            let warning = "there is no leader, so this backup may be old: later blocks may exist on other servers";
-            Ok(if may_be_old { output.with_hint(warning) } else { output })
-        }
-        Err(BackupError::Request(ref cause)) if let Some(error) = cause.downcast_ref::<ClientError>() => {
-            Err(error.clone().into())
-        }
-        Err(error) => Ok(CommandOutput::error("backup", &format!("{path}: {error}"), Exit::Failed)),
-    }
 }
 
 /// Without a reachable leader, this shows the list of another server, and a remark.

@@ -7,9 +7,13 @@ use std::path::{Path, PathBuf};
 use raft_core::error::{DecodeError, RestoreError};
 use raft_core::machine::{CommandNeeds, FrozenState, Position, SnapshotReader};
 use raft_core::{Bytes, Digest, StateMachine};
-use raft_net_tcp::{BackupError, Options, Raw};
+use raft_kv::KvMachine;
+use raft_kv::store::{Pair, TEXT_BYTES_MAX};
+use raft_net_tcp::{BackupError, BackupInfo, Options, Raw};
+use raft_typed::session::Sessions;
 use serde_json::Value;
 
+use crate::command_line::shell;
 use crate::support::{Cluster, PASSWORD, ProgramOutput, program, run_program, wait_until};
 
 /// Leaves the cluster stopped, without files.
@@ -138,6 +142,116 @@ fn d16_a_failed_backup_leaves_no_file_and_keeps_the_old_one() {
     cluster.client(1, &["--timeout=100ms", "backup", &new]).code(3);
     assert_eq!(names(cluster.dir.path()), ["old"]);
     assert_eq!(fs::read_to_string(&old).unwrap(), "monday");
+}
+
+#[test]
+fn a_backup_on_standard_output_has_its_messages_on_standard_error() {
+    let cluster = Cluster::storing(1, "1", "42");
+    for (command, message) in
+        [("backup -", "saved all"), ("7 'backup -' -o json", "height"), ("--raw backup -", "saved all")]
+    {
+        shell(&cluster, &format!("set -o pipefail; client {command} | cat > piped")).code(0).logs(message);
+        assert_eq!(verify(&cluster.dir.path().join("piped")).code(0).lines()[0]["keys"], 1);
+        cluster.client(1, &["snapshot"]).ok();
+    }
+    assert_eq!(shell(&cluster, "echo backup - | client").code(2).logs("of its own").stdout, "");
+    assert!(!cluster.dir.path().join("-").exists());
+}
+
+#[test]
+fn d16_an_incomplete_backup_on_standard_output_is_an_error() {
+    let cluster = Cluster::start(1);
+    // This is more than a pipe and one response hold.
+    cluster.script(1, &[], &format!("put 1 '{}'\n", "x".repeat(1 << 20)).repeat(4)).code(0);
+    shell(&cluster, "client backup - > /dev/full").code(1).logs("No space left");
+    shell(&cluster, "set -o pipefail; client backup - | head -c 1 > cut").code(1).logs("Broken pipe");
+
+    let reader = format!("dd bs=1 count=1; kill -9 {}; cat", cluster.server(1).child.id());
+    shell(&cluster, &format!("set -o pipefail; client backup - | ({reader}) > cut")).code(3);
+    assert_eq!(shell(&cluster, "raftkv chain export cut").code(1).logs("its end is missing").stdout, "");
+}
+
+/// The first shell script in this section of OPERATIONS.md.
+fn recipe(heading: &str) -> &'static str {
+    let (_, section) = include_str!("../../../docs/OPERATIONS.md").split_once(&format!("### {heading}\n")).unwrap();
+    section.split("```").find_map(|block| block.strip_prefix("sh\n")).unwrap()
+}
+
+/// Saves a backup with this name, and returns the stored bytes of its keys and values.
+fn saved_pairs(cluster: &Cluster, name: &str) -> Vec<Pair> {
+    let path = cluster.dir.path().join(name);
+    cluster.client(1, &["backup", path.to_str().unwrap()]).ok();
+    BackupInfo::replay(&path, Sessions::<KvMachine>::default()).unwrap().machine().pairs().collect()
+}
+
+#[test]
+fn the_recipe_that_undoes_a_delete_writes_only_missing_permanent_keys_byte_for_byte() {
+    let cluster = Cluster::start(1);
+    let all_bytes: String = (0..=u8::MAX).map(|byte| format!(r"\x{byte:02x}")).collect();
+    let binary = format!("b'{all_bytes}'");
+    let largest = format!("b'{}'", "x".repeat(TEXT_BYTES_MAX));
+    let values =
+        [&binary, &largest, "b''", "'é else'", "{2: 1.0, 1: ()}", "1e999", "-1j", "...", "encoded b'no literal'"];
+    let puts = values.iter().enumerate().map(|(at, value)| format!("txn put b'jobs/{at}{all_bytes}' {value}\n"));
+    cluster.script(1, &[], &(puts.collect::<String>() + "snapshot\nput b'jobs/' 'new'\n")).code(0);
+    let expected = saved_pairs(&cluster, "expected");
+
+    // The backup also has keys that must not return.
+    let lease = cluster.client(1, &["lease grant 1h"]).ok();
+    cluster.client(1, &["put b'jobs/leased' 1 --lease", lease["result"].as_str().unwrap()]).ok();
+    cluster.script(1, &[], "put b'jobs/' 'old'\nput b'jobs/ttl' 1 --ttl 1h\nput b'jobs0' 1\nput 'jobs/' 1\n").code(0);
+    saved_pairs(&cluster, "monday.backup");
+    cluster.script(1, &[], "del b'' --prefix\ndel '' --prefix\nput b'jobs/' 'new'\n").code(0);
+
+    // The second run has nothing left to write.
+    for written in [values.len(), 0] {
+        let ran = shell(&cluster, recipe("Undo a delete")).code(0).logs("a lease or an expiry: 2");
+        assert_eq!(ran.stdout.trim(), written.to_string());
+        assert!(saved_pairs(&cluster, &format!("after-{written}")) == expected);
+    }
+}
+
+#[test]
+fn an_export_of_a_backup_has_its_keys_and_reports_what_it_lacks() {
+    let mut cluster = Cluster::start(1);
+    cluster.script(1, &[], "put 'a' [1] --ttl 1h\nput 'b' 2\nput 1e999 3\nput 'deleted' 4\ndel 'deleted'\n").code(0);
+    back_up(&mut cluster);
+    let export = |arguments: &str| shell(&cluster, &format!("raftkv chain export {arguments}"));
+    assert_eq!(export("backup").code(0).lines().len(), 3);
+    let keys = export(r#"backup --prefix "'a'""#).code(0).lines();
+    assert!(keys.len() == 1 && keys[0]["value"] == "[1]" && keys[0]["expires"].is_string(), "{keys:?}");
+
+    export(r#"backup --prefix "b'a'""#).code(0).logs("no key has this prefix");
+    export("backup --script").code(1).prints("put 'b' 2").logs("no literal describes the key inf");
+    export("backup > /dev/full").code(1);
+    export("backup --prefix a").code(2).logs("write a string as");
+    export("backup --to 3").code(2).logs("need the directory");
+    export("data --script").code(2).logs("need a file");
+}
+
+#[test]
+fn d16_the_recipe_for_a_schedule_replaces_a_backup_only_by_a_good_one() {
+    let mut cluster = Cluster::storing(2, "1", "42");
+    let dir = cluster.dir.path().join("backups");
+    let file = dir.join("Monday.backup");
+    let mode = |path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+    // The fixed date lets the test run at midnight.
+    let script =
+        format!("HOME=$PWD RAFT_SERVERS=2; umask 0; date() {{ echo Monday; }}\n{}", recipe("Back up on a schedule"));
+    for keys in [1, 2] {
+        shell(&cluster, &script).code(0);
+        assert_eq!(verify(&file).code(0).lines()[0]["keys"], keys);
+        cluster.client(1, &["put", "2", "2"]).ok();
+    }
+    assert_eq!([mode(&dir), mode(&file)], [0o700, 0o600]);
+
+    // First there is no leader, and then no server.
+    let good = fs::read(&file).unwrap();
+    for (server, message) in [(2, "may be old"), (1, "no server responds")] {
+        cluster.kill(server);
+        assert!(!shell(&cluster, &script).logs(message).status.success());
+        assert!(names(&dir) == ["Monday.backup"] && fs::read(&file).unwrap() == good);
+    }
 }
 
 #[derive(Clone)]

@@ -53,7 +53,8 @@ pub(super) fn range_from(key: &Literal, arguments: &mut Arguments<'_>) -> Result
     Ok(end.map(|end| KeyRange { start: key.key().into(), end: Some(end.key().into()) }))
 }
 
-fn prefix_range(prefix: &Literal) -> Option<KeyRange> {
+/// The keys that begin with `prefix`, if that is a string or bytes.
+pub(crate) fn prefix_range(prefix: &Literal) -> Option<KeyRange> {
     matches!(prefix, Literal::Str(_) | Literal::Bytes(_)).then(|| KeyRange::prefix(&prefix.key()))
 }
 

@@ -3,12 +3,14 @@
 //! ```text
 //! transaction := operations | 'if' condition ('and' condition)* 'then' operations ['else' operations]
 //! operations  := operation (';' operation)*
-//! operation   := 'get' key | 'put' key value [--ttl time | --lease id] | 'del' key [--prefix | --end key]
+//! operation   := 'get' key | 'put' key new [--ttl time | --lease id] | 'del' key [--prefix | --end key]
+//! new         := value | 'encoded' bytes
 //! condition   := 'exists' key | 'missing' key | key ('==' | '!=') value | 'lease' key ('==' | '!=') id
 //!              | ('version' | 'created' | 'modified') key ('==' | '!=' | '<' | '>') number
 //! ```
 
-use raft_kv::store::{Comparison, Condition, Field, KvQuery, Operation};
+use raft_kv::literal::Literal;
+use raft_kv::store::{Comparison, Condition, Field, KvQuery, Operation, Value};
 
 use super::arguments::Arguments;
 use super::{ClientCommand, UsageError, keys};
@@ -46,7 +48,7 @@ fn operation(arguments: &mut Arguments<'_>) -> Result<Operation, UsageError> {
         Ok(Operation::read(KvQuery::Get { key: arguments.literal()?.key().into() }))
     } else if arguments.eat("put") {
         let key = (&arguments.literal()?).into();
-        let value = (&arguments.literal()?).into();
+        let value = new_value(arguments)?;
         Ok(Operation::Write { key, value: Some(value), expiry: keys::expiry(arguments)? })
     } else if arguments.eat("del") {
         let key = arguments.literal()?;
@@ -56,6 +58,16 @@ fn operation(arguments: &mut Arguments<'_>) -> Result<Operation, UsageError> {
         })
     } else {
         Err(arguments.error_with("expected get, put or del"))
+    }
+}
+
+/// Reads a literal, or the bytes that the store keeps for a value.
+fn new_value(arguments: &mut Arguments<'_>) -> Result<Value, UsageError> {
+    let is_encoded = arguments.eat("encoded");
+    match arguments.literal()? {
+        literal if !is_encoded => Ok((&literal).into()),
+        Literal::Bytes(bytes) => Ok(Value(bytes.into())),
+        _ => Err(arguments.error_with("expected bytes after `encoded`")),
     }
 }
 

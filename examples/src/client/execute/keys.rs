@@ -195,7 +195,7 @@ fn twin(key: &Literal) -> Option<Literal> {
 /// The exit code is enough for a script.
 const NO_OUTPUT: RawOutput = RawOutput::Bytes(Vec::new());
 
-const TWINS: &str = "a string and bytes are different keys. Redis and etcd clients use bytes";
+pub(crate) const TWINS: &str = "a string and bytes are different keys. Redis and etcd clients use bytes";
 
 fn value_text(value: Option<&Value>) -> String {
     value.map_or_else(|| MISSING.into(), |value| literal(&value.0))
@@ -214,7 +214,7 @@ fn meta_text(RecordMeta { create_revision, mod_revision, version, lifetime }: &R
     format!("  (created {create_revision}, modified {mod_revision}, version {version}{lifetime})")
 }
 
-pub(super) fn meta_json(RecordMeta { create_revision, mod_revision, version, lifetime }: &RecordMeta) -> Json {
+pub(crate) fn meta_json(RecordMeta { create_revision, mod_revision, version, lifetime }: &RecordMeta) -> Json {
     let lifetime = match lifetime {
         Lifetime::Permanent => json!({}),
         Lifetime::Lease(id) => json!({"lease": id.to_string()}),

@@ -42,6 +42,7 @@ fn d16_a_snapshot_of_etcd_has_the_hash_of_the_server_that_imports_it() {
     let verified =
         run_program(program("chain").args(["verify", "-o", "json"]).arg(&file), "").code(0).lines().remove(0);
     assert!(verified["revision"] == 15 && verified["keys"] == 7, "{verified}");
+    assert_eq!(run_program(program("chain").arg("export").arg(&file), "").code(0).lines().len(), 7);
     restore(&cluster.servers, 1, &file).code(0);
     cluster.servers.create_certificates(0);
     cluster.servers.options.push("--client-plain");

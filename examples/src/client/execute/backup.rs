@@ -1,0 +1,39 @@
+//! The command `backup`.
+
+use std::io::{IsTerminal as _, stdout};
+use std::path::Path;
+
+use raft_net_kv::KvClient;
+use raft_net_tcp::{BackupError, BackupInfo, ClientError};
+use serde_json::json;
+
+use super::{CommandOutput, CommandResult, CommandSource, Console, Exit};
+
+pub(super) async fn to_file(client: &mut KvClient, path: &str) -> CommandResult {
+    report(client.cluster().backup(Path::new(path)).await, path)
+}
+
+/// Writes the backup to standard output. Unlike other commands, this fails if the reader closes the pipe.
+pub(super) async fn to_output(client: &mut KvClient, console: Console) -> CommandResult {
+    // In a script, the results of other commands would be mixed with the backup.
+    if console.source != CommandSource::Arguments || stdout().is_terminal() {
+        let error = "- needs a pipe or a file of its own, as in: raftkv client backup - | gzip > backup.gz";
+        return Ok(CommandOutput::error("backup", error, Exit::Usage));
+    }
+    report(client.cluster().backup_to(stdout()).await, "standard output")
+}
+
+fn report(result: Result<BackupInfo, BackupError>, target: &str) -> CommandResult {
+    match result {
+        Ok(BackupInfo { last, may_be_old, .. }) => {
+            let text = format!("saved all data up to block {last} in {target}");
+            let output = CommandOutput::ok("backup", text, json!({"height": last.0, "may_be_old": may_be_old}));
+            let warning = "there is no leader, so this backup may be old: later blocks may exist on other servers";
+            Ok(if may_be_old { output.with_hint(warning) } else { output })
+        }
+        Err(BackupError::Request(ref cause)) if let Some(error) = cause.downcast_ref::<ClientError>() => {
+            Err(error.clone().into())
+        }
+        Err(error) => Ok(CommandOutput::error("backup", &format!("{target}: {error}"), Exit::Failed)),
+    }
+}
