@@ -25,6 +25,7 @@ use request_log::RequestLog;
 use unauthenticated::UnauthenticatedFilter;
 
 mod dispatch;
+pub(crate) mod download_log;
 pub(crate) mod history_limit;
 pub(crate) mod login;
 #[cfg(any(feature = "etcd", feature = "redis"))]

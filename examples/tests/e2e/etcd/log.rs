@@ -61,6 +61,28 @@ async fn a_flood_of_denials_is_counted_and_hides_no_other_kind_of_line() {
 }
 
 #[tokio::test]
+async fn a_list_in_small_pages_gets_one_line() {
+    let cluster = start(1, &[]);
+    let server = cluster.servers.server(1);
+    let etcd = cluster.connect(1).await;
+    let keys: Vec<String> = (10..60).map(|number| format!("k{number}{}", "k".repeat(50_000))).collect();
+    for key in &keys {
+        etcd.put(key, "v").await;
+    }
+
+    for key in keys {
+        etcd.range(RangeRequest { key: key.into(), limit: 1, ..prefix("k") }).await;
+    }
+    server.wait_for_line(&["large request", "(etcd): range b'k10k"]);
+
+    let url = format!("redis://127.0.0.1:{}", cluster.servers.redis_port(1));
+    let mut connection = ::redis::Client::open(url).unwrap().get_connection().unwrap();
+    assert_eq!(::redis::Commands::scan::<String>(&mut connection).unwrap().count(), 50);
+    server.wait_for_line(&["large request", "(Redis): range from the first key"]);
+    assert_eq!(server.log_line_count("large request"), 2);
+}
+
+#[tokio::test]
 async fn each_port_logs_large_lists_and_backups() {
     let cluster = start(1, &[]);
     let server = cluster.servers.server(1);

@@ -38,8 +38,8 @@ impl CallFacts {
 impl Handler {
     /// Logs a call that has ended, unless it is ordinary. `sent_bytes` is the size of its responses in protobuf.
     pub(super) fn log_call(&self, method: &'static str, error: Option<&Status>, sent_bytes: usize, duration: Duration) {
-        // A huge range may fail before it has a response, but has cost the server just as much.
-        let response_bytes = if sent_bytes > 0 { sent_bytes } else { self.facts.read_bytes.get() };
+        // A huge range costs the server just as much if it fails, or if a limit applies only after its sorting.
+        let response_bytes = sent_bytes.max(self.facts.read_bytes.get());
         let bytes = self.facts.request_bytes.get().saturating_add(response_bytes);
         let denial = error.and_then(denial);
         if method == "/etcdserverpb.Maintenance/Snapshot" && sent_bytes > 0 {

@@ -28,6 +28,7 @@ use tonic::Status;
 
 use super::{CallFacts, EtcdServer, Handler, call_options, gateway, grpc};
 use crate::local::LocalStore;
+use crate::local::download_log::DownloadLog;
 
 /// The state that the calls of one connection share.
 pub(super) struct Connection {
@@ -37,6 +38,7 @@ pub(super) struct Connection {
     /// A random number that identifies this client, so that the queues of writes and logins can serve the clients
     /// round-robin.
     pub(super) id: u64,
+    pub(super) downloads: DownloadLog,
     socket: RefCell<AcceptedSocket>,
     /// The entry in the table of open connections, which a new connection may take if the port is full.
     place: ConnectionPlace,
@@ -84,6 +86,7 @@ pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
         server: server.clone(),
         last_caller: RefCell::new((Vec::new(), store.for_socket(&socket, None).into())),
         id,
+        downloads: DownloadLog::default(),
         socket: socket.into(),
         place,
         is_unauthenticated: Cell::new(true),

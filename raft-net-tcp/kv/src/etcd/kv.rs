@@ -40,7 +40,14 @@ impl Handler {
         if request.serializable {
             self.server.cluster.caught_up().await?;
         }
-        let page = self.read_range(request.query()?, consistency).await?;
+        let query = request.query()?;
+        // A client that lists many keys asks for pages with a limit.
+        let page_start = if request.limit > 0 { Some(query.keys.start.clone()) } else { None };
+        let page = self.read_range(query, consistency).await?;
+        if let Some(key) = &page_start {
+            let part = Request { key, bytes: self.facts.read_bytes.get(), ..Request::default() };
+            self.memory.connection.downloads.add_page(&self.store, part);
+        }
         self.convert_range(&request, page).await
     }
 

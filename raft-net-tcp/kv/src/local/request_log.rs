@@ -161,7 +161,12 @@ impl<'a> Request<'a> {
 impl Display for Request<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name)?;
-        if !self.key.is_empty() {
+        // Our client lists all keys from the empty one, and the clients of Redis and etcd from at most a zero byte.
+        // A canonical key begins with a byte for its type.
+        let is_from_start = self.name.eq_ignore_ascii_case("range") && matches!(self.key, [] | [_] | [_, 0]);
+        if is_from_start {
+            f.write_str(" from the first key")?;
+        } else if !self.key.is_empty() {
             let shown = shorten(self.key);
             // A literal escapes all characters that are not printable.
             let key = Key { canonical: shown.to_vec().into(), literal: None };

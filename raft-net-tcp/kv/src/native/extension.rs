@@ -22,12 +22,13 @@ use raft_typed::codec;
 use serde::Serialize;
 use tokio::time::timeout;
 
+use crate::local::download_log::DownloadLog;
 use crate::local::login::LoginSource;
 use crate::local::request_log::Request;
 use crate::local::{Consistency, LocalError, LocalStore};
 use crate::native::long_poll::poll;
 use crate::native::request::StoreRequest;
-use crate::native::served::ServedLog;
+use crate::native::served::log_served;
 
 /// Serves one connection.
 struct StoreService {
@@ -35,7 +36,7 @@ struct StoreService {
     store: LocalStore,
     /// The URLs of this server's etcd port. Other servers ask for them, for etcd's list of members.
     etcd_urls: Arc<[String]>,
-    served: ServedLog,
+    downloads: DownloadLog,
 }
 
 /// Lets the server with this inbox serve the logins and the watches of a [`KvClient`](crate::KvClient). Call it in
@@ -57,7 +58,11 @@ pub(crate) fn extend(tcp: &Tcp, store: &LocalStore, etcd_urls: &[String]) {
             (None, Some(CertificateOwner::Operator | CertificateOwner::Server(_))) => Caller::Operator,
             (None, None) => Caller::Anonymous,
         };
-        StoreService { store: store.with_caller(caller), etcd_urls: etcd_urls.clone(), served: ServedLog::default() }
+        StoreService {
+            store: store.with_caller(caller),
+            etcd_urls: etcd_urls.clone(),
+            downloads: DownloadLog::default(),
+        }
     });
 }
 
@@ -107,7 +112,7 @@ impl ClientService for StoreService {
     }
 
     fn served(&self, request: ServedRequest<'_>, duration: Duration) {
-        self.served.log(&self.store, request, duration);
+        log_served(&self.store, &self.downloads, request, duration);
     }
 }
 

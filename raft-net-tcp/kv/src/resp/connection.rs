@@ -38,6 +38,7 @@ use super::reply_buffer::ReplyBuffer;
 use super::server_commands::ServerCommands;
 use super::store::error_reply;
 use super::transaction::RedisTransaction;
+use crate::local::download_log::DownloadLog;
 use crate::local::{LocalError, LocalStore};
 
 mod command_log;
@@ -51,6 +52,7 @@ pub(super) struct RedisConnection {
     /// The store for the user of this connection. A login replaces it, and the `SCAN` cursors too.
     store: LocalStore,
     cursors: ScanCursors,
+    downloads: DownloadLog,
     id: u64,
     /// The entry among the open connections of the port. `None` until the client is admitted.
     place: Option<ConnectionPlace>,
@@ -89,6 +91,7 @@ impl RedisConnection {
             store,
             server,
             id,
+            downloads: DownloadLog::default(),
             place: None,
             socket,
             read_ahead: ReadAhead::default(),

@@ -17,7 +17,12 @@ impl RedisConnection {
     /// Logs a command with these queries, unless it is ordinary. `bytes` is the size of its reply.
     pub(super) fn log_read(&self, queries: &[KvQuery], bytes: usize, duration: Duration, error: Option<&LocalError>) {
         let request = Request { bytes, duration, denial: error.and_then(LocalError::denial), ..Request::default() };
-        self.store.log_request(with_queries(request, queries));
+        let request = with_queries(request, queries);
+        self.store.log_request(request);
+        // `SCAN` lists the keys in pages.
+        if matches!(queries, [KvQuery::Range(range)] if range.limit > 1) {
+            self.downloads.add_page(&self.store, request);
+        }
     }
 
     /// Logs the writes of a group, unless they are ordinary.
