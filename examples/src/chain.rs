@@ -119,6 +119,12 @@ enum ChainError {
 #[must_use]
 pub fn main(args: &ChainArgs) -> ExitCode {
     let result = match &args.command {
+        // A backup is read several times, so a good one in a pipe would look incomplete.
+        ChainCommand::Verify { path, .. } | ChainCommand::Export { path, .. }
+            if path.exists() && !path.is_file() && !path.is_dir() =>
+        {
+            Err(ChainError::Unusable(format!("{} is not a regular file: save the backup in one first", path.display())))
+        }
         ChainCommand::Verify { path, height: Some(_), .. } if path.is_file() => {
             Err(ChainError::Unusable("--height and --hash need the directory of a server".into()))
         }

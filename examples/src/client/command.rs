@@ -220,7 +220,7 @@ activate <version>          finish an upgrade of all servers; status shows the v
 skip <step>                 continue without a command that has panicked; status shows the step
 resume                      let timers fire again after skip has suspended them
 snapshot                    take a snapshot on every server, which shortens the logs
-scrub                       let every server read its files from the disk and repair damage; status shows the result
+scrub                       let every server check its files and repair damage; status --details shows the result
 hash                        show the revision, the number of keys and their hash, on each server
 backup <file>               save all data in a new file; `raftkv server <id> --restore <file>` reads it
                             with - as the file, write to standard output: raftkv client backup - | gzip > backup.gz

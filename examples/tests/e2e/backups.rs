@@ -164,6 +164,7 @@ fn d16_an_incomplete_backup_on_standard_output_is_an_error() {
     // This is more than a pipe and one response hold.
     cluster.script(1, &[], &format!("put 1 '{}'\n", "x".repeat(1 << 20)).repeat(4)).code(0);
     shell(&cluster, "client backup - > /dev/full").code(1).logs("No space left");
+    shell(&cluster, "client backup - 1< /dev/null").code(1).logs("Bad file descriptor");
     shell(&cluster, "set -o pipefail; client backup - | head -c 1 > cut").code(1).logs("Broken pipe");
 
     let reader = format!("dd bs=1 count=1; kill -9 {}; cat", cluster.server(1).child.id());
@@ -223,6 +224,7 @@ fn an_export_of_a_backup_has_its_keys_and_reports_what_it_lacks() {
 
     export(r#"backup --prefix "b'a'""#).code(0).logs("no key has this prefix");
     export("backup --script").code(1).prints("put 'b' 2").logs("no literal describes the key inf");
+    export("<(cat backup)").code(2).logs("not a regular file");
     export("backup > /dev/full").code(1);
     export("backup --prefix a").code(2).logs("write a string as");
     export("backup --to 3").code(2).logs("need the directory");

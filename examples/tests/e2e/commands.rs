@@ -115,7 +115,8 @@ fn a_server_that_cannot_start_prints_the_cause_in_one_line() {
     let mut cluster = Cluster::new(3);
     let error = |mut command: Command| {
         let ran = run_program(&mut command, "").code(1);
-        assert_eq!(ran.stderr.lines().count(), 1, "{}", ran.stderr);
+        let besides_release = ran.stderr.lines().filter(|line| !line.contains("starting raftkv"));
+        assert_eq!(besides_release.count(), 1, "{}", ran.stderr);
         ran.stderr
     };
     assert!(error(cluster.server_command(4)).contains("ids are 1 to 3"));

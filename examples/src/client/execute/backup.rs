@@ -1,6 +1,8 @@
 //! The command `backup`.
 
+use std::fs::File;
 use std::io::{IsTerminal as _, stdout};
+use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use raft_net_kv::KvClient;
@@ -20,7 +22,12 @@ pub(super) async fn to_output(client: &mut KvClient, console: Console) -> Comman
         let error = "- needs a pipe or a file of its own, as in: raftkv client backup - | gzip > backup.gz";
         return Ok(CommandOutput::error("backup", error, Exit::Usage));
     }
-    report(client.cluster().backup_to(stdout()).await, "standard output")
+    let copy = async {
+        // `Stdout` would report success for a descriptor that is not open for writing.
+        let output = File::from(stdout().as_fd().try_clone_to_owned()?);
+        client.cluster().backup_to(output).await
+    };
+    report(copy.await, "standard output")
 }
 
 fn report(result: Result<BackupInfo, BackupError>, target: &str) -> CommandResult {

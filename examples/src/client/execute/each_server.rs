@@ -29,7 +29,7 @@ pub(super) async fn scrub(client: &mut KvClient, timeout: Option<Duration>) -> C
         let mut client = for_rest_of(timeout, start, client);
         async move {
             let started = client.cluster().operator().scrub(server).await;
-            (server, started.map(|()| "scrub started; status shows its result".into()).map_err(KvError::from))
+            (server, started.map(|()| "scrub started; status --details shows its result".into()).map_err(KvError::from))
         }
     });
     Ok(listed("scrub", join_all(calls).await))

@@ -49,11 +49,13 @@ impl Overview {
         rows.iter().map(line).collect()
     }
 
-    /// Returns a line for each fact that the rows do not show.
+    /// Returns a line for each unusual fact that the rows do not show.
     pub(super) fn remarks(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for (id, status) in &self.servers {
-            let remarks = status.as_ref().map_or_else(|error| vec![unreachable(error)], findings);
+            let mut remarks = status.as_ref().map_or_else(|error| vec![unreachable(error)], findings);
+            // Every healthy server has this remark, which would bury the others.
+            remarks.retain(|remark| !remark.starts_with("scrub: no damage"));
             lines.extend(remarks.iter().map(|remark| format!("server {id}: {remark}")));
         }
         lines
