@@ -138,8 +138,8 @@ impl GroupEndpoint {
     }
 
     /// Logs why a connection was closed, unless too many such lines were logged recently.
-    fn log_closed(&self, client: &str, reason: &CloseReason) {
-        self.tcp.log_limit.info(format_args!("closed the connection from {client}: {reason}"));
+    fn log_closed(&self, client: ClientIdentity, reason: &CloseReason) {
+        self.tcp.log_limit.info(format_args!("closed the connection of client {}: {reason}", client.id));
     }
 }
 
@@ -165,9 +165,9 @@ impl ClientTask {
 
         // The braces drop the other fields now. The requests, the buffers and the stop guard must not outlast the
         // connection by the wait below.
-        let Self { endpoint, input, requester: Requester { description, .. }, is_closing, place, .. } = { self };
+        let Self { endpoint, input, requester: Requester { client, .. }, is_closing, place, .. } = { self };
         match ending {
-            Ending::Dropped(reason) => endpoint.log_closed(&description, &reason),
+            Ending::Dropped(reason) => endpoint.log_closed(client, &reason),
             // Unread input would reset the connection before the client has received the reason for closing it.
             Ending::Quiet if is_closing => discard(input).await,
             Ending::Quiet => {}
@@ -326,7 +326,7 @@ impl ClientTask {
         self.is_closing = true;
         // A shutdown would log one line per client.
         if is_first_reason && *reason != CloseReason::ShuttingDown {
-            self.endpoint.log_closed(&self.requester.description, reason);
+            self.endpoint.log_closed(self.requester.client, reason);
         }
         // This frees the buffered input. The new reader gets no bytes, so its limit for frames does not matter.
         self.frames = FrameReader::new(0);

@@ -48,7 +48,7 @@ pub(super) struct Requester {
     connection: u64,
     ip: IpAddr,
     /// The address and the id of the client, for the log.
-    pub(super) description: String,
+    description: String,
     pub(super) service: Rc<dyn ClientService>,
 }
 
