@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -113,6 +114,11 @@ pub struct ServerArgs {
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(help_heading = "Timing", hide_short_help = true)]
     pub(crate) lease_drift_ms: Option<u32>,
+    /// Serve the clients of all ports on this many threads, at most 32. A connection stays on one thread [default: half of
+    /// the available cores, from 1 to 8]
+    #[arg(long, value_name = "N", default_value_t = default_client_threads(), hide_default_value = true)]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=32), help_heading = "Timing", hide_short_help = true)]
+    pub(crate) client_threads: u8,
     /// Take a snapshot each time the log has grown by this size, or by that of the last snapshot if it is larger, and
     /// delete the log before the previous snapshot
     #[arg(long, value_name = "MIB", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
@@ -414,6 +420,7 @@ fn options(args: &ServerArgs) -> Result<Options, String> {
     raft.election_timeout = Duration::from_millis(args.election_timeout_ms) + delay * DELAYS_PER_ELECTION;
     raft.lease_drift = args.lease_drift_ms.map(|drift| Duration::from_millis(drift.into()));
     raft.preferred_leader = args.prefer_leader.map(Into::into);
+    raft.client_threads = NonZeroUsize::new(args.client_threads.into()).unwrap_or(NonZeroUsize::MIN);
     raft.limits.snapshot_every_bytes = usize::try_from(u64::from(args.snapshot_mib) << 20).ok();
     raft.limits.max_state_bytes = args.quota_mib.map(|mib| u64::from(mib) << 20).or_else(memory::default_quota);
 
@@ -429,6 +436,13 @@ fn options(args: &ServerArgs) -> Result<Options, String> {
     raise_open_files_max();
     tcp.connections.port_clients_max = PORT_CLIENTS_MAX;
     Ok(options)
+}
+
+/// Leaves half of the cores to the event loop, the state machine, the disk and the kernel. With more than eight threads,
+/// those would be the limit for writes.
+fn default_client_threads() -> u8 {
+    let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+    u8::try_from(cores / 2).unwrap_or(u8::MAX).clamp(1, 8)
 }
 
 fn listen_address(args: &ServerArgs, own: &str) -> Result<SocketAddr, String> {

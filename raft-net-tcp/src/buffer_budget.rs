@@ -17,7 +17,7 @@ use bytes::BytesMut;
 #[derive(Debug)]
 pub(crate) struct BufferBudget {
     bytes_max: usize,
-    /// Invariant: the sum of all shares. Atomic, because a server may move to another thread before it runs.
+    /// Invariant: the sum of all shares. The connections of all client threads change it.
     bytes: AtomicUsize,
 }
 

@@ -3,7 +3,7 @@
 //! A *host* runs the Raft groups of one server, and all of them share one port. This file opens that port, decides
 //! after each handshake who serves the connection, and implements the transport that the host's event loop calls.
 //!
-//! The client thread accepts all connections and runs their handshakes, so that clients do not delay heartbeats. The
+//! The client threads accept all connections and run their handshakes, so that clients do not delay heartbeats. The
 //! connections of servers then move to the thread of the event loop, which also dials:
 //!
 //! ```text
@@ -19,7 +19,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::rc::Rc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -69,6 +68,7 @@ mod peers;
 mod pending_request;
 mod requests;
 mod service;
+mod thread_choice;
 mod tunnel;
 
 pub use accepted_socket::AcceptedSocket;
@@ -79,6 +79,7 @@ pub use options::{ConnectionLimits, TcpOptions};
 use peers::{Loss, Peers, ProcessId};
 use service::Extension;
 pub use service::{ClientService, ServedRequest, ServiceError, ServiceFuture};
+use thread_choice::{ThreadCounts, ThreadPlace};
 
 /// The TCP side of one server. Clones refer to the same one.
 ///
@@ -98,7 +99,7 @@ pub use service::{ClientService, ServedRequest, ServiceError, ServiceFuture};
 #[derive(Clone, Debug)]
 pub struct Tcp(Arc<TcpState>);
 
-/// The state that the event loop and the client thread share.
+/// The state that the event loop and the client threads share.
 #[derive(Debug)]
 struct TcpState {
     options: TcpOptions,
@@ -113,6 +114,8 @@ struct TcpState {
     clients: OpenConnections,
     /// Operators have a budget of their own, so that they can connect during a flood.
     admins: OpenConnections,
+    /// The connections of all ports per client thread, once a port is open.
+    threads: OnceLock<ThreadCounts>,
     /// Limits the log lines about closed connections of clients.
     log_limit: LogLimit,
     extension: OnceLock<Extension>,
@@ -171,6 +174,7 @@ impl Tcp {
             has_cut_a_link: false.into(),
             clients: OpenConnections::new(options.connections.clients_max, CLIENTS_GAUGE),
             admins: OpenConnections::new(options.connections.admins_max, CLIENTS_GAUGE),
+            threads: OnceLock::new(),
             log_limit: LogLimit::new("closed connections"),
             extension: OnceLock::new(),
             options,
@@ -219,8 +223,8 @@ impl Tcp {
     /// of this server, and closes when the server is asked to stop. Call it in
     /// [`Builder::transport`](crate::Builder::transport).
     ///
-    /// `start` runs once, on the [client thread](Inbox::spawn). It returns a function that authenticates a connection,
-    /// and then spawns a task to serve it. Until that function returns, the connection is
+    /// The connections are spread over the [client threads](Inbox::spawn). `authenticate` runs on the thread of each
+    /// new one, and then spawns a local task to serve it. Until that function returns, the connection is
     /// [anonymous](AnonymousConnections), and has the [deadline of a handshake](ConnectionLimits::handshake_deadline).
     ///
     /// With TLS, the port selects the first of `protocols` that the client offers (ALPN). Only some protocols need
@@ -228,12 +232,12 @@ impl Tcp {
     ///
     /// # Errors
     /// The address is in use, or [exposed](TcpError::Exposed).
-    pub fn listen<A: Fn(AcceptedSocket) -> F + 'static, F: Future<Output = ()> + 'static>(
+    pub fn listen<F: Future<Output = ()> + 'static>(
         &self,
         inbox: &Inbox,
         address: SocketAddr,
         protocols: &'static [&'static str],
-        start: impl FnOnce() -> A + Send + 'static,
+        authenticate: impl Fn(AcceptedSocket) -> F + Send + Sync + 'static,
     ) -> Result<(), TcpError> {
         let needs_password = self.0.options.port_needs_password(address)?;
         let mut limits = self.limits();
@@ -251,10 +255,12 @@ impl Tcp {
 
         let tcp = self.0.clone();
         let mut stop = inbox.stop_guard();
+        let host = inbox.host();
         inbox.spawn(async move || {
-            let authenticate = Rc::new(start());
-            let accepting = listener.accept(move |socket| {
-                let tcp = tcp.clone();
+            let authenticate = Arc::new(authenticate);
+            let shared = tcp.clone();
+            let accepting = listener.accept(&host, tcp.thread_counts(&host), move |socket, thread| {
+                let tcp = shared.clone();
                 let authenticate = authenticate.clone();
                 async move {
                     let address = socket.peer_addr()?;
@@ -267,6 +273,7 @@ impl Tcp {
                         name,
                         needs_password,
                         buffers: tcp.buffers.share(),
+                        _thread: thread,
                     })
                     .await;
                     Ok(())
@@ -309,8 +316,14 @@ impl Tcp {
     }
 }
 
+impl TcpState {
+    fn thread_counts(&self, host: &HostInbox) -> &ThreadCounts {
+        self.threads.get_or_init(|| ThreadCounts::new(host.client_threads()))
+    }
+}
+
 impl Endpoint {
-    /// Runs the listener on the client thread, and takes over the connections of servers. Aborting this task closes the
+    /// Runs the listener on a client thread, and takes over the connections of servers. Aborting this task closes the
     /// port.
     async fn accept(self, listener: Listener) {
         // Further connections wait in the tasks of their handshakes, whose number is limited.
@@ -318,8 +331,10 @@ impl Endpoint {
         let endpoint = self.clone();
         self.host.spawn(async move || {
             let sender = event_loop.clone();
+            let Self { tcp, host, .. } = endpoint.clone();
+            let identify = move |socket, thread| endpoint.clone().identify(socket, thread, sender.clone());
             tokio::select! {
-                () = listener.accept(move |socket| endpoint.clone().identify(socket, sender.clone())) => {}
+                () = listener.accept(&host, tcp.thread_counts(&host), identify) => {}
                 () = event_loop.closed() => {}
             }
         });
@@ -329,7 +344,12 @@ impl Endpoint {
     }
 
     /// Receives the hello of a new connection, and passes the connection to the task that serves it.
-    async fn identify(self, socket: TcpStream, event_loop: mpsc::Sender<IncomingPeer>) -> Result<(), HandshakeError> {
+    async fn identify(
+        self,
+        socket: TcpStream,
+        thread: ThreadPlace,
+        event_loop: mpsc::Sender<IncomingPeer>,
+    ) -> Result<(), HandshakeError> {
         let address = socket.peer_addr()?;
         let (mut socket, certificate) = tls::accept(self.tcp.options.tls.as_ref(), socket).await?;
         let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
@@ -363,14 +383,14 @@ impl Endpoint {
                 };
                 // The client cannot reach `server` itself, and asks this one to relay its bytes.
                 if let Role::Tunnel(server) = hello.role {
-                    return group.open_tunnel(client, server, socket, hello).await;
+                    return group.open_tunnel(client, server, socket, thread, hello).await;
                 }
                 let place = match self.tcp.admit_client(client) {
                     Ok(place) => place,
                     Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
                 };
                 handshake::send(&mut socket, FrameKind::Hello, &response).await?;
-                group.serve_client(client, address, place, socket, frames);
+                group.serve_client(client, address, place, thread, socket, frames);
             }
             Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
         }
@@ -523,13 +543,9 @@ impl Drop for TcpTransport {
         self.accepting.abort();
         self.dialing.clear();
 
-        // Close the connections of clients in a task of the client thread, which first receives the last replies.
-        let tcp = self.endpoint.tcp.clone();
         let stop = self.endpoint.host.stop_guard();
-        self.endpoint.host.spawn(async move || {
-            tcp.clients.close_all(&stop);
-            tcp.admins.close_all(&stop);
-        });
+        self.endpoint.tcp.clients.close_all(&stop);
+        self.endpoint.tcp.admins.close_all(&stop);
         lock(&self.endpoint.tcp.peers).close(&CloseReason::ShuttingDown);
         self.flush();
     }

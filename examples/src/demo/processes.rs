@@ -261,6 +261,8 @@ impl ServerProcesses {
             .args(["--base-port", &self.shared.base_port.to_string()])
             .args(["--cluster", &self.shared.cluster])
             .args(["--delay-ms", &self.delay_ms.to_string()])
+            // All servers share the cores of this machine.
+            .arg("--client-threads=1")
             .arg("--data-dir")
             .arg(&self.data_dir)
             .args(self.resp_base_port.map(|base| format!("--resp-port={}", base.saturating_add(id))))

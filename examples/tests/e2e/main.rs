@@ -13,6 +13,7 @@ mod certificates;
 mod chain;
 mod chaos;
 mod client_ports;
+mod client_threads;
 mod command_line;
 mod commands;
 mod conditions;

@@ -6,6 +6,7 @@
 //! election timeout. `RaftOptions::node_config` converts the options into the configuration of the protocol.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use raft_core::config::LeaderLease;
@@ -53,6 +54,9 @@ pub struct RaftOptions {
     pub preferred_leader: Option<NodeId>,
     /// Sizes of commands and queues, and the intervals of snapshots and of comparisons of the states.
     pub limits: Limits,
+    /// The number of threads that serve remote clients. A connection stays on one thread, so a single one gains nothing
+    /// from more. On virtual time, there is always one. Default: 1.
+    pub client_threads: NonZeroUsize,
     /// If exactly this step panics, the server requests to [skip](crate::Raft::skip) it, and its start waits for the
     /// decision. Default: the environment variable `RAFT_SKIP`, so that an operator can also continue a program that
     /// exits after a halt. It also skips a step in which a [`Database`](crate::Database) returns an error on all
@@ -87,6 +91,7 @@ impl RaftOptions {
             lease_drift: None,
             preferred_leader: None,
             limits: Limits { snapshot_every_bytes: Some(64 << 20), ..Limits::default() },
+            client_threads: NonZeroUsize::MIN,
             skip: step_from_environment(),
             initial_version: None,
             resources: None,
@@ -142,6 +147,11 @@ impl RaftOptions {
 
     pub(crate) fn listed_address(&self, server: NodeId) -> Option<&str> {
         self.members.iter().find(|(id, _)| *id == server).map(|(_, address)| address.as_str())
+    }
+
+    /// The number of client threads that a host with these options runs.
+    pub(crate) fn client_thread_count(&self) -> usize {
+        if self.executor.is_virtual() { 1 } else { self.client_threads.get() }
     }
 
     /// How long a shutdown or a delete waits for a state machine before it reports an error: 9 s by default.

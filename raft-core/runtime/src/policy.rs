@@ -3,7 +3,6 @@
 //!
 //! | module | decides |
 //! |---|---|
-//! | `handover` | when new requests pass to the event loop |
 //! | `fair_queue` | which waiting write is next, once the replica has room |
 //! | `open_batch` | how long a batch waits for more commands |
 //! | `task_pace` | when committed entries are applied |
@@ -14,7 +13,6 @@
 pub(crate) mod availability;
 pub(crate) mod commit_timer;
 pub(crate) mod fair_queue;
-pub(crate) mod handover;
 pub(crate) mod open_batch;
 pub(crate) mod read_scheduler;
 pub(crate) mod task_pace;

@@ -16,8 +16,7 @@
 //! 3. `routes.rs` finds the function for the method, and `Handler::unary` decodes the request.
 //! 4. `kv.rs` writes to the store or reads from it, and `Handler::unary` encodes the response.
 //!
-//! Everything runs on the client thread, which all ports share. Only the work on large responses moves to other
-//! threads.
+//! A connection and its calls run on one client thread. Only the work on large responses moves to other threads.
 //!
 //! In the store, the keys and values of this port are literals of type bytes. `docs/ETCD.md` lists the differences from
 //! etcd.
@@ -25,6 +24,8 @@
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Instant;
 
 use raft_net_tcp::port::{ConnectionLimits, OpenConnections};
@@ -65,7 +66,7 @@ use connection::Reservation;
 use crate::local::LocalStore;
 use crate::monitor::{Monitor, calls};
 
-/// The state that all connections of the port share.
+/// The state that all connections of the port share, on all threads.
 struct EtcdServer {
     /// The store without a user. A call that needs permissions uses `Handler::store`.
     store: LocalStore,
@@ -76,12 +77,11 @@ struct EtcdServer {
     /// Limits the number of connections.
     open: OpenConnections,
     /// The memory that is reserved by *unauthenticated* connections: those on which no user has called yet.
-    unauthenticated_bytes: Cell<usize>,
+    unauthenticated_bytes: AtomicUsize,
 }
 
 /// The context in which the services handle one call.
 struct Handler {
-    server: Rc<EtcdServer>,
     /// The store for the user of this call, whose permissions it checks.
     store: Rc<LocalStore>,
     /// Counts the decoded request, and the results that are not encoded yet, towards the memory budget of all clients.
@@ -105,22 +105,17 @@ pub(crate) fn serve_etcd(
     peers: ClientOptions,
 ) -> Result<(), TcpError> {
     let limits = tcp.limits();
-    let own_store = store.clone();
+    let server = Arc::new(EtcdServer {
+        store: store.clone(),
+        cluster: ClusterView::start(&store.inbox, urls, peers),
+        monitor,
+        limits,
+        open: OpenConnections::new(limits.port_clients_max, "raft_network_etcd_connections"),
+        unauthenticated_bytes: AtomicUsize::new(0),
+    });
     // TLS selects the first of these protocols that the client offers. A client that offers both, such as curl, wants
     // the gateway.
-    tcp.listen(&store.inbox, address, &["http/1.1", "h2"], move || {
-        let cluster = ClusterView::start(&own_store.inbox, urls, peers);
-        let open = OpenConnections::new(limits.port_clients_max, "raft_network_etcd_connections");
-        let server = Rc::new(EtcdServer {
-            store: own_store,
-            cluster,
-            monitor,
-            limits,
-            open,
-            unauthenticated_bytes: Cell::new(0),
-        });
-        move |socket| connection::admit(server.clone(), socket)
-    })?;
+    tcp.listen(&store.inbox, address, &["http/1.1", "h2"], move |socket| connection::admit(server.clone(), socket))?;
     info!("listens on {address} for etcd clients");
     Ok(())
 }
@@ -132,7 +127,7 @@ impl Handler {
         let start = Instant::now();
         let result = tokio::select! {
             biased;
-            () = self.server.cluster.leader_lost(), if options.needs_leader => Err(error::no_leader()),
+            () = self.server().cluster.leader_lost(), if options.needs_leader => Err(error::no_leader()),
             result = self.route(method, &mut call) => result,
             expired = options.expired() => Err(expired),
         };
@@ -141,10 +136,10 @@ impl Handler {
         let result = if self.may_have_written.get() { result.map_err(error::after_write) } else { result };
 
         // Only known methods are counted. Otherwise a client could create any number of metrics.
-        if let Some(route) = routes::ROUTES.iter().find(|route| route.method == method) {
+        if let Some((number, route)) = routes::ROUTES.iter().enumerate().find(|(_, route)| route.method == method) {
             let code = result.as_ref().map_or_else(Status::code, |()| Code::Ok);
             let duration = start.elapsed();
-            calls::count(route.method, code, duration);
+            calls::count(number, code, duration);
             self.log_call(route.method, result.as_ref().err(), *call.output.sent_bytes(), duration);
         }
         call.output.finish(result).await;
@@ -153,7 +148,7 @@ impl Handler {
     /// Runs `wait`, but fails as soon as this server begins to stop. A wait without an end of its own, such as a watch,
     /// would otherwise delay the stop. The client continues on another server (fault K3).
     async fn until_stop<T>(&self, wait: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-        let mut stop = self.server.store.inbox.stop_guard();
+        let mut stop = self.server().store.inbox.stop_guard();
         tokio::select! {
             biased;
             () = stop.requested() => Err(error::stopped()),
@@ -167,7 +162,7 @@ impl Handler {
     async fn while_available(&self, stream: impl Future<Output = Result<(), Status>>) -> Result<(), Status> {
         tokio::select! {
             biased;
-            error = self.server.store.inbox.unavailable() => Err(Status::unavailable(error.to_string())),
+            error = self.server().store.inbox.unavailable() => Err(Status::unavailable(error.to_string())),
             result = stream => result.map_err(error::resumable),
         }
     }
@@ -189,9 +184,13 @@ impl Handler {
         output.send([response], &self.memory).await
     }
 
+    fn server(&self) -> &EtcdServer {
+        &self.memory.connection.server
+    }
+
     /// Returns the header of a response. It is always `Some`, because the messages have an optional field for it.
     fn header(&self, revision: u64) -> Option<messages::ResponseHeader> {
-        Some(self.server.cluster.header(revision))
+        Some(self.server().cluster.header(revision))
     }
 }
 

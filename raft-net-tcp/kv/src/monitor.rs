@@ -128,7 +128,7 @@ impl Monitor {
         let store = timeout(SHORT_WAIT, self.inbox.read_local(read)).await;
         let text = metrics::of_status(&status, store.ok().and_then(Result::ok));
         #[cfg(feature = "etcd")]
-        let text = text + &calls::text(&self.inbox).await;
+        let text = text + &calls::text();
 
         let recorded = self.recorded.clone();
         let thread = THREAD.acquire().await;

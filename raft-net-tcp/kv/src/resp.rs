@@ -1,5 +1,5 @@
 //! The port for Redis clients: commands in Redis's protocol (RESP) become operations and queries of the replicated
-//! store. Each connection has one task (`connection.rs`), and all these tasks run on the server's client thread.
+//! store. Each connection has one task (`connection.rs`), on one of the server's client threads.
 //!
 //! # The path of a command
 //!
@@ -13,9 +13,10 @@
 //! Clients can connect to any server, and reads are linearizable on all of them. `docs/REDIS.md` lists the differences
 //! from Redis.
 
-use std::cell::Cell;
 use std::net::SocketAddr;
-use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use raft_net_tcp::port::{ConnectionLimits, OpenConnections};
 use raft_net_tcp::{Inbox, Tcp, TcpError};
@@ -39,7 +40,7 @@ mod transaction;
 use connection::RedisConnection;
 use cursors::ScanCursors;
 
-/// The state that all connections of the port share.
+/// The state that all connections of the port share, on all threads.
 struct RedisServer {
     limits: ConnectionLimits,
     /// The store for an anonymous caller. Each connection derives a handle for its own user.
@@ -63,18 +64,12 @@ pub fn serve_redis(tcp: &Tcp, inbox: &Inbox, address: SocketAddr) -> Result<(), 
 /// Like [`serve_redis`], with a store that shares its queue of logins with the other ports.
 pub(crate) fn listen_for_redis(tcp: &Tcp, store: &LocalStore, address: SocketAddr) -> Result<(), TcpError> {
     let limits = tcp.limits();
-    let own_store = store.clone();
-    // The outer closure runs once on the client thread, so its state can be in an `Rc`. The inner one runs for each
-    // accepted connection.
-    tcp.listen(&store.inbox, address, &[], move || {
-        let cursors = ScanCursors::new(rand::random());
-        let open = OpenConnections::new(limits.port_clients_max, "raft_network_redis_connections");
-        let server = Rc::new(RedisServer { limits, store: own_store, cursors, open });
-        let last_id = Cell::new(0);
-        move |socket| {
-            last_id.update(|id| id + 1);
-            RedisConnection::new(server.clone(), socket, last_id.get()).admit()
-        }
+    let cursors = ScanCursors::new(rand::random());
+    let open = OpenConnections::new(limits.port_clients_max, "raft_network_redis_connections");
+    let server = Arc::new(RedisServer { limits, store: store.clone(), cursors, open });
+    let next_id = AtomicU64::new(1);
+    tcp.listen(&store.inbox, address, &[], move |socket| {
+        RedisConnection::new(server.clone(), socket, next_id.fetch_add(1, Relaxed)).admit()
     })?;
     info!("listens on {address} for Redis clients");
     Ok(())

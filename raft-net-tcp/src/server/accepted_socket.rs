@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::anonymous::client_ip;
 use super::listener::{LINGER, discard};
+use super::thread_choice::ThreadPlace;
 use crate::buffer_budget::{self, BufferShare};
 use crate::tls::Socket;
 
@@ -26,6 +27,7 @@ pub struct AcceptedSocket {
     pub(super) name: Option<String>,
     pub(super) needs_password: bool,
     pub(super) buffers: BufferShare,
+    pub(super) _thread: ThreadPlace,
 }
 
 impl AcceptedSocket {

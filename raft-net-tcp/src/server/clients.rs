@@ -1,4 +1,4 @@
-//! Serves the connections of clients after their handshake, on the client thread.
+//! Serves the connections of clients after their handshake, each on its client thread.
 //!
 //! One task per connection reads requests, starts them (`requests.rs`), waits for all of them at once, and sends each
 //! response when it is ready. With a task per connection, TLS and backpressure are sequential code. `ClientTask::poll`
@@ -23,6 +23,7 @@ use raft_core::error::Refusal;
 use raft_runtime::{Inbox, StopGuard};
 use raft_typed::codec;
 use tokio::io::{AsyncReadExt as _, ReadHalf, split};
+use tokio::sync::oneshot;
 use tokio::task::coop::unconstrained;
 use tokio::task::{JoinSet, spawn_local};
 use tokio::time::{Sleep, sleep};
@@ -32,6 +33,7 @@ use super::open_connections::{ConnectionPlace, Order};
 use super::output::SendQueue;
 use super::pending_request::{PendingRequest, RequestSummary};
 use super::requests::Requester;
+use super::thread_choice::ThreadPlace;
 use super::{GroupEndpoint, TcpState, discard, malformed};
 use crate::buffer_budget::BufferShare;
 use crate::link::Link;
@@ -47,6 +49,7 @@ struct ClientTask {
     requester: Requester,
     /// Counts this connection in the limit of open ones. Orders to close it arrive here.
     place: ConnectionPlace,
+    thread: ThreadPlace,
     last_received: Instant,
     input: ReadHalf<Socket>,
     frames: FrameReader,
@@ -66,6 +69,8 @@ struct ClientTask {
     is_closing: bool,
     /// `Some` while a server that has stopped waits until its last responses are sent (fault K3).
     stop: Option<StopGuard>,
+    /// Provides `stop` once the last replies of that server have reached this thread.
+    last_replies: Option<oneshot::Receiver<StopGuard>>,
     /// Expires at or before the next deadline. To change it for each request would cost more.
     timer: Pin<Box<Sleep>>,
 }
@@ -100,12 +105,13 @@ impl TcpState {
 }
 
 impl GroupEndpoint {
-    /// Starts the task of a connection. Call it on the client thread.
+    /// Starts the task of a connection. Call it on the client thread that `thread` names.
     pub(super) fn serve_client(
         &self,
         client: ClientIdentity,
         address: SocketAddr,
         place: ConnectionPlace,
+        thread: ThreadPlace,
         socket: Socket,
         mut frames: FrameReader,
     ) {
@@ -122,6 +128,7 @@ impl GroupEndpoint {
             requester: endpoint.requester(client, address),
             endpoint,
             place,
+            thread,
             last_received: now,
             input,
             frames,
@@ -132,6 +139,7 @@ impl GroupEndpoint {
             has_slow_request: false,
             is_closing: false,
             stop: None,
+            last_replies: None,
             timer: Box::pin(sleep(Duration::ZERO)),
         };
         spawn_local(task.run());
@@ -346,15 +354,21 @@ impl ClientTask {
     }
 
     /// Handles an order of another task to close this connection.
-    fn follow_order(&mut self, context: &Context<'_>) -> Result<(), Ending> {
+    fn follow_order(&mut self, context: &mut Context<'_>) -> Result<(), Ending> {
         match self.place.poll_order(context) {
             Poll::Ready(Order::MakeRoom) => return Err(Ending::Quiet),
-            // The next poll collects the last responses, and then closes the connection.
+            // The order may have overtaken the last replies. A new task on this thread begins only after those.
             Poll::Ready(Order::ShutDown(stop)) => {
-                self.stop = Some(stop);
-                context.waker().wake_by_ref();
+                self.last_replies = Some(self.endpoint.inbox.host().run_on(self.thread.number, async || stop));
             }
             Poll::Pending => {}
+        }
+
+        // The next poll collects the last responses, and then closes the connection.
+        if let Some(Poll::Ready(stop)) = self.last_replies.as_mut().map(|replies| replies.poll_unpin(context)) {
+            self.last_replies = None;
+            self.stop = stop.ok();
+            context.waker().wake_by_ref();
         }
         Ok(())
     }
@@ -397,11 +411,9 @@ impl ClientTask {
 
 /// Calls `close` once the group has closed. The group may be opened again, but then has a new inbox, which only a new
 /// connection reaches.
-async fn close_with_group(inbox: Inbox, close: impl FnOnce(StopGuard) + Send + 'static) {
+async fn close_with_group(inbox: Inbox, close: impl FnOnce(StopGuard)) {
     inbox.closed().await;
-    let stop = inbox.stop_guard();
-    // In a new task, `close` runs after the client thread has received the last replies.
-    inbox.host().spawn(async move || close(stop));
+    close(inbox.stop_guard());
 }
 
 /// The responses that one poll encodes. More wait for the next poll, so that they do not delay other clients.

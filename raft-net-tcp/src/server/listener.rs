@@ -2,14 +2,20 @@
 //!
 //! The server's own port and the further ports of `Tcp::listen` both use this. Anybody can connect, so the number of
 //! handshakes (`anonymous.rs`), their duration and their log lines are limited.
+//!
+//! The first client thread accepts the connections, and enforces these limits. Each handshake runs on the thread that
+//! will serve its connection (`thread_choice.rs`).
 
 use std::io;
 use std::io::ErrorKind::{BrokenPipe, ConnectionReset, NotConnected, UnexpectedEof};
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use raft_kv::LogLimit;
+use raft_runtime::HostInbox;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -17,6 +23,7 @@ use tokio::task::{spawn_local, yield_now};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
+use super::thread_choice::{ThreadCounts, ThreadPlace};
 use super::{AnonymousConnections, ConnectionLimits};
 use crate::error::TcpError;
 use crate::wire::handshake::HandshakeError;
@@ -51,11 +58,13 @@ impl Listener {
         })
     }
 
-    /// Runs `handshake` for each connection, in a task of its own. The task is aborted after its
+    /// Runs `handshake` for each connection, in a task on one of the client threads. The task is aborted after its
     /// deadline, or to make room for a new one.
-    pub(super) async fn accept<H: Future<Output = Result<(), HandshakeError>>>(
+    pub(super) async fn accept<H: Future<Output = Result<(), HandshakeError>> + 'static>(
         self,
-        handshake: impl Fn(TcpStream) -> H + 'static,
+        host: &HostInbox,
+        all_ports: &ThreadCounts,
+        handshake: impl Fn(TcpStream, ThreadPlace) -> H + Send + Sync + 'static,
     ) {
         let Self { address, socket, limits } = self;
         let listener = match TcpListener::from_std(socket) {
@@ -64,8 +73,9 @@ impl Listener {
         };
         let ConnectionLimits { handshakes_max, handshake_deadline, .. } = limits;
         // All handshake tasks share the function and the limit for log lines.
-        let shared = Rc::new((handshake, LogLimit::new("refused connections")));
-        let (_, log_limit) = &*shared;
+        let handshake = Arc::new(handshake);
+        let log_limit = Rc::new(LogLimit::new("refused connections"));
+        let this_port = ThreadCounts::new(host.client_threads());
         let mut handshakes = AnonymousConnections::new(handshakes_max);
         loop {
             let (socket, from) = match listener.accept().await {
@@ -79,13 +89,21 @@ impl Listener {
                 }
             };
 
-            let shared = shared.clone();
+            let thread = ThreadPlace::choose(&this_port, all_ports);
+            let handshake = handshake.clone();
+            // The socket must leave this runtime. Otherwise each of its events would first wake this thread.
+            let socket = socket.into_std();
+            let identified = host.run_on(thread.number, async move || {
+                let socket = TcpStream::from_std(socket?)?;
+                socket.set_nodelay(true)?;
+                handshake(socket, thread).await
+            });
+
+            // The end of this task drops `identified`, which cancels the handshake.
+            let log_limit = log_limit.clone();
             let task = spawn_local(async move {
-                let (handshake, log_limit) = &*shared;
-                let identified = timeout(handshake_deadline, async {
-                    socket.set_nodelay(true)?;
-                    handshake(socket).await
-                });
+                // The channel fails only while this server stops.
+                let identified = timeout(handshake_deadline, async { identified.await.unwrap_or(Ok(())) });
                 match identified.await.unwrap_or(Err(HandshakeError::Deadline)) {
                     Ok(()) => {}
                     // The other side has hung up, which is not worth a line. This is the health check of a load
@@ -95,10 +113,11 @@ impl Listener {
                 }
             });
 
-            // In a burst, let the handshakes run before further connections displace them.
+            // In a burst, let the handshakes of all threads run before further connections displace them. That also
+            // closes the sockets of those that were displaced.
             let is_crowded = handshakes.insert(from.ip(), task.abort_handle());
             if is_crowded {
-                yield_now().await;
+                join_all((0..host.client_threads()).map(|thread| host.run_on(thread, yield_now))).await;
             }
         }
     }

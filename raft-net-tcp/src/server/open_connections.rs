@@ -139,7 +139,7 @@ impl ConnectionPlace {
     }
 
     /// Returns a function that closes the connection after its last responses.
-    pub(super) fn closer(&self) -> impl FnOnce(StopGuard) + Send + use<> {
+    pub(super) fn closer(&self) -> impl FnOnce(StopGuard) + use<> {
         let usage = self.usage.clone();
         move |stop| lock(&usage).give(Order::ShutDown(stop))
     }

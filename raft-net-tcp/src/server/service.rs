@@ -13,7 +13,7 @@ use raft_runtime::Error;
 
 use crate::identity::CertificateOwner;
 
-/// Serves one connection of a client, on the [client thread](crate::Inbox::spawn). See
+/// Serves one connection of a client, on its [client thread](crate::Inbox::spawn). See
 /// [`Tcp::extend`](crate::Tcp::extend).
 pub trait ClientService {
     /// Answers a [request to this one server](crate::Client::ask), which any client may send. It must change nothing.

@@ -18,6 +18,7 @@ use tokio::time::sleep;
 
 use super::GroupEndpoint;
 use super::open_connections::ConnectionPlace;
+use super::thread_choice::ThreadPlace;
 use crate::address::connect_tcp;
 use crate::link::Link;
 use crate::sync::lock;
@@ -33,6 +34,7 @@ impl GroupEndpoint {
         client: ClientIdentity,
         server: NodeId,
         mut socket: Socket,
+        thread: ThreadPlace,
         hello: Hello,
     ) -> Result<(), HandshakeError> {
         let unreachable = HandshakeRefusal::NoTunnel { id: server };
@@ -56,7 +58,10 @@ impl GroupEndpoint {
         handshake::send(&mut socket, FrameKind::Hello, &hello.response(self.policy.this, self.policy.process)).await?;
         let endpoint = self.clone();
         let links = [client.link, Link::Server(server)];
-        spawn_local(async move { endpoint.copy_both_ways(socket, Box::new(far), links, &places).await });
+        spawn_local(async move {
+            endpoint.copy_both_ways(socket, Box::new(far), links, &places).await;
+            drop(thread);
+        });
         Ok(())
     }
 

@@ -111,6 +111,7 @@ impl Cluster {
 
     pub(crate) fn restart(&mut self, id: NodeId) {
         let mut options = Options::new(id, self.initial_members.clone(), "unused");
+        options.raft.client_threads = 4.try_into().unwrap();
         if !self.initial_members.contains_key(&id) {
             options = options.join(self.addresses[&id]);
         }

@@ -117,6 +117,7 @@ impl TcpHarness {
     fn new() -> Self {
         // Servers with higher ids dial server 1, so their addresses are not used.
         let mut options = Options::new(SERVER, [(1, "127.0.0.1:0"), (2, "127.0.0.1:1"), (3, "127.0.0.1:1")], "unused");
+        options.raft.client_threads = 4.try_into().unwrap();
         // The clock practically stands still: server 1 only responds.
         options.raft.election_timeout = Duration::from_hours(15);
         // The fake peers send no pings.

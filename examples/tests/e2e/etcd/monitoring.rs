@@ -39,7 +39,8 @@ async fn the_probes_and_the_metrics_of_etcd_follow_the_cluster_on_both_ports() {
 
     let etcd = cluster.connect(1).await;
     etcd.put("k", &"v".repeat(10_000)).await;
-    etcd.0.call::<()>(PUT, &put("", "v")).await.unwrap_err();
+    // A second connection runs on another thread, whose calls must count too.
+    cluster.connect(1).await.0.call::<()>(PUT, &put("", "v")).await.unwrap_err();
     let labels = r#"grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary""#;
     for code in ["OK", "InvalidArgument"] {
         is(&format!(r#"grpc_server_handled_total{{grpc_code="{code}",{labels}}}"#), |calls| calls == 1.0);

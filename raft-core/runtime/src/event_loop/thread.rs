@@ -12,8 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
 
-use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::sync::oneshot;
+use tokio::sync::watch;
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
 use tracing::Instrument as _;
@@ -21,8 +20,7 @@ use tracing::Instrument as _;
 use crate::error::{Cause, ServerError};
 use crate::event_loop::EventLoop;
 use crate::executor::Executor;
-use crate::inbox::StartTask;
-use crate::inbox::client_thread::{self, ClientThread};
+use crate::inbox::client_thread::{ClientThread, RunningThreads};
 use crate::inbox::host::{HostInbox, HostShared};
 use crate::options::RaftOptions;
 use crate::threads::{LINGER, lock, new_runtime, server_span, spawn_thread};
@@ -43,11 +41,11 @@ type HostFuture = Pin<Box<dyn Future<Output = ServerError>>>;
 /// Hosts that stop in the background because their handles were dropped.
 static DROPPED: Mutex<Vec<Weak<HostShared>>> = Mutex::new(Vec::new());
 
-/// Starts the thread of a host, and returns the value that keeps it running. `tasks` has the closures for the client
-/// thread. The thread keeps the result of `open_storage` until all groups are closed.
+/// Starts the threads of a host, and returns the value that keeps it running. The main thread keeps the result of
+/// `open_storage` until all groups are closed.
 pub(crate) fn spawn<T: HostTransport + 'static, S: 'static>(
     host: Arc<HostShared>,
-    tasks: UnboundedReceiver<StartTask>,
+    clients: Vec<ClientThread>,
     open_transport: impl FnOnce(HostInbox) -> Result<T, Cause> + Send + 'static,
     open_storage: impl FnOnce(&HostShared) -> Result<S, Cause> + Send + 'static,
 ) -> Result<Arc<RunningHost>, ServerError> {
@@ -56,16 +54,16 @@ pub(crate) fn spawn<T: HostTransport + 'static, S: 'static>(
         let span = server_span(host.options.id);
         time.spawn(move || {
             let server = Box::pin(serve(host.clone(), open_transport, open_storage));
-            run_as_task(host, server, tasks).instrument(span)
+            run_as_task(host, server, clients).instrument(span)
         });
         return Ok(Arc::new(running));
     }
 
     let spawned = spawn_thread(host.options.id, "", move || {
-        let run = || run_tasks(&host, Box::pin(serve(host.clone(), open_transport, open_storage)), tasks);
+        let run = || run_tasks(&host, Box::pin(serve(host.clone(), open_transport, open_storage)), clients);
         let reason = match catch_unwind(AssertUnwindSafe(run)) {
             Ok(Ok(reason)) => reason,
-            // The runtime or the client thread could not be created.
+            // The runtime or a client thread could not be created.
             Ok(Err(error)) => ServerError::from(error),
             Err(_) => ServerError::Panicked,
         };
@@ -80,14 +78,10 @@ pub(crate) fn spawn<T: HostTransport + 'static, S: 'static>(
     Ok(Arc::new(running))
 }
 
-/// Runs the host and its transport on this thread, and the tasks of clients on another one.
-fn run_tasks(
-    host: &Arc<HostShared>,
-    server: HostFuture,
-    tasks: UnboundedReceiver<StartTask>,
-) -> io::Result<ServerError> {
+/// Runs the host and its transport on this thread, and the tasks of clients on their own ones.
+fn run_tasks(host: &Arc<HostShared>, server: HostFuture, clients: Vec<ClientThread>) -> io::Result<ServerError> {
     let runtime = new_runtime()?;
-    let clients = ClientThread::start(host.clone(), tasks)?;
+    let clients = RunningThreads::start(host, clients)?;
     let reason = runtime.block_on(run_with_transport(server));
     // Waits until the sockets of the clients are closed.
     drop(clients);
@@ -97,16 +91,22 @@ fn run_tasks(
 }
 
 /// On virtual time: runs the host, its transport and the tasks of clients, and then closes the host.
-async fn run_as_task(host: Arc<HostShared>, server: HostFuture, tasks: UnboundedReceiver<StartTask>) {
+async fn run_as_task(host: Arc<HostShared>, server: HostFuture, clients: Vec<ClientThread>) {
     // The end of a test drops this task. The host and its groups refer to each other, so they would never be freed.
     let mut end = CloseOnDrop { host, reason: ServerError::ShutDown };
-    let (stop_clients, stopped) = oneshot::channel();
+    let (stop_clients, stopped) = watch::channel(());
     let server = async {
         let reason = run_with_transport(server).await;
         drop(stop_clients);
         reason
     };
-    (end.reason, ()) = tokio::join!(server, client_thread::run_as_task(&end.host, tasks, stopped));
+    let clients = async {
+        // Virtual time has exactly one.
+        if let Some(thread) = clients.into_iter().next() {
+            thread.run_as_task(&end.host, stopped).await;
+        }
+    };
+    (end.reason, ()) = tokio::join!(server, clients);
 }
 
 /// Runs the host, and the local tasks of its transport, which end with it.

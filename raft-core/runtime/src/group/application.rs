@@ -11,8 +11,8 @@ use raft_core::machine::DatabaseContent;
 use raft_typed::Replicated;
 
 use crate::error::ServerError;
-use crate::executor::Executor;
 use crate::inbox::machine::{ApplicationType, MachineLock, SharedMachine};
+use crate::options::RaftOptions;
 use crate::threads::lock;
 
 /// The initial value of an application of any type.
@@ -43,7 +43,7 @@ pub(crate) trait MachineFactory: Send + Sync {
 
     /// Puts a new state machine behind a lock. Both results refer to it: the first is for the replica, the second for
     /// its run.
-    fn machine_for_run(self: Arc<Self>, executor: Executor) -> (SharedMachine, Box<dyn TypedMachine>);
+    fn machine_for_run(self: Arc<Self>, options: &RaftOptions) -> (SharedMachine, Box<dyn TypedMachine>);
 }
 
 /// The locks of one run, with the type of their state machines.
@@ -79,8 +79,8 @@ impl<A: Replicated> MachineFactory for Mutex<A> {
         Box::new(lock(self).machine())
     }
 
-    fn machine_for_run(self: Arc<Self>, executor: Executor) -> (SharedMachine, Box<dyn TypedMachine>) {
-        let machine = MachineLock::new(lock(&self).machine(), executor);
+    fn machine_for_run(self: Arc<Self>, options: &RaftOptions) -> (SharedMachine, Box<dyn TypedMachine>) {
+        let machine = MachineLock::new(lock(&self).machine(), options.executor.clone(), options.client_thread_count());
         (SharedMachine::new(machine.clone()), Box::new(TypedLocks { initial: self, machine, reader: None }))
     }
 }

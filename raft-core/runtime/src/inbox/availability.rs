@@ -4,14 +4,16 @@
 //! `policy/availability.rs` decides when that is the case. This file has the timer for that rule, and the methods with
 //! which the connections of clients ask for its result.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLockWriteGuard};
 use std::time::Duration;
 
+use raft_core::error::Refusal;
 use tokio::time::sleep;
 
 use crate::error::Error;
-use crate::inbox::Inbox;
 use crate::inbox::host::HostShared;
+use crate::inbox::{Inbox, Shared};
+use crate::policy::availability::Availability;
 
 impl Inbox {
     /// Checks that this server can serve remote clients. Otherwise the writes and linearizable reads of [their
@@ -24,7 +26,7 @@ impl Inbox {
     pub fn check_available(&self) -> Result<(), Error> {
         // Fails after a halt or a stop, and during a repair or a dispute. A server that is starting passes.
         self.shared.state.borrow().machine().transpose()?;
-        self.shared.queues().availability.refusal().map_or(Ok(()), |refusal| Err(refusal.into()))
+        self.shared.refusal().map_or(Ok(()), |refusal| Err(refusal.into()))
     }
 
     /// Waits until [`check_available`](Self::check_available) fails. End the streams of remote clients with this error.
@@ -45,8 +47,19 @@ impl Inbox {
     }
 }
 
-/// Counts the time for the availability of each group, and updates its gauges. It runs on the client thread, so it
-/// continues if the event loop hangs.
+impl Shared {
+    /// The reason for which the server refuses the requests of remote clients, if it does.
+    pub(super) fn refusal(&self) -> Option<Refusal> {
+        self.availability.read().unwrap_or_else(PoisonError::into_inner).refusal()
+    }
+
+    pub(crate) fn availability_mut(&self) -> RwLockWriteGuard<'_, Availability> {
+        self.availability.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Counts the time for the availability of each group, and updates its gauges. It runs on the first client thread, so
+/// it continues if the event loop hangs.
 pub(crate) async fn check_periodically(host: Arc<HostShared>) {
     loop {
         sleep(host.options.election_timeout.max(CHECK_INTERVAL_MIN)).await;
@@ -54,7 +67,7 @@ pub(crate) async fn check_periodically(host: Arc<HostShared>) {
         // The recorder of metrics is the application's code, so it must not run under the lock of the groups.
         let groups: Vec<_> = host.groups().iter_mut().map(|(_, shared)| shared.clone()).collect();
         for shared in groups {
-            let refusal = shared.queues().availability.check();
+            let refusal = shared.availability_mut().check();
             if refusal.is_some() {
                 shared.refusing.notify_waiters();
             }

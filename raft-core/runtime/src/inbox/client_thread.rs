@@ -1,159 +1,218 @@
-//! The thread that serves remote clients, so that their requests delay no heartbeat, whatever they cost (fault P9).
+//! The threads that serve remote clients, so that their requests delay no heartbeat, whatever they cost (fault P9).
 //!
-//! Each host has one, beside its event loop. It runs the tasks from `Inbox::spawn`, such as the connections of clients,
-//! on a Tokio runtime of its own.
+//! A host has one or more, beside its event loop. They are numbered from 0, and each has a Tokio runtime of its own. A
+//! task, such as the connection of a client, stays on its thread. The tasks that exist once per server run on the first
+//! one, so a further thread without connections never wakes.
 //!
-//! A thread switch costs as much as a small request, so requests and replies change threads together
-//! (`policy/handover.rs`):
+//! A thread switch costs as much as a small request, so requests and replies change threads together (`handover.rs`):
 //!
 //! ```text
 //!   client thread   read sockets ── collect requests ──┐                  ┌──> wake the tasks ── write sockets
 //!   event loop                                         └──> replicate ────┘
-//!                                                 one wake-up        one wake-up
+//!                                                 one wake-up        one wake-up per thread
 //! ```
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use raft_core::Bytes;
 use raft_core::machine::Position;
-use tokio::runtime::Runtime;
-use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::sync::oneshot;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::watch;
 use tokio::task::{LocalSet, spawn_local, yield_now};
 use tokio::time::sleep;
 
 use crate::inbox::availability::check_periodically;
 use crate::inbox::host::HostShared;
-use crate::inbox::{ConfirmedState, Shared, StartTask, Waiting};
+use crate::inbox::{ConfirmedState, Shared, Waiting};
 use crate::threads::{LINGER, new_runtime, spawn_thread};
 
-/// Owns the thread. Dropping it ends the tasks, and waits until their sockets are closed.
-pub(crate) struct ClientThread(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
+/// The channels to the client threads of a host, by their numbers. They accept work before the threads run.
+pub(crate) struct ClientThreads(Vec<Channels>);
 
-/// The successful replies of one iteration of the event loop. They reach the client thread with one wake-up.
-#[derive(Default)]
-pub(crate) struct OutgoingReplies {
-    pub(crate) writes: Replies<(Position, Bytes)>,
-    pub(crate) reads: Replies<ConfirmedState>,
+/// The sending ends of the channels of a [`ClientThread`].
+struct Channels {
+    closures: UnboundedSender<Closure>,
+    collecting: UnboundedSender<Arc<Shared>>,
 }
 
-/// Callers on the client thread, each with its reply.
-pub(crate) struct Replies<T>(Vec<(Waiting<T>, T)>);
+/// A client thread that does not run yet.
+pub(crate) struct ClientThread {
+    number: usize,
+    closures: UnboundedReceiver<Closure>,
+    /// The groups for which this thread has begun to collect requests.
+    collecting: UnboundedReceiver<Arc<Shared>>,
+}
+
+/// Owns the threads. Dropping it ends their tasks, and waits until their sockets are closed.
+pub(crate) struct RunningThreads {
+    stop: watch::Sender<()>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+/// The successful replies of one iteration of the event loop, by the number of their client thread.
+#[derive(Default)]
+pub(crate) struct OutgoingReplies(Vec<Replies>);
+
+/// Callers on one client thread, each with its reply.
+#[derive(Default)]
+struct Replies {
+    writes: Vec<(Waiting<WriteReply>, WriteReply)>,
+    reads: Vec<(Waiting<ConfirmedState>, ConfirmedState)>,
+}
+
+type WriteReply = (Position, Bytes);
+
+/// Runs on a client thread, to spawn a task or to deliver replies.
+type Closure = Box<dyn FnOnce() + Send>;
 
 tokio::task_local! {
-    /// The address of the host whose clients the current thread serves; on virtual time, the current task.
-    static HOST: usize;
+    /// The address of the host whose clients the current thread serves, and the number of that thread. On virtual time,
+    /// this describes the current task.
+    pub(super) static CURRENT: (usize, usize);
+}
+
+impl ClientThreads {
+    pub(super) fn new(count: usize) -> (Self, Vec<ClientThread>) {
+        let create = |number| {
+            let (closure_sender, closures) = unbounded_channel();
+            let (collecting_sender, collecting) = unbounded_channel();
+            let channels = Channels { closures: closure_sender, collecting: collecting_sender };
+            (channels, ClientThread { number, closures, collecting })
+        };
+        let (channels, threads) = (0..count).map(create).unzip();
+        (Self(channels), threads)
+    }
+
+    /// Runs a closure on a thread, after the earlier ones. Drops it if that thread has stopped, or does not exist.
+    pub(super) fn run(&self, thread: usize, run: impl FnOnce() + Send + 'static) {
+        if let Some(channels) = self.0.get(thread) {
+            drop(channels.closures.send(Box::new(run)));
+        }
+    }
+
+    /// Lets a thread hand over its requests for `group` at the end of its current pass over the sockets.
+    pub(super) fn hand_over_after_pass(&self, thread: usize, group: Arc<Shared>) {
+        if let Some(channels) = self.0.get(thread) {
+            // Fails only while the thread drops its tasks, and with them the callers.
+            drop(channels.collecting.send(group));
+        }
+    }
 }
 
 impl ClientThread {
-    /// Starts the thread, which runs each closure from `tasks`.
-    pub(crate) fn start(host: Arc<HostShared>, tasks: UnboundedReceiver<StartTask>) -> io::Result<Self> {
-        let runtime = new_runtime()?;
-        let (stop, stopped) = oneshot::channel();
-        let thread = spawn_thread(host.options.id, "-clients", move || run(runtime, &host, tasks, stopped))?;
-        Ok(Self(Some((stop, thread))))
+    /// The number of the thread for the tasks that exist once per server.
+    pub(super) const FIRST: usize = 0;
+
+    /// Returns the number of the caller's thread, if that is a client thread of this host.
+    pub(super) fn current(host: &Arc<HostShared>) -> Option<usize> {
+        let (address, number) = CURRENT.try_get().ok()?;
+        if address == Arc::as_ptr(host).addr() { Some(number) } else { None }
     }
 
-    /// Whether the caller runs on the client thread of the host of this group.
-    pub(crate) fn is_current(group: &Shared) -> bool {
-        HOST.try_get() == Ok(Arc::as_ptr(&group.host).addr())
+    /// Replaces the thread on virtual time.
+    pub(crate) async fn run_as_task(self, host: &Arc<HostShared>, stop: watch::Receiver<()>) {
+        CURRENT.scope((Arc::as_ptr(host).addr(), self.number), self.serve(host, stop)).await;
+    }
+
+    fn start(self, host: Arc<HostShared>, stop: watch::Receiver<()>) -> io::Result<JoinHandle<()>> {
+        let runtime = new_runtime()?;
+        spawn_thread(host.options.id, "-clients", move || {
+            CURRENT.sync_scope((Arc::as_ptr(&host).addr(), self.number), || runtime.block_on(self.serve(&host, stop)));
+            // Does not wait for a query that hangs.
+            runtime.shutdown_background();
+        })
+    }
+
+    /// Runs the closures, and the tasks that they spawn, until `stop` changes or closes.
+    async fn serve(mut self, host: &Arc<HostShared>, mut stop: watch::Receiver<()>) {
+        let run_closures = async {
+            spawn_local(hand_over(self.number, self.collecting));
+            if self.number == Self::FIRST {
+                spawn_local(check_periodically(host.clone()));
+            }
+            let mut stopped = pin!(stop.changed());
+            loop {
+                // The closures come first, so that the last replies reach their callers before the thread stops.
+                tokio::select! {
+                    biased;
+                    Some(run) = self.closures.recv() => run(),
+                    _ = &mut stopped => break,
+                }
+            }
+            // Lets the tasks send their last responses.
+            sleep(LINGER).await;
+        };
+        LocalSet::new().run_until(run_closures).await;
     }
 }
 
-impl Drop for ClientThread {
-    fn drop(&mut self) {
-        if let Some((stop, thread)) = self.0.take() {
-            // The closed channel is the signal to stop.
-            drop(stop);
-            drop(thread.join());
+impl RunningThreads {
+    pub(crate) fn start(host: &Arc<HostShared>, threads: Vec<ClientThread>) -> io::Result<Self> {
+        let mut running = Self { stop: watch::Sender::new(()), threads: Vec::new() };
+        for thread in threads {
+            running.threads.push(thread.start(host.clone(), running.stop.subscribe())?);
         }
+        Ok(running)
+    }
+}
+
+impl Drop for RunningThreads {
+    fn drop(&mut self) {
+        self.stop.send_replace(());
+        self.threads.drain(..).for_each(|thread| drop(thread.join()));
     }
 }
 
 impl OutgoingReplies {
-    /// Passes the replies to the client thread, which gives them to their callers. If there are none, nobody wakes.
-    pub(crate) fn send(self, shared: &Shared) {
-        let has_replies = !self.writes.0.is_empty() || !self.reads.0.is_empty();
-        if has_replies {
-            shared.host.on_client_thread(move || {
-                self.writes.finish();
-                self.reads.finish();
-            });
+    /// Adds the reply for a caller on a client thread. A caller on any other thread gets its reply at once.
+    pub(crate) fn push_write(&mut self, caller: Waiting<WriteReply>, reply: WriteReply) {
+        match self.of_thread(caller.thread) {
+            Some(replies) => replies.writes.push((caller, reply)),
+            None => caller.finish(Ok(reply)),
         }
     }
-}
 
-impl<T> Replies<T> {
-    /// Adds the reply for a caller on the client thread. A caller on any other thread gets its reply at once.
-    pub(crate) fn push(&mut self, caller: Waiting<T>, reply: T) {
-        if caller.is_remote { self.0.push((caller, reply)) } else { caller.finish(Ok(reply)) }
+    /// Like [`push_write`](Self::push_write), for a read.
+    pub(crate) fn push_read(&mut self, caller: Waiting<ConfirmedState>, state: ConfirmedState) {
+        match self.of_thread(caller.thread) {
+            Some(replies) => replies.reads.push((caller, state)),
+            None => caller.finish(Ok(state)),
+        }
     }
 
-    fn finish(self) {
-        self.0.into_iter().for_each(|(caller, reply)| caller.finish(Ok(reply)));
-    }
-}
-
-impl<T> Default for Replies<T> {
-    fn default() -> Self {
-        Self(Vec::new())
-    }
-}
-
-/// The body of the thread.
-fn run(runtime: Runtime, host: &Arc<HostShared>, tasks: UnboundedReceiver<StartTask>, stopped: oneshot::Receiver<()>) {
-    HOST.sync_scope(Arc::as_ptr(host).addr(), || runtime.block_on(serve(host, tasks, stopped)));
-    // Does not wait for a query that hangs.
-    runtime.shutdown_background();
-}
-
-/// Replaces the thread on virtual time.
-pub(crate) async fn run_as_task(
-    host: &Arc<HostShared>,
-    tasks: UnboundedReceiver<StartTask>,
-    stopped: oneshot::Receiver<()>,
-) {
-    HOST.scope(Arc::as_ptr(host).addr(), serve(host, tasks, stopped)).await;
-}
-
-/// Runs the closures from `tasks`, and the tasks that they spawn, until `stopped` completes.
-async fn serve(host: &Arc<HostShared>, mut tasks: UnboundedReceiver<StartTask>, mut stopped: oneshot::Receiver<()>) {
-    let start_tasks = async {
-        spawn_local(check_periodically(host.clone()));
-        loop {
-            // The closures come first, so that the last replies reach their callers before the thread stops.
-            tokio::select! {
-                biased;
-                Some(start) = tasks.recv() => start(),
-                _ = &mut stopped => break,
+    /// Passes the replies to their threads, which give them to the callers. A thread without replies does not wake.
+    pub(crate) fn send(self, host: &HostShared) {
+        for (thread, Replies { writes, reads }) in self.0.into_iter().enumerate() {
+            if !writes.is_empty() || !reads.is_empty() {
+                host.client_threads.run(thread, move || {
+                    writes.into_iter().for_each(|(caller, reply)| caller.finish(Ok(reply)));
+                    reads.into_iter().for_each(|(caller, state)| caller.finish(Ok(state)));
+                });
             }
         }
-        // Lets the tasks send their last responses.
-        sleep(LINGER).await;
-    };
-    LocalSet::new().run_until(start_tasks).await;
+    }
+
+    fn of_thread(&mut self, thread: Option<usize>) -> Option<&mut Replies> {
+        let thread = thread?;
+        if self.0.len() <= thread {
+            self.0.resize_with(thread + 1, Replies::default);
+        }
+        self.0.get_mut(thread)
+    }
 }
 
-/// Hands the requests of one group over to the event loop, until the group stops. It runs on the client thread.
-pub(crate) async fn collect_requests(shared: Arc<Shared>) {
-    let collecting = spawn_local(hand_over(shared.clone()));
-    shared.stopped().await;
-    collecting.abort();
-}
-
-/// Hands the requests to the event loop after the pass over the sockets in which the first one has arrived.
-async fn hand_over(shared: Arc<Shared>) {
-    loop {
-        shared.collecting.notified().await;
+/// Hands the requests of this thread to the event loop, after the pass over the sockets in which the first has arrived.
+async fn hand_over(thread: usize, mut collecting: UnboundedReceiver<Arc<Shared>>) {
+    while let Some(first) = collecting.recv().await {
         // The other connections that have input run first, and add their requests.
         yield_now().await;
 
-        // A tick, a local caller or a full batch may have ended the collection already.
-        let was_collecting = shared.queues().handover.finish();
-        if was_collecting {
-            shared.request_poll();
+        first.hand_over_from(thread);
+        while let Ok(group) = collecting.try_recv() {
+            group.hand_over_from(thread);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Records the status of a group as gauges, on which the alerts in `docs/deploy/alerts.yml` depend.
 //!
-//! The client thread does this periodically (`availability.rs`). If the event loop did, it could hang and leave the
+//! A client thread does this periodically (`availability.rs`). If the event loop did, it could hang and leave the
 //! server reported as ready.
 //!
 //! A recorder of metrics cannot forget a gauge. So one that no longer applies, such as the lag of a removed follower,
@@ -34,7 +34,7 @@ type GaugeId = (&'static str, Option<NodeId>);
 impl Shared {
     /// Sets the gauges of this group from its last published status.
     pub(crate) fn record_gauges(&self) {
-        let is_available = self.queues().availability.refusal().is_none();
+        let is_available = self.refusal().is_none();
         // The status is read under this lock, so that an older one never replaces a newer one.
         let mut recorded = lock(&self.gauges);
         let published = self.status.borrow().clone();

@@ -11,12 +11,13 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use raft_core::host::{Groups, OpenMode, Route, share};
 use raft_core::{GroupId, Message, NodeId};
-use tokio::sync::{Notify, SetOnce, mpsc, watch};
+use tokio::sync::{Notify, SetOnce, oneshot, watch};
 use tokio::task::spawn_local;
 
 use crate::error::ServerError;
+use crate::inbox::client_thread::{ClientThread, ClientThreads};
 use crate::inbox::loop_context::StartGroup;
-use crate::inbox::{Inbox, MESSAGES_MAX, ServerState, Shared, StartTask};
+use crate::inbox::{Inbox, MESSAGES_MAX, ServerState, Shared};
 use crate::options::RaftOptions;
 use crate::threads::lock;
 use crate::threads::pool::Pools;
@@ -45,8 +46,8 @@ pub(crate) struct HostShared {
     pub(crate) database_claim: Mutex<()>,
     /// Whether the clients are asked to leave. Each receiver is a [`StopGuard`](crate::StopGuard).
     pub(crate) draining: watch::Sender<bool>,
-    /// The closures for the client thread, which serves the remote clients.
-    client_tasks: mpsc::UnboundedSender<StartTask>,
+    /// The threads that serve the remote clients.
+    pub(super) client_threads: ClientThreads,
     /// The reason for which the host has stopped. Set once the storage and the transport are closed.
     end: SetOnce<ServerError>,
 }
@@ -119,14 +120,44 @@ impl HostInbox {
 
     /// See [`Inbox::spawn`].
     pub fn spawn<F: Future<Output = ()> + 'static>(&self, task: impl FnOnce() -> F + Send + 'static) {
-        self.0.on_client_thread(|| drop(spawn_local(async { task().await })));
+        self.0.client_threads.run(ClientThread::FIRST, || drop(spawn_local(async { task().await })));
+    }
+
+    /// The number of [client threads](RaftOptions::client_threads) that this host runs.
+    #[must_use]
+    pub fn client_threads(&self) -> usize {
+        self.0.options.client_thread_count()
+    }
+
+    /// Like [`spawn`](Self::spawn), on the client thread with this number, counted from 0. The task begins after that
+    /// thread has received all earlier replies of the server.
+    ///
+    /// Returns the channel for its result. Dropping that cancels the task. The channel fails if the host stops first,
+    /// or has no such thread.
+    #[must_use]
+    pub fn run_on<R: Send + 'static, F: Future<Output = R> + 'static>(
+        &self,
+        thread: usize,
+        task: impl FnOnce() -> F + Send + 'static,
+    ) -> oneshot::Receiver<R> {
+        let (mut sender, result) = oneshot::channel();
+        self.0.client_threads.run(thread, || {
+            spawn_local(async move {
+                tokio::select! {
+                    biased;
+                    () = sender.closed() => {}
+                    result = task() => drop(sender.send(result)),
+                }
+            });
+        });
+        result
     }
 }
 
 impl HostShared {
-    /// Returns a host without groups, and the channel from which its client thread receives closures.
-    pub(crate) fn new(options: RaftOptions, kind: HostKind) -> (Arc<Self>, mpsc::UnboundedReceiver<StartTask>) {
-        let (client_tasks, started) = mpsc::unbounded_channel();
+    /// Returns a host without groups, and its client threads, which the caller starts.
+    pub(crate) fn new(options: RaftOptions, kind: HostKind) -> (Arc<Self>, Vec<ClientThread>) {
+        let (client_threads, unstarted) = ClientThreads::new(options.client_thread_count());
         let host = Self {
             pools: Pools::new(options.id, &options.executor),
             options,
@@ -139,10 +170,10 @@ impl HostShared {
             woken: Notify::new(),
             database_claim: Mutex::default(),
             draining: watch::Sender::new(false),
-            client_tasks,
+            client_threads,
             end: SetOnce::new(),
         };
-        (Arc::new(host), started)
+        (Arc::new(host), unstarted)
     }
 
     pub(crate) fn address(&self) -> Option<&str> {
@@ -216,12 +247,6 @@ impl HostShared {
                 work.responses.push((group, response));
             }
         });
-    }
-
-    /// Runs a closure on the client thread. The closures run in the order of the calls.
-    pub(crate) fn on_client_thread(&self, run: impl FnOnce() + Send + 'static) {
-        // Fails once the host has stopped.
-        drop(self.client_tasks.send(Box::new(run)));
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

@@ -2,16 +2,18 @@
 //!
 //! A *task* applies committed entries on a thread of a pool, and locks the state for each command. Readers are async,
 //! and must not block on that lock. So a read that cannot run sleeps here, until the end of a task, another read or a
-//! tick wakes it. A read of a remote client also waits if such reads have used up their *time slice* on the thread that
-//! all clients share.
+//! tick wakes it. A read of a remote client also waits if such reads have used up their *time slice* on its thread.
+//!
+//! Each client thread has a queue of its own, and all other threads share one. So the reads of one thread never wait
+//! for those of another, and need no lock that the others take.
 //!
 //! `policy/read_scheduler.rs` makes the decisions. This file adds the lock, the clock and the wakers. Its main caller
 //! is `machine.rs`.
 
 use std::future::poll_fn;
-use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
+use std::sync::{Condvar, Mutex, OnceLock};
 use std::task::{Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::task::yield_now;
 
@@ -20,15 +22,22 @@ use crate::executor::Executor;
 use crate::policy::read_scheduler::{Place, ReadScheduler};
 use crate::threads::lock;
 
-/// The scheduler of one state machine, for all threads.
-#[derive(Default)]
+/// The waiting reads of one state machine.
 pub(crate) struct Reads {
-    scheduler: Mutex<ReadScheduler<Waker>>,
-    /// Wakes a task that pauses for reads, once none waits any more.
-    pause_ended: Condvar,
+    of_client_threads: Vec<ReadQueue>,
+    of_other_threads: ReadQueue,
     /// The error for reads that would have to wait after the replica has ended.
     end: OnceLock<Error>,
     pub(super) executor: Executor,
+}
+
+/// The waiting reads and the time slice of one thread.
+#[derive(Default)]
+#[repr(align(128))] // Two threads must not write to the same cache line.
+struct ReadQueue {
+    scheduler: Mutex<ReadScheduler<Waker>>,
+    /// Wakes a task that pauses for these reads, once none waits any more.
+    pause_ended: Condvar,
 }
 
 /// The thread on which a read runs.
@@ -36,19 +45,26 @@ pub(crate) struct Reads {
 pub(crate) enum Reader {
     /// The read delays only its caller.
     OwnThread,
-    /// Other clients need the thread too, so the read runs within a time slice.
-    SharedThread { client: Option<u64> },
+    /// Other clients need the thread too, so the read runs within a time slice. `thread` is the number of the
+    /// client thread, if it is one.
+    SharedThread { thread: Option<usize>, client: Option<u64> },
 }
 
 /// A read that has a place in the scheduler. Dropping it gives the place up, also if its future is cancelled.
 struct WaitingRead<'a> {
     reads: &'a Reads,
+    queue: &'a ReadQueue,
     place: Place,
 }
 
 impl Reads {
-    pub(super) fn new(executor: Executor) -> Self {
-        Self { executor, ..Self::default() }
+    pub(super) fn new(executor: Executor, client_threads: usize) -> Self {
+        let of_client_threads = (0..client_threads).map(|_| ReadQueue::default()).collect();
+        Self { of_client_threads, of_other_threads: ReadQueue::default(), end: OnceLock::new(), executor }
+    }
+
+    pub(super) const fn client_threads(&self) -> usize {
+        self.of_client_threads.len()
     }
 
     /// Waits until the read may run, and returns the result of `try_lock`, which is `None` while the state is being
@@ -61,10 +77,11 @@ impl Reads {
     ) -> Result<T, Error> {
         let (needs_slice, client) = match reader {
             Reader::OwnThread => (false, None),
-            Reader::SharedThread { client } => (true, client),
+            Reader::SharedThread { client, .. } => (true, client),
         };
+        let queue = self.queue_of(reader);
         let attempt = || {
-            let is_slice_used_up = needs_slice && !lock(&self.scheduler).has_time();
+            let is_slice_used_up = needs_slice && !lock(&queue.scheduler).has_time();
             if is_slice_used_up { None } else { try_lock() }
         };
         // Most reads can run at once, and need no place in the scheduler.
@@ -73,12 +90,12 @@ impl Reads {
         }
 
         let start = self.executor.now();
-        let read = WaitingRead { reads: self, place: lock(&self.scheduler).join(client, start) };
+        let read = WaitingRead { reads: self, queue, place: lock(&queue.scheduler).join(client, start) };
         loop {
             // No timer renews a slice. The first waiting read does, after it has let the thread serve its sockets.
-            if needs_slice && lock(&self.scheduler).is_due_to_begin_slice(read.place) {
+            if needs_slice && lock(&queue.scheduler).is_due_to_begin_slice(read.place) {
                 yield_now().await;
-                lock(&self.scheduler).begin_slice();
+                lock(&queue.scheduler).begin_slice();
             }
             if let Some(state) = attempt() {
                 return state;
@@ -93,37 +110,40 @@ impl Reads {
     }
 
     /// Runs a read of a [shared thread](Reader::SharedThread), and counts its time.
-    pub(crate) fn run_in_slice<R>(&self, read: impl FnOnce() -> R) -> R {
+    pub(crate) fn run_in_slice<R>(&self, reader: Reader, read: impl FnOnce() -> R) -> R {
         let start = self.executor.now();
         let result = read();
-        lock(&self.scheduler).count_read(self.executor.now() - start);
+        lock(&self.queue_of(reader).scheduler).count_read(self.executor.now() - start);
         result
     }
 
     /// Runs a task of the state machine, after a pause if reads have waited long. `task` must not panic: the scheduler
     /// would never learn of its end.
     pub(crate) fn run_task<R>(&self, task: impl FnOnce() -> R) -> R {
-        let mut scheduler = lock(&self.scheduler);
-        let pause = scheduler.begin_pause(self.executor.now());
-        // Tasks that follow each other without a gap would starve the reads.
-        if let Some(pause) = pause {
-            let paused = self.pause_ended.wait_timeout_while(scheduler, pause, |scheduler| scheduler.is_pause_needed());
-            scheduler = paused.unwrap_or_else(PoisonError::into_inner).0;
+        // Tasks that follow each other without a gap would starve the reads. All threads use the same pause, so it does
+        // not grow with their number.
+        let mut start = self.executor.now();
+        if let Some(pause) = self.queues().filter_map(|queue| lock(&queue.scheduler).begin_pause(start)).max() {
+            let end = Instant::now() + pause;
+            self.queues().for_each(|queue| queue.pause_until(end));
+            start = self.executor.now();
         }
-        scheduler.begin_task(self.executor.now());
-        drop(scheduler);
+        self.queues().for_each(|queue| lock(&queue.scheduler).begin_task(start));
 
         let result = task();
-        self.update(|scheduler| scheduler.end_task(self.executor.now()));
+        let end = self.executor.now();
+        self.queues().for_each(|queue| queue.update(|scheduler| scheduler.end_task(end)));
         result
     }
 
     /// Wakes all sleeping reads, so that they check their timeouts. The event loop calls this at each tick, so a read
     /// needs no timer.
     pub(crate) fn tick(&self) {
-        let mut sleepers = Vec::new();
-        self.update(|scheduler| sleepers = scheduler.tick());
-        sleepers.into_iter().for_each(Waker::wake);
+        for queue in self.queues() {
+            let mut sleepers = Vec::new();
+            queue.update(|scheduler| sleepers = scheduler.tick());
+            sleepers.into_iter().for_each(Waker::wake);
+        }
     }
 
     /// Fails the reads that must wait, now or later. No further tick would wake them, and the state machine may hang
@@ -131,6 +151,23 @@ impl Reads {
     pub(crate) fn end(&self, error: Error) {
         self.end.get_or_init(|| error);
         self.tick();
+    }
+
+    fn queue_of(&self, reader: Reader) -> &ReadQueue {
+        let Reader::SharedThread { thread: Some(thread), .. } = reader else { return &self.of_other_threads };
+        self.of_client_threads.get(thread).unwrap_or(&self.of_other_threads)
+    }
+
+    fn queues(&self) -> impl Iterator<Item = &ReadQueue> {
+        self.of_client_threads.iter().chain([&self.of_other_threads])
+    }
+}
+
+impl ReadQueue {
+    /// Blocks until no read waits any more, or until `end`.
+    fn pause_until(&self, end: Instant) {
+        let limit = end.saturating_duration_since(Instant::now());
+        drop(self.pause_ended.wait_timeout_while(lock(&self.scheduler), limit, |it| it.is_pause_needed()));
     }
 
     /// Changes the scheduler, and wakes the task and the reads that can then continue.
@@ -158,7 +195,7 @@ impl WaitingRead<'_> {
                 return Poll::Ready(());
             }
             has_slept = true;
-            self.reads.update(|scheduler| scheduler.sleep(self.place, context.waker().clone()));
+            self.queue.update(|scheduler| scheduler.sleep(self.place, context.waker().clone()));
             // The run may have ended just before the waker was stored.
             if self.reads.end.get().is_some() { Poll::Ready(()) } else { Poll::Pending }
         })
@@ -168,7 +205,7 @@ impl WaitingRead<'_> {
 
 impl Drop for WaitingRead<'_> {
     fn drop(&mut self) {
-        self.reads.update(|scheduler| scheduler.leave(self.place));
+        self.queue.update(|scheduler| scheduler.leave(self.place));
     }
 }
 
@@ -176,15 +213,14 @@ impl Drop for WaitingRead<'_> {
 mod tests {
     use std::pin::pin;
     use std::task::Context;
-    use std::time::Instant;
 
     use super::*;
 
     #[test]
     fn p8_a_task_does_not_begin_at_once_while_a_read_has_waited_long() {
         let task_duration = Duration::from_millis(20);
-        let reads = Reads::default();
-        let read = pin!(reads.wait::<()>(Reader::OwnThread, || None, |_| Ok(())));
+        let reads = Reads::new(Executor::Threads, 2);
+        let read = pin!(reads.wait::<()>(Reader::SharedThread { thread: Some(1), client: None }, || None, |_| Ok(())));
         reads.run_task(|| {
             assert!(read.poll(&mut Context::from_waker(Waker::noop())).is_pending());
             std::thread::sleep(task_duration);

@@ -4,7 +4,7 @@
 //! A server is *unavailable* once it has been [not ready](Readiness) for reads for some seconds, and has applied
 //! nothing in that time. So neither an election nor a backlog under load counts.
 //!
-//! The event loop *reports* at each tick, but the client thread counts the time in periodic *checks*
+//! The event loop *reports* at each tick, but a client thread counts the time in periodic *checks*
 //! (`inbox/availability.rs`). A server whose event loop hangs therefore becomes unavailable too, and one whose whole
 //! process was paused does not.
 

@@ -5,7 +5,7 @@
 //!
 //! * A task applies commands. Tasks may follow each other without a gap. So once reads have waited for a while, the
 //!   next task *pauses* for them, for about as long as the previous one took.
-//! * It is a read of a remote client, and such reads have used up their *time slice*. All clients share one thread, so
+//! * It is a read of a remote client, and such reads have used up their *time slice*. Many clients share a thread, so
 //!   their sockets must be served before the next slice begins.
 //!
 //! The waiting reads are ordered in *rounds*, with one read per client. So a client gains nothing from many concurrent
@@ -18,7 +18,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// The waiting reads of one state machine. `W` wakes a read.
+/// The reads of one thread that wait for one state machine. `W` wakes a read.
 ///
 /// Invariant: after [`next_wave`](Self::next_wave), a read sleeps only while a task runs or another read is awake.
 #[derive(Debug)]

@@ -4,9 +4,8 @@
 //! whether this server has a leader and has caught up. It also collects the *client URLs* of the members, at which
 //! their etcd ports can be reached. `cluster/changes.rs` has the calls that change the members.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -15,7 +14,7 @@ use raft_core::error::Refusal;
 use raft_core::status::{MemberRole, MemberStatus, Readiness};
 use raft_net_tcp::{Client, ClientOptions, Error, Inbox, Rejection, StatusWatch};
 use raft_typed::codec;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 use tonic::Status;
@@ -23,7 +22,7 @@ use tonic::Status;
 use super::kv::signed;
 use super::messages::{Member, MemberListResponse, ResponseHeader, StatusResponse};
 use super::{Handler, error};
-use crate::local::{Consistency, LocalError};
+use crate::local::{Consistency, LocalError, lock};
 use crate::monitor::Alarm;
 use crate::native::request::StoreRequest;
 
@@ -41,13 +40,13 @@ pub(super) struct ClusterView {
     /// The options for requests to the other members.
     peers: ClientOptions,
     /// The lock lets only one call ask the members.
-    urls: Mutex<MemberUrls>,
+    urls: tokio::sync::Mutex<MemberUrls>,
 }
 
 /// A cache of the client URLs of the members.
 struct MemberUrls {
     /// A member that does not respond keeps its last URLs.
-    by_member: Rc<RefCell<BTreeMap<NodeId, Vec<String>>>>,
+    by_member: Arc<Mutex<BTreeMap<NodeId, Vec<String>>>>,
     /// When the wait for the last round of requests ended.
     asked: Option<Instant>,
 }
@@ -55,7 +54,7 @@ struct MemberUrls {
 impl Handler {
     /// Lists the members in the configuration of this server. Needs no leader.
     pub(super) async fn member_list(&self, (): ()) -> Result<MemberListResponse, Status> {
-        let cluster = &self.server.cluster;
+        let cluster = &self.server().cluster;
         let (status, revision) = self.own_status().await?;
         let urls = cluster.urls_of(&status.members).await;
         let scheme = if cluster.peers.tls.is_some() { "https" } else { "http" };
@@ -90,14 +89,14 @@ impl Handler {
             errors: no_leader.into_iter().chain(alarms).chain(stall).collect(),
             db_size_in_use: size,
             is_learner: status.members.iter().any(|member| member.id == status.id && is_learner(member.role)),
-            db_size_quota: self.server.store.inbox.options().limits.max_state_bytes.map_or(0, signed),
+            db_size_quota: self.server().store.inbox.options().limits.max_state_bytes.map_or(0, signed),
         })
     }
 
     /// Returns the Raft status of this server, and the revision of its store. Needs no leader.
     pub(super) async fn own_status(&self) -> Result<(raft_core::status::Status, u64), LocalError> {
-        let revision = self.server.store.status(Consistency::Local).await?.revision;
-        let status = self.server.cluster.status.borrow().clone();
+        let revision = self.server().store.status(Consistency::Local).await?.revision;
+        let status = self.server().cluster.status.borrow().clone();
         Ok((status.ok_or(Error::NotApplied(Rejection::Recovering))?, revision))
     }
 }
@@ -107,10 +106,12 @@ impl ClusterView {
     pub(super) fn start(inbox: &Inbox, urls: Vec<String>, peers: ClientOptions) -> Self {
         let id = inbox.options().id;
         let (sender, is_leaderless) = watch::channel(false);
-        spawn_local(follow_leader(inbox.status(), inbox.options().election_timeout * LEADERLESS_TIMEOUTS, sender));
+        let leader = follow_leader(inbox.status(), inbox.options().election_timeout * LEADERLESS_TIMEOUTS, sender);
+        inbox.spawn(|| leader);
         let (sender, was_ready) = watch::channel(false);
-        spawn_local(follow_readiness(inbox.status(), sender));
-        let urls = Mutex::new(MemberUrls { by_member: Rc::new(RefCell::new([(id, urls)].into())), asked: None });
+        let readiness = follow_readiness(inbox.status(), sender);
+        inbox.spawn(|| readiness);
+        let urls = MemberUrls { by_member: Arc::new(Mutex::new([(id, urls)].into())), asked: None }.into();
         Self {
             id,
             inbox: inbox.clone(),
@@ -166,7 +167,7 @@ impl ClusterView {
             drop(timeout(ASK_WAIT, join_all(requests)).await);
             urls.asked = Some(Instant::now());
         }
-        urls.by_member.borrow().clone()
+        lock(&urls.by_member).clone()
     }
 
     /// Starts a task that asks one member for its client URLs, over our own protocol, and stores them in `cache`. Returns
@@ -174,12 +175,12 @@ impl ClusterView {
     fn ask_for_urls(&self, member: &MemberStatus, cache: &MemberUrls) -> Option<JoinHandle<()>> {
         let id = member.id;
         let mut client = Client::new([(id, member.address.as_ref()?)], self.peers.clone());
-        let by_member = Rc::clone(&cache.by_member);
+        let by_member = Arc::clone(&cache.by_member);
         Some(spawn_local(async move {
             if let Ok(response) = client.ask(id, &codec::encode(&StoreRequest::EtcdUrls)).await
                 && let Ok(urls) = codec::decode(&response)
             {
-                by_member.borrow_mut().insert(id, urls);
+                lock(&by_member).insert(id, urls);
             }
         }))
     }

@@ -15,6 +15,8 @@ use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
@@ -32,7 +34,7 @@ use crate::local::download_log::DownloadLog;
 
 /// The state that the calls of one connection share.
 pub(super) struct Connection {
-    pub(super) server: Rc<EtcdServer>,
+    pub(super) server: Arc<EtcdServer>,
     /// The token of the last call, and the store for its user. Further calls with the same token reuse the store.
     last_caller: RefCell<(Vec<u8>, Rc<LocalStore>)>,
     /// A random number that identifies this client, so that the queues of writes and logins can serve the clients
@@ -76,7 +78,7 @@ pub(super) struct SharedSocket {
 
 /// Waits for the head of the first request, and then starts the task of the connection. Closes the socket if no head
 /// arrives, or if the port has no room.
-pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
+pub(super) async fn admit(server: Arc<EtcdServer>, mut socket: AcceptedSocket) {
     let Some(head) = read_head(&mut socket).await else { return };
     let id = rand::random();
     // The connection begins as unauthenticated, because the user is known only with a call.
@@ -152,7 +154,6 @@ impl Connection {
             *last_token = token.into();
         }
         Handler {
-            server: self.server.clone(),
             store: store.clone(),
             memory: self.reservation(),
             may_have_written: Cell::new(false),
@@ -178,7 +179,7 @@ impl Connection {
         if self.is_unauthenticated.get() {
             self.is_unauthenticated.set(false);
             self.place.authenticate();
-            self.server.unauthenticated_bytes.update(|all| all.saturating_sub(self.reserved_bytes.get()));
+            self.server.unauthenticated_bytes.fetch_sub(self.reserved_bytes.get(), Relaxed);
         }
     }
 
@@ -220,9 +221,9 @@ impl Connection {
         }
 
         let EtcdServer { unauthenticated_bytes, limits, .. } = &*self.server;
-        unauthenticated_bytes.update(|all| all.saturating_sub(previous).saturating_add(bytes));
+        unauthenticated_bytes.update(Relaxed, Relaxed, |all| all.saturating_sub(previous).saturating_add(bytes));
         // All unauthenticated connections together get an eighth of the budget. The rest stays free for the users.
-        let fits_shared_part = unauthenticated_bytes.get() <= limits.client_buffers_bytes_max / 8;
+        let fits_shared_part = unauthenticated_bytes.load(Relaxed) <= limits.client_buffers_bytes_max / 8;
         // A small amount is exempt, so that other unauthenticated clients cannot prevent a login.
         let is_small = bytes <= HEAD_BYTES_MAX;
         fits && (is_small || fits_shared_part)

@@ -38,7 +38,7 @@ impl Handler {
         // restarted server.
         let consistency = if request.serializable { Consistency::Local } else { Consistency::Linearizable };
         if request.serializable {
-            self.server.cluster.caught_up().await?;
+            self.server().cluster.caught_up().await?;
         }
         let query = request.query()?;
         // A client that lists many keys asks for pages with a limit.

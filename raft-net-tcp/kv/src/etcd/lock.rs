@@ -157,7 +157,6 @@ impl Handler {
     async fn enter_queue(&self, put: Operation, key: KeyRange) -> Result<Candidacy, Status> {
         let detached = Self {
             facts: CallFacts::new(),
-            server: self.server.clone(),
             store: self.store.clone(),
             memory: self.memory.connection.reservation(),
             may_have_written: Cell::new(self.may_have_written.replace(true)),

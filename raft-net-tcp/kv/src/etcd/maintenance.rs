@@ -32,7 +32,7 @@ impl Handler {
         // A thread reads the backup, at most one queued part ahead of the client.
         let (sender, mut parts) = mpsc::channel(1);
         let read =
-            self.server.store.inbox.stream_backup(sender).map_err(|error| Status::unavailable(error.to_string()));
+            self.server().store.inbox.stream_backup(sender).map_err(|error| Status::unavailable(error.to_string()));
         let send = async {
             let mut next = parts.recv().await;
             // The role is checked again after the first part: the local state now has all that the backup has. So no
@@ -45,7 +45,7 @@ impl Handler {
                     let remaining_bytes = (part.len() + size_of::<raft_core::Digest>()) as u64;
                     let sent = output.send([SnapshotResponse { remaining_bytes, blob }], &self.memory);
                     // A client that stops reading must not keep the thread and the memory of the backup.
-                    timeout(self.server.limits.client_stall_max, sent).await.map_err(|_| error::timed_out())??;
+                    timeout(self.server().limits.client_stall_max, sent).await.map_err(|_| error::timed_out())??;
                 }
                 next = parts.recv().await;
             }
@@ -60,7 +60,7 @@ impl Handler {
     /// must also succeed on a full disk.
     pub(super) async fn defragment(&self, (): ()) -> Result<HeaderResponse, Status> {
         let (_, revision) = self.own_status().await?;
-        self.server.store.inbox.inspect(|server| server.start_snapshot()).await.map_err(LocalError::Server)?;
+        self.server().store.inbox.inspect(|server| server.start_snapshot()).await.map_err(LocalError::Server)?;
         Ok(HeaderResponse { header: self.header(revision) })
     }
 
@@ -85,8 +85,8 @@ impl Handler {
             return Err(error::unimplemented("raising alarms: they begin and end with their causes"));
         }
         // The state cannot be read during the alarm CORRUPT.
-        let revision = self.server.store.status(Consistency::Local).await.map_or(0, |store| store.revision);
-        let status = self.server.store.inbox.status().borrow();
+        let revision = self.server().store.status(Consistency::Local).await.map_or(0, |store| store.revision);
+        let status = self.server().store.inbox.status().borrow();
         let status = status.as_ref().ok_or(LocalError::Server(Error::NotApplied(Rejection::Recovering)))?;
 
         let is_get = request.action == AlarmAction::Get as i32;
@@ -121,7 +121,7 @@ impl Handler {
             }
 
             // The status is checked once per election timeout, until the client cancels the call.
-            let interval = self.server.store.inbox.options().election_timeout;
+            let interval = self.server().store.inbox.options().election_timeout;
             if let Ok(cancelled) = timeout(interval, output.cancelled()).await {
                 return Err(cancelled);
             }
@@ -131,7 +131,7 @@ impl Handler {
     /// Returns the health status. Clients leave a server that is not serving, so it still counts as serving during an
     /// ordinary election.
     fn serving_status(&self, request: &HealthCheckRequest) -> i64 {
-        match self.server.store.inbox.check_available() {
+        match self.server().store.inbox.check_available() {
             // As in etcd, only the whole server has a status. Its name is empty.
             _ if !request.service.is_empty() => SERVICE_UNKNOWN,
             Ok(()) => SERVING,

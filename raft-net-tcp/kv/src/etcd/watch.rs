@@ -92,7 +92,7 @@ impl Handler {
     /// Serves one stream, until the client cancels it, or has ended its requests and has no watch left.
     pub(super) async fn watch(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
         input.read_ahead();
-        self.server.cluster.caught_up().await?;
+        self.server().cluster.caught_up().await?;
         output.begin_stream()?;
 
         let mut stream = WatchStream::new(self, output);
@@ -359,7 +359,7 @@ impl<'a> WatchStream<'a> {
 
     /// Returns the current revision of the store on this server.
     async fn revision(&self) -> Result<u64, Status> {
-        Ok(self.handler.server.store.status(Consistency::Local).await?.revision)
+        Ok(self.handler.server().store.status(Consistency::Local).await?.revision)
     }
 
     /// Queues a response with `revision` in its header, and flushes the queue if it has become large.
@@ -390,7 +390,7 @@ impl Watch {
     /// one response. The result ends inside a revision only if that needs too much memory.
     async fn read_revisions(&mut self, last: u64, handler: &Handler) -> Result<EventPage, LocalError> {
         // One revision may hold the memory of a few fragments, and at most a quarter of the budget of all clients.
-        let bytes_max = self.fragment_bytes.saturating_mul(4).min(handler.server.limits.client_buffers_bytes_max / 4);
+        let bytes_max = self.fragment_bytes.saturating_mul(4).min(handler.server().limits.client_buffers_bytes_max / 4);
         let mut events = Vec::new();
         let mut bytes = 0;
         loop {

@@ -12,8 +12,7 @@ use metrics::gauge;
 use raft_kv::KvMachine;
 use raft_kv::store::{EventPage, StoreError};
 use raft_kv::watch::{Dispatcher, EventFilter, EventQuery, WatchId};
-use tokio::sync::Notify;
-use tokio::task::JoinSet;
+use tokio::sync::{Notify, oneshot};
 
 use crate::local::{Consistency, LocalStore, lock};
 
@@ -30,7 +29,7 @@ pub(super) struct Subscription {
 #[derive(Debug)]
 pub(crate) struct DispatchTask {
     watches: Arc<Mutex<Watches>>,
-    _abort_on_drop: JoinSet<()>,
+    _abort_on_drop: oneshot::Receiver<()>,
 }
 
 /// The state that the task shares with the subscriptions.
@@ -59,8 +58,9 @@ impl LocalStore {
             return task;
         }
         let watches = Arc::default();
-        let mut spawned = JoinSet::new();
-        spawned.spawn(self.for_client().run_dispatcher(Arc::clone(&watches)));
+        let dispatcher = self.for_client().run_dispatcher(Arc::clone(&watches));
+        // The task may outlast this connection, so it runs on the first thread, like the other tasks of the server.
+        let spawned = self.inbox.host().run_on(0, || dispatcher);
         let task = Arc::new(DispatchTask { watches, _abort_on_drop: spawned });
         *running = Arc::downgrade(&task);
         task

@@ -7,21 +7,21 @@
 //!
 //! The copy may be old, so it never denies a write itself. If it lacks the caller, the current users decide.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
 use raft_core::machine::Position;
 use raft_kv::KvMachine;
 use raft_kv::users::{Caller, Right, Users};
 
-use super::{Consistency, LocalError, LocalStore, lock};
+use super::{Consistency, LocalError, LocalStore};
 
 /// Selects the writes whose caller must be checked before they enter the log.
 #[derive(Debug, Default)]
 pub(super) struct UnauthenticatedFilter {
     /// The copy of the users. It is unset until the first denial, so that writes take no lock before that. It holds
     /// `None` if the next write must renew the copy.
-    users: OnceLock<Mutex<Option<Arc<Users>>>>,
+    users: OnceLock<RwLock<Option<Arc<Users>>>>,
 }
 
 impl UnauthenticatedFilter {
@@ -29,7 +29,7 @@ impl UnauthenticatedFilter {
     pub(super) fn admits(&self, caller: &Caller<'_>) -> bool {
         let Some(copy) = self.users.get() else { return true };
         let is_user = |users: &Users| users.authorize(caller, Right::User).is_ok();
-        lock(copy).as_deref().is_some_and(is_user)
+        copy.read().unwrap_or_else(PoisonError::into_inner).as_deref().is_some_and(is_user)
     }
 
     /// Switches the filter on, after the state machine has denied a write. Discards the copy, which may be out of date.
@@ -38,7 +38,7 @@ impl UnauthenticatedFilter {
     }
 
     fn set(&self, users: Option<Arc<Users>>) {
-        *lock(self.users.get_or_init(Mutex::default)) = users;
+        *self.users.get_or_init(RwLock::default).write().unwrap_or_else(PoisonError::into_inner) = users;
     }
 }
 

@@ -14,7 +14,7 @@
 use std::cell::Cell;
 use std::future::{Future as _, poll_fn};
 use std::pin::{Pin, pin};
-use std::rc::Rc;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Instant;
 
@@ -48,7 +48,7 @@ mod transactions;
 
 /// The state of one connection.
 pub(super) struct RedisConnection {
-    server: Rc<RedisServer>,
+    server: Arc<RedisServer>,
     /// The store for the user of this connection. A login replaces it, and the `SCAN` cursors too.
     store: LocalStore,
     cursors: ScanCursors,
@@ -82,7 +82,7 @@ pub(super) struct RedisConnection {
 pub(super) struct ConnectionClosed;
 
 impl RedisConnection {
-    pub(super) fn new(server: Rc<RedisServer>, socket: AcceptedSocket, id: u64) -> Self {
+    pub(super) fn new(server: Arc<RedisServer>, socket: AcceptedSocket, id: u64) -> Self {
         let limits = server.limits;
         let store = server.store.for_socket(&socket, None).with_client_address(format!("{} (Redis)", socket.address()));
         Self {

@@ -5,11 +5,12 @@
 //! that drops its oldest cursors. All connections of the port share it, because a client may continue a scan on another
 //! connection.
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::rc::Rc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+
+use crate::local::lock;
 
 /// One user's view of the table. A cursor is valid only for the user who got it: another one could learn about its key
 /// from the page that follows it.
@@ -17,8 +18,8 @@ use bytes::Bytes;
 /// A cursor becomes invalid when the server restarts, or after [`CURSORS_MAX`] newer ones of any user.
 #[derive(Debug)]
 pub(super) struct ScanCursors {
-    table: Rc<RefCell<CursorTable>>,
-    user: Option<Rc<str>>,
+    table: Arc<Mutex<CursorTable>>,
+    user: Option<Arc<str>>,
 }
 
 #[derive(Debug, Default)]
@@ -26,7 +27,7 @@ struct CursorTable {
     /// The cursor of the first item of `keys`. The others follow consecutively.
     first: u64,
     /// The key of each cursor with its user, the oldest first.
-    keys: VecDeque<(Bytes, Option<Rc<str>>)>,
+    keys: VecDeque<(Bytes, Option<Arc<str>>)>,
     /// The total length of these keys.
     bytes: usize,
     after_random_key: Option<Bytes>,
@@ -38,17 +39,17 @@ impl ScanCursors {
     pub(super) fn new(run: u32) -> Self {
         // Numbers stay below 10^14, because Lua writes only 14 digits. 0 is reserved for the start of a scan.
         let first = (u64::from(run) << 14).saturating_add(1);
-        Self { table: Rc::new(CursorTable { first, ..CursorTable::default() }.into()), user: None }
+        Self { table: Arc::new(CursorTable { first, ..CursorTable::default() }.into()), user: None }
     }
 
     /// Returns another user's view of the same table.
     pub(super) fn of_user(&self, user: Option<&str>) -> Self {
-        Self { table: self.table.clone(), user: user.map(Rc::from) }
+        Self { table: self.table.clone(), user: user.map(Arc::from) }
     }
 
     /// Stores the last key of a page, and returns the cursor for it. Drops the oldest cursors if the table is full.
     pub(super) fn insert(&self, canonical: Bytes) -> u64 {
-        let CursorTable { first, keys, bytes, .. } = &mut *self.table.borrow_mut();
+        let CursorTable { first, keys, bytes, .. } = &mut *lock(&self.table);
         *bytes = bytes.saturating_add(canonical.len());
         keys.push_back((canonical, self.user.clone()));
         while keys.len() > CURSORS_MAX || *bytes > BYTES_MAX {
@@ -61,7 +62,7 @@ impl ScanCursors {
 
     /// Returns the key of a cursor, or `None` if the cursor is unknown, has expired, or belongs to another user.
     pub(super) fn get(&self, cursor: u64) -> Option<Bytes> {
-        let table = self.table.borrow();
+        let table = lock(&self.table);
         let index = usize::try_from(cursor.checked_sub(table.first)?).ok()?;
         let (key, user) = table.keys.get(index)?;
         if *user == self.user { Some(key.clone()) } else { None }
@@ -70,11 +71,11 @@ impl ScanCursors {
     /// Returns the key at which the next `RANDOMKEY` begins. All users share it, because that command needs the
     /// permission for all keys.
     pub(super) fn after_random_key(&self) -> Option<Bytes> {
-        self.table.borrow().after_random_key.clone()
+        lock(&self.table).after_random_key.clone()
     }
 
     pub(super) fn set_after_random_key(&self, canonical: Option<Bytes>) {
-        self.table.borrow_mut().after_random_key = canonical;
+        lock(&self.table).after_random_key = canonical;
     }
 }
 

@@ -250,7 +250,7 @@ impl TimeLimits {
         };
         let has_timed_out = self.now.saturating_duration_since(since) >= timeout;
         let lacks_leader = caller.needs_leader && !self.has_leader;
-        let is_refused = caller.is_remote && self.refusal.is_some();
+        let is_refused = caller.is_remote() && self.refusal.is_some();
         // A closed channel means that the caller has dropped its future.
         has_timed_out || lacks_leader || is_refused || caller.sender.is_closed()
     }
@@ -258,7 +258,7 @@ impl TimeLimits {
     /// Rejects an overdue request. The request must have had no effect, because the caller may then repeat it.
     fn expire<T>(self, caller: Waiting<T>) {
         let rejection = match self.refusal {
-            Some(refusal) if caller.is_remote => Rejection::Refused(refusal),
+            Some(refusal) if caller.is_remote() => Rejection::Refused(refusal),
             _ => Rejection::Timeout,
         };
         caller.finish(Err(rejection.into()));

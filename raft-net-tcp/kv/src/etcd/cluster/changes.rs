@@ -37,7 +37,7 @@ impl Handler {
 
         // The learner must have caught up. Otherwise the leader would wait for it, and promote it long after this call
         // has failed.
-        let mut client = Client::new(address.iter().map(|address| (id, address)), self.server.cluster.peers.clone());
+        let mut client = Client::new(address.iter().map(|address| (id, address)), self.server().cluster.peers.clone());
         let is_ready = client.status(id).await.is_ok_and(|status| status.readiness == Readiness::Ready);
         if !is_ready {
             return Err(precondition("can only promote a learner member which is in sync with leader"));
@@ -74,7 +74,7 @@ impl Handler {
     /// so the role root takes its place. While users are off, every client would pass the check for that role.
     async fn check_operator(&self) -> Result<(), Status> {
         let has_users = self.store.read(Consistency::Local, |store| store.users().is_enabled());
-        if self.server.cluster.peers.tls.is_none() || has_users.await.map_err(LocalError::Server)? {
+        if self.server().cluster.peers.tls.is_none() || has_users.await.map_err(LocalError::Server)? {
             return Ok(());
         }
         Err(Status::permission_denied(
@@ -94,7 +94,7 @@ impl Handler {
         // The guard has checked the role when the headers arrived. But the client may have held its request back until
         // after a revocation.
         self.store.authorize(Right::Root, Consistency::Linearizable).await?;
-        let refusal = match self.server.cluster.inbox.change(request, CHANGE_TIME_MAX).await {
+        let refusal = match self.server().cluster.inbox.change(request, CHANGE_TIME_MAX).await {
             Err(Error::NotApplied(Rejection::Refused(refusal))) => refusal,
             result => return Ok(result.map_err(LocalError::Server)?),
         };

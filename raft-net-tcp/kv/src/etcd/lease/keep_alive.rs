@@ -29,7 +29,7 @@ impl Handler {
     pub(in crate::etcd) async fn keep_alive(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
         output.begin_stream()?;
         input.read_ahead();
-        let mut stop = self.server.store.inbox.stop_guard();
+        let mut stop = self.server().store.inbox.stop_guard();
         let mut renewals = FuturesOrdered::new();
         let mut accepts_requests = true;
         let mut result = Ok(());
@@ -86,7 +86,7 @@ impl Handler {
             Renewal::Renewed(response) => Ok(response),
             // etcd reports this with the TTL 0, because an error would end the stream of the other leases.
             Renewal::NotFound { id } => {
-                let revision = self.server.store.status(Consistency::Local).await?.revision;
+                let revision = self.server().store.status(Consistency::Local).await?.revision;
                 Ok(LeaseResponse { header: self.header(revision), id, ttl: 0 })
             }
         }
