@@ -46,7 +46,7 @@ def charted(results):
 
 
 def caption(results):
-    count = max(len(results.rows[row][unit]["ours"]) for row, unit in results.cells())
+    count = max(len(runs) for row, unit in results.cells() for runs in results.rows[row][unit].values())
     model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     machine = f"{counted(len(os.sched_getaffinity(0)), 'core')} ({model[1] if model else os.uname().machine})"
     return f"Medians of {count} measurements on {machine}." if count > 1 else f"One measurement on {machine}."

@@ -112,14 +112,14 @@ class Servers(contextlib.ExitStack):
         return [process_seconds(process.pid) for process in self.running.values()]
 
     def thread_seconds(self, id):
-        """The processor time of one server, by the names of its threads. Threads that have ended count under the name None."""
+        """The processor time of one server, by the names of its threads. Threads that have ended count under the name "ended"."""
         pid = self.running[id].pid
         seconds = collections.Counter()
         for thread in Path(f"/proc/{pid}/task").iterdir():
             with contextlib.suppress(OSError):
                 nanoseconds = int((thread / "schedstat").read_text().split()[0])
                 seconds[(thread / "comm").read_text().strip()] += nanoseconds / 1e9
-        seconds[None] = process_seconds(pid) - sum(seconds.values())
+        seconds["ended"] = process_seconds(pid) - sum(seconds.values())
         return seconds
 
 

@@ -17,6 +17,10 @@ JOIN = "join, s"
 ENTRY_COST = "ns per entry"
 # The unit of a table whose rows name their own units.
 MEASURED = "measured"
+# Neither more nor less is better in this unit.
+LEADER_CORES = "cores of the leader"
+# A unit that begins with this word is not measured, and goes into a second table.
+CALCULATED = "calculated"
 
 
 class Results:
@@ -42,7 +46,7 @@ class Results:
         return max(factors.items(), key=lambda item: item[1], default=(None, 0))
 
     def loses(self, row, unit, system="ours"):
-        return self.best_peer(row, unit, system)[1] > 1
+        return unit != LEADER_CORES and self.best_peer(row, unit, system)[1] > 1
 
 
 def is_ours(system):

@@ -10,8 +10,10 @@ from .results import CPU, P99, RATE
 from .systems import find_program
 
 
-def store(system):
-    return OurStore(system) if system.build else Etcd(system)
+def store(system, servers=3):
+    cluster = OurStore(system, f"--servers={servers}", *system.server_options) if system.build else Etcd(system)
+    cluster.founders = range(1, servers + 1)
+    return cluster
 
 
 class Store(Servers):

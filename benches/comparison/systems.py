@@ -3,7 +3,7 @@
 import argparse
 import re
 import shutil
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from .processes import Failure, run
@@ -15,6 +15,8 @@ class System:
     options: argparse.Namespace
     # The directory with our programs. An installed peer has none.
     build: Path = None
+    # Further arguments of `raftkv server`.
+    server_options: tuple = field(default=(), kw_only=True)
 
     def program(self, name):
         return find_program(self.build, name)

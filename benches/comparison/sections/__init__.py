@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Callable
 
-from . import groups, grpc, handle, protocol, ranges, redis, sqlite
+from . import groups, grpc, handle, protocol, ranges, redis, sqlite, threads
 
 
 @dataclass
@@ -15,8 +15,12 @@ class Section:
     seconds: int
     runs: int = 3
     peers: Callable = lambda options: []
+    # Whether the peers also run with --builds.
+    has_peers_beside_builds: bool = False
+    # Returns the configurations in which one of our builds is measured.
+    variants: Callable = lambda system: [system]
     # Arguments of `cargo build`. Both packages are always selected, so that the sections share their dependencies.
-    targets: str = "--bin raftkv --example load"
+    targets: str = "--bin raftkv --example load --example light_load"
     packages: str = "-p raftkv -p raft-benches --features raftkv/etcd"
 
     @property
@@ -32,7 +36,8 @@ PAGE_SECTIONS = by_name(
     Section("protocol", protocol.measure, 25, runs=5, peers=protocol.peers, packages="--manifest-path benches/peers/Cargo.toml", targets=""),
     Section("handle", handle.measure, 55, targets="--example handle"),
     Section("etcd", grpc.beside_etcd, 120, peers=grpc.peers),
-    Section("threads", grpc.threads, 30),
+    Section("threads", threads.throughput, 140, runs=5, peers=grpc.peers, has_peers_beside_builds=True, variants=threads.variants),
+    Section("thread-costs", threads.costs, 25, runs=5),
     Section("watches", grpc.watches, 25, peers=grpc.peers),
     Section("lists", ranges.lists, 210, runs=1, peers=grpc.peers),
     Section("pages", ranges.pages, 60, runs=1, peers=grpc.peers),

@@ -9,8 +9,6 @@ from ..systems import installed
 SMALL_BYTES = 256
 # Like a typical object of Kubernetes.
 LARGE_BYTES = 2000
-# The work of one group that no second core can share, and the end of its thread's name.
-SERIAL_THREADS = {"client thread": "-clients", "event loop": "", "state machine": "-machine"}
 # The number of keys, the size of a value, and the number of clients.
 SIZES = [(10_000, 256, 256), (100_000, 256, 256), (1_000_000, 256, 256), (3_000_000, 256, 256), (100_000, 10_000, 64)]
 
@@ -35,24 +33,6 @@ def beside_etcd(system):
         enable_users(cluster, leader, "bench")
         for kind in ("put", "get"):
             yield f"{kind}s, 64 clients, users on", cluster.requests(kind, 64, seconds=2, user="bench", leader=cluster.port(leader))
-
-
-def threads(system):
-    """The processor time of each kind of thread on the leader, and the throughput at which the busiest one fills a core."""
-    seconds = system.scaled(2)
-    for row, kind, value_bytes in (("puts", "put", SMALL_BYTES), ("gets", "get", SMALL_BYTES), ("gets of 2 kB", "get", LARGE_BYTES)):
-        with OurStore(system) as cluster:
-            fill(cluster, value_bytes)
-            leader = cluster.leader()
-            before = cluster.thread_seconds(leader)
-            requests = cluster.requests(kind, 64, seconds, warm_up_seconds=0)[RATE] * seconds
-            after = cluster.thread_seconds(leader)
-        cpu_us = {name: (after[name] - before[name]) * 1e6 / requests for name in after}
-        named = {thread: cpu_us.get(f"raft-{leader}{suffix}", 0) for thread, suffix in SERIAL_THREADS.items()}
-        figures = {f"{thread}, µs": value for thread, value in named.items()}
-        figures["other threads, µs"] = sum(cpu_us.values()) - sum(named.values())
-        figures["limit, per second"] = round(1e6 / max(named.values()), -3)
-        yield f"{row}, 64 clients", figures
 
 
 def fill(cluster, value_bytes):
