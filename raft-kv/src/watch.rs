@@ -19,6 +19,7 @@
 //! with the dispatcher, so a watch of quiet keys never falls behind.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::command::{EventDetail, EventPage, KeyEvent, KeyRange, StoreError};
 
@@ -38,7 +39,7 @@ pub struct Dispatcher {
     position: EventPosition,
     /// A cache of the page that was read last. The watches of the same keys usually read the same page, one after the
     /// other.
-    last_page: Option<(EventQuery, EventPage)>,
+    last_page: Option<Arc<(EventQuery, EventPage)>>,
     last_id: u64,
 }
 
@@ -85,6 +86,15 @@ pub struct EventFilter {
     pub omits_puts: bool,
     /// Whether it omits their deletions.
     pub omits_deletes: bool,
+}
+
+/// A read of one watch, from [`Dispatcher::begin_read`].
+#[derive(Debug)]
+pub struct WatchRead {
+    id: WatchId,
+    unread: EventQuery,
+    filter: EventFilter,
+    last_page: Option<Arc<(EventQuery, EventPage)>>,
 }
 
 /// The state of one watch.
@@ -159,34 +169,30 @@ impl Dispatcher {
     /// # Errors
     /// The history no longer has the position of the watch.
     pub fn read(&mut self, id: WatchId, source: &impl EventSource, last: u64) -> Result<Option<EventPage>, StoreError> {
+        let Some(mut read) = self.begin_read(id) else { return Ok(None) };
+        let page = read.page(source, last)?;
+        self.end_read(read, &page);
+        Ok(Some(page))
+    }
+
+    /// The first of the three steps of [`read`](Self::read). The costly second one, [`WatchRead::page`], needs no
+    /// dispatcher, so threads that share one need not lock it meanwhile. The store must not change until the third,
+    /// [`end_read`](Self::end_read).
+    pub fn begin_read(&mut self, id: WatchId) -> Option<WatchRead> {
         self.activate(id, self.position.revision);
-        let Some(watch) = self.watches.get_mut(&id) else { return Ok(None) };
+        let Watch { unread, filter, .. } = self.watches.get(&id)?;
+        Some(WatchRead { id, unread: unread.clone(), filter: *filter, last_page: self.last_page.clone() })
+    }
 
-        // The cached page is valid only for the same query at the same revision of the store.
-        let mut page = match &self.last_page {
-            Some((query, page)) if *query == watch.unread && page.revision == source.revision() => page.clone(),
-            _ => {
-                let page = source.events(&watch.unread)?;
-                let (_, cached) = self.last_page.insert((watch.unread.clone(), page));
-                cached.clone()
-            }
-        };
-
-        // The events after `last` are left for the next read. The position must not move backwards, which it would if
-        // the watch is in the middle of that revision.
-        if let Some(later) = page.events.iter().find(|event| event.revision > last) {
-            let next = watch.unread.from.max(later.revision.into());
-            page.next = next.revision;
-            page.skip = next.skip;
-        }
-        page.events.retain(|event| event.revision <= last && watch.filter.admits(event));
-
-        watch.unread.from = EventPosition::after(&page);
+    /// Moves a watch past the page that it has read.
+    pub fn end_read(&mut self, read: WatchRead, page: &EventPage) {
+        self.last_page = read.last_page;
+        let Some(watch) = self.watches.get_mut(&read.id) else { return };
+        watch.unread.from = EventPosition::after(page);
         let is_up_to_date = page.next > page.revision;
         if is_up_to_date {
-            self.make_idle(id, page.revision);
+            self.make_idle(read.id, page.revision);
         }
-        Ok(Some(page))
     }
 
     /// Makes a watch active, if it is idle. It continues at `revision`, before which it must have no unread event.
@@ -221,6 +227,34 @@ impl Dispatcher {
             index.find(&event.key.canonical, &mut found);
         }
         found
+    }
+}
+
+impl WatchRead {
+    /// Returns the page that [`Dispatcher::read`] describes.
+    ///
+    /// # Errors
+    /// The history no longer has the position of the watch.
+    pub fn page(&mut self, source: &impl EventSource, last: u64) -> Result<EventPage, StoreError> {
+        // The cached page is valid only for the same query at the same revision of the store.
+        let mut page = match self.last_page.as_deref() {
+            Some((query, page)) if *query == self.unread && page.revision == source.revision() => page.clone(),
+            _ => {
+                let page = source.events(&self.unread)?;
+                self.last_page = Some(Arc::new((self.unread.clone(), page.clone())));
+                page
+            }
+        };
+
+        // The events after `last` are left for the next read. The position must not move backwards, which it would if
+        // the watch is in the middle of that revision.
+        if let Some(later) = page.events.iter().find(|event| event.revision > last) {
+            let next = self.unread.from.max(later.revision.into());
+            page.next = next.revision;
+            page.skip = next.skip;
+        }
+        page.events.retain(|event| event.revision <= last && self.filter.admits(event));
+        Ok(page)
     }
 }
 

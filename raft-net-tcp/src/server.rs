@@ -3,7 +3,7 @@
 //! A *host* runs the Raft groups of one server, and all of them share one port. This file opens that port, decides
 //! after each handshake who serves the connection, and implements the transport that the host's event loop calls.
 //!
-//! The client threads accept all connections and run their handshakes, so that clients do not delay heartbeats. The
+//! The client threads run the handshakes of all connections, so that clients do not delay heartbeats. The
 //! connections of servers then move to the thread of the event loop, which also dials:
 //!
 //! ```text

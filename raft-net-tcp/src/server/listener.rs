@@ -77,6 +77,7 @@ impl Listener {
         let log_limit = Rc::new(LogLimit::new("refused connections"));
         let this_port = ThreadCounts::new(host.client_threads());
         let mut handshakes = AnonymousConnections::new(handshakes_max);
+        let mut accepted_in_burst = 0;
         loop {
             let (socket, from) = match listener.accept().await {
                 Ok(accepted) => accepted,
@@ -102,7 +103,7 @@ impl Listener {
             // The end of this task drops `identified`, which cancels the handshake.
             let log_limit = log_limit.clone();
             let task = spawn_local(async move {
-                // The channel fails only while this server stops.
+                // The channel fails while this server stops, or after a panic, which has logged itself.
                 let identified = timeout(handshake_deadline, async { identified.await.unwrap_or(Ok(())) });
                 match identified.await.unwrap_or(Err(HandshakeError::Deadline)) {
                     Ok(()) => {}
@@ -113,11 +114,16 @@ impl Listener {
                 }
             });
 
-            // In a burst, let the handshakes of all threads run before further connections displace them. That also
-            // closes the sockets of those that were displaced.
+            // In a burst, let the handshakes run before further connections displace them.
             let is_crowded = handshakes.insert(from.ip(), task.abort_handle());
             if is_crowded {
-                join_all((0..host.client_threads()).map(|thread| host.run_on(thread, yield_now))).await;
+                accepted_in_burst += 1;
+                yield_now().await;
+            }
+            // The other threads may be slower. They must also run their handshakes, and close the displaced sockets.
+            if accepted_in_burst > handshakes_max / BURST_PARTS {
+                accepted_in_burst = 0;
+                join_all((1..host.client_threads()).map(|thread| host.run_on(thread, yield_now))).await;
             }
         }
     }
@@ -141,6 +147,10 @@ pub(super) async fn discard(mut socket: impl AsyncRead + Unpin) {
 /// The silence before a TCP keepalive probe, and between probes, as in etcd. The default of two hours is longer than
 /// routers keep a quiet connection (fault N16).
 const KEEPALIVE: Duration = Duration::from_secs(30);
+
+/// A crowded port waits for the other threads each time it has accepted one of this many parts of its budget. So open
+/// sockets exceed the budget by only a few per cent, and a busy thread does not delay each new connection.
+const BURST_PARTS: usize = 32;
 
 /// The pause after a failed `accept`: long enough to save the CPU, and short compared to the deadline of a handshake.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

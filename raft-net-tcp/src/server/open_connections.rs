@@ -202,7 +202,7 @@ impl Usage {
     }
 }
 
-/// Only this number of connections is compared for a new one, so that many handshakes do not block the event loop
+/// Only this number of connections is compared for a new one, so that many handshakes do not block the other clients
 /// (fault P4). With the default limits, these are all connections of a further port.
 const SAMPLE_MAX: usize = 512;
 

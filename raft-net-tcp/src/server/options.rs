@@ -239,7 +239,8 @@ pub(super) fn open_files_max() -> usize {
 /// message.
 const ENTRY_BYTES_MAX: usize = PEER_FRAME_BYTES_MAX - (2 << 20);
 
-/// The file descriptors that are left for the log, and for the connections of servers and operators.
+/// The file descriptors that are left for the log, for the connections of servers and operators, and for the runtimes
+/// of the threads, which need four each.
 const OTHER_FILES_MAX: usize = 192;
 
 /// A further port allows this multiple of `handshakes_max`, because the clients of other protocols often reconnect all

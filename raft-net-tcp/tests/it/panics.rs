@@ -16,7 +16,7 @@ use crate::disk::Disk;
 use crate::fake_server::hello;
 
 #[derive(Clone)]
-pub struct Faulty;
+pub(crate) struct Faulty;
 
 /// A blocked query meets its test here, at its beginning and at its end.
 static BLOCKED: Barrier = Barrier::new(2);

@@ -141,9 +141,9 @@ async fn serve<T: HostTransport + 'static, S>(
 
     // Asks the connections to end, and lets them send their last responses. Then waits a limited time for those that
     // hold a `StopGuard`.
-    host.draining.send_replace(true);
+    host.stop_guards.request_stop();
     sleep(LINGER).await;
-    drop(timeout(host.options.election_timeout, host.draining.closed()).await);
+    drop(timeout(host.options.election_timeout, host.stop_guards.all_dropped()).await);
     reason
 }
 

@@ -11,12 +11,13 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use raft_core::host::{Groups, OpenMode, Route, share};
 use raft_core::{GroupId, Message, NodeId};
-use tokio::sync::{Notify, SetOnce, oneshot, watch};
+use tokio::sync::{Notify, SetOnce, oneshot};
 use tokio::task::spawn_local;
 
 use crate::error::ServerError;
 use crate::inbox::client_thread::{ClientThread, ClientThreads};
 use crate::inbox::loop_context::StartGroup;
+use crate::inbox::stop_guard::StopGuards;
 use crate::inbox::{Inbox, MESSAGES_MAX, ServerState, Shared};
 use crate::options::RaftOptions;
 use crate::threads::lock;
@@ -44,8 +45,8 @@ pub(crate) struct HostShared {
     pub(crate) pools: Pools,
     /// Held while a new group claims its database, so that two groups cannot both find it empty.
     pub(crate) database_claim: Mutex<()>,
-    /// Whether the clients are asked to leave. Each receiver is a [`StopGuard`](crate::StopGuard).
-    pub(crate) draining: watch::Sender<bool>,
+    /// Asks the clients to leave, and shows when they have left.
+    pub(crate) stop_guards: StopGuards,
     /// The threads that serve the remote clients.
     pub(super) client_threads: ClientThreads,
     /// The reason for which the host has stopped. Set once the storage and the transport are closed.
@@ -160,6 +161,7 @@ impl HostShared {
         let (client_threads, unstarted) = ClientThreads::new(options.client_thread_count());
         let host = Self {
             pools: Pools::new(options.id, &options.executor),
+            stop_guards: StopGuards::new(options.client_thread_count()),
             options,
             kind,
             address: OnceLock::new(),
@@ -169,7 +171,6 @@ impl HostShared {
             work: Mutex::default(),
             woken: Notify::new(),
             database_claim: Mutex::default(),
-            draining: watch::Sender::new(false),
             client_threads,
             end: SetOnce::new(),
         };

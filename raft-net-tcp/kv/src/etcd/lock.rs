@@ -232,12 +232,13 @@ impl Drop for Candidacy {
             conditions.push(Condition::new(&older.key.canonical, Comparison::Equal, created));
         }
         let operations = Operation::branch(conditions, vec![Operation::Delete { key }], Vec::new());
-        let store = self.store.clone();
+        // This submits the delete now, so that a retry of the call does not overtake it.
+        let delete = self.store.write_for(rand::random(), operations.iter().collect());
         // The call may have ended because the server stops. The guard delays that for the delete.
-        let stop = store.inbox.stop_guard();
+        let stop = self.store.inbox.stop_guard();
         // If this fails, the key remains until its lease ends.
         self.store.inbox.spawn(move || async move {
-            drop(store.write(operations.iter().collect()).await);
+            drop(delete.await);
             drop(stop);
         });
     }

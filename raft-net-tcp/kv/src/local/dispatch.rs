@@ -94,13 +94,17 @@ impl Subscription {
 
     /// Returns the next page of this watch, without events after the revision `last`. See [`Dispatcher::read`].
     pub(super) fn read(&self, store: &KvMachine, last: u64) -> Result<Option<EventPage>, StoreError> {
-        let page = lock(&self.task.watches).dispatcher.read(self.id, store, last)?;
-        let has_more = page.as_ref().is_some_and(|page| page.next <= page.revision);
+        // The lock is free while the page is built. Otherwise this read would block the other client threads.
+        let Some(mut read) = lock(&self.task.watches).dispatcher.begin_read(self.id) else { return Ok(None) };
+        let page = read.page(store, last)?;
+        lock(&self.task.watches).dispatcher.end_read(read, &page);
+
+        let has_more = page.next <= page.revision;
         if has_more {
             // This read may have made an idle watch active, so the task will not wake it.
             self.wakeup.notify_one();
         }
-        Ok(page)
+        Ok(Some(page))
     }
 }
 
