@@ -1,5 +1,6 @@
 //! Random scripts: lost, duplicated and reordered messages, cut links, slow disks, crashes, log compaction and
-//! snapshots. Each cluster checks the safety properties after every step.
+//! snapshots. Each cluster checks the safety properties after every step. Its disks have incarnations, as those of real
+//! servers do.
 //!
 //! A failing script is minimized and printed. Paste it into a file in `tests/scripts` to keep it as a test.
 
@@ -9,6 +10,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{TestError, TestRunner};
 
 use crate::script::interpreter::Interpreter;
+use crate::support::cluster::assert_disks_are_recorded;
 use crate::support::fewer_cases;
 
 /// A random script. It ends with a check that the cluster recovers.
@@ -16,7 +18,9 @@ struct RandomScript(String);
 
 impl RandomScript {
     fn run(&self) {
-        Interpreter::new(false).execute_all(&self.0);
+        let mut interpreter = Interpreter::new(false);
+        interpreter.execute_all(&self.0);
+        assert_disks_are_recorded(&interpreter.cluster);
     }
 }
 
@@ -37,9 +41,16 @@ fn script(
     })
 }
 
-/// The first commands: a new cluster whose node 1 is the leader.
+/// The first commands: empty nodes, which must not campaign before their discovery. It lasts up to two election
+/// timeouts.
+fn empty_nodes(nodes: u32, voters: u32, seed: u64, limits: &str) -> String {
+    let setup = format!("nodes {nodes} voters {voters}\nseed {seed}\nincarnations\nlimits discovery=30 {limits}");
+    setup + "\ncampaign 1\nexpect undelivered 0"
+}
+
+/// Like [`empty_nodes`]. The nodes then greet each other, and elect node 1.
 fn start(nodes: u32, voters: u32, seed: u64, limits: &str) -> String {
-    format!("nodes {nodes} voters {voters}\nseed {seed}\nlimits {limits}\nelect 1")
+    empty_nodes(nodes, voters, seed, limits) + "\nrun 1\nelect 1"
 }
 
 const LIMITS: &str = "chunk=8 tail=1";
@@ -85,7 +96,10 @@ fn event_or_change(nodes: u32) -> impl Strategy<Value = String> {
 }
 
 fn three_nodes() -> impl Strategy<Value = RandomScript> {
-    script(any::<u64>().prop_map(|seed| format!("nodes 3\nseed {seed}\nlimits {LIMITS}")), event(3))
+    // The discovery uses up many events, so half of the scripts begin after it.
+    let start =
+        (any::<u64>(), 0..=1).prop_map(|(seed, ticks)| format!("{}\nrun {ticks}", empty_nodes(3, 3, seed, LIMITS)));
+    script(start, event(3))
 }
 
 fn an_established_leader() -> impl Strategy<Value = RandomScript> {
@@ -180,6 +194,6 @@ fn a_failing_script_is_minimized_and_printed() {
         Ok(())
     });
     let Err(TestError::Fail(_, shortest)) = result else { panic!("no script transfers leadership: {result:?}") };
-    let expected = "nodes 6 voters 3\nseed 0\nlimits chunk=8 tail=1\nelect 1\nsync off\nresign 1\nexpect recovery\n";
+    let expected = start(6, 3, 0, LIMITS) + "\nsync off\nresign 1\nexpect recovery\n";
     assert_eq!(format!("{shortest:?}"), format!("a script:\n\n{expected}"));
 }

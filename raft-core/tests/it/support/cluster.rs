@@ -67,6 +67,17 @@ pub fn configurations(cluster: &Cluster, id: u32) -> Vec<Configuration> {
     cluster.node(id).storage().configurations().unwrap().into_iter().map(|(_, configuration)| configuration).collect()
 }
 
+/// Asserts that all members have the leader's lineage, and that the leader has recorded their disks.
+pub fn assert_disks_are_recorded(cluster: &Cluster) {
+    let leader = cluster.node(newest_leader(cluster).expect("there is no leader"));
+    assert!(leader.lineage().is_known(), "the leader has no lineage");
+    for id in leader.configuration().members() {
+        let member = cluster.node(id.0);
+        assert_eq!(member.lineage(), leader.lineage(), "the lineage of node {id}");
+        assert_eq!(leader.configuration().incarnation(id), member.storage().incarnation(), "the disk of node {id}");
+    }
+}
+
 /// Node 1 commits a command that is durable only on these nodes. Later writes stay pending too.
 pub fn commit_on(cluster: &mut Cluster, durable: [u32; 2]) {
     cluster.sync = false;
