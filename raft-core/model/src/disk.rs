@@ -81,10 +81,16 @@ impl ModelDisk {
     }
 }
 
-/// Prints everything that determines the future of the disk.
+/// Prints everything that determines the future of the disk, or that the properties use.
 impl fmt::Debug for ModelDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.storage.fmt(f)
+        (&self.storage, self.has_truncated, self.has_reverted_configuration).fmt(f)
+    }
+}
+
+impl ClusterStorage for ModelDisk {
+    fn sync(&mut self, writes: usize) {
+        self.persist(writes);
     }
 }
 
@@ -104,7 +110,12 @@ impl Storage for ModelDisk {
     }
 
     fn configurations(&self) -> Result<Vec<(LogIndex, Configuration)>, StorageError> {
-        if self.forgets_configurations { Ok(Vec::new()) } else { self.storage.configurations() }
+        let mut configurations = self.storage.configurations()?;
+        if self.forgets_configurations {
+            // Without any recorded disks, the server would not campaign.
+            configurations.truncate(1);
+        }
+        Ok(configurations)
     }
     fn write(&mut self, write: Write) -> Result<(), StorageError> {
         if let WriteOp::Truncate(from) = write.op {

@@ -1,32 +1,35 @@
 //! Short explorations for every test run, and long ones on demand:
 //! `.ci/long model`
 //!
-//! These figures for a membership change, on two busy cores, show the order of magnitude. Each test prints its current ones.
+//! These figures, from two busy cores, show the order of magnitude. Each test prints its current ones.
 //!
-//! | exploration | states | steps | depth | time |
+//! | exploration | [`Start`] | states | steps | time |
 //! |---|---|---|---|---|
-//! | `{1,2}` to `{2,3}`, one term (in every test run) | 11,243 | 41,789 | 33 | 0.7 s |
-//! | `{1}` to `{2}`, two terms, a crash (in every test run) | 3,425 | 7,514 | 29 | 0.3 s |
-//! | the same with late writes and a duplicated message | 337,199 | 1,315,434 | 49 | 15 s |
-//! | the same in three terms, without the duplicated message | 391,001 | 1,371,784 | 49 | 23 s |
-//! | `{1,2,3}` to `{1}`, one term | 42,068 | 150,337 | 29 | 3.7 s |
-//! | `{1,2}` to `{2,3}`, two terms | 1,212,926 | 5,615,988 | 44 | 110 s |
+//! | a new cluster of three, one term | `Empty` | 242,587 | 927,348 | 5 s |
+//! | a wiped disk, a command, one more election | `Established` | 667,077 | 2,472,263 | 8 s |
+//! | `{1}` to `{2}`, three terms, a crash, late writes | `Established` | 453,995 | 1,597,012 | 11 s |
+//! | `{1,2,3}` to `{1}`, one term | `Restarted` | 510,961 | 2,428,980 | 9 s |
+//! | `{1,2}` to `{2,3}`, two terms | `Established` | 328,908 | 1,502,295 | 10 s |
+//! | `{1,2}` to `{1,3}`, two terms | `Established` | 2,747,108 | 14,003,220 | 98 s |
 //!
-//! `{1,2,3}` to `{1}` in two terms with a crash has too many states. The search stops after a minute; it then has
-//! covered the 1,364,125 states that can be reached within about 15 steps.
+//! `{1,2,3}` to `{1}` in two terms with a crash has too many states. The search stops early; it then has covered the
+//! two million states that can be reached within about 15 steps.
 
 use std::num::NonZero;
 use std::time::{Duration, Instant};
 
-use crate::{Bounds, COMMIT_EVIDENCE, CONSECUTIVE_QUORUMS, ClusterModel, Defect, ELECTION_SAFETY, LEADER_COMPLETENESS};
+use crate::{
+    Bounds, COMMIT_EVIDENCE, CONSECUTIVE_QUORUMS, ClusterModel, Defect, ELECTION_SAFETY, LEADER_COMPLETENESS, Start,
+};
 use stateright::{Checker, HasDiscoveries, Model};
 
 const ONE_TERM: Bounds = Bounds {
-    max_term: 1,
+    terms: 1,
     campaigns: 1,
     proposals: 0,
     changes: 0,
     crashes: 0,
+    wipe: false,
     repeats: 0,
     ticks: 0,
     late_writes: false,
@@ -34,10 +37,15 @@ const ONE_TERM: Bounds = Bounds {
     leader_stickiness: true,
 };
 
-const TWO_TERMS: Bounds = Bounds { max_term: 2, campaigns: 2, ..ONE_TERM };
+const TWO_TERMS: Bounds = Bounds { terms: 2, campaigns: 2, ..ONE_TERM };
 
-const SAME: ClusterModel =
-    ClusterModel { bounds: ONE_TERM, initial_voters: &[1, 2, 3], target_voters: &[], defect: Defect::None };
+const SAME: ClusterModel = ClusterModel {
+    start: Start::Restarted,
+    bounds: ONE_TERM,
+    initial_voters: &[1, 2, 3],
+    target_voters: &[],
+    defect: Defect::None,
+};
 
 const REPLACE: ClusterModel = ClusterModel { bounds: CHANGE, initial_voters: &[1, 2], target_voters: &[2, 3], ..SAME };
 
@@ -47,21 +55,28 @@ const MOVE: ClusterModel = ClusterModel { initial_voters: &[1], target_voters: &
 /// A majority of `{1,2,3}` need not overlap with `{1}`.
 const SHRINK: ClusterModel = ClusterModel { initial_voters: &[1, 2, 3], target_voters: &[1], ..REPLACE };
 
+/// One command, one more election and one lost disk, in any order.
+const WIPE: ClusterModel = ClusterModel {
+    start: Start::Established,
+    bounds: Bounds { proposals: 1, wipe: true, leader_stickiness: false, ..ONE_TERM },
+    ..SAME
+};
+
 const CHANGE: Bounds = Bounds { changes: 1, ..ONE_TERM };
 
 const CHANGE_AND_LEADER: Bounds = Bounds { changes: 1, leader_stickiness: false, ..TWO_TERMS };
 
-/// Returns whether all states were explored within `limit`.
-fn explore(name: &str, cluster: ClusterModel, limit: Duration) -> bool {
+/// Returns whether all states were explored within `steps_max` steps. Unlike a time limit, this also bounds the memory.
+fn explore(name: &str, cluster: ClusterModel, steps_max: usize) -> bool {
     let started = Instant::now();
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
-    let checker = cluster.checker().threads(threads).timeout(limit);
+    let checker = cluster.checker().threads(threads).target_state_count(steps_max);
     let checker = checker.spawn_bfs().join();
     let seconds = started.elapsed();
     let states = checker.unique_state_count();
     let steps = checker.state_count();
     let depth = checker.max_depth();
-    let all = seconds < limit;
+    let all = steps < steps_max;
     println!(
         "{name}: {states} states, {steps} steps, {depth} deep, in {seconds:.1?}, {}",
         if all { "complete" } else { "stopped early" }
@@ -77,11 +92,37 @@ fn explore(name: &str, cluster: ClusterModel, limit: Duration) -> bool {
 }
 
 fn explore_all(name: &str, cluster: ClusterModel) {
-    assert!(explore(name, cluster, Duration::from_secs(900)), "{name}: the exploration took too long");
+    assert!(explore(name, cluster, 50_000_000), "{name}: there are too many states");
 }
 
 const fn same(bounds: Bounds) -> ClusterModel {
     ClusterModel { bounds, ..SAME }
+}
+
+/// Begins with a leader, whose term and election the bounds do not count.
+const fn established(bounds: Bounds, cluster: ClusterModel) -> ClusterModel {
+    ClusterModel { start: Start::Established, bounds, ..cluster }
+}
+
+#[test]
+fn two_servers_discover_each_other_and_create_a_cluster() {
+    let bounds = Bounds { crashes: 1, leader_stickiness: false, ..TWO_TERMS };
+    explore_all(
+        "a new cluster of two",
+        ClusterModel { start: Start::Discovering, bounds, initial_voters: &[1, 2], ..SAME },
+    );
+}
+
+#[test]
+#[ignore = "takes seconds in release mode"]
+fn three_servers_create_a_cluster() {
+    explore_all("a new cluster of three", ClusterModel { start: Start::Empty, ..SAME });
+}
+
+#[test]
+#[ignore = "takes seconds in release mode"]
+fn m10_a_wiped_disk() {
+    explore_all("a wiped disk", WIPE);
 }
 
 #[test]
@@ -111,13 +152,13 @@ fn a_duplicated_message() {
 
 #[test]
 fn a_membership_change_that_replaces_a_voter() {
-    explore_all("a membership change that replaces a voter", REPLACE);
+    explore_all("a membership change that replaces a voter", established(CHANGE, REPLACE));
 }
 
 #[test]
 fn a_membership_change_and_a_crash() {
     let bounds = Bounds { crashes: 1, ..CHANGE_AND_LEADER };
-    explore_all("a membership change and a crash", ClusterModel { bounds, ..MOVE });
+    explore_all("a membership change and a crash", ClusterModel { start: Start::Empty, bounds, ..MOVE });
 }
 
 #[test]
@@ -129,19 +170,22 @@ fn a_membership_change_from_three_voters_to_one() {
 #[test]
 #[ignore = "takes minutes in release mode"]
 fn a_membership_change_and_a_new_leader() {
-    let late = Bounds { crashes: 1, late_writes: true, ..CHANGE_AND_LEADER };
+    let two_terms = Bounds { leader_stickiness: false, ..CHANGE };
+    let late = Bounds { crashes: 1, late_writes: true, ..two_terms };
     let repeat = Bounds { repeats: 1, ..late };
-    let three_terms = Bounds { max_term: 3, campaigns: 3, ..late };
-    explore_all("{1} to {2}, a crash, late writes, a repeat", ClusterModel { bounds: repeat, ..MOVE });
-    explore_all("{1} to {2}, a crash, late writes, three terms", ClusterModel { bounds: three_terms, ..MOVE });
-    explore_all("{1,2} to {2,3}, two terms", ClusterModel { bounds: CHANGE_AND_LEADER, ..REPLACE });
+    let three_terms = Bounds { terms: 2, campaigns: 2, ..late };
+    explore_all("{1} to {2}, a crash, late writes, a repeat", established(repeat, MOVE));
+    explore_all("{1} to {2}, a crash, late writes, three terms", established(three_terms, MOVE));
+    explore_all("{1,2} to {2,3}, two terms", established(two_terms, REPLACE));
+    let leader_stays = ClusterModel { target_voters: &[1, 3], ..REPLACE };
+    explore_all("{1,2} to {1,3}, two terms", established(two_terms, leader_stays));
 }
 
 #[test]
-#[ignore = "takes a minute in release mode and stops early"]
+#[ignore = "takes seconds in release mode and stops early"]
 fn a_membership_change_from_three_voters_and_a_new_leader() {
     let bounds = Bounds { crashes: 1, ..CHANGE_AND_LEADER };
-    explore("{1,2,3} to {1}, two terms, a crash", ClusterModel { bounds, ..SHRINK }, Duration::from_secs(60));
+    explore("{1,2,3} to {1}, two terms, a crash", ClusterModel { bounds, ..SHRINK }, 6_000_000);
 }
 
 #[test]
@@ -155,10 +199,11 @@ fn two_terms() {
 }
 
 #[test]
-#[ignore = "takes five minutes in release mode and stops early"]
+#[ignore = "takes a minute in release mode and stops early"]
 fn everything_at_once() {
     let all = Bounds { campaigns: 3, proposals: 2, crashes: 1, repeats: 1, ticks: 1, late_writes: true, ..TWO_TERMS };
-    explore("everything at once", same(all), Duration::from_secs(300));
+    explore("everything at once", same(all), 15_000_000);
+    explore("everything at once, in a new cluster", ClusterModel { start: Start::Empty, ..same(all) }, 3_000_000);
 }
 
 fn finds(defect: Defect, property: &'static str, cluster: ClusterModel) {
@@ -196,6 +241,11 @@ fn a_write_that_is_reported_too_early_is_found() {
 #[test]
 fn a_membership_change_without_a_joint_step_is_found() {
     finds(Defect::SkipsJoint, CONSECUTIVE_QUORUMS, SHRINK);
+}
+
+#[test]
+fn m10_a_new_disk_that_counts_as_the_old_one_is_found() {
+    finds(Defect::ReusesIncarnation, LEADER_COMPLETENESS, WIPE);
 }
 
 #[test]

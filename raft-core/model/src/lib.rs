@@ -1,5 +1,6 @@
 //! Explores every possible behaviour of three servers within small bounds, with the model checker `stateright`. The
-//! checker runs the real [`Node`](raft_core::Node), not a model of the protocol.
+//! checker runs the real [`Node`](raft_core::Node), not a model of the protocol. All disks have incarnations, as those
+//! of real servers do.
 //!
 //! A state contains three nodes with their disks, the messages in transit, and the past that the properties need.
 //! From each state the checker tries every possible [`ModelStep`]. Messages are reordered because any of them may
@@ -7,11 +8,11 @@
 //!
 //! Four simplifications keep the number of states small without hiding errors:
 //!
-//! * [`Event::Campaign`] replaces election timeouts, so timers are not part of the state.
-//! * Servers with the same role in the membership change are interchangeable. The first one to campaign is always the
-//!   one with the lowest id.
+//! * `Event::Campaign` replaces election timeouts, so timers are not part of the state.
+//! * Servers with the same role at the [`Start`] and in the membership change are interchangeable. The first one to
+//!   campaign is always the one with the lowest id.
 //! * `TimeoutNow` counts as an election timeout. If none is left, the message is lost.
-//! * A response with a term that its receiver has durably left is removed.
+//! * A response with a term that its receiver has durably left is removed, unless it could cause a greeting.
 #![cfg(test)]
 #![allow(
     clippy::expect_used,
@@ -26,35 +27,30 @@ mod explore;
 mod membership;
 mod past;
 mod properties;
+mod start;
 mod state;
 mod steps;
 
-use std::sync::Arc;
-
-use bytes::Bytes;
-use raft_core::config::MembershipChange;
+use raft_core::Message;
 use raft_core::message::Body;
 use raft_core::status::RoleName;
-use raft_core::storage::Incarnation;
-use raft_core::{Configuration, Event, MemStorage, Message, NodeId};
 use stateright::{Model, Property};
 
-use crate::disk::ModelDisk;
-use crate::past::ClusterPast;
 pub use crate::properties::{
     COMMIT_EVIDENCE, CONSECUTIVE_QUORUMS, ELECTION_SAFETY, LEADER_COMPLETENESS, LOG_MATCHING, ONE_CHANGE, PROMISES,
     STATE_MACHINE_SAFETY,
 };
+pub use crate::start::Start;
 pub use crate::state::ClusterState;
-use crate::state::{ModelServer, start};
+use crate::steps::Input;
 
 const SERVERS: u32 = 3;
 
 /// Limits of the exploration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Bounds {
-    /// The highest term in which a server campaigns.
-    pub max_term: u64,
+    /// Terms in which servers campaign, after that of the [`Start`].
+    pub terms: u64,
     /// Election timeouts of all servers together.
     pub campaigns: u8,
     /// Commands for leaders.
@@ -63,6 +59,8 @@ pub struct Bounds {
     pub changes: u8,
     /// Crashes, each followed by a restart.
     pub crashes: u8,
+    /// Whether one server may lose its disk, and restart as an initial member with an empty one.
+    pub wipe: bool,
     /// Duplicated messages.
     pub repeats: u8,
     /// Ticks of leaders. The second one in a row without responses ends the leadership.
@@ -77,7 +75,7 @@ pub struct Bounds {
 }
 
 /// A deliberate error outside the node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Defect {
     /// No error.
     None,
@@ -85,7 +83,7 @@ pub enum Defect {
     ReportsEarly,
     /// A server loses its vote, but not its term, when it restarts.
     ForgetsVote,
-    /// A server loses the configurations of its log when it restarts.
+    /// A server loses all but the first configuration of its log when it restarts.
     ForgetsConfigurations,
     /// Followers receive a joint configuration as the final one.
     SkipsJoint,
@@ -93,11 +91,15 @@ pub enum Defect {
     GrantsRefusedVotes,
     /// Acknowledgements arrive with an index that is too high by one.
     AcceptsOneMore,
+    /// A new disk has the incarnation of the lost one, so it counts as that disk.
+    ReusesIncarnation,
 }
 
 /// Three servers with the bounds of the exploration.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 pub struct ClusterModel {
+    /// The first state.
+    pub start: Start,
     /// The limits.
     pub bounds: Bounds,
     /// The initial voters.
@@ -125,6 +127,8 @@ pub enum ModelStep {
     Persist(usize),
     /// A server crashes and restarts. The second number counts the pending writes that are on disk.
     Crash(usize, usize),
+    /// A server restarts with an empty disk.
+    Wipe(usize),
     /// The clock of a leader ticks.
     Tick(usize),
 }
@@ -134,19 +138,16 @@ impl Model for ClusterModel {
     type Action = ModelStep;
 
     fn init_states(&self) -> Vec<ClusterState> {
-        let servers = [1, 2, 3].map(|id| {
-            let genesis = Configuration::new(self.initial_voters.iter().copied().map(NodeId));
-            Arc::new(ModelServer::new(start(id, ModelDisk::new(MemStorage::new(genesis, Incarnation::UNKNOWN)))))
-        });
-        vec![ClusterState { servers, network: Vec::new(), remaining: self.bounds, past: ClusterPast::default() }]
+        vec![self.first_state()]
     }
 
     fn actions(&self, state: &ClusterState, steps: &mut Vec<ModelStep>) {
         let left = state.remaining;
+        let max_term = self.start.term().0 + self.bounds.terms;
         for at in 0..state.network.len() {
             let is_again = at > 0 && state.network[at].digest == state.network[at - 1].digest;
             let message = &state.network[at].message;
-            let may_campaign = left.campaigns > 0 && message.term.0 < self.bounds.max_term;
+            let may_campaign = left.campaigns > 0 && message.term.0 < max_term;
             if is_again || (is_timeout_now(message) && !may_campaign) {
                 continue;
             }
@@ -156,12 +157,11 @@ impl Model for ClusterModel {
             }
         }
         for (at, server) in state.servers.iter().enumerate() {
-            let status = server.node.status();
-            let leads = status.role == RoleName::Leader;
+            let leads = server.node.role() == RoleName::Leader;
             let is_first = left.campaigns == self.bounds.campaigns;
             if left.campaigns > 0
                 && !leads
-                && status.term.0 < self.bounds.max_term
+                && server.node.current_term().0 < max_term
                 && (!is_first || self.is_first_of_its_kind(at))
             {
                 steps.push(ModelStep::Campaign(at));
@@ -179,6 +179,9 @@ impl Model for ClusterModel {
             if pending > 0 && self.defect != Defect::ReportsEarly {
                 steps.push(ModelStep::Persist(at));
             }
+            if left.wipe {
+                steps.push(ModelStep::Wipe(at));
+            }
             if left.crashes > 0 {
                 steps.extend((0..=pending).map(|also| ModelStep::Crash(at, also)));
             }
@@ -191,42 +194,46 @@ impl Model for ClusterModel {
             ModelStep::Deliver(at) => {
                 let sent = state.network.remove(at);
                 state.remaining.campaigns -= u8::from(is_timeout_now(&sent.message));
-                self.deliver(&mut state, &sent.message);
+                self.step(&mut state, sent.receiver(), Input::Message(&sent));
             }
             ModelStep::Repeat(at) => {
                 state.remaining.repeats -= 1;
                 let sent = state.network[at].clone();
                 state.remaining.campaigns -= u8::from(is_timeout_now(&sent.message));
-                self.deliver(&mut state, &sent.message);
+                self.step(&mut state, sent.receiver(), Input::Message(&sent));
             }
             ModelStep::Campaign(at) => {
                 state.remaining.campaigns -= 1;
-                self.step(&mut state, at, Event::Campaign);
+                self.step(&mut state, at, Input::Campaign);
             }
             ModelStep::Propose(at) => {
-                let command = Bytes::from(format!("command {}", state.remaining.proposals));
                 state.remaining.proposals -= 1;
-                self.step(&mut state, at, Event::Propose(vec![command]));
+                self.step(&mut state, at, Input::Propose(last.remaining.proposals));
             }
             ModelStep::Change(at) => {
                 state.remaining.changes -= 1;
-                let voters = self.target_voters.iter().copied().map(NodeId).collect();
-                let change = MembershipChange { voters, learners: Vec::new(), catch_up: false, addresses: Vec::new() };
-                self.step(&mut state, at, Event::ChangeMembership(change));
+                self.step(&mut state, at, Input::Change);
             }
             ModelStep::Tick(at) => {
                 state.remaining.ticks -= 1;
-                self.step(&mut state, at, Event::Tick);
+                self.step(&mut state, at, Input::Tick);
             }
-            ModelStep::Persist(at) => self.persist(&mut state, at),
+            ModelStep::Persist(at) => self.step(&mut state, at, Input::Persist),
             ModelStep::Crash(at, also) => {
                 state.remaining.crashes -= 1;
-                let disk = state.servers[at].node.storage().clone().crash(also, self.defect);
-                state.servers[at] = Arc::new(ModelServer::new(start(at as u32 + 1, disk)));
+                self.step(&mut state, at, Input::Crash(also));
+            }
+            ModelStep::Wipe(at) => {
+                state.remaining.wipe = false;
+                state.record_lost_disk(at);
+                self.step(&mut state, at, Input::Wipe);
             }
         }
         // A refused request does not count as a step.
-        let is_idle = matches!(step, ModelStep::Campaign(at) | ModelStep::Change(at) if is_unchanged(at, &state, last));
+        let is_idle = match step {
+            ModelStep::Campaign(at) | ModelStep::Propose(at) | ModelStep::Change(at) => is_unchanged(at, &state, last),
+            _ => false,
+        };
         (!is_idle && state != *last).then_some(state)
     }
 
@@ -236,9 +243,10 @@ impl Model for ClusterModel {
 }
 
 impl ClusterModel {
-    /// Returns whether no server with a lower id has the same role before and after the membership change.
+    /// Returns whether no server with a lower id has the same role at the start and after the membership change.
     fn is_first_of_its_kind(&self, at: usize) -> bool {
-        let kind = |id: u32| (self.initial_voters.contains(&id), self.target_voters.contains(&id));
+        let leads = |id: u32| self.start == Start::Established && id == 1;
+        let kind = |id: u32| (leads(id), self.initial_voters.contains(&id), self.target_voters.contains(&id));
         let id = at as u32 + 1;
         (1..id).all(|lower| kind(lower) != kind(id))
     }

@@ -1,13 +1,14 @@
 //! Configurations and quorums, computed independently of the node under test.
 
-use raft_core::{Configuration, Entry, NodeId, Payload};
+use raft_core::{Configuration, NodeId, Payload, Storage};
 
 use crate::SERVERS;
+use crate::disk::ModelDisk;
 
 /// Returns all configurations with their indexes, oldest first.
-pub(crate) fn configurations(initial_voters: &[u32], log: &[Entry]) -> Vec<(u64, Configuration)> {
-    let initial = (0, Configuration::new(initial_voters.iter().copied().map(NodeId)));
-    let appended = log.iter().filter_map(|entry| match &entry.payload {
+pub(crate) fn configurations(disk: &ModelDisk) -> Vec<(u64, Configuration)> {
+    let initial = (0, disk.snapshot_meta().unwrap().configuration);
+    let appended = disk.log().into_iter().filter_map(|entry| match &entry.payload {
         Payload::Configuration(bytes) => Some((entry.index.0, Configuration::from_bytes(bytes).unwrap())),
         Payload::Noop | Payload::Command(_) | Payload::StateDigest(_) => None,
     });

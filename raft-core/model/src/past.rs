@@ -1,16 +1,15 @@
 //! The past of a run, with which later states must agree.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use raft_core::message::{AppendEntriesResponse, Body};
 use raft_core::status::RoleName;
-use raft_core::{Entry, LogIndex, Message, Node, NodeId, Storage, Term};
+use raft_core::storage::HardState;
+use raft_core::{Entry, LogIndex, Message, NodeId, Storage, Term};
 
 use crate::disk::ModelDisk;
 use crate::membership::{configurations, is_quorum};
-use crate::properties::{COMMIT_EVIDENCE, PROMISES};
-use crate::state::{ClusterState, digest};
+use crate::properties::COMMIT_EVIDENCE;
+use crate::state::{ClusterState, SentMessage};
 
 /// Identifies an entry at an index: term, kind of payload, and payload.
 pub(crate) type EntryIdentity = (Term, u8, Bytes);
@@ -22,14 +21,38 @@ pub(crate) struct ClusterPast {
     pub(crate) entry_removed: bool,
     pub(crate) configuration_reverted: bool,
     pub(crate) broken: Option<&'static str>,
+    pub(crate) lost_disk: Option<LostDisk>,
+}
+
+/// The disk that a server had before it was wiped.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct LostDisk {
+    /// The index of the server.
+    pub(crate) at: usize,
+    /// The terms of the durable entries.
+    pub(crate) terms: Vec<Term>,
+}
+
+/// An event has advanced the commit index of a server.
+pub(crate) struct Commit {
+    pub(crate) index: LogIndex,
+    /// The last index of its log before the event.
+    pub(crate) last: LogIndex,
+    /// Its disk before the writes of the event.
+    pub(crate) disk: ModelDisk,
 }
 
 impl ClusterState {
+    pub(crate) fn record_lost_disk(&mut self, at: usize) {
+        let server = &self.servers[at];
+        let terms = (1..).map_while(|index| server.node.storage().durable_term(LogIndex(index))).collect();
+        self.past.lost_disk = Some(LostDisk { at, terms });
+    }
+
     pub(crate) fn record_leaders(&mut self) {
-        for server in &self.servers {
-            let status = server.node.status();
-            let led = (status.term, status.id);
-            if status.role == RoleName::Leader && !self.past.leaders.contains(&led) {
+        for (server, id) in self.servers.iter().zip(1..) {
+            let led = (server.node.current_term(), NodeId(id));
+            if server.node.role() == RoleName::Leader && !self.past.leaders.contains(&led) {
                 self.past.leaders.push(led);
                 self.past.leaders.sort_unstable();
             }
@@ -37,19 +60,25 @@ impl ClusterState {
     }
 
     /// A quorum must have the entries on disk.
-    pub(crate) fn record_commits(&mut self, initial_voters: &[u32], at: usize, node: &Node<ModelDisk>, last: LogIndex) {
-        let commit = node.commit_index().0 as usize;
-        if commit <= self.past.committed.len() {
+    pub(crate) fn record_commit(&mut self, at: usize, commit: &Commit) {
+        let end = commit.index.0 as usize;
+        if end <= self.past.committed.len() {
             return;
         }
-        let log = node.storage().log();
-        let mut configurations = configurations(initial_voters, &log);
-        configurations.retain(|(index, _)| *index <= last.0);
+        let log = commit.disk.log();
+        let mut configurations = configurations(&commit.disk);
+        configurations.retain(|(index, _)| *index <= commit.last.0);
         let (_, newest) = configurations.pop().unwrap();
-        for entry in &log[self.past.committed.len()..commit] {
+        for entry in &log[self.past.committed.len()..end] {
             let holds = |id: NodeId| {
                 let place = id.0 as usize - 1;
-                let disk = if place == at { node.storage() } else { self.servers[place].node.storage() };
+                // The acknowledgements of a lost disk were true when it sent them. The new disk is not a member.
+                if let Some(lost) = &self.past.lost_disk
+                    && lost.at == place
+                {
+                    return lost.terms.get(entry.index.0 as usize - 1) == Some(&entry.term);
+                }
+                let disk = if place == at { &commit.disk } else { self.servers[place].node.storage() };
                 disk.durable_term(entry.index) == Some(entry.term)
             };
             if !is_quorum(&newest, holds) {
@@ -59,10 +88,16 @@ impl ClusterState {
         }
     }
 
-    /// Removes responses with a term that the server has durably left, and checks that they have no effect.
-    pub(crate) fn drop_obsolete_responses(&mut self, at: usize) {
-        let server = Arc::clone(&self.servers[at]);
-        let durable = server.node.storage().durable_hard_state().current_term;
+    /// Removes and returns the responses with a term that the server has durably left.
+    pub(crate) fn remove_obsolete_responses(&mut self, at: usize) -> Vec<SentMessage> {
+        let server = &self.servers[at];
+        let HardState { current_term: durable, lineage, .. } = server.node.storage().durable_hard_state();
+        // A response for another lineage or disk causes a greeting, whatever its term.
+        if !lineage.is_known() || self.remaining.wipe {
+            return Vec::new();
+        }
+        let disk = server.node.storage().incarnation();
+        let is_admitted = |message: &Message| message.lineage == lineage && message.to_incarnation.matches(disk);
         let is_obsolete = |message: &Message| match &message.body {
             Body::PreVoteResponse(response) => response.next_term <= durable && message.term <= durable,
             Body::RequestVoteResponse(_) | Body::AppendEntriesResponse(_) | Body::HeartbeatResponse(_) => {
@@ -70,45 +105,33 @@ impl ClusterState {
             }
             _ => false,
         };
-        let mut have_no_effect = true;
-        self.network.retain(|sent| {
-            let obsolete = sent.message.to.0 as usize == at + 1 && is_obsolete(&sent.message);
-            if obsolete {
-                let mut node = server.node.clone();
-                let actions = node.step(Message::clone(&sent.message));
-                have_no_effect &= actions.is_empty() && digest(&node) == server.digest;
-            }
-            !obsolete
-        });
-        if !have_no_effect {
-            self.past.broken.get_or_insert(PROMISES);
-        }
+        let is_removed =
+            |sent: &mut SentMessage| sent.receiver() == at && is_admitted(&sent.message) && is_obsolete(&sent.message);
+        self.network.extract_if(.., is_removed).collect()
     }
 }
 
 impl ClusterPast {
-    pub(crate) fn check_promise(&mut self, message: &Message, disk: &ModelDisk) {
-        let hard_state = disk.durable_hard_state();
-        let kept = hard_state.current_term >= message.term
-            && match &message.body {
-                Body::RequestVoteResponse(response) => {
-                    !response.vote_granted || hard_state.voted_for == Some(message.to)
-                }
-                Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }) => {
-                    disk.durable_term(*match_index).is_some_and(|term| disk.term(*match_index) == Ok(term))
-                }
-                _ => true,
-            };
-        if !kept {
-            self.broken.get_or_insert(PROMISES);
-        }
-    }
-
     pub(crate) fn agrees(&self, log: &[Entry]) -> bool {
-        log.iter().zip(&self.committed).all(|(entry, committed)| identity(entry) == *committed)
+        log.iter().zip(&self.committed).all(|(entry, (term, kind, payload))| {
+            (entry.term, entry.payload.kind(), entry.payload.bytes()) == (*term, *kind, &payload[..])
+        })
     }
 }
 
-fn identity(entry: &Entry) -> EntryIdentity {
+/// Whether the term, the vote and the entries that a message promises are durable.
+pub(crate) fn is_durable(message: &Message, disk: &ModelDisk) -> bool {
+    let hard_state = disk.durable_hard_state();
+    hard_state.current_term >= message.term
+        && match &message.body {
+            Body::RequestVoteResponse(response) => !response.vote_granted || hard_state.voted_for == Some(message.to),
+            Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }) => {
+                disk.durable_term(*match_index).is_some_and(|term| disk.term(*match_index) == Ok(term))
+            }
+            _ => true,
+        }
+}
+
+pub(crate) fn identity(entry: &Entry) -> EntryIdentity {
     (entry.term, entry.payload.kind(), Bytes::copy_from_slice(entry.payload.bytes()))
 }

@@ -2,11 +2,10 @@
 
 use raft_core::message::Body;
 use raft_core::status::RoleName;
-use raft_core::{Configuration, Entry, LogIndex, NodeId};
+use raft_core::{Configuration, Entry, Storage, Term};
 
-use crate::ClusterModel;
-use crate::membership::{configurations, quorums_meet};
 use crate::state::ClusterState;
+use crate::{ClusterModel, Start};
 
 type Property = stateright::Property<ClusterModel>;
 
@@ -27,6 +26,8 @@ pub const PROMISES: &str = "Promises are durable";
 pub const CONSECUTIVE_QUORUMS: &str = "Consecutive quorums overlap";
 /// A log has at most one uncommitted configuration.
 pub const ONE_CHANGE: &str = "One change at a time";
+/// All servers with a lineage have the same one, and a server has it before its first commit.
+const ONE_LINEAGE: &str = "One lineage";
 
 pub(crate) fn all(cluster: &ClusterModel) -> Vec<Property> {
     let ClusterModel { bounds, initial_voters, .. } = cluster;
@@ -37,23 +38,34 @@ pub(crate) fn all(cluster: &ClusterModel) -> Vec<Property> {
         Property::always(STATE_MACHINE_SAFETY, |_, state| state.state_machine_safety()),
         Property::always(COMMIT_EVIDENCE, |_, state| state.past.broken != Some(COMMIT_EVIDENCE)),
         Property::always(PROMISES, |_, state| state.past.broken != Some(PROMISES)),
-        Property::always(CONSECUTIVE_QUORUMS, |model, state| {
-            state.configurations(model).all(|held| held.windows(2).all(|two| quorums_meet(&two[0].1, &two[1].1)))
+        Property::always(CONSECUTIVE_QUORUMS, |_, state| {
+            state.servers.iter().all(|server| server.consecutive_quorums_meet)
         }),
-        Property::always(ONE_CHANGE, |model, state| {
+        Property::always(ONE_CHANGE, |_, state| {
             let committed = state.past.committed.len() as u64;
-            state.configurations(model).all(|held| held.iter().filter(|(index, _)| *index > committed).count() <= 1)
+            state.configurations().all(|held| held.iter().filter(|(index, _)| *index > committed).count() <= 1)
         }),
-        Property::sometimes("a leader is elected", |_, state| !state.past.leaders.is_empty()),
-        Property::sometimes("a follower learns of a commit", |_, state| {
-            state.servers.iter().filter(|server| server.node.commit_index() > LogIndex(0)).count() > 1
+        Property::always(ONE_LINEAGE, |_, state| state.one_lineage()),
+        Property::sometimes("a follower learns of a commit in a new term", |model, state| {
+            let terms =
+                state.servers.iter().map(|server| server.node.storage().term(server.node.commit_index()).unwrap());
+            terms.filter(|term| *term > model.start.term()).count() > 1
+        }),
+        Property::sometimes("all disks are recorded", |_, state| {
+            let configuration = state.servers[0].node.configuration();
+            configuration.members().into_iter().all(|id| configuration.incarnation(id).is_known())
         }),
     ];
-    if bounds.max_term > 1 {
+    if bounds.wipe {
+        properties.push(Property::sometimes("a new disk is recognized", |_, state| {
+            state.servers.iter().any(|server| server.node.status().is_replaced)
+        }));
+    }
+    if has_two_leaders(cluster) {
         properties.push(Property::sometimes("two terms have leaders", |_, state| state.past.leaders.len() > 1));
     }
     // With two voters, a leader needs both logs, so no entry is ever replaced.
-    if bounds.max_term > 1 && initial_voters.len() > 2 {
+    if has_two_leaders(cluster) && initial_voters.len() > 2 {
         properties.push(Property::sometimes("an entry is replaced", |_, state| state.past.entry_removed));
     }
     if bounds.proposals > 0 {
@@ -70,12 +82,9 @@ pub(crate) fn all(cluster: &ClusterModel) -> Vec<Property> {
 
 fn of_a_change(cluster: &ClusterModel) -> Vec<Property> {
     let mut properties = vec![
-        Property::sometimes("the change is committed", |model, state| {
-            let target = Configuration::new(model.target_voters.iter().copied().map(NodeId)).to_bytes();
-            state.past.committed.iter().any(|(_, _, payload)| **payload == *target)
-        }),
-        Property::sometimes("a leader that the change removes stays leader until the end", |model, state| {
-            state.servers.iter().zip(state.configurations(model)).any(|(server, held)| {
+        Property::sometimes("the change is committed", |model, state| state.terms_of_change(model).is_some()),
+        Property::sometimes("a leader that the change removes stays leader until the end", |_, state| {
+            state.servers.iter().zip(state.configurations()).any(|(server, held)| {
                 let status = server.node.status();
                 status.role == RoleName::Leader && held.last().is_some_and(|(_, newest)| !newest.is_voter(status.id))
             })
@@ -84,10 +93,9 @@ fn of_a_change(cluster: &ClusterModel) -> Vec<Property> {
             state.network.iter().any(|sent| matches!(sent.message.body, Body::TimeoutNow))
         }),
     ];
-    if cluster.bounds.max_term > 1 {
-        properties.push(Property::sometimes("a later leader completes the change", |_, state| {
-            let mut terms = state.past.committed.iter().filter(|(_, kind, _)| *kind == CONFIGURATION);
-            terms.next().zip(terms.next()).is_some_and(|(joint, left)| joint.0 < left.0)
+    if has_two_leaders(cluster) {
+        properties.push(Property::sometimes("a later leader completes the change", |model, state| {
+            state.terms_of_change(model).is_some_and(|(joint, left)| joint < left)
         }));
         if cluster.initial_voters.len() > 2 {
             properties
@@ -97,13 +105,36 @@ fn of_a_change(cluster: &ClusterModel) -> Vec<Property> {
     properties
 }
 
+/// Whether the bounds allow a second leader to depose the first.
+fn has_two_leaders(cluster: &ClusterModel) -> bool {
+    cluster.bounds.terms > 1 || (cluster.start == Start::Established && !cluster.bounds.leader_stickiness)
+}
+
 // The values of `Payload::kind`.
 const COMMAND: u8 = 1;
 const CONFIGURATION: u8 = 2;
 
 impl ClusterState {
-    fn configurations(&self, model: &ClusterModel) -> impl Iterator<Item = Vec<(u64, Configuration)>> {
-        self.servers.iter().map(|server| configurations(model.initial_voters, &server.log()))
+    fn configurations(&self) -> impl Iterator<Item = &[(u64, Configuration)]> {
+        self.servers.iter().map(|server| &server.configurations[..])
+    }
+
+    /// Returns the terms of the joint and the final configuration of the membership change, if both are committed.
+    fn terms_of_change(&self, model: &ClusterModel) -> Option<(Term, Term)> {
+        let entries = self.past.committed.iter().filter(|(_, kind, _)| *kind == CONFIGURATION);
+        let mut committed = entries.map(|(term, _, bytes)| (*term, Configuration::from_bytes(bytes).unwrap()));
+        let (joint_term, _) = committed.find(|(_, configuration)| configuration.is_joint())?;
+        let (final_term, left) = committed.next()?;
+        let is_target = left.voters().iter().map(|id| &id.0).eq(model.target_voters);
+        if is_target { Some((joint_term, final_term)) } else { None }
+    }
+
+    fn one_lineage(&self) -> bool {
+        let nodes = self.servers.each_ref().map(|server| &server.node);
+        let first = nodes.iter().map(|node| node.lineage()).find(|lineage| lineage.is_known());
+        nodes.iter().all(|node| {
+            if node.lineage().is_known() { Some(node.lineage()) == first } else { node.commit_index().0 == 0 }
+        })
     }
 
     fn election_safety(&self) -> bool {
@@ -112,27 +143,26 @@ impl ClusterState {
     }
 
     fn log_matching(&self) -> bool {
-        let logs = self.servers.each_ref().map(|server| server.log());
+        let logs = self.servers.each_ref().map(|server| &server.log);
         let matching = |a: &[Entry], b: &[Entry]| {
             let equal = a.iter().zip(b).rposition(|(a, b)| a.term == b.term);
             equal.is_none_or(|at| a[..=at] == b[..=at])
         };
-        matching(&logs[0], &logs[1]) && matching(&logs[0], &logs[2]) && matching(&logs[1], &logs[2])
+        matching(logs[0], logs[1]) && matching(logs[0], logs[2]) && matching(logs[1], logs[2])
     }
 
     fn leader_completeness(&self) -> bool {
         let latest = self.past.leaders.iter().map(|(term, _)| *term).max().unwrap_or_default();
         self.servers.iter().all(|server| {
-            let status = server.node.status();
-            let leads = status.role == RoleName::Leader && status.term == latest;
-            !leads || server.log().len() >= self.past.committed.len() && self.past.agrees(&server.log())
+            let leads = server.node.role() == RoleName::Leader && server.node.current_term() == latest;
+            !leads || server.log.len() >= self.past.committed.len() && self.past.agrees(&server.log)
         })
     }
 
     fn state_machine_safety(&self) -> bool {
         self.servers.iter().all(|server| {
             let commit = server.node.commit_index().0 as usize;
-            self.past.agrees(&server.log()[..commit])
+            self.past.agrees(&server.log[..commit])
         })
     }
 }

@@ -2,9 +2,10 @@ use std::fmt::{self, Write as _};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use raft_core::{Config, Entry, Message, Node, NodeId};
+use raft_core::{Configuration, Entry, Message, Node};
 
 use crate::disk::ModelDisk;
+use crate::membership::{configurations, quorums_meet};
 use crate::past::ClusterPast;
 use crate::{Bounds, SERVERS};
 
@@ -18,9 +19,12 @@ pub struct ClusterState {
     pub(crate) past: ClusterPast,
 }
 
-#[derive(Clone)]
+/// A node, and values that follow from it. Many states share them.
 pub(crate) struct ModelServer {
     pub(crate) node: Node<ModelDisk>,
+    pub(crate) log: Vec<Entry>,
+    pub(crate) configurations: Vec<(u64, Configuration)>,
+    pub(crate) consecutive_quorums_meet: bool,
     pub(crate) digest: u64,
 }
 
@@ -38,11 +42,9 @@ impl ClusterState {
 
 impl ModelServer {
     pub(crate) fn new(node: Node<ModelDisk>) -> Self {
-        Self { digest: digest(&node), node }
-    }
-
-    pub(crate) fn log(&self) -> Vec<Entry> {
-        self.node.storage().log()
+        let configurations = configurations(node.storage());
+        let consecutive_quorums_meet = configurations.windows(2).all(|two| quorums_meet(&two[0].1, &two[1].1));
+        Self { digest: digest(&node), log: node.storage().log(), configurations, consecutive_quorums_meet, node }
     }
 }
 
@@ -50,16 +52,21 @@ impl SentMessage {
     pub(crate) fn new(message: Message) -> Self {
         Self { digest: digest(&message), message: Arc::new(message) }
     }
+
+    /// Returns the index of the receiving server.
+    pub(crate) fn receiver(&self) -> usize {
+        self.message.to.0 as usize - 1
+    }
 }
 
-/// With an election timeout of two ticks, the random generator has only one choice.
-pub(crate) fn start(id: u32, disk: ModelDisk) -> Node<ModelDisk> {
-    let config = Config { election_timeout_ticks: 2, heartbeat_ticks: 1, max_inflight: 2, ..Config::new(NodeId(id)) };
-    Node::new(config, disk).unwrap()
+impl Hash for SentMessage {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.digest.hash(hasher);
+    }
 }
 
 /// Hashes the `Debug` output, which for a node contains everything except the random generator.
-pub(crate) fn digest(of: &impl fmt::Debug) -> u64 {
+fn digest(of: &impl fmt::Debug) -> u64 {
     struct Text(DefaultHasher);
     impl fmt::Write for Text {
         fn write_str(&mut self, text: &str) -> fmt::Result {
@@ -89,7 +96,7 @@ impl fmt::Debug for ClusterState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for server in &self.servers {
             let status = server.node.status();
-            let log: Vec<u64> = server.log().iter().map(|entry| entry.term.0).collect();
+            let log: Vec<u64> = server.log.iter().map(|entry| entry.term.0).collect();
             let id = status.id;
             let term = status.term;
             let commit = status.commit_index;
