@@ -43,7 +43,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        parts: [browser pages etcd_3_5 kubernetes deployment namespaces upgrade, features packaging benchmarks sends instructions fuzzing, random_cases marks seeded_bugs]
+        parts: [browser pages etcd_3_5 kubernetes kubernetes_storage deployment namespaces upgrade, features packaging benchmarks sends instructions fuzzing, random_cases marks seeded_bugs]
     runs-on: ubuntu-latest
     container:
       image: rust:1.95-bookworm
