@@ -34,7 +34,7 @@ use crate::types::settings::{OwnSettings, SharedSettings};
 use crate::types::{Digest, Entry, Incarnation, LineageId, LogIndex, NodeId, Term, WriteId};
 use extensions::slow_link::SlowTransfers;
 use state::configurations::Configurations;
-use state::disk_identity::{DiskIdentity, HandledMessage};
+use state::disk_identity::{DiskIdentity, HandledMessage, ReplacementReport};
 use state::disk_latency::DiskLatency;
 use state::forwarded_reads::ForwardedReads;
 use state::known_peers::KnownPeers;
@@ -128,9 +128,7 @@ pub struct Node<S> {
     // These conditions are reported only once.
     /// The leader whose log has other digests than this one.
     diverged_leader: Option<NodeId>,
-    /// Whether the configuration has changed since this server last looked up whether a new disk has replaced its own.
-    must_check_replacement: bool,
-    replacement_reported: bool,
+    replacement_report: ReplacementReport,
     reported_role: (RoleName, Term, Option<NodeId>),
 
     /// Why this node has halted.
@@ -200,8 +198,7 @@ impl<S: Storage> Node<S> {
             incoming_snapshot: None,
             own_snapshot: None,
             diverged_leader: None,
-            must_check_replacement: true,
-            replacement_reported: false,
+            replacement_report: ReplacementReport::CheckDue,
             reported_role: (RoleName::Follower, current_term, None),
             fault: None,
         };

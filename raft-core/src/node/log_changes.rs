@@ -90,7 +90,7 @@ impl<S: Storage> Node<S> {
         }
 
         self.notify(Notice::MembershipChanged(configuration.clone().into()));
-        self.must_check_replacement = true;
+        self.replacement_report.request_check();
         self.abort_transfer_to_non_voter();
         // The responses so far may be a quorum of the new voters.
         self.confirm_reads();

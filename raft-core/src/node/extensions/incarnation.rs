@@ -31,6 +31,7 @@
 //! * If a majority of the voters lose their disks, no quorum is left.
 
 use crate::node::Node;
+use crate::node::state::disk_identity::ReplacementReport;
 use crate::node::state::progress::{Challenge, Progress};
 use crate::node::state::role::Role;
 use crate::traits::storage::Storage;
@@ -169,7 +170,7 @@ impl<S: Storage> Node<S> {
         self.identity.is_initial_member = false;
         self.record_join();
         self.has_lost_disk = true;
-        self.must_check_replacement = true;
+        self.replacement_report.request_check();
     }
 
     /// Appends a configuration in which a learner has another disk. Does nothing for a voter, or during another change.
@@ -222,9 +223,12 @@ impl<S: Storage> Node<S> {
 
     /// Reports once that this server's own disk is not the recorded one.
     pub(in crate::node) fn report_replacement(&mut self) {
-        let must_check = core::mem::take(&mut self.must_check_replacement);
-        if must_check && self.is_replaced() && !self.replacement_reported {
-            self.replacement_reported = true;
+        if self.replacement_report != ReplacementReport::CheckDue {
+            return;
+        }
+        self.replacement_report = ReplacementReport::NotReplaced;
+        if self.is_replaced() {
+            self.replacement_report = ReplacementReport::Sent;
             self.notify(Notice::DiskReplaced { id: self.config.id });
         }
     }

@@ -30,6 +30,23 @@ pub(crate) struct HandledMessage {
     pub(crate) names_this_disk: bool,
 }
 
+/// The state of the notice that the cluster expects another disk under this server's id. It is sent once per run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReplacementReport {
+    /// The configuration has changed since the last check, or a peer has named another disk.
+    CheckDue,
+    NotReplaced,
+    Sent,
+}
+
+impl ReplacementReport {
+    pub(crate) const fn request_check(&mut self) {
+        if matches!(self, Self::NotReplaced) {
+            *self = Self::CheckDue;
+        }
+    }
+}
+
 impl DiskIdentity {
     /// Whether the configuration refers to this server's disk, and not to one that it has replaced.
     pub(crate) fn is_recorded_in(&self, configuration: &Configuration) -> bool {

@@ -16,6 +16,14 @@
 //! that the member's address reaches it. Neither server ever names another disk.
 //!
 //! Only the server remembers that the member was a voter, and it asks for the last step with an ordinary `Promote`.
+//!
+//! The server passes through these phases. The rejoin ends once it has its former role, or was removed.
+//!
+//! ```text
+//!   an empty disk ────────────> Asking ────┐
+//!                                          ├── a leader accepts a request ──> Accepted
+//!   a reset, or a restart ────> Resuming ──┘
+//! ```
 
 use super::origin::Owner;
 use super::own::records_own_disk;
@@ -30,46 +38,84 @@ use crate::types::event::Event;
 use crate::types::message::cluster_request::{ClusterRequest, Content, OldDisk, RecordedMember};
 use crate::types::notice::Notice;
 use crate::types::version::Versions;
-use crate::types::{Incarnation, NodeId};
+use crate::types::{Incarnation, LineageId, NodeId};
 
 /// The progress of this server's rejoin.
 #[derive(Debug, Default)]
 pub(super) struct Rejoin {
-    /// `Some` from the reset, or from the first response that accepts an empty disk, until the end of the rejoin.
-    former: Option<FormerMembership>,
-    /// The requests name a reported disk from this tick on.
-    names_from: u64,
-    /// Whether a leader has accepted a request of this run.
-    is_accepted: bool,
-    /// The ticks since it has last done so.
-    waited: u64,
-    /// The last reason that it has given since.
-    delay: RejoinDelay,
-    /// The last reason that was reported to the operator.
+    phase: Phase,
+    wait: Wait,
+    /// The last reason for a wait that was reported to the operator.
     reported: Option<RejoinDelay>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Phase {
+    /// The server has no former membership. It asks the leader for that if it has lost its disk, and is otherwise idle.
+    #[default]
+    Asking,
+    /// A reset or an earlier run has stored the former membership. No leader has accepted a request of this run.
+    Resuming { former: FormerMembership },
+    /// A leader has accepted a request of this run. The requests name a reported disk from the tick `names_from` on.
+    Accepted { former: FormerMembership, names_from: u64 },
+}
+
+/// The time since a leader has last accepted a request.
+#[derive(Debug, Default)]
+struct Wait {
+    ticks: u64,
+    /// The last reason that a leader has given in that time.
+    reason: RejoinDelay,
 }
 
 impl Rejoin {
     pub(super) fn new(former: Option<FormerMembership>) -> Self {
-        Self { former, ..Self::default() }
+        Self { phase: former.map_or(Phase::Asking, |former| Phase::Resuming { former }), ..Self::default() }
     }
 
     /// Forgets the former role, because an operator adds this server, and has chosen its role.
     pub(super) const fn on_added(&mut self) {
-        if let Some(former) = &mut self.former {
+        if let Phase::Resuming { former } | Phase::Accepted { former, .. } = &mut self.phase {
             former.was_voter = false;
         }
     }
 
     /// Returns the disk that the next request names.
     fn old_disk(&self, now: u64, election_timeout: u64) -> OldDisk {
-        match self.former {
-            Some(FormerMembership { disk, was_reset: true, .. }) if disk.is_known() => OldDisk::Discarded(disk),
+        match self.phase {
+            Phase::Resuming { former } | Phase::Accepted { former, .. }
+                if former.was_reset && former.disk.is_known() =>
+            {
+                OldDisk::Discarded(former.disk)
+            }
             // The leader has just accepted a request, so each step follows two confirmations of the address in a row.
-            Some(former) if now >= self.names_from && self.is_accepted && self.waited <= election_timeout => {
+            Phase::Accepted { former, names_from } if now >= names_from && self.wait.ticks <= election_timeout => {
                 OldDisk::Reported(former.disk)
             }
-            _ => OldDisk::Reported(Incarnation::UNKNOWN),
+            Phase::Asking | Phase::Resuming { .. } | Phase::Accepted { .. } => OldDisk::ONLY_ASKING,
+        }
+    }
+
+    /// Enters the phase `Accepted`, unless the leader has recorded a third disk. By the tick `stored_at`, the caller of
+    /// the replica can have stored a new former membership.
+    fn accept(&mut self, member: RecordedMember, own_disk: Incarnation, lineage: LineageId, stored_at: u64) {
+        let RecordedMember { disk, is_voter } = member;
+        let (mut former, names_from) = match self.phase {
+            // The first response reveals the old disk and its role. That disk keeps its vote until the role is stored.
+            Phase::Asking => (FormerMembership { lineage, was_voter: is_voter, disk, was_reset: false }, stored_at),
+            Phase::Resuming { former } => (former, 0),
+            Phase::Accepted { former, names_from } => (former, names_from),
+        };
+        // The stored membership may lack the disk.
+        if !former.disk.is_known() {
+            former.disk = disk;
+        }
+
+        if disk == former.disk || disk.matches(own_disk) {
+            self.phase = Phase::Accepted { former, names_from };
+            self.wait = Wait { ticks: 0, reason: RejoinDelay::NoResponse };
+        } else {
+            self.wait.reason = RejoinDelay::OtherDisk;
         }
     }
 }
@@ -80,7 +126,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// to the next start as [`Config::rejoin`](crate::Config::rejoin). Otherwise a restart can leave a voter a learner.
     #[must_use]
     pub const fn former_membership(&self) -> Option<FormerMembership> {
-        self.members.rejoin.former
+        match self.members.rejoin.phase {
+            Phase::Asking => None,
+            Phase::Resuming { former } | Phase::Accepted { former, .. } => Some(former),
+        }
     }
 
     /// Whether this server has a new disk, and does not have its role again yet.
@@ -124,42 +173,25 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Err(RejoinDelay::Refused(Refusal::NoMember { .. })) if self.former_membership().is_some() => {
                 self.end_rejoin(Notice::RejoinCancelled);
             }
-            Err(delay) => self.members.rejoin.delay = delay,
+            Err(delay) => self.members.rejoin.wait.reason = delay,
         }
     }
 
-    /// Records that the leader has accepted a request. The first such response reveals the old disk and its role.
-    fn on_rejoin_accepted(&mut self, RecordedMember { disk, is_voter }: RecordedMember) {
+    /// Records that the leader has accepted a request.
+    fn on_rejoin_accepted(&mut self, member: RecordedMember) {
         // No other process runs as this member. An earlier `Replaced` came from late responses of the old disk.
         self.members.removal.on_member();
-        let lineage = self.node.lineage();
-        // The old disk keeps its vote until the caller has had time to store the role.
-        let names_from = self.node.now() + self.election_timeouts(1);
-        let rejoin = &mut self.members.rejoin;
-        match &mut rejoin.former {
-            None => {
-                rejoin.former = Some(FormerMembership { lineage, was_voter: is_voter, disk, was_reset: false });
-                rejoin.names_from = names_from;
-            }
-            Some(former) if !former.disk.is_known() => former.disk = disk,
-            Some(former) if disk == former.disk || disk.matches(self.node.incarnation()) => {}
-            Some(_) => {
-                rejoin.delay = RejoinDelay::OtherDisk;
-                return;
-            }
-        }
-        rejoin.is_accepted = true;
-        rejoin.waited = 0;
-        rejoin.delay = RejoinDelay::NoResponse;
+        let stored_at = self.node.now() + self.election_timeouts(1);
+        self.members.rejoin.accept(member, self.node.incarnation(), self.node.lineage(), stored_at);
     }
 
     /// Counts a tick of waiting, and reports each new reason for a long wait.
     fn report_rejoin_delay(&mut self) {
         let patience = self.election_timeouts(REPORT_TIMEOUTS);
         let rejoin = &mut self.members.rejoin;
-        rejoin.waited += 1;
-        let delay = rejoin.delay;
-        if rejoin.waited.is_multiple_of(patience) && rejoin.reported != Some(delay) {
+        rejoin.wait.ticks += 1;
+        let delay = rejoin.wait.reason;
+        if rejoin.wait.ticks.is_multiple_of(patience) && rejoin.reported != Some(delay) {
             rejoin.reported = Some(delay);
             self.notice(Notice::RejoinDelayed(delay));
         }

@@ -136,8 +136,13 @@ pub(crate) enum Content {
 pub(crate) enum OldDisk {
     /// The server has discarded this disk in a reset.
     Discarded(Incarnation),
-    /// A leader has reported this disk. An unknown one only asks for that report.
+    /// A leader has reported this disk.
     Reported(Incarnation),
+}
+
+impl OldDisk {
+    /// Names no disk, and only asks for the leader's report. A variant of its own would change the encoding.
+    pub(crate) const ONLY_ASKING: Self = Self::Reported(Incarnation::UNKNOWN);
 }
 
 /// A member in the leader's committed configuration.
