@@ -170,7 +170,8 @@ impl<F: FnMut(&RunPlan) -> bool, P: FnMut(MinimizeProgress)> Minimizer<F, P> {
     }
 }
 
-const SIMPLIFICATIONS: [fn(&mut ClusterShape); 28] = [
+const SIMPLIFICATIONS: [fn(&mut ClusterShape); 29] = [
+    |shape| shape.begins_with_init = false,
     |shape| shape.has_moves = false,
     |shape| shape.hosting = None,
     |shape| shape.hosting.iter_mut().for_each(|hosting| hosting.groups = 1),

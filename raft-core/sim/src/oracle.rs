@@ -33,11 +33,12 @@
 //! * `world/group.rs`: deleting; preferred leader; routing; starts
 //! * `world/healing.rs`: answered once; healing; linearizable; readiness; settled
 //! * `world/hung.rs`: handover
+//! * `world/init.rs`: init
 //! * `world/leases.rs`: a lease excludes other leaders
 //! * `world/lists.rs`: addresses
 //! * `world/maintenance.rs`: snapshots
 //! * `world/old_machine.rs`: old machine
-//! * `world/operator.rs`: done is done; members stay; settled
+//! * `world/operator.rs`: done is done; readiness; settled
 //! * `world/process.rs`: addresses; starts
 //! * `world/quota.rs`: quota
 //! * `world/releases.rs`: versions
@@ -54,7 +55,7 @@
 //!
 //! | | invariant | check |
 //! |---|---|---|
-//! | 1 | election safety | A term has one leader, which was elected by the durable votes of a quorum. |
+//! | 1 | election safety | A term has one leader, which was elected by the durable votes of a quorum. Where a disk is recorded, only its vote counts. |
 //! | 2 | one vote per term | A server has one durable vote per term, and sends it only when it is durable. |
 //! | 3 | monotonic state | Term, commit index and applied index never decrease while a server runs. After a restart the server has everything that was durable. |
 //! | 4 | leader append-only | A leader removes no entries, and appends only entries of its own term. |
@@ -75,7 +76,7 @@
 //! | 20 | writes apply once and in order | A submitted command applies at most once: never if it was refused, and surely if it was acknowledged. The commands of one process apply in the order of the calls. A fenced command applies only in its term. |
 //! | 21 | log time | An entry has the same time and version on all servers. Log time never goes back, and never advances faster than the fastest clock of a leader. When all faults have ended, timers fire. |
 //! | 22 | versions | A leader activates a version only if all members have run a release that supports it, and have the same state under it. Until then, no server stops because of its release. |
-//! | 23 | readiness | A ready server has applied everything that was committed before it started. When all faults have ended, all members become ready. |
+//! | 23 | readiness | A ready server has applied everything that was committed before it started. A voter that rejoins is not ready. When all faults have ended, all members become ready. |
 //! | 24 | transfers continue | While a follower accepts the chunks of a snapshot, its leader begins no other one, unless the operator requests it. |
 //! | 25 | routing | A message reaches only its own group. A closed or deleted group responds to greetings, and to nothing else (`world/group.rs`). |
 //! | 26 | deleting | A host deletes only a replica whose removal a leader has confirmed. It never creates that group again, also after a crash. |
@@ -119,7 +120,7 @@ use crate::report::Failure;
 use past::ClusterPast;
 pub(crate) use past::check;
 use recovery::DiskHistory;
-use shadow::{EntryMark, ShadowLog};
+use shadow::EntryMark;
 pub(crate) use submissions::{Submissions, split_tag};
 use tap::{StepChanges, Tap};
 pub(crate) use times::{AppliedBatch, LogTimes};
@@ -132,7 +133,8 @@ pub(crate) struct Oracle {
     /// Whether equal replies and states may have different bytes. See [`typed`](Self::typed).
     is_typed: bool,
     servers: BTreeMap<NodeId, ObservedServer>,
-    lost_disks: Vec<LostDisk>,
+    /// The servers as they were when they lost a disk. Votes and acknowledgements from those may still arrive.
+    lost_disks: Vec<(NodeId, ObservedServer)>,
     past: ClusterPast,
     /// The entries with which the operator has begun new lineages. Their count is the number of the current lineage.
     recoveries: Vec<LogIndex>,
@@ -175,14 +177,6 @@ struct ObservedServer {
     /// The number of recoveries and the last committed entry when the process started.
     started_after: (usize, LogIndex),
     disk_history: DiskHistory,
-}
-
-/// The durable log of a disk when it was lost. A leader may still count the acknowledgements that came from it.
-#[derive(Debug)]
-struct LostDisk {
-    server: NodeId,
-    incarnation: Incarnation,
-    log: ShadowLog,
 }
 
 /// The variables of a node that the oracle compares before and after an input.
@@ -284,9 +278,22 @@ impl Oracle {
     /// Records that a server has lost its files. It continues with a new, empty disk.
     pub(crate) fn wiped(&mut self, id: NodeId) {
         let Some(server) = self.servers.get_mut(&id) else { return };
-        let log = server.tap.borrow().durable.log.clone();
-        self.lost_disks.push(LostDisk { server: id, incarnation: server.incarnation, log });
-        *server = ObservedServer { disk: server.disk.saturating_add(1), ..ObservedServer::new(id, self.is_typed) };
+        let new = ObservedServer { disk: server.disk.saturating_add(1), ..ObservedServer::new(id, self.is_typed) };
+        self.lost_disks.push((id, std::mem::replace(server, new)));
+    }
+
+    /// Records that a stopped server has exchanged its disk for one that it had before.
+    pub(crate) fn disk_returned(&mut self, id: NodeId, disk: Incarnation) {
+        let lost = self.lost_disks.iter_mut().find(|(owner, lost)| *owner == id && lost.incarnation == disk);
+        if let Some(((_, lost), server)) = lost.zip(self.servers.get_mut(&id)) {
+            std::mem::swap(lost, server);
+        }
+    }
+
+    /// Returns the present and former disks of a server that count as `recorded`. `UNKNOWN` matches all of them.
+    fn disks_of(&self, id: NodeId, recorded: Incarnation) -> impl Iterator<Item = &ObservedServer> {
+        let lost = self.lost_disks.iter().filter(move |(owner, _)| *owner == id).map(|(_, lost)| lost);
+        self.servers.get(&id).into_iter().chain(lost).filter(move |disk| recorded.matches(disk.incarnation))
     }
 
     /// Changes the state digest of a server until it restarts or installs a snapshot.

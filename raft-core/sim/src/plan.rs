@@ -90,6 +90,9 @@ pub struct ClusterShape {
     /// Whether the operator edits lists of addresses, and the old machine of a replaced server boots again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_moves: bool,
+    /// Whether all servers wait to join, and the operator creates the cluster with `init`. There must be no `others`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub begins_with_init: bool,
 }
 
 /// Makes the commands and snapshots of any application costly: see [`RunPlan::steady`].
@@ -112,6 +115,11 @@ impl ScheduledFault {
 impl ClusterShape {
     pub(crate) fn groups(&self) -> u32 {
         self.hosting.map_or(1, |hosting| hosting.groups.max(1))
+    }
+
+    /// Whether the options of this server let it create a cluster by itself.
+    pub(crate) const fn is_initial_member(&self, id: NodeId) -> bool {
+        id.0 <= self.voters && !self.begins_with_init
     }
 
     pub(crate) fn servers(&self) -> impl Iterator<Item = NodeId> + use<> {

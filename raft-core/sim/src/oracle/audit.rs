@@ -8,7 +8,6 @@ use std::rc::Rc;
 
 use raft_core::replica::Batch;
 use raft_core::status::Status;
-use raft_core::storage::Incarnation;
 use raft_core::{Digest, NodeId, Replica, StateMachine, Storage, Transport};
 
 use super::past::check;
@@ -35,7 +34,7 @@ pub(super) fn check_status<S: Storage, T: Transport, M: StateMachine>(
     let what = || format!("server {id} has committed its whole log, but counts {bytes} uncommitted bytes");
     check(!is_idle || bytes == 0, "budgets", what)?;
     let queued = replica.queued_commands().map(Batch::counted_bytes).fold(0, usize::saturating_add);
-    let most = raft_core::replica::Limits::default().max_queued_bytes;
+    let most = limits.replica_limits().max_queued_bytes;
     check(queued <= most, "budgets", || format!("server {id} has {queued} queued bytes; the limit is {most}"))
 }
 
@@ -77,7 +76,8 @@ fn check_progress(limits: &ServerLimits, status: &Status) -> Result<(), Failure>
 }
 
 impl Oracle {
-    /// Checks that each follower has the entry at the leader's `match_index` on disk. Commits rely on that.
+    /// Checks that each follower has the entry at the leader's `match_index` on its recorded disk. Commits rely on
+    /// that.
     pub(super) fn check_match_indexes(&self, tap: &Tap, status: &Status) -> Result<(), Failure> {
         for (follower, progress) in &status.followers {
             let matched = progress.match_index();
@@ -86,9 +86,9 @@ impl Oracle {
             let Some(mark) = tap.live.log.get(matched) else { continue };
             // In a later term, another leader may have replaced the follower's entry.
             let follows = |server: &super::ObservedServer| server.tap.borrow().live.hard_state.current_term <= term;
-            if self.servers.get(follower).is_some_and(follows) {
-                // The disk may be an old one: the log is also sent to a disk that replaces it.
-                let is_held = self.has_on_disk(*follower, Incarnation::UNKNOWN, matched, mark);
+            let recorded = status.configuration.incarnation(*follower);
+            if matched.0 > 0 && self.disks_of(*follower, recorded).all(follows) {
+                let is_held = self.has_on_disk(*follower, recorded, matched, mark);
                 let what = || {
                     format!("server {} has match index {matched} for {follower}, whose disk lacks {mark}", tap.server)
                 };

@@ -12,7 +12,7 @@ use raft_core::storage::Incarnation;
 use raft_core::{Configuration, LogIndex, NodeId, Replica, StateMachine, Storage, Term, Transport};
 
 use super::past::check;
-use super::shadow::{EntryMark, ShadowLog};
+use super::shadow::EntryMark;
 use super::tap::{StepChanges, Tap};
 use super::{NodeView, Oracle, WatchedMachine, WatchedStorage, audit};
 use crate::report::Failure;
@@ -131,8 +131,8 @@ impl Oracle {
         let Some((_, configuration)) = tap.configurations.back() else { return Ok(()) };
         let has_voted = |voter: NodeId| {
             // A vote still counts if the voter has lost its disk since.
-            let disks = self.servers.get(&voter).map_or(0, |server| server.disk);
-            (0..=disks).any(|disk| self.past.recorded_vote(voter, disk, term) == Some(tap.server))
+            let mut disks = self.disks_of(voter, configuration.incarnation(voter));
+            disks.any(|server| self.past.recorded_vote(voter, server.disk, term) == Some(tap.server))
         };
         check(configuration.is_quorum(has_voted), "election evidence", || {
             let voters: Vec<String> =
@@ -143,11 +143,11 @@ impl Oracle {
                 "server {id} is leader in term {term} with the votes of [{voters}]; the members are {configuration}"
             )
         })?;
-        self.check_voter_logs(tap, term, has_voted)
+        self.check_voter_logs(tap, term)
     }
 
     /// Checks that no voter has a more up-to-date log (§5.4.1) than the leader had before its no-op (invariant 7).
-    fn check_voter_logs(&self, tap: &Tap, term: Term, has_voted: impl Fn(NodeId) -> bool) -> Result<(), Failure> {
+    fn check_voter_logs(&self, tap: &Tap, term: Term) -> Result<(), Failure> {
         let end = |tap: &Tap, at: LogIndex| tap.live.log.get(at).map(|mark| (mark.term, at));
         let last = tap.live.log.last();
         // The comparison assumes that the last entry is the one that the leader has appended at its election.
@@ -156,7 +156,8 @@ impl Oracle {
             return Ok(());
         }
         let Some(mine) = end(tap, last.prev()) else { return Ok(()) };
-        for (id, server) in self.servers.iter().filter(|(id, _)| **id != tap.server && has_voted(**id)) {
+        let has_voted = |id, disk| self.past.recorded_vote(id, disk, term) == Some(tap.server);
+        for (id, server) in self.servers.iter().filter(|(id, it)| **id != tap.server && has_voted(**id, it.disk)) {
             let voter = server.tap.borrow();
             // A voter that has left this term may have another log than when it voted.
             if voter.live.hard_state.current_term != term {
@@ -281,9 +282,7 @@ impl Oracle {
 
     /// Whether the `expected` disk of a server has the entry, or had it when it was lost. `UNKNOWN` matches any disk.
     pub(super) fn has_on_disk(&self, id: NodeId, expected: Incarnation, index: LogIndex, mark: EntryMark) -> bool {
-        let has = |disk, log: &ShadowLog| expected.matches(disk) && log.holds(index, mark);
-        self.servers.get(&id).is_some_and(|server| has(server.incarnation, &server.tap.borrow().durable.log))
-            || self.lost_disks.iter().any(|lost| lost.server == id && has(lost.incarnation, &lost.log))
+        self.disks_of(id, expected).any(|disk| disk.tap.borrow().durable.log.holds(index, mark))
     }
 
     /// Checks that applied entries and snapshots are committed, and that replies and states equal those of the other

@@ -20,9 +20,8 @@ pub(super) struct Transfers {
     open: BTreeMap<NodeId, Transfer>,
     /// The last entry that this process has applied or restored.
     applied: LogIndex,
-    /// Whether the operator has requested a snapshot, which does not wait for transfers. The process is then exempt
-    /// until it restarts.
-    was_snapshot_requested: bool,
+    /// The snapshots that the operator has requested, and that are not installed yet. They do not wait for transfers.
+    requested_snapshots: u32,
     /// Whether the current event is the response to a chunk. A chunk that follows a timeout shows no progress.
     is_after_response: bool,
 }
@@ -42,11 +41,11 @@ struct Transfer {
 }
 
 impl Oracle {
-    /// Exempts the process of a server from invariant 24. Call this before
+    /// Exempts the next snapshot of a server from invariant 24. Call this before
     /// [`Replica::create_snapshot`](raft_core::Replica::create_snapshot).
     pub(crate) fn snapshot_requested(&mut self, id: NodeId) {
         if let Some(server) = self.servers.get(&id) {
-            server.tap.borrow_mut().transfers.was_snapshot_requested = true;
+            server.tap.borrow_mut().transfers.requested_snapshots += 1;
         }
     }
 }
@@ -74,6 +73,10 @@ impl Transfers {
                 }
                 _ => {}
             },
+            Action::Notice(Notice::SnapshotInstalled { .. }) if self.requested_snapshots > 0 => {
+                self.requested_snapshots -= 1;
+                self.open.clear();
+            }
             // A snapshot that began before a transfer does not wait for it.
             Action::Notice(Notice::SnapshotInstalled { index, .. }) => {
                 self.open.retain(|_, open| *index > open.applied_at_start || *index <= open.snapshot);
@@ -92,7 +95,7 @@ impl Transfers {
         let active = previous.filter(|open| open.idle_ticks < IDLE_TICKS_MAX);
         if let Some(open) = active
             && snapshot > open.applied_at_start.max(open.snapshot)
-            && !self.was_snapshot_requested
+            && self.requested_snapshots == 0
         {
             let Transfer { snapshot: old, offset, .. } = open;
             return Err(format!(

@@ -54,6 +54,7 @@ impl RunPlan {
             steady: None,
             hosting: None,
             has_moves: false,
+            begins_with_init: false,
         };
         Self { seed, shape, faults: Vec::new() }
     }

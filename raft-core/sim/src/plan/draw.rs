@@ -42,6 +42,7 @@ impl RunPlan {
         plan.hang_machines(&mut stream("hung machines"));
         plan.narrow_links(&mut stream("narrow links"));
         plan.shape.has_moves = chance(&mut stream("moves"), 500);
+        plan.follow_recipes(&mut stream("recipes"));
         plan.faults.sort_by_key(|timed| timed.at);
         plan
     }
@@ -68,6 +69,24 @@ impl RunPlan {
             if chance(rng, 500) {
                 let fault = InjectedFault::Isolate { target, lasts: between(rng, Time(lasts.0 / 2), lasts) };
                 self.faults.push(ScheduledFault { at: isolated_from, fault });
+            }
+        }
+    }
+
+    /// In some plans the operator creates the cluster with `init`, or replaces one disk after another, as
+    /// docs/OPERATIONS.md describes.
+    fn follow_recipes(&mut self, rng: &mut Rng) {
+        // A host creates its groups in another way. The other two kinds of plans check deadlines that allow no further
+        // fault.
+        let is_only_hang = matches!(self.faults[..], [ScheduledFault { fault: InjectedFault::HungMachine { .. }, .. }]);
+        if self.shape.hosting.is_some() || self.shape.steady.is_some() || is_only_hang {
+            return;
+        }
+        self.shape.begins_with_init = self.shape.others == 0 && chance(rng, 500);
+        if !self.faults.is_empty() && chance(rng, 200) {
+            for _ in 0..rng.random_range(1..=3) {
+                let fault = InjectedFault::RollingReplacement { lasts: between(rng, Time::ZERO, Time::secs(6)) };
+                self.faults.push(ScheduledFault { at: between(rng, Time::ZERO, self.shape.duration), fault });
             }
         }
     }
@@ -177,6 +196,7 @@ fn shape(rng: &mut Rng) -> ClusterShape {
         steady: None,
         hosting: None,
         has_moves: false,
+        begins_with_init: false,
     }
 }
 

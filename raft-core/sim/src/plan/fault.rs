@@ -126,6 +126,9 @@ pub enum InjectedFault {
         #[serde(default)]
         torn: bool,
     },
+    /// One voter after another gets an empty disk, each as soon as all members are ready. Then all servers restart, and
+    /// some run on their old disks for this time.
+    RollingReplacement { lasts: Time },
     /// All servers but `target` restart with empty disks, as initial members. In the end the operator forces a new
     /// cluster on `target`.
     WipedMajority { target: FaultTarget, lasts: Time },
@@ -198,6 +201,7 @@ impl InjectedFault {
             Self::FullDisk { .. } => "full disk",
             Self::BitRot { .. } => "bit rot",
             Self::LostFiles { .. } => "lost files",
+            Self::RollingReplacement { .. } => "rolling replacement",
             Self::WipedMajority { .. } => "wiped majority",
             Self::ForcedRecovery { .. } => "forced recovery",
             Self::Restore { .. } => "restore",
@@ -243,6 +247,7 @@ impl InjectedFault {
             | Self::Isolate { lasts, .. }
             | Self::OneWay { lasts, .. }
             | Self::Chain { lasts }
+            | Self::RollingReplacement { lasts }
             | Self::Clog { lasts, .. }
             | Self::Detour { lasts, .. }
             | Self::SlowDisk { lasts, .. }
@@ -300,6 +305,7 @@ impl InjectedFault {
             | Self::Snapshot { .. }
             | Self::NextSnapshot { .. }
             | Self::PlannedRestart { .. }
+            | Self::RollingReplacement { .. }
             | Self::Backup { .. } => FaultCategory::Operator,
             Self::WipedMajority { .. } | Self::ForcedRecovery { .. } | Self::Restore { .. } => FaultCategory::Disaster,
         }
@@ -339,7 +345,7 @@ impl InjectedFault {
             | Self::PlannedRestart { target, .. }
             | Self::Backup { target } => Some(*target),
             Self::Partition { .. } | Self::Chain { .. } | Self::Clog { .. } | Self::Detour { .. } => None,
-            Self::Membership { .. } | Self::Transfer { .. } | Self::HandOver => None,
+            Self::Membership { .. } | Self::Transfer { .. } | Self::HandOver | Self::RollingReplacement { .. } => None,
         }
     }
 }

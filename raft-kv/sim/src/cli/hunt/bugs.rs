@@ -362,6 +362,18 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("An empty machine at another address displaces a silent member.")
             .in_file("raft-core/src/replica/members/rejoin.rs")
             .replace("self.transport.confirm_address(id, new);", "true;"),
+        SeededBug::new("RejoinedVoterStaysLearner", "M10")
+            .effect("A voter with a lost disk stays a learner, so the cluster tolerates one failure less.")
+            .in_file("raft-core/src/replica/members/rejoin.rs")
+            .replace("is_voter: has_vote || awaits_vote };", "is_voter: has_vote && awaits_vote };"),
+        SeededBug::new("ReadyBeforeVote", "M10")
+            .effect("A voter that rejoins is ready before it votes: a script takes the next disk, and ends the quorum.")
+            .in_file("raft-core/src/replica/readiness.rs")
+            .replace("is_some_and(|former| former.was_voter);", "is_some_and(|_| false);"),
+        SeededBug::new("InitPanics", "M12")
+            .effect("A server panics in a successful `init`.")
+            .in_file("raft-core/src/node/extensions/init.rs")
+            .replace("let term = Term(1);", "let term = None::<Term>.unwrap();"),
         SeededBug::new("InitWithoutAllServers", "M12")
             .effect("An empty server creates a cluster although a listed server has not reported that it is empty.")
             .in_file("raft-core/src/node/extensions/init.rs")
