@@ -20,7 +20,7 @@ def install(machine):
         # The servers share their user. They also share the program, so the next one finds it in place.
         start = re.sub(r"useradd .*", "", start)
     for server in machine.ids:
-        wait_for_log(machine, server, "listens on")
+        wait_for_log(machine, server, "listens on .*:8001")
     init, status = create.splitlines()
     machine.run(init, 1)
     eventually(lambda: machine.run(status, 1))
