@@ -408,6 +408,10 @@ impl Endpoint {
         tls::move_to_this_thread(&mut connection.socket);
         let process = ProcessId { server: connection.server, number: connection.process };
         let has_room = lock(&self.tcp.peers).has_room_for(process, lane);
+        // The main connection has just ended, which is no fault of this one. The other server dials both again.
+        if !has_room && lane == Lane::Control {
+            return Ok(());
+        }
         if !has_room {
             return handshake::refuse(&mut connection.socket, HandshakeRefusal::TooManyConnections).await;
         }

@@ -62,6 +62,13 @@ async fn n1_an_oversized_frame_is_refused_with_a_reason() {
 }
 
 #[tokio::test]
+async fn a_control_connection_without_a_main_one_is_closed_without_a_refusal() {
+    let cluster = Cluster::new(1);
+    let socket = send_raw(&cluster, &[&hello(2, 1, Role::Control)]).await;
+    assert_eq!(kinds_until_closed(socket).await, []);
+}
+
+#[tokio::test]
 async fn n2_invalid_frames_are_refused_with_a_reason() {
     let cluster = Cluster::new(1);
     for invalid in [
