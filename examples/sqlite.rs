@@ -241,7 +241,8 @@ impl Database for Sqlite {
     /// Syncs the WAL. A checkpoint would skip the sync while a snapshot blocks it.
     /// SQLite syncs the main file before it reuses the WAL.
     fn flush(&mut self) -> Result<(), Cause> {
-        Ok(File::open(self.dir.join("data.db-wal"))?.sync_all()?)
+        // On Windows, a sync needs the right to write.
+        Ok(File::options().write(true).open(self.dir.join("data.db-wal"))?.sync_all()?)
     }
 
     /// After a complete checkpoint, the main file has all data. A read transaction then keeps later changes in the WAL.

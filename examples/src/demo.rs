@@ -227,7 +227,7 @@ async fn print(
 }
 
 /// Waits for the console of a server on another thread, so that Ctrl-C can end the wait. `work` must not start a server,
-/// which would end with that thread.
+/// which the end of that thread would resume from a pause.
 async fn in_background<T: Send + 'static>(
     processes: &SharedProcesses,
     work: impl FnOnce(&mut ServerProcesses) -> Result<T, String> + Send + 'static,

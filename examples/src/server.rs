@@ -18,13 +18,12 @@ use raft_net_kv::FrontEnds;
 use raft_net_tcp::port::{PortSecurity, port_of};
 use raft_net_tcp::{ClientOptions, Options, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, TcpOptions, Tls};
 use raft_typed::session::Sessions;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{Instrument as _, error, info, info_span, warn};
 
 use crate::common::options::{SharedArgs, TlsArgs, etcd_port, host_and_port};
-use crate::common::system::raise_open_files_max;
+use crate::common::system;
 use crate::common::terminal::print_line;
 
 pub mod certs;
@@ -271,7 +270,8 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     }
     let console_args = args.clone();
     let console = server.clone();
-    std::thread::spawn(move || commands::read(&console_args, &console));
+    let read_commands = if args.is_in_demo { commands::read_from_demo } else { commands::read };
+    std::thread::spawn(move || read_commands(&console_args, &console));
     let result = tokio::select! {
         () = stop => server.raft.shutdown().await,
         error = server.raft.closed() => Err(error),
@@ -433,7 +433,7 @@ fn options(args: &ServerArgs) -> Result<Options, String> {
     tcp.listen = Some(listen_address(args, &own_address)?);
     tcp.delay = delay;
     tcp.connections.client_buffers_bytes_max = memory::client_bytes_max(raft.limits.max_state_bytes);
-    raise_open_files_max();
+    system::raise_open_files_max();
     tcp.connections.port_clients_max = PORT_CLIENTS_MAX;
     Ok(options)
 }
@@ -455,32 +455,24 @@ fn listen_address(args: &ServerArgs, own: &str) -> Result<SocketAddr, String> {
 const PORT_CLIENTS_MAX: usize = 10_000;
 
 fn stop_signal() -> impl Future<Output = ()> {
-    let signals = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()));
+    let signals = system::stop_signals();
     async {
-        let (Ok(mut interrupt), Ok(mut terminate)) = signals else { return std::future::pending().await };
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
+        let Ok(mut next_signal) = signals else { return std::future::pending().await };
+        next_signal().await;
     }
 }
 
 /// SIGHUP reloads the certificates, and never ends a server (fault N15).
 fn reload_on_hangup(options: TcpOptions) -> impl Future<Output = ()> {
-    let hangups = signal(SignalKind::hangup());
-    async move {
-        let Ok(mut hangups) = hangups else { return };
-        while hangups.recv().await.is_some() {
-            let separate =
-                if let PortSecurity::Separate(tls) = &options.port_security { Some(tls.reload()) } else { None };
-            for result in options.tls.iter().map(Tls::reload).chain(separate) {
-                match result {
-                    Ok(()) => info!("SIGHUP: the current certificate files are in use"),
-                    Err(error) => warn!("SIGHUP: the previous certificate files stay in use: {error}"),
-                }
+    system::on_hangup(move || {
+        let separate = if let PortSecurity::Separate(tls) = &options.port_security { Some(tls.reload()) } else { None };
+        for result in options.tls.iter().map(Tls::reload).chain(separate) {
+            match result {
+                Ok(()) => info!("SIGHUP: the current certificate files are in use"),
+                Err(error) => warn!("SIGHUP: the previous certificate files stay in use: {error}"),
             }
         }
-    }
+    })
 }
 
 fn no_member(ServerArgs { id, shared, .. }: &ServerArgs) -> String {

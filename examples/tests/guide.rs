@@ -253,7 +253,7 @@ async fn existing_seats_reach_the_cache_of_a_new_server() -> Result<(), Cause> {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
+#[cfg_attr(target_os = "macos", ignore = "needs several loopback addresses")]
 async fn two_groups_share_their_servers() -> Result<(), Cause> {
     let dir = tempfile::tempdir()?;
     let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();

@@ -12,7 +12,8 @@ use std::io;
 use std::path::Path;
 
 use raft_core::error::StorageError;
-use rustix::io::Errno;
+
+use crate::system;
 
 mod file;
 mod lock;
@@ -220,11 +221,7 @@ impl DiskError {
             return Self::Full { what };
         }
         let what = format!("{what}: {error}");
-        match Errno::from_io_error(error) {
-            // The system lacks file descriptors or memory, or the call was interrupted. A later attempt may succeed.
-            Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::AGAIN | Errno::INTR) => Self::Exhausted { what },
-            _ => Self::Io { what },
-        }
+        if system::is_temporary(error) { Self::Exhausted { what } } else { Self::Io { what } }
     }
 
     /// Classifies the error of reading `len` bytes at `offset` of a file.

@@ -1,12 +1,19 @@
-//! Everything in this crate that differs between operating systems: allocating the space of a file, and bypassing the
-//! page cache.
+//! Everything in this crate that differs between operating systems. `unix.rs` and `windows.rs` have the same items.
+//! This file has the two calls that only Linux offers: allocating the space of a file, and bypassing the page cache.
 //!
-//! Syncs need nothing here: on macOS, the standard library uses `F_FULLFSYNC`, which also flushes the cache of the
-//! device.
+//! The sync of a file needs nothing here: on macOS, the standard library uses `F_FULLFSYNC`, which also flushes the
+//! cache of the device.
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
+
+#[cfg_attr(unix, path = "system/unix.rs")]
+#[cfg_attr(windows, path = "system/windows.rs")]
+mod os;
+
+pub(crate) use os::{
+    FileExt, FileId, check_writable, create_private_dir, is_deleted, is_temporary, open_dir, private_file, sync_dir,
+};
 
 /// The bytes per write when a file is filled with zeros. Linux keeps the data of one write in one folio (a run of
 /// pages) of the page cache, and each later write or sync of the folio scans all of its blocks. With folios of 1 MiB,
@@ -57,6 +64,14 @@ fn append_zeros(file: &File, len: u64) -> io::Result<()> {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+
+    /// Sets the Unix permissions of a file or directory.
+    pub(crate) fn set_mode(path: &std::path::Path, mode: u32) {
+        cfg_select! {
+            unix => std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap(),
+            windows => panic!("Windows has no mode {mode:o} for {}", path.display()),
+        }
+    }
 
     /// The superuser can read everything, so the calling thread gives up its privileges. Only Linux can do that for one
     /// thread.

@@ -44,6 +44,7 @@ mod link;
 mod options;
 mod server;
 mod sync;
+mod system;
 mod time;
 mod tls;
 mod wire;

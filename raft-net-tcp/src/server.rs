@@ -43,6 +43,7 @@ use crate::error::TcpError;
 use crate::identity::CertificateOwner;
 use crate::link::Link;
 use crate::sync::lock;
+use crate::system;
 use crate::tls;
 use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 use crate::wire::handshake::{
@@ -166,7 +167,7 @@ impl Tcp {
     /// Creates the TCP side of a server, but opens no port yet.
     #[must_use]
     pub fn new(mut options: TcpOptions) -> Self {
-        options.connections = options.connections.within_open_files(options::open_files_max());
+        options.connections = options.connections.within_open_files(system::open_files_max());
         Self(Arc::new(TcpState {
             buffers: BufferBudget::new(options.connections.client_buffers_bytes_max),
             address: OnceLock::new(),

@@ -24,7 +24,6 @@
 //! much longer.
 
 use std::any::Any;
-use std::os::fd::AsFd as _;
 use std::{fmt, io};
 
 use raft_core::NodeId;
@@ -32,6 +31,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use crate::identity::CertificateOwner;
+use crate::system;
 
 #[cfg(feature = "tls")]
 mod certificate;
@@ -119,11 +119,11 @@ pub(crate) async fn accept_on_port(
 /// Registers a socket that another thread has opened with the runtime of this thread. Otherwise each event of the
 /// socket would first wake that other thread.
 ///
-/// The socket is replaced by a duplicate. If the process has no file descriptor left for that, the other thread
-/// continues to report when the socket is ready.
+/// The socket is replaced by a duplicate. If there is none, the other thread continues to report when the socket is
+/// ready.
 pub(crate) fn move_to_this_thread(socket: &mut Socket) {
     let Some(stream) = tcp_stream(&mut **socket) else { return };
-    if let Ok(moved) = stream.as_fd().try_clone_to_owned().and_then(|copy| TcpStream::from_std(copy.into())) {
+    if let Some(moved) = system::duplicate(stream) {
         *stream = moved;
     }
 }

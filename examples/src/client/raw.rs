@@ -6,7 +6,6 @@
 use std::borrow::Cow;
 use std::ffi::OsString;
 use std::io::Read;
-use std::os::unix::ffi::OsStrExt as _;
 
 use raft_kv::literal::Literal;
 use raft_kv::store::{Key, KeyEvent, TEXT_BYTES_MAX, Value};
@@ -24,7 +23,7 @@ pub(super) fn parse(words: &[OsString], input: impl Read) -> Result<Option<Clien
         return Err(UsageError::Syntax(problem));
     }
 
-    let arguments: Vec<&[u8]> = arguments.iter().map(|argument| argument.as_bytes()).collect();
+    let arguments: Vec<&[u8]> = arguments.iter().map(|argument| argument.as_encoded_bytes()).collect();
     let (literals, options) = match (&*name, &arguments[..]) {
         ("txn" | "role", _) => return Err(needs_literals(&name)),
         // Either guess could store something that the script has not meant.

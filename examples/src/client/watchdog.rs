@@ -4,12 +4,11 @@
 //! that the group may still run. It kills the group when that time is over, or when the input ends.
 
 use std::io::{self, Write as _};
-use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use crate::common::system::{self, Signal};
 
 /// With this first argument, a program must call [`main`].
 pub const ARGUMENT: &str = "--lock-watchdog";
@@ -21,12 +20,12 @@ impl Watchdog {
     pub(crate) fn start() -> io::Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
         // In a group of its own, it receives neither Ctrl-C nor Ctrl-Z.
-        command.arg(ARGUMENT).stdin(Stdio::piped()).stdout(Stdio::null()).process_group(0).spawn().map(Self)
+        system::spawn_group(command.arg(ARGUMENT).stdin(Stdio::piped()).stdout(Stdio::null())).map(Self)
     }
 
-    pub(crate) fn kill_at(&mut self, group: Pid, deadline: Instant) {
+    pub(crate) fn kill_at(&mut self, group: u32, deadline: Instant) {
         let millis = deadline.saturating_duration_since(Instant::now()).as_millis();
-        let line = format!("{} {millis}\n", group.as_raw_nonzero());
+        let line = format!("{group} {millis}\n");
         // Without the watchdog, the client still stops the command.
         let _ = self.0.stdin.as_mut().map(|input| input.write_all(line.as_bytes()));
     }
@@ -49,10 +48,11 @@ pub fn main() -> ExitCode {
     while let Ok(order) = orders.recv_timeout(remaining) {
         (group, remaining) = order;
     }
-    kill_process_group(group, Signal::KILL).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+    system::signal_group(group, Signal::Kill);
+    ExitCode::SUCCESS
 }
 
-fn parse(line: &str) -> Option<(Pid, Duration)> {
+fn parse(line: &str) -> Option<(u32, Duration)> {
     let (group, millis) = line.split_once(' ')?;
-    Some((Pid::from_raw(group.parse().ok().filter(|id| *id > 1)?)?, Duration::from_millis(millis.parse().ok()?)))
+    Some((group.parse().ok()?, Duration::from_millis(millis.parse().ok()?)))
 }

@@ -22,6 +22,8 @@ use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
+use super::system;
+
 /// Serves HTTP from a thread of its own, which also runs `background`, until the program ends.
 pub(crate) fn serve_http(
     address: SocketAddr,
@@ -31,7 +33,7 @@ pub(crate) fn serve_http(
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let listener = runtime.block_on(async {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        socket.set_reuseaddr(true)?;
+        socket.set_reuseaddr(system::REUSE_ADDRESS)?;
         socket.bind(address)?;
         socket.listen(BACKLOG)
     })?;

@@ -6,9 +6,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
-use rustix::process::Signal;
-use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+use super::system::{self, Signal};
 
 /// Receives the signals until it is dropped, except while a newer one exists.
 pub(crate) struct Signals(UnboundedReceiver<Signal>);
@@ -48,7 +48,7 @@ pub(crate) async fn interruptible<T>(command: impl Future<Output = T>) -> Option
     };
     match signal {
         // Ends the line on which the terminal has printed ^C.
-        Some(Signal::INT) => super::terminal::print_error(""),
+        Some(Signal::Interrupt) => super::terminal::print_error(""),
         Some(signal) => exit(signal),
         None => {}
     }
@@ -66,7 +66,7 @@ pub(crate) fn exit_code(signal: i32) -> u8 {
 }
 
 pub(crate) fn exit(signal: Signal) -> ! {
-    std::process::exit(exit_code(signal.as_raw()).into())
+    std::process::exit(exit_code(signal as i32).into())
 }
 
 /// The senders of all existing [`Signals`], oldest first.
@@ -88,17 +88,13 @@ fn start_thread() {
 }
 
 async fn forward(on_start: impl FnOnce()) -> std::io::Result<()> {
-    let mut interrupt = unix::signal(SignalKind::interrupt())?;
-    let mut terminate = unix::signal(SignalKind::terminate())?;
+    let mut next_signal = system::stop_signals()?;
     on_start();
     loop {
-        let signal = tokio::select! {
-            _ = interrupt.recv() => Signal::INT,
-            _ = terminate.recv() => Signal::TERM,
-        };
+        let signal = next_signal().await;
         WAS_INTERRUPTED.store(true, Ordering::Relaxed);
         let is_caught = senders().last().is_some_and(|sender| sender.send(signal).is_ok());
-        let is_ignored = signal == Signal::INT && HAS_PROMPT.load(Ordering::Relaxed);
+        let is_ignored = signal == Signal::Interrupt && HAS_PROMPT.load(Ordering::Relaxed);
         if !is_caught && !is_ignored {
             exit(signal);
         }

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use nix::unistd::{getpgrp, tcgetpgrp};
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
@@ -16,7 +15,7 @@ use rustyline::history::DefaultHistory;
 use rustyline::validate::Validator;
 use rustyline::{Context, Editor, Helper};
 
-use super::signals;
+use super::{signals, system};
 use crate::client::execute::CommandSource;
 
 /// Standard input as a source of commands.
@@ -66,7 +65,9 @@ impl CommandInput {
     pub fn next_line(&mut self) -> Result<Option<Vec<u8>>, String> {
         match self {
             Self::Script(lines) => {
-                lines.next().transpose().map_err(|error| format!("cannot read standard input: {error}"))
+                let line = lines.next().transpose().map_err(|error| format!("cannot read standard input: {error}"))?;
+                // PowerShell may begin a script with a byte order mark.
+                Ok(line.map(|line| line.strip_prefix("\u{feff}".as_bytes()).map(Vec::from).unwrap_or(line)))
             }
             Self::Terminal { editor, prompt, pasted } => loop {
                 // Ctrl-C during a command also discards the commands that were pasted with it.
@@ -105,7 +106,7 @@ impl CommandInput {
 pub(crate) fn wait_for_foreground() -> bool {
     while is_in_background() {
         std::thread::sleep(FOREGROUND_CHECK_INTERVAL);
-        if tcgetpgrp(std::io::stdin()).is_err() {
+        if system::is_in_foreground().is_none() {
             return false;
         }
     }
@@ -114,7 +115,7 @@ pub(crate) fn wait_for_foreground() -> bool {
 
 /// Whether standard input is a terminal that another job of the shell uses now, as after `server 1 &`.
 pub(crate) fn is_in_background() -> bool {
-    tcgetpgrp(std::io::stdin()).is_ok_and(|foreground| foreground != getpgrp())
+    system::is_in_foreground() == Some(false)
 }
 
 /// `fg` need not send a signal to a job that runs, so the job polls. It takes longer than this to type a command.

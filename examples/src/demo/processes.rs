@@ -3,13 +3,12 @@
 //! The servers read commands from standard input: after `failLink PORT`, a server neither sends to nor accepts anything
 //! from the server with this port, until `fixLink PORT`. An empty line ends the output of each command.
 //!
-//! A child is killed when its parent dies.
+//! A server ends with its input, so it does not outlive a demo that is killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::sync::mpsc::{Receiver, channel};
@@ -19,7 +18,6 @@ use clap::Parser as _;
 use raft_core::NodeId;
 use raft_kv::log::inspect::Inspection;
 use raft_net_tcp::port::port_of;
-use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::options::SharedArgs;
 use crate::common::system;
@@ -56,14 +54,11 @@ struct ChildServer {
 /// First argument with which the demo runs itself as a server.
 pub const SERVE: &str = "--demo-server";
 
-/// Runs this process as a server. `arguments` are those after [`SERVE`]: the process id of the parent, then those of a
-/// server.
+/// Runs this process as a server. `arguments` are those after [`SERVE`].
 #[must_use]
-pub fn serve(mut arguments: impl Iterator<Item = String>) -> ExitCode {
-    let parent = arguments.next().and_then(|argument| argument.parse().ok()).and_then(Pid::from_raw);
-    if parent.is_none_or(|parent| system::end_with_parent(parent).is_err()) {
-        return ExitCode::FAILURE;
-    }
+pub fn serve(arguments: impl Iterator<Item = String>) -> ExitCode {
+    // A paused server would not notice the end of its input.
+    system::resume_without_parent();
     let args = ServerArgs::parse_from(std::iter::once("server".into()).chain(arguments));
     server::main(&ServerArgs { is_in_demo: true, ..args })
 }
@@ -136,7 +131,7 @@ impl ServerProcesses {
         Ok(())
     }
 
-    /// Kills a server with SIGKILL.
+    /// Kills a server.
     pub fn kill(&mut self, id: u16) -> Result<(), String> {
         let server = self.running(id)?;
         let ended = server.child.kill().and_then(|()| server.child.wait());
@@ -147,12 +142,14 @@ impl ServerProcesses {
 
     /// Suspends or resumes the process of a running server.
     pub fn set_paused(&mut self, id: u16, is_paused: bool) -> Result<(), String> {
+        system::check_signals()
+            .map_err(|reason| format!("pause and resume are {reason}: use failProcess or failLink"))?;
         let server = self.running(id)?;
         if server.is_paused == is_paused {
             return Err(format!("server {id} is {} paused", if is_paused { "already" } else { "not" }));
         }
         server.is_paused = is_paused;
-        server.signal(if is_paused { Signal::STOP } else { Signal::CONT });
+        system::set_suspended(&server.child, is_paused);
         Ok(())
     }
 
@@ -219,9 +216,9 @@ impl ServerProcesses {
     /// Stops all servers in an orderly way.
     pub fn stop_all(&mut self) {
         const STOP_DEADLINE: Duration = Duration::from_secs(3);
-        for server in self.servers.values() {
-            server.signal(Signal::TERM);
-            server.signal(Signal::CONT);
+        for server in self.servers.values_mut() {
+            system::set_suspended(&server.child, false);
+            server.send("exit");
         }
         let start = Instant::now();
         for mut server in std::mem::take(&mut self.servers).into_values() {
@@ -255,8 +252,9 @@ impl ServerProcesses {
     fn spawn(&self, id: u16) -> std::io::Result<Child> {
         std::fs::create_dir_all(&self.data_dir)?;
         let log: File = OpenOptions::new().create(true).append(true).open(self.log(id))?;
-        Command::new(std::env::current_exe()?)
-            .args([SERVE, &std::process::id().to_string(), &id.to_string()])
+        let mut command = Command::new(std::env::current_exe()?);
+        command
+            .args([SERVE, &id.to_string()])
             .args(["--servers", &self.shared.servers.to_string()])
             .args(["--base-port", &self.shared.base_port.to_string()])
             .args(["--cluster", &self.shared.cluster])
@@ -269,10 +267,9 @@ impl ServerProcesses {
             .args(self.etcd_port.map(|first| format!("--etcd-port={}", first.saturating_add(id - 1))))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(log)
-            // Ctrl-C ends a command at the prompt, and must not stop the servers.
-            .process_group(0)
-            .spawn()
+            .stderr(log);
+        // Ctrl-C ends a command at the prompt, and must not stop the servers.
+        system::spawn_group(&mut command)
     }
 }
 
@@ -305,11 +302,6 @@ impl ChildServer {
             }
         }
         Some(lines.join("\n"))
-    }
-
-    fn signal(&self, signal: Signal) {
-        // The process may already have ended.
-        let _ = kill_process(Pid::from_child(&self.child), signal);
     }
 }
 

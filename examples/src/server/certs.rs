@@ -1,10 +1,8 @@
 //! `server certs DIR`: creates an authority for one cluster, and its certificates.
 
 use std::collections::BTreeSet;
-use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write as _};
 use std::net::IpAddr;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use raft_net_tcp::port::CertificateOwner;
@@ -13,6 +11,7 @@ use rcgen::{
 };
 
 use crate::common::options::{CLIENT_MAX, SharedArgs};
+use crate::common::system;
 use crate::common::terminal::{print_error, print_line};
 
 /// Create an authority, and certificates for the servers, an operator and the clients
@@ -124,7 +123,7 @@ fn failed(error: rcgen::Error) -> String {
 
 /// Only the owner can read the new file.
 fn write(path: &Path, text: &str) -> Result<(), String> {
-    let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    let created = system::private_file().write(true).create_new(true).open(path);
     let written = match created {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(()),
         created => created.and_then(|mut file| file.write_all(text.as_bytes())),

@@ -3,18 +3,17 @@
 use std::error::Error;
 use std::io::{BufRead as _, IsTerminal as _, stdin};
 
-use nix::sys::signal::{SIGTTIN, SigSet};
 use raft_core::status::MemberStatus;
 use raft_core::{NodeId, Payload};
 use raft_net_tcp::Link;
 use raft_net_tcp::port::{ServerView, port_of};
-use rustix::process::{Signal, getpid, kill_process};
 
 use super::{Server, ServerArgs};
 use crate::client::command::unknown_command;
 use crate::client::execute::{member_address, status_text};
 use crate::common::block_text::{self, request};
 use crate::common::options::CLIENT_MAX;
+use crate::common::system;
 use crate::common::terminal::{is_in_background, print_line, wait_for_foreground};
 
 mod blockchain;
@@ -41,14 +40,12 @@ exit                     transfer the leadership, and stop this server";
 const PRINT_USAGE: &str =
     "usage: print blockchain|bc, kvstore|kv, depth, requestQueue|rq, brokenLinks|bl, serverList|sl";
 
-/// The server continues after the end of standard input. In the demo, a command waits until the server has started, and an
-/// empty line ends its output.
+/// Executes the commands of a user. The server continues after the end of standard input.
 pub(super) fn read(args: &ServerArgs, server: &Server) {
     let Ok(runtime) = crate::runtime() else { return };
     let had_terminal = stdin().is_terminal();
-    // Ctrl-Z and `bg` can move the server to the background during a read. The terminal would then suspend the whole
-    // process. If this thread blocks the signal, only the read fails.
-    let _ = SigSet::from(SIGTTIN).thread_block();
+    // Ctrl-Z and `bg` can move the server to the background during a read.
+    system::fail_background_reads();
     let mut lines = stdin().lock().split(b'\n');
     loop {
         // A server in the background outlives its terminal.
@@ -60,19 +57,7 @@ pub(super) fn read(args: &ServerArgs, server: &Server) {
             Some(Err(_)) if is_in_background() => continue,
             Some(Err(_)) | None => break,
         };
-
-        if args.is_in_demo {
-            // The command reports an error of the start.
-            let _ = runtime.block_on(server.raft.started());
-        }
-        let output = runtime.block_on(run_line(args, server, &String::from_utf8_lossy(&line)));
-        let output = output.unwrap_or_else(|error| error.to_string());
-        if !output.is_empty() {
-            print_line(&output);
-        }
-        if args.is_in_demo {
-            print_line("");
-        }
+        runtime.block_on(execute(args, server, &line));
     }
     // The terminal was closed. Its SIGHUP only reloads the certificate.
     if had_terminal && !stdin().is_terminal() {
@@ -80,11 +65,40 @@ pub(super) fn read(args: &ServerArgs, server: &Server) {
     }
 }
 
+/// Executes the commands of the demo. Each waits until the server has started, and an empty line ends its output.
+pub(super) fn read_from_demo(args: &ServerArgs, server: &Server) {
+    let (sender, lines) = std::sync::mpsc::channel();
+    // The input ends with the demo. A thread of its own notices that even while a command waits.
+    std::thread::spawn(move || {
+        let _ = stdin().lock().split(b'\n').map_while(Result::ok).try_for_each(|line| sender.send(line));
+        system::kill_this_process();
+    });
+    let Ok(runtime) = crate::runtime() else { return };
+    for line in lines {
+        // `exit` must also end a start that waits for a repair.
+        if line != b"exit" {
+            // The command reports an error of the start.
+            let _ = runtime.block_on(server.raft.started());
+        }
+        runtime.block_on(execute(args, server, &line));
+        print_line("");
+    }
+}
+
+/// Executes one command, and prints its output or its error.
+async fn execute(args: &ServerArgs, server: &Server, line: &[u8]) {
+    let output = run_line(args, server, &String::from_utf8_lossy(line)).await;
+    let output = output.unwrap_or_else(|error| error.to_string());
+    if !output.is_empty() {
+        print_line(&output);
+    }
+}
+
 async fn run_line(args: &ServerArgs, server: &Server, line: &str) -> Output {
     Ok(match line.split_whitespace().collect::<Vec<_>>()[..] {
         [] => String::new(),
-        // SIGKILL, so that the server cannot flush anything or transfer leadership.
-        ["failProcess"] => kill_process(getpid(), Signal::KILL).map(|()| String::new())?,
+        // As in a crash, the server cannot flush anything or transfer leadership.
+        ["failProcess"] => system::kill_this_process(),
         [command @ ("failLink" | "fixLink"), port] => {
             let port = port.parse().map_err(|_| format!("{port} is not a port"))?;
             change_link(args, server, port, command == "failLink").await?

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use mimalloc::MiMalloc;
-use rustix::process::{Resource, getrlimit};
 
 use crate::common::system;
 
@@ -21,10 +20,9 @@ pub(super) async fn return_free_memory() {
 /// Less than half of the memory, because the clients, a running snapshot and the allocator need the rest. `None` if the system reports
 /// no size.
 pub(super) fn default_quota() -> Option<u64> {
-    let limits = [Resource::As, Resource::Data].into_iter().filter_map(|resource| getrlimit(resource).current);
-    // These also count the addresses of memory that the allocator has returned, or has never used (fault P8).
-    let limits = limits.map(|bytes| bytes / 3 * 2);
-    let available = limits.chain(system::memory_bytes()).min()?;
+    // This also counts the addresses of memory that the allocator has returned, or has never used (fault P8).
+    let limit = system::address_space_max().map(|bytes| bytes / 3 * 2);
+    let available = limit.into_iter().chain(system::memory_bytes()).min()?;
     Some(available / 5 * 2)
 }
 

@@ -26,6 +26,7 @@ fn the_servers_of_the_demo_end_when_it_is_killed() {
     let cluster = Cluster::new(3);
     let demo = Process::start(&mut cluster.demo_command());
     cluster.leader();
+    demo.console("pause 2", |line| line == "server 2 is paused");
     demo.signal(Signal::KILL);
     wait_until("the servers' ports to be free again", || {
         let free = |id: u16| std::net::TcpListener::bind(("127.0.0.1", cluster.base_port + id)).is_ok();

@@ -57,3 +57,4 @@ mod verdict;
 mod watches;
 mod web;
 mod wide_area;
+mod wine;

@@ -23,3 +23,15 @@ fn a_build_without_the_etcd_port_says_how_to_get_it() {
         run_program(command.arg("--etcd-port=2379"), "").code(2).logs("Add --features etcd");
     }
 }
+
+#[test]
+#[cfg(windows)]
+fn windows_refuses_pause_lock_and_leader_leases() {
+    use support::{Cluster, run_program};
+
+    let cluster = Cluster::new(3);
+    let ran = run_program(&mut cluster.demo_command(), "\u{feff}pause 1\r\nlock 'a' -- cmd\r\n").code(1);
+    ran.logs("pause and resume are not available on Windows").logs("lock: not available on Windows");
+    let ran = run_program(cluster.server_command(1).arg("--lease-drift-ms=20"), "").code(1);
+    ran.logs("leader leases are not available on Windows");
+}

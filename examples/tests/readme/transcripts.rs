@@ -1,7 +1,6 @@
 //! Replays the transcripts in the README with real processes.
 
 use std::collections::BTreeMap;
-use std::os::unix::process::ExitStatusExt as _;
 
 use crate::support::{Cluster, Process, run_program, wait_until};
 
@@ -65,7 +64,8 @@ fn the_transcript_of_the_servers_and_clients_is_real() {
         process.send(command.replace("8002", &(cluster.base_port + 2).to_string()));
         wait_until(&format!("{terminal} to print {shown:?}"), || matches(&shown, &process.output()[before..]));
         if command == "failProcess" {
-            assert_eq!(cluster.wait_for_exit(id).signal(), Some(9));
+            let killed = if cfg!(windows) { "exit code: 137" } else { "signal: 9 (SIGKILL)" };
+            assert_eq!(cluster.wait_for_exit(id).to_string(), killed);
         }
     }
 }

@@ -8,9 +8,8 @@
 //! been read back and verified, and a restore verifies it again before it opens the storage. `backup/file.rs` has the
 //! format and the checks, `backup/info.rs` reads it without a server, and `handle/restore.rs` restores it.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, BufWriter, Seek as _, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -21,6 +20,7 @@ use tokio::sync::oneshot;
 
 use crate::error::{Cause, ServerError};
 use crate::executor::Executor;
+use crate::system;
 use crate::threads::new_runtime;
 
 pub(crate) mod file;
@@ -187,7 +187,7 @@ pub(crate) async fn save(mut source: impl BackupSource, path: PathBuf) -> Result
 
     // The new name is durable only after a sync of the directory. The parent of a bare file name is an empty path.
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
+    system::sync_dir(parent.unwrap_or(Path::new(".")))?;
     Ok(info)
 }
 
@@ -341,7 +341,7 @@ where
 
 /// Creates a new file that only its owner can read, because a backup has all data of the cluster.
 fn create_private(path: &Path) -> Result<File, BackupError> {
-    let created = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path);
+    let created = system::private_file().read(true).write(true).create_new(true).open(path);
     created
         .map_err(|error| if error.kind() == io::ErrorKind::AlreadyExists { BackupError::Exists } else { error.into() })
 }

@@ -141,6 +141,9 @@ pub enum ServerError {
     /// The election timeout is below 15 ms, or shorter than the [drift of leases](crate::RaftOptions::lease_drift).
     #[error("the election timeout must be at least 15 ms, and not shorter than the drift of leases")]
     Timeouts,
+    /// [Leader leases](crate::RaftOptions::lease_drift) are on, but might not expire while the machine is suspended.
+    #[error("leader leases are not available on Windows, where they might outlast a suspension: set no lease drift")]
+    LeasesUnsupported,
     /// The initial state cannot be encoded and decoded again.
     #[error("the initial state is invalid: {0}")]
     InitialState(Arc<dyn std::error::Error + Send + Sync>),

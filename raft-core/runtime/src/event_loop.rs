@@ -73,8 +73,9 @@ impl EventLoop {
     async fn run(mut self) -> ServerError {
         let mut ticks = interval(self.host.options.tick());
         // Ticks that are missed while the process is paused are skipped. A burst of them would start an election before
-        // the waiting heartbeats are read (fault P1).
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // the waiting heartbeats are read (fault P1). A late tick does not delay the next ones: the timers of Windows
+        // advance by 15.6 ms, which would stretch each tick of 20 ms to 31 ms.
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         // Otherwise the first tick would come at once.
         ticks.reset();
 

@@ -16,6 +16,7 @@ use raft_core::{Config, Configuration, GroupId, NodeId};
 
 use crate::error::ServerError;
 use crate::executor::Executor;
+use crate::system;
 
 /// Options of a server.
 #[derive(Clone, Debug)]
@@ -109,7 +110,8 @@ impl RaftOptions {
     /// Refuses invalid options. A server does this itself, before it touches a file or a port.
     ///
     /// # Errors
-    /// An id is 0 or is listed twice, the election timeout is below 15 ms, or the drift of leases exceeds it.
+    /// An id is 0 or is listed twice, the election timeout is below 15 ms, or the drift of leases exceeds it. Windows
+    /// has no leader leases.
     pub fn check(&self) -> Result<(), ServerError> {
         let mut ids = BTreeSet::new();
         for (id, _) in &self.members {
@@ -123,6 +125,9 @@ impl RaftOptions {
         }
         if self.tick() < Duration::from_millis(1) || self.lease_drift > Some(self.election_timeout) {
             return Err(ServerError::Timeouts);
+        }
+        if self.lease_drift.is_some() && !self.executor.is_virtual() && system::uptime().is_none() {
+            return Err(ServerError::LeasesUnsupported);
         }
         Ok(())
     }

@@ -12,7 +12,6 @@ use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, Span, dispatcher, info_span};
 
 pub(crate) mod busy_warning;
-pub(crate) mod clocks;
 pub(crate) mod pool;
 
 /// Starts a thread of a server, which logs to the subscriber of the caller.

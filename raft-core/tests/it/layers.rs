@@ -10,14 +10,14 @@ fn the_core_has_layers() {
 
 #[test]
 fn the_runtime_has_layers() {
-    let lower = ["error", "executor", "options", "policy", "threads", "storage", "transport", "backup"];
+    let lower = ["system", "error", "executor", "options", "policy", "threads", "storage", "transport", "backup"];
     let higher = ["inbox", "group", "event_loop", "handle", "test_cluster"];
     check("../runtime/src", &[&lower[..], &higher].concat());
 }
 
 #[test]
 fn the_network_crate_has_layers() {
-    let lower = ["identity", "link", "error", "sync", "time", "buffer_budget", "address", "tls", "wire"];
+    let lower = ["system", "identity", "link", "error", "sync", "time", "buffer_budget", "address", "tls", "wire"];
     let higher = ["client", "server", "files", "options", "internals"];
     check("../../raft-net-tcp/src", &[&lower[..], &higher].concat());
 }

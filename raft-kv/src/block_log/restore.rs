@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use raft_core::GroupId;
 use raft_core::storage::Incarnation;
-use rustix::fs::{Access, access};
 
 use super::seal::SEAL;
 use super::segments::{PARTIAL, RECEIVING, SPARE, is_snapshot, segment_number};
 use super::{BlockLog, LogOptions, OpenError};
 use crate::block::Genesis;
 use crate::disk::{DELETED, Disk, DiskError, FileDisk, FileOperation, GROUPS, HostDirectory, LOCK_NAME};
+use crate::system;
 
 /// The marker file of an incomplete restore.
 pub(super) const RESTORING: &str = "restoring";
@@ -63,7 +63,7 @@ impl BlockLog<FileDisk> {
         check_empty(dir)?;
         // The restore creates the missing directories.
         let existing = dir.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(Path::new("."));
-        Ok(access(existing, Access::WRITE_OK).map_err(|error| DiskError::io("write to", existing, &error.into()))?)
+        Ok(system::check_writable(existing).map_err(|error| DiskError::io("write to", existing, &error))?)
     }
 
     /// Makes all writes durable and seals them, then allows the log to be opened.

@@ -13,7 +13,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -22,6 +21,7 @@ use raft_core::GroupId;
 
 use super::lock::LOCK_NAME;
 use super::{Disk, DiskError, FileOperation};
+use crate::system::{FileExt as _, FileId};
 
 mod device;
 mod directory;
@@ -35,7 +35,6 @@ use directory::{Directory, FileSystem as _, sync_dir};
 use host::GroupLock;
 pub use host::HostDirectory;
 pub(crate) use host::{DELETED, GROUPS, TYPE};
-use open_files::Inode;
 use queue::{Notify, PreparedFile, QueuedOperation, WriteQueue};
 
 /// Ends the temporary name of a file that is being prepared, so that the next start can delete an unfinished one.
@@ -114,12 +113,12 @@ impl FileDisk {
         }
 
         let failed = |error| self.directory.failed("check", file, &error);
-        let open = self.directory.open(entry.file).and_then(|open| open.metadata()).map_err(failed)?;
-        let named = std::fs::metadata(self.dir.join(file)).map_err(failed)?;
-        if Inode::of(&open) != Inode::of(&named) {
+        let open = self.directory.open(entry.file).map_err(failed)?;
+        let named = FileId::at(&self.dir.join(file)).map_err(failed)?;
+        if FileId::of(&open).map_err(failed)? != named {
             return Err(DiskError::NoFile { place });
         }
-        if named.len() < len { Err(DiskError::PastEnd { place, end: len }) } else { Ok(()) }
+        if open.metadata().map_err(failed)?.len() < len { Err(DiskError::PastEnd { place, end: len }) } else { Ok(()) }
     }
 
     /// Completes all submitted operations, and releases the lock.
@@ -199,6 +198,10 @@ impl Drop for FileDisk {
 impl Disk for FileDisk {
     fn place(&self) -> String {
         self.dir.display().to_string()
+    }
+
+    fn place_of(&self, file: &str) -> String {
+        self.dir.join(file).display().to_string()
     }
 
     fn files(&self) -> Vec<String> {

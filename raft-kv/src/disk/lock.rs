@@ -4,10 +4,10 @@
 //! crash. A server takes it exclusively, and tools that only read share it. Nobody waits for it.
 
 use std::fs::{File, TryLockError};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use super::{DiskError, GROUPS};
+use crate::system;
 
 pub(crate) const LOCK_NAME: &str = "LOCK";
 
@@ -19,7 +19,7 @@ impl DirectoryLock {
     /// Locks a directory for a server, and creates the lock file if necessary.
     pub(super) fn exclusive(dir: &Path) -> Result<Self, DiskError> {
         let path = lock_path(dir);
-        let opened = File::options().write(true).create(true).truncate(false).mode(0o600).open(&path);
+        let opened = system::private_file().write(true).create(true).truncate(false).open(&path);
         let file = opened.map_err(|error| DiskError::io("open", path, &error))?;
         Self::take(dir, file, File::try_lock)
     }

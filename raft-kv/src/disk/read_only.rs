@@ -8,12 +8,12 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::file::entries;
 use super::lock::{DirectoryLock, LOCK_NAME, lock_path};
 use super::{Disk, DiskError, FileOperation};
+use crate::system::FileExt as _;
 
 /// The files of a directory and optionally of one subdirectory, whose files have lower precedence.
 ///

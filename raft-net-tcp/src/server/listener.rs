@@ -7,7 +7,7 @@
 //! will serve its connection (`thread_choice.rs`).
 
 use std::io;
-use std::io::ErrorKind::{BrokenPipe, ConnectionReset, NotConnected, UnexpectedEof};
+use std::io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, NotConnected, UnexpectedEof};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -26,6 +26,7 @@ use tracing::warn;
 use super::thread_choice::{ThreadCounts, ThreadPlace};
 use super::{AnonymousConnections, ConnectionLimits};
 use crate::error::TcpError;
+use crate::system;
 use crate::wire::handshake::HandshakeError;
 
 /// A bound port that does not accept connections yet.
@@ -42,8 +43,7 @@ impl Listener {
     pub(super) fn bind(address: SocketAddr, limits: ConnectionLimits) -> Result<Self, TcpError> {
         let bind = || {
             let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-            // A restarted server must get its port while the connections of its last run are still in `TIME_WAIT`.
-            socket.set_reuseaddr(true)?;
+            socket.set_reuseaddr(system::REUSE_ADDRESS)?;
             // Accepted sockets inherit this. It ends the connections of vanished clients that only wait, such as
             // watchers.
             SockRef::from(&socket)
@@ -131,7 +131,7 @@ impl Listener {
 
 /// Whether the other side has ended the connection. After a reset, calls such as `peer_addr` report `NotConnected`.
 fn has_hung_up(error: &io::Error) -> bool {
-    matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe | NotConnected)
+    matches!(error.kind(), UnexpectedEof | ConnectionReset | ConnectionAborted | BrokenPipe | NotConnected)
 }
 
 /// Reads and drops input until the other side closes, for at most `LINGER`.

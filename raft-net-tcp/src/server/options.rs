@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use raft_runtime::RaftOptions;
 use raft_typed::session::claim_session;
-use rustix::process::{Resource, getrlimit};
 
 use crate::address::port_of;
 use crate::error::TcpError;
@@ -228,11 +227,6 @@ impl Default for ConnectionLimits {
             client_stall_max: Duration::from_secs(30),
         }
     }
-}
-
-/// Returns the number of files that this process may have open.
-pub(super) fn open_files_max() -> usize {
-    getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
 /// The limit for a command or a batch. The rest of a frame is for the entries that precede the largest one in its

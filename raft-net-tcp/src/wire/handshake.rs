@@ -160,8 +160,8 @@ pub enum HandshakeError {
     /// The other side sent an invalid frame.
     #[error("{0}")]
     Frame(#[from] FrameError),
-    /// The handshake timed out (fault N4).
-    #[error("timeout: check the address and the network")]
+    /// The handshake timed out (fault N4). On Windows, that can happen before a closed port is reported.
+    #[error("timeout: is the server running? If so, check the address and the network")]
     Deadline,
     /// The connection failed.
     #[error("{}", io_message(.0))]
@@ -180,7 +180,7 @@ fn io_message(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "connection refused: is the server running?".into(),
         io::ErrorKind::TimedOut => HandshakeError::Deadline.to_string(),
-        io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof => {
+        io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted | io::ErrorKind::UnexpectedEof => {
             "the other side closed the connection: does only one side use TLS?".into()
         }
         io::ErrorKind::InvalidData => {

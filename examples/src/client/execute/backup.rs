@@ -1,8 +1,6 @@
 //! The command `backup`.
 
-use std::fs::File;
 use std::io::{IsTerminal as _, stdout};
-use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use raft_net_kv::KvClient;
@@ -10,6 +8,7 @@ use raft_net_tcp::{BackupError, BackupInfo, ClientError};
 use serde_json::json;
 
 use super::{CommandOutput, CommandResult, CommandSource, Console, Exit};
+use crate::common::system;
 
 pub(super) async fn to_file(client: &mut KvClient, path: &str) -> CommandResult {
     report(client.cluster().backup(Path::new(path)).await, path)
@@ -24,7 +23,7 @@ pub(super) async fn to_output(client: &mut KvClient, console: Console) -> Comman
     }
     let copy = async {
         // `Stdout` would report success for a descriptor that is not open for writing.
-        let output = File::from(stdout().as_fd().try_clone_to_owned()?);
+        let output = system::stdout_file()?;
         client.cluster().backup_to(output).await
     };
     report(copy.await, "standard output")

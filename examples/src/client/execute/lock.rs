@@ -9,14 +9,12 @@
 //! Each renewal begins this time again. The program has a process group of its own, so that the signals also reach its children.
 
 use std::io::{self, IsTerminal as _};
-use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::pin::pin;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use raft_net_kv::{KvClient, KvError, Lock};
 use raft_net_tcp::ClientError;
-use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::json;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout, timeout_at};
@@ -25,16 +23,21 @@ use super::{CommandOutput, CommandResult, CommandSource, Console, Exit};
 use crate::client::command::LockCommand;
 use crate::client::watchdog::Watchdog;
 use crate::common::signals::{self, Signals};
+use crate::common::system::{self, Signal};
 use crate::common::terminal::print_error;
 
 struct Program {
-    group: Pid,
+    group: u32,
     watchdog: Watchdog,
     /// The last signal that was passed on to it.
     forwarded: Option<Signal>,
 }
 
 pub(super) async fn run(client: &mut KvClient, command: &LockCommand, console: Console) -> CommandResult {
+    if let Err(reason) = system::check_signals() {
+        let error = format!("{reason}: the program could outlive the lock. Run this client on Linux");
+        return Ok(CommandOutput::error("lock", &error, Exit::Failed));
+    }
     let source = console.source;
     let timed_out = sleep(console.timeout.unwrap_or(Duration::MAX));
     if let Some(holder) = client.leader(&command.name).await? {
@@ -59,13 +62,13 @@ pub(super) async fn run(client: &mut KvClient, command: &LockCommand, console: C
             drop(signals);
             // Otherwise later contenders wait until the lease expires.
             drop(release(client.revoke_lease(id), source == CommandSource::Prompt).await);
-            let exit = Exit::Program(signals::exit_code(signal.as_raw()));
+            let exit = Exit::Program(signals::exit_code(signal as i32));
             (CommandOutput::error("lock", "interrupted: the command was not started", exit), Some(signal))
         }
     };
     match (signal, source) {
         (Some(signal), CommandSource::Script) => signals::exit(signal),
-        (Some(signal), CommandSource::Prompt) if signal == Signal::TERM => signals::exit(signal),
+        (Some(signal), CommandSource::Prompt) if signal == Signal::Terminate => signals::exit(signal),
         _ => Ok(output),
     }
 }
@@ -110,14 +113,14 @@ impl Program {
         let mut watchdog = Watchdog::start()?;
         // The input may have further commands. A read from the terminal would suspend a process outside of its group.
         let has_input = source == CommandSource::Arguments && !io::stdin().is_terminal();
-        let child = Command::new(&command.program)
+        let mut program = Command::new(&command.program);
+        program
             .args(&command.arguments)
             .env("RAFT_LOCK_TOKEN", lock.token().to_string())
             .env("RAFT_LOCK_KEY", lock.key().to_string())
-            .stdin(if has_input { Stdio::inherit() } else { Stdio::null() })
-            .process_group(0)
-            .spawn()?;
-        let group = Pid::from_child(&child);
+            .stdin(if has_input { Stdio::inherit() } else { Stdio::null() });
+        let child = system::spawn_group(&mut program)?;
+        let group = child.id();
         watchdog.kill_at(group, lock.lease().valid_until());
         Ok((Self { group, watchdog, forwarded: None }, child))
     }
@@ -136,7 +139,7 @@ impl Program {
             let deadline = lock.lease().valid_until();
             self.watchdog.kill_at(self.group, deadline);
             if deadline.saturating_duration_since(Instant::now()) <= grace {
-                self.signal(Signal::TERM);
+                self.signal(Signal::Terminate);
                 drop(timeout_at(deadline.into(), &mut ended).await);
                 break KvError::LeaseLost(lock.lease().id());
             }
@@ -146,7 +149,7 @@ impl Program {
                 status = &mut ended => {
                     if Instant::now() < deadline {
                         // Its children must not outlive the lock.
-                        self.signal(Signal::KILL);
+                        self.signal(Signal::Kill);
                         return Ok(status.ok().flatten());
                     }
                     // This process was suspended, and the watchdog has killed the program.
@@ -154,29 +157,29 @@ impl Program {
                 }
                 signal = signals.next() => {
                     // The program may ignore Ctrl-C, and the user must still get the prompt back.
-                    let is_repeated = signal == Signal::INT && self.forwarded == Some(signal);
-                    if signal == Signal::INT && !is_repeated {
+                    let is_repeated = signal == Signal::Interrupt && self.forwarded == Some(signal);
+                    if signal == Signal::Interrupt && !is_repeated {
                         print_error("lock: the program is interrupted; if it continues, another Ctrl-C kills it");
                     }
-                    self.signal(if is_repeated { Signal::KILL } else { signal });
+                    self.signal(if is_repeated { Signal::Kill } else { signal });
                     self.forwarded = Some(signal);
                 }
                 () = sleep(CHECK_INTERVAL) => {}
             }
         };
-        self.signal(Signal::KILL);
+        self.signal(Signal::Kill);
         Err(error)
     }
 
     fn signal(&self, signal: Signal) {
-        // The group may have ended, or may be suspended.
-        let _ = kill_process_group(self.group, signal).and_then(|()| kill_process_group(self.group, Signal::CONT));
+        system::signal_group(self.group, signal);
     }
 }
 
 fn finished(status: Option<ExitStatus>, token: u64) -> CommandOutput {
-    let code_of =
-        |status: ExitStatus| status.signal().map(signals::exit_code).or_else(|| status.code()?.try_into().ok());
+    let code_of = |status: ExitStatus| {
+        system::ending_signal(status).map(signals::exit_code).or_else(|| status.code()?.try_into().ok())
+    };
     let code = status.and_then(code_of).unwrap_or(u8::MAX);
     let output = CommandOutput::ok("lock", String::new(), json!({"ok": code == 0, "token": token, "status": code}));
     CommandOutput { exit: if code == 0 { Exit::Ok } else { Exit::Program(code) }, ..output }

@@ -1,18 +1,7 @@
-//! For Linux: uses its own system calls, `/proc` and the control groups.
+//! The usage of memory and processors on Linux, from `/proc` and the control groups.
 
-use std::io;
 use std::path::Path;
 use std::time::Duration;
-
-use rustix::io::Errno;
-use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
-
-/// Kills this process when `parent` ends.
-pub(crate) fn end_with_parent(parent: Pid) -> io::Result<()> {
-    set_parent_process_death_signal(Some(Signal::KILL))?;
-    // If the parent died before the signal was requested, the signal never comes.
-    if getppid() == Some(parent) { Ok(()) } else { Err(Errno::SRCH.into()) }
-}
 
 /// The CPU time that a process has used since its start; `None` if it does not exist.
 pub(crate) fn cpu_time(pid: u32) -> Option<Duration> {

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-use super::clocks::thread_time;
 use crate::options::RaftOptions;
+use crate::system::thread_time;
 
 /// Measures the CPU time between two ticks. Use it on one thread only.
 #[derive(Debug)]

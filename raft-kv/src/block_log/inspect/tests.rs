@@ -33,7 +33,10 @@ fn inspect(dir: &TestDir) -> Inspection {
 
 /// Severity and file name of each finding.
 fn summary(findings: &[Finding]) -> Vec<(FindingSeverity, String)> {
-    findings.iter().map(|found| (found.severity, found.file.rsplit('/').next().unwrap().to_owned())).collect()
+    findings
+        .iter()
+        .map(|found| (found.severity, found.file.rsplit(std::path::is_separator).next().unwrap().to_owned()))
+        .collect()
 }
 
 #[test]

@@ -21,6 +21,7 @@ use super::super::{BlockLog, LogOptions, OpenError};
 use super::{DAMAGED, REPAIRING};
 use crate::block::Genesis;
 use crate::disk::{Disk as _, DiskError, FileDisk, FileOperation, TYPE, create_dir};
+use crate::system;
 
 /// Marker file: a reset must be completed.
 const RESET_PENDING: &str = "starting-over";
@@ -59,7 +60,7 @@ pub fn store_former_membership(dir: &Path, former: Option<FormerMembership>) -> 
             (None, Some(new)) => drop(File::create(new)?),
             (None, None) => {}
         }
-        File::open(dir)?.sync_all()
+        system::sync_dir(dir)
     };
     store().map_err(|error| DiskError::io("update", dir, &error))
 }

@@ -1,13 +1,12 @@
 //! Damages the files of a running server in one place at a time.
 
-use std::os::unix::fs::PermissionsExt as _;
-
 use raft_core::{LogIndex, Storage};
 
 use super::*;
 use crate::block_log::frame::{encode_append, encode_block, encode_frame};
 use crate::block_log::tests::fixture::*;
 use crate::log::FileDisk;
+use crate::system::tests::{drop_privileges, set_mode};
 
 fn append(log: &mut Log<FileDisk>, count: usize) {
     let block = |index| append_entry(command(index, 1, format!("what block {index} says ").repeat(3)));
@@ -85,6 +84,7 @@ fn s13_a_wrong_hash_before_the_newest_segments_is_left_to_the_scrub() {
 
 /// The scrub runs in a separate process. That writes no log, because a writer thread may free its descriptors late.
 #[test]
+#[cfg_attr(windows, ignore = "needs a limit of open files")]
 fn d2_a_lack_of_file_descriptors_is_not_damage() {
     const NAME: &str = "block_log::scrub::tests::d2_a_lack_of_file_descriptors_is_not_damage";
     const DIRECTORY: &str = "RAFT_KV_TEST_SCRUBBED_DIRECTORY";
@@ -108,15 +108,16 @@ fn d2_a_lack_of_file_descriptors_is_not_damage() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "needs file modes")]
 fn d9_an_unreadable_file_is_reported_but_not_as_damaged() {
     let dir = TestDir::new(segments_of(900));
     append(&mut dir.open().unwrap(), 12);
     let bad = dir.path().join(segment_name(1));
-    std::fs::set_permissions(&bad, std::fs::Permissions::from_mode(0o000)).unwrap();
-    std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o777)).unwrap();
+    set_mode(&bad, 0o000);
+    set_mode(dir.path(), 0o777);
     let scrubbed = std::thread::scope(|scope| {
         let scrub = || {
-            crate::system::tests::drop_privileges();
+            drop_privileges();
             scrub(dir.path(), |_| true)
         };
         scope.spawn(scrub).join().unwrap()

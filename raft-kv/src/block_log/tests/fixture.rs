@@ -182,5 +182,7 @@ impl TestDir {
 
 pub(crate) fn files_in(dir: &Path) -> Files {
     let files = std::fs::read_dir(dir).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_file());
-    files.map(|entry| (entry.file_name().into_string().unwrap(), std::fs::read(entry.path()).unwrap())).collect()
+    // The lock file is empty, and Windows refuses to read it while it is locked.
+    let read = |path: &Path| if path.ends_with("LOCK") { Vec::new() } else { std::fs::read(path).unwrap() };
+    files.map(|entry| (entry.file_name().into_string().unwrap(), read(&entry.path()))).collect()
 }

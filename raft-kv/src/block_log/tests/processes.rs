@@ -2,12 +2,12 @@
 //! environment variable that makes it run [`child`] only.
 
 use std::io::{BufRead, BufReader, Write as _};
-use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 
 use super::*;
+use crate::system::FileExt as _;
 
 const CHILD: &str = "RAFT_KV_TEST_CHILD";
 const DIR: &str = "RAFT_KV_TEST_DIR";

@@ -71,7 +71,7 @@ impl Device {
             // `released` is read before the measurement. A write that completes in between then counts twice, which is
             // safe. In the other order, it would not count at all.
             let released = self.released.load(SeqCst);
-            let free = self.measure().map_or(u64::MAX, |device| device.f_bavail.saturating_mul(device.f_frsize));
+            let free = self.measure().map_or(u64::MAX, |device| device.available_space());
             self.claimed_max.store(free.saturating_add(released), SeqCst);
         }
         self.unclaimed_bytes() >= bytes
@@ -79,13 +79,13 @@ impl Device {
 
     /// Returns the size of the device, or `u64::MAX` if it is unknown.
     pub(super) fn capacity(&self) -> u64 {
-        self.measure().map_or(u64::MAX, |device| device.f_blocks.saturating_mul(device.f_frsize))
+        self.measure().map_or(u64::MAX, |device| device.total_space())
     }
 
     /// Asks the file system for its size and free space. Returns `None` if that fails, or if it reports no size, as
     /// ramfs does.
-    fn measure(&self) -> Option<rustix::fs::StatVfs> {
-        rustix::fs::statvfs(&self.path).ok().filter(|device| device.f_blocks > 0)
+    fn measure(&self) -> Option<fs4::FsStats> {
+        fs4::statvfs(&self.path).ok().filter(|device| device.total_space() > 0)
     }
 }
 

@@ -4,9 +4,8 @@
 //! that before they return. Files are identified by their numbers (see `file.rs`), and `open_files.rs` has their
 //! descriptors.
 
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, FileExt, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
@@ -14,7 +13,7 @@ use std::thread::{self, JoinHandle};
 use super::device::Device;
 use super::open_files::OpenFiles;
 use super::{DiskError, lock};
-use crate::system;
+use crate::system::{self, FileExt as _};
 
 /// The files that a host keeps open for later use. Each group has an equal share, and at most a quarter. The limit
 /// leaves most of a process's file descriptors, often 1,024, to connections.
@@ -90,7 +89,8 @@ impl Directory {
     /// Opens the directory that contains this file, for a later sync. This comes before the change, so that an
     /// operation that lacks a file descriptor has had no effect, and can be repeated (fault D13).
     fn open_parent_of(&self, name: &str) -> Result<File, DiskError> {
-        File::open(parent(&self.path.join(name))).map_err(|error| self.failed("open the directory of", name, &error))
+        system::open_dir(parent(&self.path.join(name)))
+            .map_err(|error| self.failed("open the directory of", name, &error))
     }
 
     /// Converts the result of a sync. Its error is never `Exhausted`, which the queue would retry: a second sync can
@@ -108,7 +108,7 @@ impl FileSystem for Directory {
     fn create(&self, file: u64, name: &str) -> Result<(), DiskError> {
         let path = self.path.join(name);
         let parent = self.open_parent_of(name)?;
-        let created = OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(path);
+        let created = system::private_file().read(true).write(true).create(true).truncate(true).open(path);
         created.map_err(|error| self.failed("create", name, &error))?;
         self.add(file, name);
         self.synced(name, parent.sync_all())
@@ -174,7 +174,7 @@ impl FileSystem for Directory {
 pub(super) fn free_gradually(file: Arc<File>) -> Option<JoinHandle<io::Result<()>>> {
     let metadata = file.metadata().ok()?;
     // A file with another hard link is still in use under that name, so it must keep its contents.
-    if metadata.nlink() > 0 || metadata.len() <= FREED_AT_ONCE_MAX {
+    if !system::is_deleted(&metadata) || metadata.len() <= FREED_AT_ONCE_MAX {
         return None;
     }
 
@@ -197,7 +197,7 @@ pub(crate) fn create_dir(dir: &Path) -> Result<(), DiskError> {
     }
     let parent = parent(dir);
     create_dir(parent)?;
-    match DirBuilder::new().mode(0o700).create(dir) {
+    match system::create_private_dir(dir) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(DiskError::io("create", dir, &error)),
         // If another thread has just created the directory, it may not have synced it yet.
         _ => sync_dir(parent),
@@ -212,6 +212,5 @@ pub(super) fn parent(dir: &Path) -> &Path {
 
 /// Makes the names in a directory durable.
 pub(super) fn sync_dir(dir: &Path) -> Result<(), DiskError> {
-    let synced = File::open(dir).and_then(|dir| dir.sync_all());
-    synced.map_err(|error| DiskError::io("sync", dir, &error))
+    system::sync_dir(dir).map_err(|error| DiskError::io("sync", dir, &error))
 }

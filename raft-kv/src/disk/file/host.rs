@@ -17,7 +17,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -32,6 +31,7 @@ use crate::LogLimit;
 use crate::block_log::{belongs_to_log, has_log};
 use crate::crc::crc32c;
 use crate::disk::lock::DirectoryLock;
+use crate::system;
 
 /// The directory of a host. Its groups share a lock, 16 writer threads, 256 open files and the free space.
 ///
@@ -181,7 +181,7 @@ impl HostDirectory {
     /// The file cannot be written. The group may have no type then.
     pub fn store_type(&self, group: GroupId, text: &str) -> Result<(), DiskError> {
         let path = Self::group_dir(&self.root, group).join(TYPE);
-        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
+        let file = system::private_file().write(true).create(true).truncate(true).open(&path);
         file.and_then(|mut file| file.write_all(with_checksum(text).as_bytes()).and_then(|()| file.sync_data()))
             .map_err(|error| DiskError::io("write", &path, &error))?;
         sync_dir(parent(&path))
@@ -203,11 +203,13 @@ impl HostDirectory {
     /// [`DiskError::InUse`] if the group is open. After any other error, the group is either intact or deleted.
     pub fn delete(self: &Arc<Self>, group: GroupId) -> Result<(), DiskError> {
         let _group_lock = self.lock_group(group)?;
-        // The rename below can only replace an empty directory, so an earlier delete of this group must be finished.
+        // An unfinished delete of this group may occupy the target of the rename below.
         self.finish_delete(group)?;
 
         let from = below(&self.root, GROUPS, group);
-        let to = below(&self.root, DELETED, group);
+        let record = below(&self.root, DELETED, group);
+        // On Windows, a rename cannot replace the record of an earlier delete. Removing it first could lose it in a crash.
+        let to = if record.exists() { record.join(DELETING) } else { record };
         if group == GroupId(0) {
             // The log of group 0 is in the root, which cannot be renamed. A directory with one entry takes its place:
             // while that entry exists, the delete counts as unfinished.
@@ -219,7 +221,7 @@ impl HostDirectory {
         create_dir(parent(&to))?;
         fs::rename(&from, &to).map_err(|error| DiskError::io("rename", &from, &error))?;
         self.set_stored(group, false);
-        self.sync_renames()?;
+        self.sync_rename(group)?;
         self.finish_delete(group)
     }
 
@@ -231,7 +233,7 @@ impl HostDirectory {
         }
         // The process may have crashed before the rename was durable. Without this sync, a power failure could bring
         // the group back with some of its files missing.
-        self.sync_renames()?;
+        self.sync_rename(group)?;
         if group == GroupId(0) {
             // The root also has the files of the host, which stay. `dir` is emptied last, so that the next start
             // repeats this step if it is interrupted.
@@ -240,9 +242,10 @@ impl HostDirectory {
         remove_from(&dir, |_| true)
     }
 
-    /// Makes the renames from `groups` to `deleted` durable, and these two directories themselves.
-    fn sync_renames(&self) -> Result<(), DiskError> {
-        let dirs = [self.root.clone(), self.root.join(DELETED), self.root.join(GROUPS)];
+    /// Makes the rename of a group from `groups` to `deleted` durable, and these two directories themselves.
+    fn sync_rename(&self, group: GroupId) -> Result<(), DiskError> {
+        let record = below(&self.root, DELETED, group);
+        let dirs = [self.root.clone(), self.root.join(DELETED), record, self.root.join(GROUPS)];
         dirs.iter().filter(|dir| dir.is_dir()).try_for_each(|dir| sync_dir(dir))
     }
 
@@ -315,6 +318,8 @@ fn remove_from(dir: &Path, is_removed: fn(&str) -> bool) -> Result<(), DiskError
 /// Removes a file, or a directory with its contents.
 fn remove(path: &Path) -> io::Result<()> {
     if path.is_dir() {
+        entries(path)?.iter().try_for_each(|(name, _)| remove(&path.join(name)))?;
+        // This also removes links and other special files, which `entries` omits.
         return fs::remove_dir_all(path);
     }
     // Freeing a large snapshot at once would stall the logs of the other groups. The open descriptor keeps its blocks
@@ -331,7 +336,7 @@ pub(crate) const GROUPS: &str = "groups";
 pub(crate) const DELETED: &str = "deleted";
 /// The file in a group's directory that [`HostDirectory::store_type`] writes.
 pub(crate) const TYPE: &str = "type";
-/// The entry of `deleted/0` that marks the delete of group 0 as unfinished.
+/// The entry of `deleted/ID` during a delete of group 0, or of a group that was deleted before.
 const DELETING: &str = "deleting";
 
 /// The most groups that write at once. A writer mostly waits for a sync, so more writers than cores are useful; the

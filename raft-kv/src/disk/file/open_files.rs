@@ -6,15 +6,15 @@
 //! * The kernel may forget that a write to a closed file has failed, and the next sync would succeed (fault D3). So a
 //!   file stays open between a write and its sync.
 //! * Somebody may replace a file while it is closed (fault D12). So a file that is opened again must have the same
-//!   inode.
+//!   identity.
 
 use std::collections::BTreeMap;
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
+
+use crate::system::FileId;
 
 /// The files of one directory by their numbers, which stay the same when a file is renamed.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ struct KnownFile {
     /// The target of a rename in progress. The file may already have this path.
     next_path: Option<PathBuf>,
     /// The identity of the file when it was first opened; `None` until then.
-    inode: Option<Inode>,
+    id: Option<FileId>,
 }
 
 #[derive(Debug)]
@@ -43,20 +43,10 @@ struct OpenFile {
     is_unsynced: bool,
 }
 
-/// The identity of a file, whatever its name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Inode {
-    device: u64,
-    number: u64,
-    /// The time of creation, if the file system has it. The number alone is not enough: a file system reuses the number
-    /// of a deleted file that is not open.
-    created: Option<SystemTime>,
-}
-
 impl OpenFiles {
     /// Registers a file without opening it.
     pub(super) fn add(&mut self, number: u64, path: PathBuf) {
-        self.known.insert(number, KnownFile { path, next_path: None, inode: None });
+        self.known.insert(number, KnownFile { path, next_path: None, id: None });
     }
 
     /// Forgets a file, and drops its descriptor.
@@ -99,6 +89,11 @@ impl OpenFiles {
 
     /// Records that a file is about to be renamed, so that it can be opened at either path meanwhile.
     pub(super) fn begin_rename(&mut self, from: &Path, to: &Path) {
+        // The rename will delete the file that has the new path, if there is one. No name refers to it any more. It is
+        // closed first, because not every file system of Windows can replace an open file.
+        self.known.retain(|_, replaced| replaced.path != to);
+        self.open.retain(|open| self.known.contains_key(&open.number));
+
         for known in self.known.values_mut().filter(|known| known.path == from) {
             known.next_path = Some(to.into());
         }
@@ -106,10 +101,6 @@ impl OpenFiles {
 
     /// Records that a file has been renamed.
     pub(super) fn finish_rename(&mut self, from: &Path, to: &Path) {
-        // The rename has deleted the file that had the new path, if there was one.
-        self.known.retain(|_, replaced| replaced.path != to);
-        self.open.retain(|open| self.known.contains_key(&open.number));
-
         for known in self.known.values_mut().filter(|known| known.path == from) {
             known.path = to.into();
             known.next_path = None;
@@ -127,14 +118,8 @@ impl KnownFile {
             (opened, _) => opened?,
         };
 
-        let inode = Inode::of(&file.metadata()?);
-        let first_inode = *self.inode.get_or_insert(inode);
-        if inode == first_inode { Ok(file) } else { Err(ErrorKind::NotFound.into()) }
-    }
-}
-
-impl Inode {
-    pub(super) fn of(metadata: &Metadata) -> Self {
-        Self { device: metadata.dev(), number: metadata.ino(), created: metadata.created().ok() }
+        let id = FileId::of(&file)?;
+        let first_id = *self.id.get_or_insert(id);
+        if id == first_id { Ok(file) } else { Err(ErrorKind::NotFound.into()) }
     }
 }

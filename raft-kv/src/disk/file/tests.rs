@@ -1,11 +1,10 @@
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
 use super::directory::FileSystem;
 use super::*;
+use crate::system::tests::{drop_privileges, set_mode};
 
 mod groups;
 
@@ -380,22 +379,22 @@ fn d7_closing_releases_the_lock_even_if_a_copy_of_its_file_is_open() {
 
 /// For example the `lost+found` of a file system.
 #[test]
+#[cfg_attr(windows, ignore = "needs file modes")]
 fn an_unreadable_subdirectory_is_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let below = dir.path().join("lost+found");
-    let allow = |path: &Path, mode| std::fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
     std::fs::create_dir(&below).unwrap();
-    allow(&below, 0);
-    allow(dir.path(), 0o777);
+    set_mode(&below, 0);
+    set_mode(dir.path(), 0o777);
     std::fs::write(dir.path().join("a"), b"").unwrap();
     let opened = std::thread::scope(|scope| {
         let open = || {
-            crate::system::tests::drop_privileges();
+            drop_privileges();
             FileDisk::open(dir.path(), || ()).map(|disk| disk.files())
         };
         scope.spawn(open).join().unwrap()
     });
-    allow(&below, 0o700);
+    set_mode(&below, 0o700);
     assert_eq!(opened, Ok(vec![String::from("a")]));
 }
 
@@ -422,6 +421,7 @@ fn d6_preparing_a_file_on_a_full_disk_is_retried_after_a_delay() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "deletes and replaces open files")]
 fn d12_a_deleted_replaced_or_truncated_file_is_noticed() {
     let (dir, mut disk, notified) = open_empty();
     for file in ["a", "b", "c"] {
@@ -454,6 +454,7 @@ fn d13_an_operation_is_repeated_while_the_system_lacks_a_resource() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "a deleted file is freed at once")]
 fn p9_a_large_file_is_freed_on_another_thread_unless_it_has_a_second_name() {
     let dir = tempfile::tempdir().unwrap();
     let directory = Directory::new(dir.path(), Arc::new(device::Device::new(dir.path().into())));

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use crate::executor::Executor;
 use crate::options::{ELECTION_TICKS, RaftOptions};
-use crate::threads::clocks::uptime;
+use crate::system::uptime;
 
 /// The clocks of one run.
 #[derive(Debug)]
@@ -76,7 +76,8 @@ impl LeaseClock {
 /// Returns the uptime of the machine, or what replaces it on virtual time.
 fn lease_time(executor: &Executor) -> Duration {
     match executor {
-        Executor::Threads => uptime(),
+        // `RaftOptions::check` refuses leases on a system without this clock.
+        Executor::Threads => uptime().unwrap_or_default(),
         Executor::Virtual(time) => time.elapsed(),
     }
 }

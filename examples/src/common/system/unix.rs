@@ -1,0 +1,122 @@
+//! Signals, terminals and limits on Linux and macOS.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::process::{Child, Command, ExitStatus};
+
+use nix::sys::signal::{SIGTTIN, SigSet};
+use nix::unistd::{getpgrp, tcgetpgrp};
+use rustix::process::{self, Pid, Resource, Rlimit, getpid, getrlimit, kill_process, kill_process_group, setrlimit};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::Signal;
+
+/// Catches SIGINT and SIGTERM from now on. The result waits for the next one.
+pub(crate) fn stop_signals() -> io::Result<impl AsyncFnMut() -> Signal> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    Ok(async move || {
+        tokio::select! {
+            _ = interrupt.recv() => Signal::Interrupt,
+            _ = terminate.recv() => Signal::Terminate,
+        }
+    })
+}
+
+/// Catches SIGHUP from now on. The result calls `action` for each one.
+pub(crate) fn on_hangup(action: impl Fn()) -> impl Future<Output = ()> {
+    let hangups = signal(SignalKind::hangup());
+    async move {
+        let Ok(mut hangups) = hangups else { return };
+        while hangups.recv().await.is_some() {
+            action();
+        }
+    }
+}
+
+/// Ends this process at once, so that it cannot flush anything.
+pub(crate) fn kill_this_process() -> ! {
+    let _ = kill_process(getpid(), process::Signal::KILL);
+    // The first process of a container cannot send that signal to itself.
+    crate::common::signals::exit(Signal::Kill)
+}
+
+/// Starts a program in a process group of its own, which receives neither Ctrl-C nor Ctrl-Z. The group has the id of
+/// the process.
+pub(crate) fn spawn_group(command: &mut Command) -> io::Result<Child> {
+    command.process_group(0).spawn()
+}
+
+/// Fails if this system cannot send signals. [`signal_group`] and [`set_suspended`] do nothing then.
+pub(crate) const fn check_signals() -> Result<(), &'static str> {
+    Ok(())
+}
+
+/// Sends a signal to a process group, unless that has ended.
+pub(crate) fn signal_group(group: u32, signal: Signal) {
+    // The id 1 would mean all processes.
+    let Some(group) = i32::try_from(group).ok().filter(|id| *id > 1).and_then(Pid::from_raw) else { return };
+    let signal = match signal {
+        Signal::Interrupt => process::Signal::INT,
+        Signal::Kill => process::Signal::KILL,
+        Signal::Terminate => process::Signal::TERM,
+    };
+    // A suspended process handles the signal only when it continues.
+    let _ = kill_process_group(group, signal).and_then(|()| kill_process_group(group, process::Signal::CONT));
+}
+
+/// Suspends or resumes a process, unless it has ended.
+pub(crate) fn set_suspended(child: &Child, is_suspended: bool) {
+    let signal = if is_suspended { process::Signal::STOP } else { process::Signal::CONT };
+    let _ = kill_process(Pid::from_child(child), signal);
+}
+
+/// Resumes this process if it is suspended when its parent ends. POSIX does that by itself, unless a process of the same
+/// session adopts this one, as in a container.
+pub(crate) fn resume_without_parent() {
+    #[cfg(target_os = "linux")]
+    let _ = process::set_parent_process_death_signal(Some(process::Signal::CONT));
+}
+
+/// Returns the number of the signal that has ended a process.
+pub(crate) fn ending_signal(status: ExitStatus) -> Option<i32> {
+    status.signal()
+}
+
+/// Whether this process is the job of the shell that may read standard input now. `None` if that is not a terminal with
+/// job control.
+pub(crate) fn is_in_foreground() -> Option<bool> {
+    Some(tcgetpgrp(io::stdin()).ok()? == getpgrp())
+}
+
+/// From now on, a read of this thread from the terminal fails in the background, instead of suspending the process.
+pub(crate) fn fail_background_reads() {
+    let _ = SigSet::from(SIGTTIN).thread_block();
+}
+
+/// Returns standard output as a file without a buffer.
+pub(crate) fn stdout_file() -> io::Result<File> {
+    io::stdout().as_fd().try_clone_to_owned().map(File::from)
+}
+
+/// Returns options with which only the owner can use a new file.
+pub(crate) fn private_file() -> OpenOptions {
+    File::options().mode(0o600).clone()
+}
+
+/// Returns the limit of this process's virtual memory in bytes, if it has one.
+pub(crate) fn address_space_max() -> Option<u64> {
+    [Resource::As, Resource::Data].into_iter().filter_map(|resource| getrlimit(resource).current).min()
+}
+
+/// Raises this process's limit of open files as far as the system allows. If that fails, a server accepts fewer clients.
+pub fn raise_open_files_max() {
+    /// macOS reports no hard limit, but may refuse more than this.
+    const OPEN_MAX: u64 = 10_240;
+    let limit = getrlimit(Resource::Nofile);
+    let current = limit.maximum.or(limit.current.map(|current| current.max(OPEN_MAX)));
+    let _ = setrlimit(Resource::Nofile, Rlimit { current, ..limit });
+}
