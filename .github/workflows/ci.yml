@@ -28,8 +28,22 @@ jobs:
           cache-key: ${{ matrix.parts }}
       - run: .ci/run ${{ matrix.parts }}
 
-  macos:
-    runs-on: macos-latest
+  windows:
+    runs-on: windows-latest
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install 1.95 --profile minimal --component clippy && rustup default 1.95
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo clippy --locked --features raftkv/etcd -- -D warnings
+      - run: cargo test --locked --no-fail-fast
+
+  macos-and-arm:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [macos-latest, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
@@ -43,7 +57,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        parts: [browser pages etcd_3_5 kubernetes kubernetes_storage deployment namespaces upgrade, features packaging benchmarks sends instructions fuzzing, random_cases marks seeded_bugs]
+        parts: [browser pages etcd_3_5 kubernetes kubernetes_storage deployment namespaces upgrade, features packaging benchmarks sends instructions fuzzing, random_cases marks seeded_bugs, windows macos]
     runs-on: ubuntu-latest
     container:
       image: rust:1.95-bookworm

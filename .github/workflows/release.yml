@@ -12,21 +12,31 @@ jobs:
   build:
     strategy:
       matrix:
-        runner: [ubuntu-latest, ubuntu-24.04-arm]
+        # On Linux, the program runs wherever glibc is at least as new as in this image.
+        include:
+          - {system: linux, runner: ubuntu-latest, image: 'rust:1.95-bookworm'}
+          - {system: linux, runner: ubuntu-24.04-arm, image: 'rust:1.95-bookworm'}
+          - {system: macos, runner: macos-latest}
+          - {system: windows, runner: windows-latest, extension: .exe}
     runs-on: ${{ matrix.runner }}
-    # The program runs wherever glibc is at least as new as in this image.
-    container: rust:1.95-bookworm
-    timeout-minutes: 30
+    container: ${{ matrix.image }}
+    timeout-minutes: 45
+    defaults:
+      run:
+        shell: bash
     steps:
       - uses: actions/checkout@v4
+      - if: ${{ !matrix.image }}
+        run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
       - run: cargo build --locked --release --features etcd --bin raftkv
       - name: Check that the tag names the version of the program
         run: test "$(target/release/raftkv --version)" = "raftkv ${GITHUB_REF_NAME#v}"
       - name: Pack the program, its licences and the files that deploy it
         run: |
-          name=raftkv-$GITHUB_REF_NAME-$(uname -m)-linux
-          install -D -t "$name" target/release/raftkv LICENSE-APACHE LICENSE-MIT
-          install -D -m 644 -t "$name/docs/deploy" docs/deploy/*
+          name=raftkv-$GITHUB_REF_NAME-$(uname -m)-${{ matrix.system }}
+          mkdir -p "$name/docs"
+          cp target/release/raftkv${{ matrix.extension }} LICENSE-APACHE LICENSE-MIT "$name"
+          cp -R docs/deploy "$name/docs"
           tar czf "$name.tar.gz" "$name"
       - uses: actions/upload-artifact@v4
         with:
