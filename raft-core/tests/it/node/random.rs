@@ -8,8 +8,8 @@ use std::fmt;
 
 use proptest::prelude::*;
 use proptest::test_runner::{TestError, TestRunner};
+use raft_script::Interpreter;
 
-use crate::script::interpreter::Interpreter;
 use crate::support::cluster::assert_disks_are_recorded;
 use crate::support::fewer_cases;
 

@@ -6,8 +6,8 @@
 use proptest::prelude::*;
 use raft_core::storage::Incarnation;
 use raft_core::{Configuration, Event, NodeId, Payload, Storage as _};
+use raft_script::Interpreter;
 
-use crate::script::interpreter::Interpreter;
 use crate::support::cluster::{all_entries, change, newest_leader};
 use crate::support::fewer_cases;
 

@@ -9,11 +9,10 @@ use std::path::{Path, PathBuf};
 
 use raft_core::message::{AppendEntries, AppendEntriesResponse, Body};
 use raft_core::{Configuration, Entry, LogIndex, Message, NodeId, Payload, Term};
+use raft_script::{Interpreter, is_command, notation};
 use serde_json::{Value, json};
 
 use super::cases::LISTED;
-use super::interpreter::Interpreter;
-use super::{is_command, notation};
 use crate::support::cluster::{Cluster, all_entries};
 
 #[test]

@@ -5,17 +5,13 @@
 //! explains the language.
 
 mod cases;
-mod expect;
-pub mod interpreter;
 mod lesson;
 mod notation;
-mod setup;
-mod trace;
 
 use std::fs;
 use std::path::PathBuf;
 
-use interpreter::Interpreter;
+use raft_script::{Interpreter, execute};
 
 fn folder() -> PathBuf {
     PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts"))
@@ -41,36 +37,6 @@ fn run(name: &str) {
         "{name}.script: the trace has changed (- file, + actual):\n{difference}\n\
          To accept it: UPDATE=1 cargo test -p raft-core-tests --test it script::cases::{name}"
     );
-}
-
-/// Runs a script. Returns its text with the actual trace.
-fn execute(name: &str, script: &str) -> Result<String, String> {
-    let mut interpreter = Interpreter::new(true);
-    let mut text = String::new();
-    for (line, number) in script.lines().zip(1..) {
-        let is_trace = line.starts_with(' ');
-        if is_trace {
-            continue;
-        }
-        text += line;
-        text.push('\n');
-        if !is_command(line) {
-            continue;
-        }
-        // If a safety property breaks, the output of the test ends with the command that caused it.
-        let position = format!("{name}.script:{number}: {line}");
-        println!("{position}");
-        for line in interpreter.execute(line).map_err(|error| format!("{position}\n{error}"))? {
-            println!("  {line}");
-            text += &format!("  {line}\n");
-        }
-    }
-    Ok(text)
-}
-
-/// The other lines are the trace, comments, and the sentences and links of the lesson.
-fn is_command(line: &str) -> bool {
-    !line.is_empty() && !line.starts_with([' ', '#', '>', '@'])
 }
 
 #[test]

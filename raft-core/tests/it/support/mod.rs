@@ -1,13 +1,12 @@
 //! Clusters, storages and state machines that the tests share.
 
 use proptest::prelude::ProptestConfig;
+pub use raft_script::cluster;
 
-pub mod cluster;
 pub mod controlled_storage;
 pub mod faulty_database;
 pub mod faulty_storage;
 pub mod messages;
-pub mod safety;
 pub mod servers;
 pub mod single_node;
 pub mod sum;

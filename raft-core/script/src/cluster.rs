@@ -1,4 +1,4 @@
-//! The cluster of these tests, which checks the safety properties after each step, and short constructors.
+//! The cluster of the tests and the lesson, which checks the safety properties after each step, and short constructors.
 
 use raft_core::config::MembershipChange;
 use raft_core::storage::{HardState, Incarnation};
@@ -8,7 +8,7 @@ use raft_core::{
 use raft_suite::BufferedStorage;
 pub use raft_suite::{ClusterStep as Step, all_entries, snapshot_chunks, state_digest};
 
-use crate::support::safety::Safety;
+use crate::safety::Safety;
 
 pub type Cluster = raft_suite::Cluster<BufferedStorage, Safety>;
 

@@ -8,7 +8,7 @@ use raft_core::storage::Incarnation;
 use raft_core::{Action, Configuration, Digest, Entry, Event, LogIndex, Message, Node, NodeId, Payload, Storage, Term};
 use raft_suite::{BufferedStorage, StepObserver, entries_between, short_hash};
 
-use crate::support::cluster::all_entries;
+use crate::cluster::all_entries;
 
 type TestNode = Node<BufferedStorage>;
 

@@ -4,8 +4,8 @@ use raft_core::status::Status;
 use raft_core::storage::{HardState, Write, WriteOp};
 use raft_core::{Action, Config, Entry};
 
-use super::notation;
-use crate::support::cluster::Step;
+use crate::cluster::Step;
+use crate::notation;
 
 /// Selects the lines of a trace.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -6,8 +6,8 @@ use raft_core::config::LeaderLease;
 use raft_core::storage::Incarnation;
 use raft_core::{Config, NodeId};
 
-use super::notation::number;
-use crate::support::cluster::{Cluster, storage_on};
+use crate::cluster::{Cluster, storage_on};
+use crate::notation::number;
 
 pub struct Setup {
     nodes: u32,

@@ -7,11 +7,11 @@ use raft_core::status::{Notice, Status};
 use raft_core::storage::WriteId;
 use raft_core::{Action, Event, LogIndex, Message, NodeId, Storage};
 
-use super::notation::{number, numbers, parse_link, parse_message, parse_payload};
-use super::setup::Setup;
-use super::trace::{self, Detail};
-use super::{expect, notation};
-use crate::support::cluster::{Cluster, Step, all_entries, change};
+use crate::cluster::{Cluster, Step, all_entries, change};
+use crate::notation::{number, numbers, parse_link, parse_message, parse_payload};
+use crate::setup::Setup;
+use crate::trace::{self, Detail};
+use crate::{expect, notation};
 
 pub struct Interpreter {
     pub setup: Setup,

@@ -3,10 +3,10 @@
 use raft_core::status::{Notice, RoleName};
 use raft_core::{Action, Message};
 
-use super::interpreter::Interpreter;
-use super::notation::{self, number, parse_link};
-use super::trace;
-use crate::support::cluster::{Cluster, all_entries, newest_leader};
+use crate::cluster::{Cluster, all_entries, newest_leader};
+use crate::interpreter::Interpreter;
+use crate::notation::{self, number, parse_link};
+use crate::trace;
 
 /// Returns an error if a fact is false, or if it is true and `not` is set.
 pub fn check(interpreter: &mut Interpreter, not: bool, fact: &str) -> Result<(), String> {
