@@ -118,9 +118,14 @@ fn files<S: Clone + Send + Sync + 'static>() -> Router<S> {
     Router::new()
         .route("/", file("html", include_str!("web/live.html")))
         .route("/live.js", file("javascript", include_str!("web/live.js")))
-        .route("/draw.js", file("javascript", include_str!("web/draw.js")))
-        .route("/draw.css", file("css", include_str!("web/draw.css")))
         .route("/lesson.html", file("html", include_str!("../../../docs/lesson.html")))
+        .route("/lesson/board.js", file("javascript", include_str!("../../../docs/lesson/board.js")))
+        .route("/lesson/draw.css", file("css", include_str!("../../../docs/lesson/draw.css")))
+        .route("/lesson/draw.js", file("javascript", include_str!("../../../docs/lesson/draw.js")))
+        .route("/lesson/engine.js", file("javascript", include_str!("../../../docs/lesson/engine.js")))
+        .route("/lesson/lesson.css", file("css", include_str!("../../../docs/lesson/lesson.css")))
+        .route("/lesson/lesson.js", file("javascript", include_str!("../../../docs/lesson/lesson.js")))
+        .route("/lesson/module.js", file("javascript", include_str!("../../../docs/lesson/module.js")))
 }
 
 async fn state(State(page): State<WebPage>, headers: HeaderMap) -> Response {

@@ -216,9 +216,3 @@ fn a_browser_shows_the_page_of_a_server() {
     let (_cluster, port) = cluster_with_page();
     in_browser("readOnly", &url(port));
 }
-
-#[test]
-#[ignore = "needs Chromium and Playwright: .ci/full browser"]
-fn a_browser_steps_through_each_scene_of_the_lesson() {
-    in_browser("lesson", concat!("file://", env!("CARGO_MANIFEST_DIR"), "/../docs/lesson.html"));
-}

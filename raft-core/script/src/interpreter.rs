@@ -120,6 +120,10 @@ impl Interpreter {
             ["cut", link] => self.cluster.cut.push(parse_link(link)?),
             ["cut", a, b] => self.cluster.cut.extend([(number(a)?, number(b)?), (number(b)?, number(a)?)]),
             ["heal"] => self.cluster.reconnect(),
+            ["heal", a, b] => {
+                let directions = [(number(a)?, number(b)?), (number(b)?, number(a)?)];
+                self.cluster.cut.retain(|link| !directions.contains(link));
+            }
             [name, node, arguments @ ..] => self.change_node(name, self.node(node)?, arguments)?,
             _ => return Err(unknown(&words.join(" "))),
         }

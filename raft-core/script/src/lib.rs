@@ -15,7 +15,9 @@
 pub mod cluster;
 mod expect;
 mod interpreter;
+pub mod lesson;
 pub mod notation;
+pub mod play;
 mod safety;
 mod setup;
 mod trace;
@@ -48,6 +50,6 @@ pub fn execute(name: &str, script: &str) -> Result<String, String> {
 }
 
 /// The other lines are the trace, comments, and the sentences and links of the lesson.
-pub fn is_command(line: &str) -> bool {
+fn is_command(line: &str) -> bool {
     !line.is_empty() && !line.starts_with([' ', '#', '>', '@'])
 }

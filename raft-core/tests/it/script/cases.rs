@@ -72,7 +72,11 @@ scripts! {
     lesson_08_figure_8_replaced
     lesson_09_figure_8_committed
     lesson_10_members
-    lesson_11_try_it
+    lesson_11_three_servers
+    lesson_12_five_servers
+    lesson_13_two_leaders
+    lesson_14_split_the_vote
+    lesson_15_lose_an_entry
     m10_a_node_with_a_new_disk_does_not_count_as_a_voter
     m1_a_new_leader_commits_an_entry_before_it_changes_members
     m2_a_configuration_is_active_while_its_entry_is_in_the_log
@@ -86,6 +90,7 @@ scripts! {
     malformed_messages_are_rejected
     new_voters_first_catch_up_as_learners
     one_membership_change_can_add_remove_and_demote_nodes
+    playground
     pre_votes_are_refused_while_the_leader_is_alive
     r1_a_new_leader_serves_reads_after_its_first_commit
     r2_only_responses_to_the_current_round_confirm_a_read

@@ -1,227 +1,105 @@
-//! Generates `docs/lesson.html` from the scripts `lesson_*`.
-//!
-//! The scripts provide the sentences, and name the functions. The roles, logs and messages are those of the nodes. The page
-//! contains its data, the drawing code of the live page and the quoted functions, so it needs no other file.
+//! The scenes, the moves and the challenges of the lesson. `examples/tests/e2e/web/lesson.js` tests its page.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
 
-use raft_core::message::{AppendEntries, AppendEntriesResponse, Body};
-use raft_core::{Configuration, Entry, LogIndex, Message, NodeId, Payload, Term};
-use raft_script::{Interpreter, is_command, notation};
-use serde_json::{Value, json};
+use raft_script::lesson::{goal, scenes, source};
+use raft_script::play::{Play, Verdict};
 
 use super::cases::LISTED;
-use crate::support::cluster::{Cluster, all_entries};
+
+const THREE_SERVERS: usize = 11;
+const TWO_LEADERS: usize = 13;
+const SPLIT_VOTE: usize = 14;
+const LOST_ENTRY: usize = 15;
+
+/// Makes moves from the first step of a scene.
+fn play(scene: usize, moves: &str) -> Play {
+    let scene = &scenes()[scene - 1];
+    let mut play = Play::new(&scene.steps[0].commands, goal(scene.name)).unwrap();
+    for word in moves.split_whitespace() {
+        play.make(word).unwrap();
+    }
+    play
+}
 
 #[test]
-fn the_lesson_is_up_to_date() {
-    const PAGE: &str = "docs/lesson.html";
-    if std::env::var_os("UPDATE").is_some() {
-        fs::write(in_repository(PAGE), page()).unwrap();
-    }
-    assert!(read(PAGE) == page(), "{PAGE} is out of date: UPDATE=1 cargo test -p raft-core-tests --test it script");
-}
-
-fn page() -> String {
-    let scenes = LISTED.iter().filter(|name| name.starts_with("lesson_"));
-    let steps: Vec<Value> = scenes.flat_map(|name| steps_of(name)).collect();
-    let quoted: BTreeMap<&str, &str> =
-        steps.iter().map(|step| (step["function"].as_str().unwrap(), step["file"].as_str().unwrap())).collect();
-    let sources: Vec<Value> = quoted.iter().map(|(function, file)| json!([function, source(file, function)])).collect();
-    let web = |file| read(&format!("examples/src/demo/web/{file}"));
-    web("lesson.template.html")
-        .replace("/* draw.css */", web("draw.css").trim_end())
-        .replace("/* draw.js */", web("draw.js").trim_end())
-        .replace("/* steps */", &array_items(&steps))
-        .replace("/* sources */", &array_items(&sources))
-}
-
-/// Formats values for an array within a `script` element. One per line keeps the differences between versions small.
-fn array_items(values: &[Value]) -> String {
-    let lines: Vec<String> = values.iter().map(|value| value.to_string().replace("</", "<\\/")).collect();
-    lines.join(",\n")
-}
-
-/// Runs a script, and returns the state of the cluster at each line with `@`.
-fn steps_of(name: &str) -> Vec<Value> {
-    let path = format!("raft-core/tests/scripts/{name}.script");
-    let script = read(&path);
-    let title = script.lines().next().and_then(|line| line.strip_prefix("# ")).expect("the first line is the title");
-    let mut interpreter = Interpreter::new(true);
-    let mut text = Vec::new();
-    let mut steps = Vec::new();
-    let mut client = None;
-    for line in script.lines() {
-        if is_command(line) {
-            interpreter.execute_all(line);
-            client = client_after(line, client, &interpreter.cluster);
-        } else if let Some(words) = line.strip_prefix("> ") {
-            text.push(words);
-        } else if let Some(link) = line.strip_prefix("@ ") {
-            let (file, function) = link.split_once(' ').expect("@ is followed by a file and a function");
-            let cluster = &interpreter.cluster;
-            steps.push(json!({
-                "scene": title,
-                "text": text.join(" "),
-                "script": path,
-                "file": format!("raft-core/src/node/{file}"),
-                "function": function,
-                "servers": cluster.ids().map(|id| server(cluster, id)).collect::<Value>(),
-                "client": client.map(|Client { server, command, has_succeeded }| {
-                    json!({ "server": server, "command": command, "has_succeeded": has_succeeded })
-                }),
-                "cut": cluster.cut,
-                "messages": cluster.network.iter().map(message).collect::<Value>(),
-            }));
-            text.clear();
+fn the_lesson_has_each_scene_and_each_quoted_function() {
+    let scripts = LISTED.iter().copied().filter(|name| name.starts_with("lesson_"));
+    assert!(scripts.eq(scenes().iter().map(|scene| scene.name)), "update the list in script/src/lesson.rs");
+    for step in scenes().iter().flat_map(|scene| &scene.steps) {
+        assert!(source(step.code).is_some(), "{}", step.code);
+        for setting in ["limits", "sync", "apply"] {
+            assert!(!step.commands.contains(setting), "{setting} would stay in force when the reader takes over");
         }
     }
-    assert!(text.is_empty(), "{path}: the last step has no line with @");
-    steps
 }
 
-/// The sender of the latest `propose`.
-#[derive(Clone, Copy)]
-struct Client<'a> {
-    server: u32,
-    command: &'a str,
-    /// Whether that server has executed the command. A later crash does not take the reply back.
-    has_succeeded: bool,
+/// The test of the page compares its copy with the same file.
+#[test]
+fn a_play_is_copied_as_the_script_playground() {
+    let path = super::folder().join("playground.script");
+    let script = fs::read_to_string(&path).unwrap();
+    let start = script.lines().take_while(|line| !line.starts_with('#'));
+    let commands: Vec<&str> = start.filter(|line| line.starts_with(char::is_alphabetic)).collect();
+    let mut play = Play::new(&commands.join("\n"), None).unwrap();
+    for (word, _) in script.lines().filter_map(|line| line.strip_prefix("# ")?.split_once(':')) {
+        play.make(word).unwrap();
+    }
+    assert!(play.script() == script, "copy this into {}:\n{}", path.display(), play.script());
 }
 
-/// Returns the client after the cluster has executed a line of the script.
-fn client_after<'a>(line: &'a str, before: Option<Client<'a>>, cluster: &Cluster) -> Option<Client<'a>> {
-    let words: Vec<&str> = line.split_whitespace().collect();
-    let mut client = match words[..] {
-        ["nodes", ..] => return None,
-        ["propose", server, .., command] => Client { server: server.parse().unwrap(), command, has_succeeded: false },
-        _ => before?,
-    };
-    client.has_succeeded |= executed(cluster, client.server).iter().any(|command| command == client.command);
-    Some(client)
+#[test]
+fn an_impossible_move_changes_nothing() {
+    let mut play = play(THREE_SERVERS, "c3 x1-2");
+    let before = play.script().to_owned();
+    let malformed = ["", "é", "c", "c1 2", "c1\nheal", "x1", "t2", "<b>", "d99999999999999999999"];
+    let impossible = ["c0", "c4", "c3", "r1", "e1", "e3", "w3", "x1-1", "x2-1", "x1-4", "f1-3", "d0", "l0"];
+    for word in malformed.into_iter().chain(impossible) {
+        assert!(play.make(word).is_err(), "{word}");
+    }
+    assert_eq!(play.script(), before);
 }
 
-/// The commands that the state machine of a server has executed.
-fn executed(cluster: &Cluster, id: u32) -> Vec<String> {
-    cluster.applied[id as usize - 1].iter().map(notation::payload).collect()
-}
-
-/// A server in the format of `draw.js`. Only the lesson reads `configuration`, `executed` and `followers`.
-fn server(cluster: &Cluster, id: u32) -> Value {
-    let node = cluster.node(id);
-    let status = node.status();
-    let entries = all_entries(node);
-    let (elapsed, timeout) = node.election_timer();
-    let followers = status.followers.iter().map(|(follower, progress)| {
-        json!({ "id": follower.0, "next": progress.next_index().0, "match": progress.match_index().0 })
-    });
-    json!({
-        "id": id,
-        "trouble": cluster.down.contains(&id).then_some("crashed"),
-        "role": status.role.to_string(),
-        "term": status.term.0,
-        "votes": node.votes(),
-        "voted_for": node.voted_for().map(|candidate| candidate.0),
-        "timer": [elapsed, timeout],
-        "member": status.configuration.is_member(status.id),
-        "voter": status.configuration.is_voter(status.id),
-        "configuration": configuration(&status.configuration),
-        "first": status.first_index.0,
-        "last": status.last_index.0,
-        "commit": status.commit_index.0,
-        "terms": entries.iter().map(|entry| entry.term.0).collect::<Value>(),
-        "contents": entries.iter().map(content).collect::<Value>(),
-        "executed": executed(cluster, id),
-        "followers": followers.collect::<Value>(),
-    })
-}
-
-fn configuration(configuration: &Configuration) -> String {
-    let list = |ids: &[NodeId]| ids.iter().map(NodeId::to_string).collect::<Vec<_>>().join(" ");
-    let voters = list(configuration.voters());
-    match (configuration.voters_outgoing(), configuration.learners()) {
-        ([], []) => format!("voters {voters}"),
-        ([], learners) => format!("voters {voters}, learners {}", list(learners)),
-        (old, _) => format!("joint: old voters {}, new voters {voters}", list(old)),
+#[test]
+fn a_play_has_limits() {
+    for (word, limit) in [("w1", "writes"), ("e2", "messages"), ("t", "length")] {
+        let mut play = play(THREE_SERVERS, "");
+        let error = (0..5000).find_map(|_| play.make(word).err()).unwrap();
+        assert!(error.contains(limit), "{error}");
     }
 }
 
-/// A word that fits into the picture of an entry.
-fn content(entry: &Entry) -> String {
-    match &entry.payload {
-        Payload::Noop => "no-op".into(),
-        // `log` names its commands by their index alone. Entries that conflict would seem to have the same command.
-        Payload::Command(command) if *command == format!("c{}", entry.index) => String::new(),
-        Payload::Command(command) => notation::payload(command),
-        Payload::Configuration(bytes) if Configuration::from_bytes(bytes).unwrap().is_joint() => "joint".into(),
-        Payload::Configuration(_) => "config".into(),
-        Payload::StateDigest(_) => "digest".into(),
+#[test]
+fn an_expired_timer_advances_no_other() {
+    let timer = |moves| play(THREE_SERVERS, moves).cluster().node(2).election_timer();
+    assert_eq!(timer("e3"), timer(""));
+}
+
+#[test]
+fn a_challenge_is_solved_only_by_its_goal() {
+    let wait = "t ".repeat(70);
+    let cases = [
+        (TWO_LEADERS, "x1-2 x1-3 e2 s s e3 s s s", "open"),
+        (TWO_LEADERS, "x1-2 x1-3 e2 s s e3 s s s s", "solved"),
+        (TWO_LEADERS, "x1-2 x1-3 e2 s s e3 s s s s c1", "solved"),
+        (TWO_LEADERS, &format!("c1 {wait}"), "missed"),
+        (SPLIT_VOTE, "e1 e2 e3 s s d3", "open"),
+        (SPLIT_VOTE, "e1 e2 e3 s s d3 d9", "solved"),
+        // Server 1 has three votes, although it has not received them.
+        (SPLIT_VOTE, "e1 e2 e3 s s s", "open"),
+        (SPLIT_VOTE, "e1 s s c2 c3 c4 c5", "open"),
+        (SPLIT_VOTE, &wait, "missed"),
+        (LOST_ENTRY, &format!("c1 r3 {wait}"), "open"),
+        (LOST_ENTRY, &format!("c1 r3 {wait} r1 {wait}"), "solved"),
+        // Server 3 loses an entry, but no majority had that one.
+        (LOST_ENTRY, &format!("r3 {wait}"), "missed"),
+    ];
+    for (scene, moves, expected) in cases {
+        let verdict = match play(scene, moves).picture().verdict.unwrap() {
+            Verdict::Open => "open",
+            Verdict::Missed(_) => "missed",
+            Verdict::Solved(_) => "solved",
+        };
+        assert_eq!(verdict, expected, "scene {scene}: {moves}");
     }
-}
-
-fn message(Message { from, to, term, body, .. }: &Message) -> Value {
-    let details = match body {
-        Body::PreVote(request) => {
-            format!("for term {}; {}", request.next_term, log_end(request.last_log_index, request.last_log_term))
-        }
-        Body::PreVoteResponse(response) => format!("for term {}", response.next_term),
-        Body::RequestVote(request) => {
-            format!("in term {term}; {}", log_end(request.last_log_index, request.last_log_term))
-        }
-        Body::AppendEntries(request) => {
-            format!("in term {term}; {}; commit index {}", append(request), request.leader_commit)
-        }
-        Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }) => {
-            format!("in term {term}; the logs are equal up to entry {match_index}")
-        }
-        Body::AppendEntriesResponse(AppendEntriesResponse::Rejected { hint_index, hint_term, .. }) => {
-            format!("in term {term}; hint: it has entry {hint_index} of term {hint_term}")
-        }
-        Body::Heartbeat(request) => format!("in term {term}; commit index {}", request.leader_commit),
-        _ => format!("in term {term}"),
-    };
-    json!({ "from": from.0, "to": to.0, "kind": body.kind().name(), "details": details })
-}
-
-fn log_end(index: LogIndex, term: Term) -> String {
-    if index == LogIndex(0) {
-        "its log is empty".into()
-    } else {
-        format!("its log ends with entry {index} of term {term}")
-    }
-}
-
-fn append(AppendEntries { entries, prev_log_index, prev_log_term, .. }: &AppendEntries) -> String {
-    let entries = match &entries[..] {
-        [] => "no entries".into(),
-        [only] => format!("entry {}", only.index),
-        [first, .., last] => format!("entries {} to {}", first.index, last.index),
-    };
-    if *prev_log_index == LogIndex(0) {
-        entries
-    } else {
-        format!("{entries}, after entry {prev_log_index} of term {prev_log_term}")
-    }
-}
-
-/// Returns the text of a method with its doc comment. This relies on the indentation that `rustfmt` produces.
-fn source(file: &str, function: &str) -> String {
-    let text = read(file);
-    let lines: Vec<&str> = text.lines().collect();
-    let signature = lines.iter().position(|line| line.contains(&format!("fn {function}(")));
-    let signature = signature.unwrap_or_else(|| panic!("{file} has no function {function}"));
-    let comment_lines = lines[..signature].iter().rev().take_while(|line| line.starts_with("    ///")).count();
-    let end = signature + lines[signature..].iter().position(|line| *line == "    }").unwrap();
-    let method = lines[signature - comment_lines..=end].iter().map(|line| line.strip_prefix("    ").unwrap_or(line));
-    method.collect::<Vec<_>>().join("\n")
-}
-
-fn read(file: &str) -> String {
-    fs::read_to_string(in_repository(file)).unwrap_or_else(|error| panic!("{file}: {error}"))
-}
-
-fn in_repository(file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(file)
 }

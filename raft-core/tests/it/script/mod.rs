@@ -7,6 +7,7 @@
 mod cases;
 mod lesson;
 mod notation;
+mod sentences;
 
 use std::fs;
 use std::path::PathBuf;
@@ -26,7 +27,7 @@ fn run(name: &str) {
         return;
     }
     if std::env::var_os("UPDATE").is_some() {
-        // The test of the lesson may be reading this script, and must not see a part of it.
+        // Another test may be reading this script, and must not see a part of it.
         let temporary = path.with_extension("new");
         fs::write(&temporary, actual).unwrap();
         fs::rename(temporary, &path).unwrap();

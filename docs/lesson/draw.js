@@ -97,13 +97,21 @@ class ClusterMap {
 
   /** Draws a message that moves from its sender to `share` (0 to 1) of its way within `ms`, and stays there. */
   send({ from, to, kind }, share, ms) {
-    const element = drawMessage(this.messages, kind);
+    const element = this.addMessage({ from, to, kind });
     const start = this.point(from, to, 0, 9);
     const end = this.point(from, to, share, 9);
-    const degrees = Math.atan2(end.y - start.y, end.x - start.x) * 180 / Math.PI;
-    add(element, 'path', { d: `M${messageKinds[kind].sign ? 11 : 9} -3l4 3l-4 3`, fill: 'none', transform: `rotate(${degrees})` });
     const frames = [reducedMotion.matches ? end : start, end].map(({ x, y }) => ({ transform: `translate(${x}px, ${y}px)` }));
     return { element, animation: element.animate(frames, { duration: ms, fill: 'forwards' }) };
+  }
+
+  /** Appends a message, with an arrow that points from its sender to its receiver. The caller places it. */
+  addMessage({ from, to, kind }) {
+    const element = drawMessage(this.messages, kind);
+    const start = this.centres.get(from);
+    const end = this.centres.get(to);
+    const degrees = Math.atan2(end.y - start.y, end.x - start.x) * 180 / Math.PI;
+    add(element, 'path', { d: `M${messageKinds[kind].sign ? 11 : 9} -3l4 3l-4 3`, fill: 'none', transform: `rotate(${degrees})` });
+    return element;
   }
 
   /** The point at `share` of the way between the edges of two servers, moved to the right by `aside`. */

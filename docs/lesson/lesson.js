@@ -1,0 +1,324 @@
+// The page of the lesson: its controls, its texts and its address. `engine.js` has the state, and `board.js` the map.
+//
+// The address `#5.2/c1.t12` is step 2 of scene 5, followed by the reader's moves. It is input: the module checks each
+// move, and an error enters the page as text only.
+'use strict';
+
+/** The demo serves this page without the other files of the repository. */
+const isInDemo = REPOSITORY === null && location.pathname === '/lesson.html';
+
+const game = new Game();
+const board = new Board(move);
+/** The scenes of `raft-core/script/src/lesson.rs`, and the steps of all. */
+let scenes, steps;
+/** The timer of the next tick, or null unless time runs. */
+let clock = null;
+
+async function main() {
+  await loadModule();
+  scenes = JSON.parse(raft.scenes());
+  scenes.forEach((scene, at) => {
+    scene.number = at + 1;
+    scene.kind = scene.title.match(/^(Free play|Challenge):/)?.[1] ?? 'Lesson';
+    scene.steps = scene.steps.map((step, at) => {
+      const [text, ...hints] = step.text.split(' Hint: ');
+      return { ...step, scene, number: at + 1, text, hints };
+    });
+    add($('scene'), 'option', {}, `${scene.number}. ${scene.title}`);
+  });
+  steps = scenes.flatMap(scene => scene.steps);
+  setLinks();
+  connectControls();
+  goToAddress();
+}
+
+// ==== Controls ==============================================================================================================
+
+function connectControls() {
+  $('scene').onchange = () => go(scenes[$('scene').selectedIndex].steps[0]);
+  $('back').onclick = () => go(steps[steps.indexOf(game.step) - 1]);
+  $('next').onclick = () => go(steps[steps.indexOf(game.step) + 1]);
+  $('reset').onclick = () => go(game.step);
+  $('run').onclick = () => {
+    if (clock === null) return tick();
+    pause();
+    show();
+  };
+  $('step').onclick = () => { pause(); move('s'); };
+  $('undo').onclick = () => { pause(); game.undo(); show(); };
+  $('copy-link').onclick = () => copy(new URL(address(), location).href, 'link');
+  $('copy-script').onclick = () => copy(game.script(), 'script');
+  // The form fills a dialog, so only a click beside it has this target.
+  for (const dialog of document.querySelectorAll('dialog')) dialog.onclick = ({ target }) => target === dialog && dialog.close();
+  onkeydown = pressKey;
+  onhashchange = goToAddress;
+  onresize = () => showLogs(game.picture());
+}
+
+function pressKey(event) {
+  const button = { ArrowLeft: 'back', ArrowRight: 'next', r: 'run', s: 'step', u: 'undo' }[event.key];
+  // With a modifier, the key belongs to the browser. In the code, the arrows scroll.
+  if (!button || event.altKey || event.ctrlKey || event.metaKey || event.target.closest('#source, dialog[open]')) return;
+  event.preventDefault();
+  $(button).click();
+}
+
+/** Shows a step of the lesson. The browser's history keeps a play that this ends. */
+function go(step) {
+  if (game.moves.length > 0) {
+    history.replaceState(null, '', address());
+    history.pushState(null, '');
+  }
+  begin(step, []);
+}
+
+function goToAddress() {
+  const [, scene, step = 1, moves = ''] = location.hash.match(/^#(\d+)(?:\.(\d+))?(?:\/(.*))?$/) ?? [];
+  const named = scenes[scene - 1]?.steps[step - 1];
+  if (named) begin(named, decodeMoves(moves));
+  else begin(steps[0], []);
+}
+
+function begin(step, words) {
+  pause();
+  $('menu').close();
+  // The hints stay open for another attempt.
+  if (step !== game.step) showHints(step.hints);
+  game.start(step, words);
+  show();
+}
+
+function address() {
+  const moves = encodeMoves(game.words());
+  return `#${game.step.scene.number}.${game.step.number}${moves && `/${moves}`}`;
+}
+
+/** Makes a move. Time stops if it fails, or decides a challenge. */
+function move(word) {
+  const verdict = game.picture().verdict?.state;
+  const isMade = game.make(word);
+  if (!isMade || game.picture().verdict?.state !== verdict) pause();
+  if (clock !== null) scheduleTick(readingTime(game.moves.at(-1)));
+  show(isMade ? word : null);
+}
+
+/** Lets time run. It waits while the reader chooses a move, because a tick replaces all messages. */
+function tick() {
+  const POLL_MS = 100;
+  scheduleTick(POLL_MS);
+  const isChoosing = document.querySelector('dialog[open], :is(#map, #messages):active');
+  if (!isChoosing) move('t');
+}
+
+/** The milliseconds for which a move is shown while time runs. Time slows down when there is something to see. */
+function readingTime({ events, summary }) {
+  if (events.length === 0) return 200;
+  return summary.importance === 'routine' ? 500 : 1600;
+}
+
+function scheduleTick(ms) {
+  clearTimeout(clock);
+  clock = setTimeout(tick, ms);
+}
+
+function pause() {
+  clearTimeout(clock);
+  clock = null;
+}
+
+/** Copies a text, and shows it too, because a browser may refuse the clipboard. */
+function copy(text, kind) {
+  $('link-use').hidden = kind !== 'link';
+  $('script-use').hidden = kind !== 'script';
+  write($('copy-title'), `Copy this ${kind}`);
+  $('copied').value = text;
+  $('copy').showModal();
+  $('copied').select();
+  navigator.clipboard?.writeText(text).then(() => write($('copy-title'), `The ${kind} is copied`), () => {});
+}
+
+// ==== The page ==============================================================================================================
+
+/** Shows the game. `word` is the move that was just made, if any. */
+function show(word = null) {
+  const picture = game.picture();
+  const isRunning = clock !== null;
+  // While time runs, the sentences about heartbeats would replace the others before they are read.
+  const shown = (isRunning && game.moves.findLast(move => !isIdleTick(move))) || game.moves.at(-1);
+  showControls(picture, isRunning);
+  showStory(shown);
+  showNotice(picture);
+  write($('advice'), advice(picture, isRunning));
+  board.draw(picture, word);
+  showLogs(picture);
+  showProperties();
+  showEvents();
+  showCode(shown ? shown.summary.code : game.step.code);
+  // Browsers limit how often a page may change its address.
+  if (!isRunning || !isIdleTick(game.moves.at(-1))) history.replaceState(null, '', address());
+}
+
+function showControls({ verdict }, isRunning) {
+  const { step, step: { scene }, moves } = game;
+  $('scene').selectedIndex = scene.number - 1;
+  write($('position'), scene.kind === 'Lesson' ? `${step.number} of ${scene.steps.length}` : '');
+  write($('run'), isRunning ? 'Pause' : 'Run');
+  write($('reset'), scene.kind === 'Lesson' ? 'Back to the lesson' : 'Start again');
+  $('back').disabled = step === steps[0];
+  $('next').disabled = step === steps.at(-1);
+  $('undo').disabled = $('reset').disabled = moves.length === 0;
+  // One button is marked as the usual way to continue. An open challenge has none.
+  const isReading = scene.kind === 'Lesson' && moves.length === 0;
+  const usual = isReading ? 'next' : 'run';
+  const primary = verdict ? { solved: 'next', missed: 'reset' }[verdict.state] : usual;
+  for (const id of ['next', 'reset', 'run']) $(id).classList.toggle('primary', id === primary);
+}
+
+/** Shows the sentence of a move, or else the text of the step. */
+function showStory(shown) {
+  const { text, scene } = game.step;
+  $('goal').hidden = !shown;
+  write($('goal'), scene.kind === 'Challenge' ? `Goal: ${text.split('**')[1]}` : 'Your play');
+  if (!shown) showText(text);
+  else if (clock !== null && isIdleTick(shown)) showText('Time runs, and no role or log changes.');
+  else showText(shown.summary.text);
+}
+
+/** Shows a text with `**bold**` parts. An equal one is left alone, so that a screen reader does not repeat it. */
+function showText(text) {
+  const parts = text.split('**');
+  if ($('text').textContent === parts.join('')) return;
+  $('text').replaceChildren();
+  parts.forEach((part, at) => add($('text'), at % 2 === 1 ? 'strong' : 'span', {}, part));
+}
+
+/** Shows why a move has failed, or else the result of a challenge. */
+function showNotice({ verdict }) {
+  const { failure } = game;
+  let text = '';
+  if (failure?.isViolation) text = `Violation! A check has failed, so your move is undone. Please report this bug: ${failure.text}`;
+  else if (failure) text = `Move ${game.moves.length + 1} is not possible: ${failure.text}.`;
+  else if (verdict?.state === 'solved') text = `Solved! ${verdict.text}`;
+  else if (verdict?.state === 'missed') text = `${verdict.text} Undo, or start again.`;
+  write($('notice'), text);
+  $('notice').hidden = !text;
+  $('notice').classList.toggle('solved', !failure && verdict?.state === 'solved');
+}
+
+/** Suggests what the reader can do next. */
+function advice({ servers, messages, verdict }, isRunning) {
+  if (verdict?.state === 'solved') {
+    return game.step === steps.at(-1) ? 'That was the last challenge. The end of this page has more to try.' : 'Press Next for another challenge.';
+  }
+  if (game.moves.length === 0) {
+    return `${game.step.scene.kind === 'Lesson' ? 'Take over at any step' : 'Your move'}: click a server, a link or a message.`;
+  }
+  if (servers.every(server => server.trouble)) return 'No server runs. Click one to restart it.';
+  if (isRunning) return 'Time runs. You can still click a server, a link or a message.';
+  if (messages.length > 0) return 'Paused. Click a message, or press Step to deliver all.';
+  return 'Paused. Press Run, or Step to skip to the next event.';
+}
+
+function showHints(hints) {
+  $('hints').replaceChildren();
+  hints.forEach((hint, at) => {
+    const details = add($('hints'), 'details');
+    add(details, 'summary', {}, at === hints.length - 1 ? 'A solution' : `Hint ${at + 1}`);
+    add(details, 'p', {}, hint);
+  });
+}
+
+function showLogs({ servers, client }) {
+  const COLUMNS_MIN = 6;
+  const { scene, number } = game.step;
+  // The figures of the paper are about logs, so a phone shows these above the map.
+  $('log-view').classList.toggle('first', scene.title.includes('Figure'));
+  // The columns and the remarks are the same for a whole scene.
+  scene.states ??= scene.steps.flatMap(step => pictureAt(step).servers);
+  const membersChange = scene.states.some(server => server.contents.includes('config'));
+  const definesProgress = step => step.text.includes('**nextIndex**');
+  // A phone has room for one line below each log, so it shows the subject of the scene.
+  const remark = server => {
+    if (scene.steps.some(definesProgress)) return '';
+    if (membersChange) return server.member ? server.configuration : '';
+    if (server.trouble) return server.trouble;
+    if (client) return `executed: ${server.executed.join(', ') || 'nothing'}`;
+    return [`${server.role} in term ${server.term}`, voteText(server)].filter(Boolean).join(', ');
+  };
+  const longest = Math.max(COLUMNS_MIN, ...[...scene.states, ...servers].map(server => server.last));
+  const columns = Math.min(longest, $('logs').clientWidth < 500 ? 12 : 16);
+  drawLogs(servers.map(server => ({ ...server, remark: remark(server) })), columns);
+  // The numbers must be those of one leader, and need a column each.
+  const leaders = servers.filter(server => server.role === 'leader');
+  if (scene.steps.slice(0, number).some(definesProgress) && leaders.length === 1 && longest === columns && leaders[0].last < columns) {
+    for (const follower of leaders[0].followers) drawProgress(follower, columns);
+  }
+}
+
+/** Draws the leader's numbers for a follower below its log: a line up to matchIndex, and an arrow at nextIndex. */
+function drawProgress([id, next, match], columns) {
+  const row = add($('logs'), 'span', { class: 'progress' });
+  const line = match > 0 ? { class: 'match proven', style: `grid-column: 1 / span ${match}` } : { class: 'match' };
+  add(row, 'span', line, `matchIndex ${match}`);
+  const arrow = add(row, 'span', { class: 'next', style: `grid-column: ${next}` }, '▲');
+  // The label is on the side that has more room.
+  add(arrow, 'span', { style: `${next > columns / 2 ? 'right' : 'left'}: calc(50% + 9px)` }, `nextIndex ${next}`);
+  const nameOfNextServer = $('logs').querySelectorAll('.name')[id];
+  nameOfNextServer?.before(row);
+}
+
+/** The message of a failed check names its property. The checks stop there, so the other results are unknown. */
+function showProperties() {
+  for (const item of $('properties').children) {
+    const [mark, name] = item.children;
+    let state = 'holds';
+    if (game.failure?.isViolation) state = game.failure.text.includes(name.textContent) ? 'violated' : 'unknown';
+    item.className = state;
+    mark.setAttribute('role', 'img');
+    mark.setAttribute('aria-label', state);
+    write(mark, { holds: '✓', violated: '✗', unknown: '?' }[state]);
+  }
+}
+
+/** Lists the latest events, without the heartbeats that change nothing. */
+function showEvents() {
+  const EVENTS_MAX = 60;
+  const events = game.moves.flatMap(move => move.events).filter(event => event.importance !== 'routine');
+  $('your-play').hidden = $('share').hidden = game.moves.length === 0;
+  $('events').replaceChildren();
+  for (const event of events.slice(-EVENTS_MAX).reverse()) {
+    add($('events'), 'li', { class: game.moves.at(-1).events.includes(event) ? 'latest' : '' }, event.text);
+  }
+}
+
+/** Quotes a function, such as `paper/term.rs adopt_term`. A fault has none. */
+function showCode(code) {
+  linkToFile($('script'), `raft-core/tests/scripts/${game.step.scene.name}.script`);
+  $('code').hidden = !code;
+  if (!code) return;
+  const [file, name] = code.split(' ');
+  if (name === $('function').textContent) return;
+  write($('function'), name);
+  linkToFile($('file'), `raft-core/src/node/${file}`);
+  $('source').replaceChildren();
+  for (const line of raft.source(code).split('\n')) {
+    add($('source'), 'span', { class: line.trimStart().startsWith('//') ? 'soft' : '' }, `${line}\n`);
+  }
+}
+
+function setLinks() {
+  $('to-free-play').href = `#${scenes.find(scene => scene.kind === 'Free play').number}`;
+  $('to-challenges').href = `#${scenes.find(scene => scene.kind === 'Challenge').number}`;
+  if (isInDemo) $('live').hidden = false;
+  else $('live').remove();
+  if (REPOSITORY === null) $('api').remove();
+  for (const link of document.querySelectorAll('a.path')) linkToFile(link, link.textContent);
+}
+
+/** Points a link to a file of the repository. In the demo, the link stays plain text. */
+function linkToFile(link, path) {
+  write(link, path);
+  if (!isInDemo) link.href = `${REPOSITORY ?? '../'}${path}`;
+}
+
+main();

@@ -1,0 +1,307 @@
+// Uses docs/lesson.html in Chromium, from a file and without a network: node lesson.js [TEST...]
+'use strict';
+
+const assert = require('node:assert/strict');
+const { existsSync, readFileSync, readdirSync } = require('node:fs');
+const { pathToFileURL } = require('node:url');
+const { inflateSync } = require('node:zlib');
+const { DESKTOP, PHONE, checkLayout, inChromium } = require('./chromium.js');
+
+const ROOT = new URL('../../../../', pathToFileURL(__filename));
+const LESSON = new URL('docs/lesson.html', ROOT).href;
+const SCRIPTS = 'raft-core/tests/scripts';
+const REBUILD = 'differs in docs/lesson/module.js: run .ci/lesson';
+
+let page;
+
+const read = path => readFileSync(new URL(path, ROOT), 'utf8');
+const see = (selector, hasText) => page.locator(selector, { hasText }).first().waitFor();
+const count = selector => page.locator(selector).count();
+const hash = () => page.evaluate('location.hash');
+const server = id => `#map [data-server="${id}"]`;
+const link = (a, b) => `#map [data-link="${a} ${b}"]`;
+const message = (from, to) => `#map [aria-label^="${from} → ${to}:"]`;
+
+async function open(address, url = LESSON) {
+  await page.goto('about:blank');
+  await page.goto(url + address);
+  await see('#map .server');
+}
+
+async function press(name, times = 1) {
+  for (let done = 0; done < times; done++) await page.getByRole('button', { name, exact: true }).click();
+}
+
+/** Chooses a move from the menu of a part of the map. `how` is `click` or `tap`. */
+async function choose(selector, hasText, how = 'click') {
+  await page.locator(selector)[how]();
+  await page.locator('#choices button', { hasText })[how]();
+}
+
+/** The committed module is small, has no path of a machine, and agrees with the sources. */
+async function committedModule() {
+  const script = read('docs/lesson/module.js');
+  assert(Buffer.byteLength(script) <= 500_000, `${Buffer.byteLength(script)} bytes`);
+  const bytes = inflateSync(Buffer.from(await page.evaluate('PACKED_MODULE'), 'base64')).toString('latin1');
+  assert.equal(bytes.match(/\/(home|root|Users|tmp|work|registry)\/[ -~]*/g), null);
+
+  const names = readdirSync(new URL(SCRIPTS, ROOT)).filter(name => name.endsWith('.script')).sort();
+  const texts = names.map(name => read(`${SCRIPTS}/${name}`));
+  for (const [at, name] of names.entries()) {
+    assert.equal(await page.evaluate(it => raft.execute(...it), [name, texts[at]]), texts[at], `the trace of ${name} ${REBUILD}`);
+    assert(!name.startsWith('lesson_') || bytes.includes(Buffer.from(texts[at]).toString('latin1')), `${name} ${REBUILD}`);
+  }
+  console.log(`${names.length} scripts, ${Buffer.byteLength(script)} bytes`);
+}
+
+async function checkQuote(code) {
+  const unindented = text => text.replace(/^ +/gm, '');
+  const quote = await page.evaluate(code => raft.source(code), code);
+  assert(unindented(read(`raft-core/src/node/${code.split(' ')[0]}`)).includes(unindented(quote)), `${code} ${REBUILD}`);
+}
+
+async function eachStep() {
+  await open('');
+  assert(await page.isDisabled('#back') && await page.isHidden('#source'));
+  await page.click('#code summary');
+  for (const [scene, length] of await page.evaluate('scenes.map(scene => [scene.number, scene.steps.length])')) {
+    for (let step = 1; step <= length; step++) {
+      assert.equal(await hash(), `#${scene}.${step}`);
+      await checkStep();
+      // axe-core is slow, and the steps of a scene are alike.
+      if (step === Math.ceil(length / 2)) await checkLayout(page, `lesson-${scene}-${step}`);
+      await page.keyboard.press('ArrowRight');
+    }
+  }
+  assert(await page.isDisabled('#next'));
+  await page.selectOption('#scene', { index: 5 });
+  await press('Next', 2);
+  await press('Back');
+  assert.equal(await hash(), '#6.2');
+}
+
+async function checkStep() {
+  const text = await page.textContent('#text');
+  assert.match(text, /^[^*]+[.?]\)?$/);
+  await see('#source', `fn ${await page.textContent('#function')}(`);
+  await checkQuote(await page.evaluate('game.step.code'));
+  for (const link of await links()) assert(existsSync(new URL(link)), link);
+  const { servers, messages, client } = await page.evaluate('game.picture()');
+  assert.equal(await count('#map .server'), servers.length);
+  assert.equal(await count('#map .message'), messages.length);
+  assert.equal(await count('#logs .entry'), servers.flatMap(server => server.terms).length);
+  assert.equal(await count('#map .client'), client ? 1 : 0);
+  if (/nextIndex|matchIndex/.test(text)) {
+    const { followers } = servers.find(server => server.role === 'leader');
+    const expected = followers.map(([, next, match]) => `matchIndex ${match}▲nextIndex ${next}`);
+    assert.deepEqual(await page.locator('#logs .progress').allTextContents(), expected);
+  }
+  // On a phone, the map and the logs each fit between the text and the buttons.
+  await page.setViewportSize(PHONE);
+  const [top, time, map, logs] = await page.evaluate(async () => {
+    await new Promise(requestAnimationFrame);
+    return ['top', 'time', 'map', 'logs'].map(id => $(id).clientHeight);
+  });
+  assert(top + time + Math.max(map, logs) <= PHONE.height, page.url());
+}
+
+/** Makes 5,000 moves, from each step of the lesson. */
+async function randomMoves() {
+  const PLAYS = 100;
+  const MOVES = 50;
+  await open('');
+  const quoted = new Set();
+  for (let seed = 1; seed <= PLAYS; seed++) {
+    for (const code of await page.evaluate(playRandomly, [seed, MOVES])) quoted.add(code);
+  }
+  for (const code of quoted) await checkQuote(code);
+}
+
+/** Runs in the page. Each move that the page offers must succeed. Returns the functions that the moves quote. */
+function playRandomly([seed, moves]) {
+  begin(steps[seed % steps.length], []);
+  const pick = items => items[(seed = seed * 48271 % 2147483647) % items.length];
+  while (game.moves.length < moves) {
+    const kind = pick(['#step', '#step', '.server', '.server', '.server.trouble', '.link', '.link.cut', '#map .message', '#messages button']);
+    pick(document.querySelectorAll(kind))?.dispatchEvent(new Event('click'));
+    if ($('menu').open) pick($('choices').children).click();
+    const isBroken = game.failure || /undefined|null|NaN/.test(document.querySelector('main').textContent);
+    if (isBroken) throw new Error(`${address()}: ${game.failure?.text}`);
+  }
+  const script = game.script();
+  game.start(game.step, decodeMoves(encodeMoves(game.words())));
+  if (game.script() !== script || raft.execute('play', script) !== script) throw new Error(`${address()}: the replay differs`);
+  return game.moves.flatMap(move => move.summary.code ?? []);
+}
+
+async function keyboardAndTime() {
+  const type = async keys => { for (const key of keys.split(' ')) await page.keyboard.press(key); };
+  await open('#4.1');
+  const text = await page.textContent('#text');
+  await page.focus('#next');
+  // Server 2, the link 1–2 twice, and both messages.
+  await type('Tab Enter Escape Tab Enter Enter Tab Tab Space Enter Enter Enter Tab Tab Tab Enter Tab Enter Enter Enter');
+  assert.equal(await hash(), '#4.1/c2.x1-2.f1-2.l0.d0');
+  await type('s');
+  await see('#text', 'Server 1 commits its log up to entry 2');
+  await see('.client', 'success');
+  await type('u');
+  await see('.client', 'waiting');
+
+  const movesDuring = async ms => {
+    const before = await page.evaluate('game.moves.length');
+    await page.clock.runFor(ms);
+    return await page.evaluate('game.moves.length') - before;
+  };
+  await type('r');
+  assert(await movesDuring(5000) > 1);
+  await page.click(server(1));
+  assert.equal(await movesDuring(3000), 0, 'time waits for a menu');
+  await type('Escape');
+  await press('Pause');
+  assert.equal(await movesDuring(3000), 0);
+  const play = await hash();
+  await press('Back to the lesson');
+  assert.deepEqual([await hash(), await page.textContent('#text')], ['#4.1', text]);
+  await page.goBack();
+  await see('#events');
+  assert.equal(await hash(), play);
+}
+
+async function sharing() {
+  const state = () => page.evaluate(() => [game.picture(), $('story').innerText, document.querySelector('main').innerText]);
+  await open('#12.1/t3');
+  await choose(server(1), 'Write');
+  await choose(link(1, 3), 'failLink 1 3');
+  await choose(link(2, 3), 'failLink 2 3');
+  await choose(link(2, 3), 'fixLink 2 3');
+  await choose(server(4), 'failProcess 4');
+  await press('Step');
+  const before = await state();
+  await press('Copy link');
+  await checkLayout(page, 'copy');
+  await open('', await page.inputValue('#copied'));
+  assert.deepEqual(await state(), before);
+  await page.click(server(2));
+  await checkLayout(page, 'menu');
+
+  // `cargo test` runs this script.
+  const script = read(`${SCRIPTS}/playground.script`);
+  await open(`#11.1/${script.match(/(?<=^# )[^:]+/gm).join('.')}`);
+  await press('Copy as a test');
+  assert.equal(await page.inputValue('#copied'), script, `playground.script ${REBUILD}`);
+}
+
+async function hostileAddresses() {
+  const refusals = [
+    ['c1.<img src=x onerror=alert(1)>.r1', 'Move 2 is not possible: there is no such move'],
+    ['c9', 'there is no node 9'],
+    ['t9999.'.repeat(10_000), 'maximum length'],
+    ['c1.r1.'.repeat(10_000), 'maximum length'],
+    ['w1.'.repeat(100), 'at most 50 writes'],
+  ];
+  for (const [moves, refusal] of refusals) {
+    await open(`#12.1/${moves}`);
+    await see('#notice', refusal);
+    assert.equal(await count('img'), 0);
+  }
+  for (const address of ['#0.0', '#99.1/c1', '#__proto__', '#%']) {
+    await open(address);
+    assert.equal(await hash(), '#1.1');
+  }
+}
+
+/** Follows the solution that the page gives for each challenge, with a mouse and with a finger. */
+async function challenges() {
+  for (const [viewport, how] of [[DESKTOP, 'click'], [PHONE, 'tap']]) {
+    const solutions = {
+      async 'two-leaders'() {
+        for (const other of [2, 3]) await choose(link(1, other), 'Cut', how);
+        await choose(server(2), 'expire', how);
+        await press('Step', 2);
+        await choose(server(3), 'expire', how);
+        await press('Step', 4);
+      },
+      async 'split-vote'() {
+        for (const id of [1, 2, 3]) await choose(server(id), 'expire', how);
+        await press('Step', 2);
+        await choose(message(1, 5), 'Deliver', how);
+        await choose(message(3, 4), 'Deliver', how);
+      },
+      async 'lost-entry'() {
+        await choose(server(1), 'Crash', how);
+        await choose(server(3), 'Restart', how);
+        await press('Run');
+        await page.clock.runFor(40_000);
+        await choose(server(1), 'Restart', how);
+        await page.clock.runFor(20_000);
+      },
+    };
+    for (const [at, [name, solve]] of Object.entries(solutions).entries()) {
+      await page.setViewportSize(viewport);
+      await open(`#${13 + at}`);
+      for (const hint of await page.locator('#hints summary').all()) await hint.click();
+      await solve();
+      await see('#notice.solved', 'Solved!');
+      if (viewport === DESKTOP) await checkLayout(page, name);
+      await press('Undo');
+      assert(await page.isHidden('#notice'), `${name} is solved before its last move`);
+    }
+  }
+}
+
+/** Gives a step of the lesson a state that correct servers never reach. The next move must reveal it. */
+async function violations() {
+  const wrongStates = {
+    // Server 2 has won term 1 with a forged vote, while the real one is on its way to server 1.
+    'Election Safety': 'nodes 3; campaign 1; campaign 2; deliver round; deliver round; deliver 1->3; '
+      + 'forge 3->2 t1 RequestVoteResponse granted',
+    // Server 3 loses the disk with a committed entry, and votes for a server that lacks it.
+    'Leader Completeness': 'nodes 3; elect 1; crash 2; propose 1 x; run 3; crash 1; wipe 3 0; restart 2; campaign 2; '
+      + 'deliver round; deliver round; deliver round',
+    'Log Matching': 'nodes 3; log 1 [1 3]; log 2 [2 3]; expect leader none',
+  };
+  for (const [property, commands] of Object.entries(wrongStates)) {
+    await open('');
+    await page.evaluate(commands => go({ ...steps[0], commands }), commands.replaceAll('; ', '\n'));
+    assert.equal(await count('#properties .holds'), 5);
+    await press('Step');
+    await see('#notice', 'Violation');
+    assert.deepEqual(await page.locator('#properties .violated b').allTextContents(), [property]);
+  }
+  await checkLayout(page, 'violation');
+  await press('Next');
+  await press('Step');
+  assert.equal(await count('#properties .holds'), 5);
+}
+
+/** The addresses of all links, except for those to the paper and within the page. */
+const links = () => page.$$eval('a[href]:not([href^="#"], [href$="/raft.pdf"])', links => links.map(link => link.href));
+
+/** Checks the links of the lesson as the demo serves it, and as it is published. */
+async function servedLinks() {
+  const SITE = 'https://site.example/';
+  const REPOSITORY = 'https://code.example/blob/main/';
+  const html = read('docs/lesson.html');
+  await page.route(`${SITE}lesson/*`, route => route.fulfill({ body: read(route.request().url().replace(SITE, 'docs/')) }));
+  const linksOf = async body => {
+    await page.route(`${SITE}lesson.html`, route => route.fulfill({ contentType: 'text/html', body }));
+    await open('', `${SITE}lesson.html`);
+    return links();
+  };
+  assert.deepEqual(await linksOf(html), [SITE]);
+  const published = await linksOf(html.replace(/^const REPOSITORY = null;$/m, `const REPOSITORY = '${REPOSITORY}';`));
+  assert(published.includes(`${REPOSITORY}raft-core/src/node/paper.rs`));
+  assert.deepEqual(published.filter(link => !link.startsWith(REPOSITORY)), [`${SITE}api/raft_net_tcp/index.html`]);
+}
+
+const tests = { committedModule, eachStep, randomMoves, keyboardAndTime, sharing, hostileAddresses, challenges, violations, servedLinks };
+inChromium(LESSON, { offline: true, hasTouch: true }, async opened => {
+  page = opened;
+  await page.clock.install();
+  for (const name of process.argv.length > 2 ? process.argv.slice(2) : Object.keys(tests)) {
+    console.log(name);
+    await page.setViewportSize(DESKTOP);
+    await tests[name]();
+  }
+});
