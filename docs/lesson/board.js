@@ -47,6 +47,8 @@ class Board {
 
   #drawMessages(previous, word) {
     const { messages, cut } = this.#picture;
+    // An animation that holds its last frame would outlive its element.
+    for (const animation of this.#map.messages.getAnimations({ subtree: true })) animation.cancel();
     this.#map.messages.replaceChildren();
     const arrives = at => ['t', 's', `d${at}`].includes(word);
     previous.forEach((message, at) => {

@@ -110,6 +110,8 @@ async function randomMoves() {
   const PLAYS = 100;
   const MOVES = 50;
   await open('');
+  // The layout would take most of the time.
+  await page.evaluate('document.body.hidden = true');
   const quoted = new Set();
   for (let seed = 1; seed <= PLAYS; seed++) {
     for (const code of await page.evaluate(playRandomly, [seed, MOVES])) quoted.add(code);
