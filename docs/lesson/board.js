@@ -154,6 +154,7 @@ class Board {
       if (command) add(button, 'code', { class: 'mono soft' }, command);
       button.onclick = () => this.#choose(anchor, word);
     }
+    $('menu-command').hidden = !$('choices').querySelector('code');
     anchor.classList.add('chosen');
     $('menu').addEventListener('close', () => anchor.classList.remove('chosen'), { once: true });
     $('menu').showModal();

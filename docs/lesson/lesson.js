@@ -60,6 +60,8 @@ function pressKey(event) {
   // With a modifier, the key belongs to the browser. In the code, the arrows scroll.
   if (!button || event.altKey || event.ctrlKey || event.metaKey || event.target.closest('#source, dialog[open]')) return;
   event.preventDefault();
+  // Each of these buttons replaces the messages.
+  if (isMessageFocused()) $('step').focus({ preventScroll: true });
   $(button).click();
 }
 
@@ -107,7 +109,13 @@ function tick() {
   const POLL_MS = 100;
   scheduleTick(POLL_MS);
   const isChoosing = document.querySelector('dialog[open], :is(#map, #messages):active');
-  if (!isChoosing) move('t');
+  if (isMessageFocused()) write($('advice'), 'Time waits while a message has the focus. Press Enter or Tab.');
+  else if (!isChoosing) move('t');
+}
+
+/** Whether the keyboard's focus is on a message. The focus that a click leaves behind does not count. */
+function isMessageFocused() {
+  return document.querySelector(':is(#map .message, #messages button):focus-visible') !== null;
 }
 
 /** The milliseconds for which a move is shown while time runs. Time slows down when there is something to see. */

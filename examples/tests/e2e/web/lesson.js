@@ -2,6 +2,7 @@
 'use strict';
 
 const assert = require('node:assert/strict');
+const { createHash } = require('node:crypto');
 const { existsSync, readFileSync, readdirSync } = require('node:fs');
 const { pathToFileURL } = require('node:url');
 const { inflateSync } = require('node:zlib');
@@ -44,6 +45,10 @@ async function committedModule() {
   assert(Buffer.byteLength(script) <= 500_000, `${Buffer.byteLength(script)} bytes`);
   const bytes = inflateSync(Buffer.from(await page.evaluate('PACKED_MODULE'), 'base64')).toString('latin1');
   assert.equal(bytes.match(/\/(home|root|Users|tmp|work|registry)\/[ -~]*/g), null);
+
+  const sources = readdirSync(new URL('raft-core/script/src', ROOT), { recursive: true }).filter(name => name.endsWith('.rs')).sort();
+  const code = sources.map(name => read(`raft-core/script/src/${name}`)).join('') + read('raft-core/script/wasm/lib.rs');
+  assert(script.includes(createHash('sha256').update(code).digest('hex')), `the hash of raft-core/script ${REBUILD}`);
 
   const names = readdirSync(new URL(SCRIPTS, ROOT)).filter(name => name.endsWith('.script')).sort();
   const texts = names.map(name => read(`${SCRIPTS}/${name}`));
@@ -168,6 +173,22 @@ async function keyboardAndTime() {
   await page.goBack();
   await see('#events');
   assert.equal(await hash(), play);
+
+  for (const messages of ['#map .message[role=button]', '#messages button']) {
+    await open('#2.2');
+    await type('r');
+    await page.evaluate(messages => document.querySelector(messages).focus(), messages);
+    assert.equal(await movesDuring(3000), 0, 'time waits for a focused message');
+    assert.equal(await count(`${messages}:focus`), 1);
+    await see('#advice', 'Time waits');
+    await type('r r');
+    assert.equal(await count('#step:focus'), 1);
+    assert(await movesDuring(3000) > 0);
+  }
+  await open('#2.2');
+  await choose(message(1, 2), 'Deliver');
+  await page.dispatchEvent('#run', 'click');
+  assert(await movesDuring(3000) > 0, 'time does not wait for the focus that a click leaves');
 }
 
 async function sharing() {
@@ -185,6 +206,7 @@ async function sharing() {
   await open('', await page.inputValue('#copied'));
   assert.deepEqual(await state(), before);
   await page.click(server(2));
+  await see('#menu-command');
   await checkLayout(page, 'menu');
 
   // `cargo test` runs this script.

@@ -1,7 +1,8 @@
 //! Recognizes the solutions of the challenges. Their clusters have only voters.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use raft_core::status::RoleName;
 use serde::Serialize;
 
 use crate::cluster::Cluster;
@@ -10,7 +11,7 @@ use crate::cluster::Cluster;
 pub enum Goal {
     TwoLeaders,
     SplitVote,
-    /// An entry that a majority has stored is in no log.
+    /// The entry x=1, which a majority has stored, is in no log.
     LostEntry,
 }
 
@@ -29,13 +30,13 @@ pub struct Challenge {
     pub verdict: Verdict,
     /// For each term, the candidate that each server has voted for.
     votes: BTreeMap<u64, BTreeMap<u32, u32>>,
-    /// The index and the term of each entry that has been in a majority of the logs.
-    stored: BTreeSet<(usize, u64)>,
+    /// Whether x=1 has been in a majority of the logs.
+    was_on_majority: bool,
 }
 
 impl Challenge {
     pub fn new(goal: Goal) -> Self {
-        Self { goal, verdict: Verdict::Open, votes: BTreeMap::new(), stored: BTreeSet::new() }
+        Self { goal, verdict: Verdict::Open, votes: BTreeMap::new(), was_on_majority: false }
     }
 
     /// Updates the verdict after a command.
@@ -50,7 +51,7 @@ impl Challenge {
         };
     }
 
-    /// A vote is split if a majority has voted, including all running servers, and no candidate has a majority.
+    /// A vote is split if all servers have voted, and no candidate has a majority. A crashed server could still vote.
     fn split_vote(&mut self, cluster: &Cluster) -> Verdict {
         for id in cluster.ids() {
             if let Some(candidate) = cluster.node(id).voted_for() {
@@ -58,11 +59,10 @@ impl Challenge {
             }
         }
         for (term, votes) in &self.votes {
-            let have_all_voted = cluster.ids().all(|id| votes.contains_key(&id) || cluster.down.contains(&id));
             let wins = |id| is_majority(cluster, votes.values().filter(|candidate| **candidate == id).count());
-            if have_all_voted && is_majority(cluster, votes.len()) && !cluster.ids().any(wins) {
+            if votes.len() == cluster.nodes.len() && !cluster.ids().any(wins) {
                 return Verdict::Solved(format!(
-                    "Each running server had voted in term {term}, and no candidate had a majority. That costs only \
+                    "All servers had voted in term {term}, and no candidate had a majority. That costs only \
                      time: the timers have random lengths, so the next election will probably have one candidate."
                 ));
             }
@@ -74,19 +74,31 @@ impl Challenge {
     }
 
     fn lost_entry(&mut self, cluster: &Cluster) -> Verdict {
-        let mut copies: BTreeMap<(usize, u64), usize> = BTreeMap::new();
-        for entry in cluster.ids().flat_map(|id| (1..).zip(cluster.log(id))) {
-            *copies.entry(entry).or_default() += 1;
+        let (holders, others): (Vec<u32>, Vec<u32>) =
+            cluster.ids().partition(|id| cluster.log(*id).starts_with(&LOG_UP_TO_X));
+        self.was_on_majority |= is_majority(cluster, holders.len());
+        // The commands of the scene have not reached the starting position yet.
+        if !self.was_on_majority {
+            return Verdict::Open;
         }
-        self.stored.extend(copies.keys().filter(|entry| is_majority(cluster, copies[entry])));
-        if let Some((index, term)) = self.stored.iter().find(|entry| !copies.contains_key(entry)) {
-            return Verdict::Solved(format!(
-                "A majority had stored entry {index} of term {term}, and you have removed it from all logs. No promise \
-                 is broken: it was never committed, so no client saw it succeed."
-            ));
+        if holders.is_empty() {
+            let text = "A majority had stored x=1, and you have removed it from all logs. No promise is broken: it was \
+                        never committed, so no client saw it succeed.";
+            return Verdict::Solved(text.into());
         }
         if cluster.applied.iter().flatten().any(|command| command == "x=1") {
             return Verdict::Missed("x=1 is committed now, so it can never be lost.".into());
+        }
+        if others.is_empty() {
+            return Verdict::Missed("Each log has x=1 now, so each future leader has it too.".into());
+        }
+        if let [other] = others[..]
+            && is_behind_all(cluster, other, &holders)
+        {
+            return Verdict::Missed(format!(
+                "x=1 can no longer be lost: only server {other} lacks it, and the others will refuse it their votes, \
+                 because their logs end in a later term."
+            ));
         }
         self.verdict.clone()
     }
@@ -102,11 +114,22 @@ fn two_leaders(cluster: &Cluster) -> Verdict {
             cluster.term(old),
             cluster.term(new)
         )),
-        [1] => Verdict::Open,
-        _ => Verdict::Missed("Server 1 is no longer a leader.".into()),
+        // Any later leader can be cut off too, so this goal is never missed.
+        _ => Verdict::Open,
     }
+}
+
+/// Returns whether the log of each voter ends in a later term than that of server `id` can.
+fn is_behind_all(cluster: &Cluster, id: u32, voters: &[u32]) -> bool {
+    let last_term = |id| cluster.log(id).last().copied().unwrap_or(0);
+    // A vote in flight may still let a candidate append an entry of its term.
+    let reachable_term = if cluster.node(id).role() == RoleName::Candidate { cluster.term(id) } else { last_term(id) };
+    voters.iter().all(|voter| last_term(*voter) > reachable_term)
 }
 
 fn is_majority(cluster: &Cluster, servers: usize) -> bool {
     2 * servers > cluster.nodes.len()
 }
+
+/// The terms of a log up to x=1, which is entry 2 of term 1.
+const LOG_UP_TO_X: [u64; 2] = [1, 1];

@@ -150,7 +150,8 @@ impl Transition {
                 (format!("ignores {}, because it is not the leader", the(message)), code)
             }
             Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }) => {
-                (self.acknowledgement(from, *match_index), "paper/replication.rs update_commit_index")
+                let predicate = self.acknowledgement(from, *match_index) + self.announcement_clause();
+                (predicate, "paper/replication.rs update_commit_index")
             }
             Body::AppendEntriesResponse(_) => (self.retry(message), ON_APPEND_RESPONSE),
             Body::HeartbeatResponse(_) => (self.retry(message), ON_HEARTBEAT_RESPONSE),
@@ -278,10 +279,11 @@ impl Transition {
         let new = &self.after.log;
         let kept = old.iter().zip(new).take_while(|(old, new)| old == new).count();
         let added = entry_range(kept + 1, new.len());
-        let change = if kept < old.len() {
+        let change = if let (Some(old_term), Some(new_term)) = (old.get(kept), new.get(kept)) {
             let removed = entry_range(kept + 1, old.len());
             format!(
-                "replaces its {removed} by {added} from server {from}, because the terms differ at index {}",
+                "replaces its {removed} by {added} from server {from}, because the terms differ at index {}: its own \
+                 entry was of term {old_term}, and the leader's is of term {new_term}",
                 kept + 1
             )
         } else if kept < new.len() {
@@ -340,6 +342,11 @@ impl Transition {
         } else {
             String::new()
         }
+    }
+
+    /// Explains the heartbeats that an acknowledgement causes. The regular ones may follow in the same tick.
+    fn announcement_clause(&self) -> &'static str {
+        if self.has_sent(MessageKind::Heartbeat) { "; an extra heartbeat announces what is committed" } else { "" }
     }
 
     fn has_sent(&self, kind: MessageKind) -> bool {

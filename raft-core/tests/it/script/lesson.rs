@@ -78,21 +78,34 @@ fn an_expired_timer_advances_no_other() {
 #[test]
 fn a_challenge_is_solved_only_by_its_goal() {
     let wait = "t ".repeat(70);
+    let led_by_2 = format!("c1 {} r1 {}", "t ".repeat(40), "t ".repeat(9));
     let cases = [
         (TWO_LEADERS, "x1-2 x1-3 e2 s s e3 s s s", "open"),
         (TWO_LEADERS, "x1-2 x1-3 e2 s s e3 s s s s", "solved"),
         (TWO_LEADERS, "x1-2 x1-3 e2 s s e3 s s s s c1", "solved"),
-        (TWO_LEADERS, &format!("c1 {wait}"), "missed"),
+        (TWO_LEADERS, &format!("c1 {wait}"), "open"),
+        (TWO_LEADERS, &led_by_2, "open"),
+        (TWO_LEADERS, &format!("{led_by_2} x1-2 x2-3 e1 s s e3 s s s s"), "solved"),
         (SPLIT_VOTE, "e1 e2 e3 s s d3", "open"),
         (SPLIT_VOTE, "e1 e2 e3 s s d3 d9", "solved"),
         // Server 1 has three votes, although it has not received them.
         (SPLIT_VOTE, "e1 e2 e3 s s s", "open"),
         (SPLIT_VOTE, "e1 s s c2 c3 c4 c5", "open"),
+        // Server 4 can still decide this term.
+        (SPLIT_VOTE, "e1 e2 s s d1 c4 c5", "open"),
+        (SPLIT_VOTE, "e1 e2 s s d1 c1 c2 c3 c4 c5", "open"),
+        (SPLIT_VOTE, "e1 e2 s s d1 c4 c5 r4 s s", "missed"),
         (SPLIT_VOTE, &wait, "missed"),
         (LOST_ENTRY, &format!("c1 r3 {wait}"), "open"),
         (LOST_ENTRY, &format!("c1 r3 {wait} r1 {wait}"), "solved"),
         // Server 3 loses an entry, but no majority had that one.
         (LOST_ENTRY, &format!("r3 {wait}"), "missed"),
+        (LOST_ENTRY, "s", "open"),
+        (LOST_ENTRY, &format!("s l0 c1 r3 {wait} r1 {wait}"), "solved"),
+        // Entry 3 is on a majority, although no server has committed it.
+        (LOST_ENTRY, "s s", "missed"),
+        (LOST_ENTRY, "s s c1 r3", "missed"),
+        (LOST_ENTRY, "s s s c1 c2", "missed"),
     ];
     for (scene, moves, expected) in cases {
         let verdict = match play(scene, moves).picture().verdict.unwrap() {
@@ -102,4 +115,21 @@ fn a_challenge_is_solved_only_by_its_goal() {
         };
         assert_eq!(verdict, expected, "scene {scene}: {moves}");
     }
+}
+
+#[test]
+fn the_loss_of_another_entry_solves_nothing() {
+    // The entry that the scene loses is y=1 here, and follows a committed x=1.
+    let scene = &scenes()[LOST_ENTRY - 1];
+    let commands = scene.steps[0]
+        .commands
+        .replace("propose 1 x=1", "propose 1 x=1\nrun 3\npropose 1 y=1")
+        .replace(" [1 ", " [1 1 ");
+    let mut play = Play::new(&commands, goal(scene.name)).unwrap();
+    assert_eq!(play.cluster().log(2), [1, 1, 1]);
+    for word in format!("c1 r3 {0} r1 {0}", "t ".repeat(70)).split_whitespace() {
+        play.make(word).unwrap();
+        assert!(matches!(play.picture().verdict, Some(Verdict::Missed(_))));
+    }
+    assert!(play.cluster().ids().all(|id| play.cluster().log(id).starts_with(&[1, 1, 2])));
 }
