@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use crate::error::{Cause, ServerError};
 use crate::executor::Executor;
 use crate::system;
-use crate::threads::new_runtime;
+use crate::threads::{new_runtime, outside_runtime};
 
 pub(crate) mod file;
 pub(crate) mod info;
@@ -337,6 +337,14 @@ where
 
     // The thread drops the sender without a result only if it panics.
     result.await.unwrap_or_else(|_| Err(ServerError::Panicked.into()))
+}
+
+/// Like [`on_thread`], for work that only blocks, and may call a database.
+pub(crate) async fn run_blocking<T: Send + 'static, E: From<io::Error> + From<ServerError> + Send + 'static>(
+    executor: Executor,
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, E> {
+    on_thread(executor.clone(), move || async move { outside_runtime(&executor, work)? }).await
 }
 
 /// Creates a new file that only its owner can read, because a backup has all data of the cluster.

@@ -1,7 +1,7 @@
-//! Helpers for threads and locks. The submodules have the thread pools, the clocks of the system, and the warning about
-//! a busy event loop.
+//! Helpers for threads and locks. The submodules have the thread pools, and the warning about a busy event loop.
 
 use std::io;
+use std::panic::resume_unwind;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -10,6 +10,8 @@ use raft_core::NodeId;
 use tokio::runtime::Runtime;
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, Span, dispatcher, info_span};
+
+use crate::executor::Executor;
 
 pub(crate) mod busy_warning;
 pub(crate) mod pool;
@@ -20,13 +22,34 @@ pub(crate) fn spawn_thread(
     suffix: &str,
     run: impl FnOnce() + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
+    thread::Builder::new()
+        .name(format!("raft-{id}{suffix}"))
+        .spawn(with_subscriber(move || server_span(id).in_scope(run)))
+}
+
+/// Runs `work` on a new thread, and blocks until it has ended. A database may call `block_on`, which would panic within
+/// one of our runtimes. Virtual time has no threads, so it runs the work in place.
+pub(crate) fn outside_runtime<R: Send>(executor: &Executor, work: impl FnOnce() -> R + Send) -> io::Result<R> {
+    if executor.is_virtual() {
+        return Ok(work());
+    }
+    let span = Span::current();
+    let work = with_subscriber(move || span.in_scope(work));
+    thread::scope(|scope| {
+        let thread = thread::Builder::new().name("raft-open".into()).spawn_scoped(scope, work)?;
+        Ok(thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
+    })
+}
+
+/// Lets the function of a new thread log to the subscriber of this one.
+fn with_subscriber<R>(run: impl FnOnce() -> R) -> impl FnOnce() -> R {
     let subscriber = dispatcher::get_default(Dispatch::clone);
-    thread::Builder::new().name(format!("raft-{id}{suffix}")).spawn(move || {
+    move || {
         // If the caller has no subscriber, the thread sets none, so that it uses a global one that is installed later.
         let has_subscriber = !subscriber.is::<NoSubscriber>();
         let _subscriber = if has_subscriber { Some(dispatcher::set_default(&subscriber)) } else { None };
-        server_span(id).in_scope(run);
-    })
+        run()
+    }
 }
 
 /// Returns the span that names a server in its log lines.

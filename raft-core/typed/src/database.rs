@@ -68,6 +68,9 @@ pub type MetadataRow = (u32, Vec<u8>);
 /// A read may run between `begin` and `commit`, so give reads a connection of their own. Commands wait for a read,
 /// unless there is a [`reader`](Self::reader).
 ///
+/// The server calls these methods, and answers remote queries, on threads that may block. So they can wait for an async
+/// driver with Tokio's `Handle::block_on`, except on virtual time. The closure of a read runs on its caller's thread.
+///
 /// `raft_suite::database` checks this contract.
 pub trait Database: Sized + Send + Sync + 'static {
     /// A change.

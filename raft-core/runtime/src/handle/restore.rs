@@ -28,7 +28,7 @@ use raft_typed::Replicated;
 
 use crate::backup::file::{BackupSection, EndMark, damaged, has_known_chain, read};
 use crate::backup::info::Contents;
-use crate::backup::{BackupError, check_not_restoring, on_thread};
+use crate::backup::{BackupError, check_not_restoring, run_blocking};
 use crate::error::{Cause, ServerError};
 use crate::event_loop::thread::wait_for_dropped;
 use crate::group::application::refuse_unreplicated;
@@ -56,7 +56,7 @@ impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {
         check_first(&options)?;
         // A server that this process has just dropped may still have the storage open.
         wait_for_dropped(&options, None).await;
-        on_thread(options.executor.clone(), move || async move {
+        run_blocking(options.executor.clone(), move || {
             let backup = VerifiedBackup::open(&path, initial.machine())?;
             backup.check_group(options.group)?;
             backup.write(&mut storage, &options)
@@ -83,7 +83,7 @@ impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {
         let Self { options, mut storage, .. } = self;
         check_first(&options)?;
         wait_for_dropped(&options, None).await;
-        on_thread(options.executor.clone(), move || async move {
+        run_blocking(options.executor.clone(), move || {
             let import =
                 Import::prepare(existing.into_imported(), options.initial_version).map_err(ServerError::from)?;
             create_storage(&mut storage, &options, |opened| {
@@ -111,7 +111,7 @@ impl<A, S: OpenStorage, T> Builder<A, S, T> {
         let Self { options, mut storage, .. } = self;
         options.check()?;
         wait_for_dropped(&options, None).await;
-        on_thread(options.executor.clone(), move || async move { force_storage(&mut storage, &options) }).await
+        run_blocking(options.executor.clone(), move || force_storage(&mut storage, &options)).await
     }
 }
 

@@ -79,14 +79,6 @@ impl LoopContext {
         }
     }
 
-    /// Runs work that blocks the event loop. Call it only while the loop has no heartbeats to send.
-    pub(crate) fn block<R>(&self, work: impl FnOnce() -> R) -> R {
-        let result = work();
-        // No heartbeat was late, so this time must not cause a warning.
-        self.busy.replace(BusyWarning::new());
-        result
-    }
-
     /// Passes the messages of a group to the transport.
     pub(crate) fn send(&self, group: GroupId, outbox: &mut Outbox) {
         let mut transport = self.transport.borrow_mut();
