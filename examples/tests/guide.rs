@@ -205,6 +205,26 @@ async fn an_upgrade_can_be_rolled_back_until_it_is_activated() -> Result<(), Err
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_error_is_retryable_only_if_the_same_call_can_succeed() -> Result<(), Error> {
+    let cluster = TestCluster::start(3, Seats::default).await;
+    let raft = cluster.leader().await;
+    let leadership = raft.leadership().await?;
+    assert!(!book(&raft, 1, &"x".repeat(3 << 20)).await.unwrap_err().is_retryable());
+
+    cluster.partition([raft.id()]);
+    leadership.lost().await;
+    assert!(book(&raft, 1, "Ada").await.unwrap_err().is_retryable());
+    cluster.heal();
+    assert!(book(&raft, 1, "Ada").await?);
+
+    let fenced = leadership.write(SeatCommand::Book { seat: 2, guest: "Bob".into() }).await;
+    assert!(!fenced.unwrap_err().is_retryable());
+    cluster.stop(raft.id()).await;
+    assert!(!book(&raft, 2, "Bob").await.unwrap_err().is_retryable());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_report_ends_with_the_last_seat() -> Result<(), Error> {
     let cluster = TestCluster::start(3, Seats::default).await;
     let reader = cluster.server(1);

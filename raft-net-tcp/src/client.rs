@@ -177,6 +177,12 @@ impl Client {
         Self { identity: Identity { role: Role::Admin, ..self.identity.clone() }, ..self.unconnected() }
     }
 
+    /// Fails unless this client is an [`operator`](Self::operator).
+    fn check_operator(&self) -> Result<(), ClientError> {
+        let reason = "nothing was done: this request needs an operator. Send it with the result of Client::operator";
+        if self.identity.role == Role::Admin { Ok(()) } else { Err(ClientError::Denied { reason: reason.into() }) }
+    }
+
     /// Returns a copy of this client with a new session, and without connections or a pool.
     fn unconnected(&self) -> Self {
         let options = ClientOptions { id: Some(self.identity.client), ..self.options.clone() };

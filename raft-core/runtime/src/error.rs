@@ -16,7 +16,7 @@ pub(crate) use raft_typed::Cause;
 /// Why a request has failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// The request had no effect, and never will. It is safe to send it again.
+    /// The request had no effect, and never will. [`is_retryable`](Self::is_retryable) tells whether a repeat may help.
     #[error(transparent)]
     NotApplied(#[from] Rejection),
     /// The request may have taken effect, or may still. A write never takes effect after a later write through the same
@@ -33,6 +33,21 @@ pub enum Error {
     /// This server does not run, so the request had no effect. Use another server.
     #[error("{0}; nothing was done")]
     Stopped(#[from] ServerError),
+}
+
+impl Error {
+    /// Whether to send the request again after a pause: it had no effect, never will, and may succeed later.
+    #[must_use]
+    pub const fn is_retryable(&self) -> bool {
+        match self {
+            Self::NotApplied(Rejection::Timeout | Rejection::Recovering) => true,
+            Self::NotApplied(Rejection::Refused(refusal)) => refusal.is_retryable(),
+            // A second call on this handle would fail in the same way.
+            Self::NotApplied(Rejection::Invalid { .. } | Rejection::Panicked { .. }) | Self::Stopped(_) => false,
+            // The request has had an effect, or may have one.
+            Self::OutcomeUnknown | Self::Blocked(_) | Self::ReplyLost => false,
+        }
+    }
 }
 
 /// Why a request was not applied.

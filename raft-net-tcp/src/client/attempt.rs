@@ -35,6 +35,12 @@ impl Client {
         search: &mut LeaderSearch,
         deadline: &mut Instant,
     ) -> Result<(NodeId, ResponseBody), AttemptError> {
+        // The server would close the connection, which looks like a lost response.
+        if !body.is_for_clients()
+            && let Err(error) = self.check_operator()
+        {
+            return Ok((server, ResponseBody::Denied(error.to_string())));
+        }
         let now = self.connect(server, need, search, *deadline).await?;
 
         let mut response_deadline;

@@ -126,6 +126,20 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// Whether to send the request again after a pause: it had no effect, never will, and may succeed later.
+    #[must_use]
+    pub const fn is_retryable(&self) -> bool {
+        use HandshakeRefusal::{ClosedGroup, NoTunnel, Repairing, TooManyConnections};
+        match self {
+            Self::Unreachable { .. } | Self::NoLeader | Self::Timeout { unknown: false } => true,
+            Self::Rejected {
+                refusal: TooManyConnections | Repairing | NoTunnel { .. } | ClosedGroup { .. }, ..
+            } => true,
+            Self::Refused(refusal) => refusal.is_retryable(),
+            _ => false,
+        }
+    }
+
     /// Whether the request may have taken effect, or may still.
     #[must_use]
     pub const fn is_unknown(&self) -> bool {

@@ -58,6 +58,7 @@ impl Client {
     /// # Errors
     /// The change may continue if [`ClientError::is_unknown`] holds.
     pub async fn add_member(&mut self, id: NodeId, address: &str) -> Result<Vec<MemberStatus>, ClientError> {
+        self.check_operator()?;
         let deadline = self.deadline();
         let ServerStatus { members, id: server, leader, configuration_index, .. } = self.members().await?;
 
@@ -92,6 +93,7 @@ impl Client {
     /// Adds the server at `address`, which then receives the log but does not vote. A voter becomes such a server.
     /// Requires an [`operator`](Self::operator).
     pub async fn add_learner(&mut self, id: NodeId, address: &str) -> Result<Vec<MemberStatus>, ClientError> {
+        self.check_operator()?;
         let ServerStatus { members, id: server, .. } = self.members().await?;
         let has_this_address =
             members.iter().any(|member| member.id == id && member.address.as_deref() == Some(address));

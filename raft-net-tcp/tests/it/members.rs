@@ -112,6 +112,22 @@ async fn an_impossible_change_is_refused_with_a_reason() {
 }
 
 #[tokio::test]
+async fn a_client_refuses_the_requests_of_an_operator_without_asking_a_server() {
+    let id = NodeId(1);
+    let mut client = Client::new([(id, UNREACHABLE)], within(Duration::from_millis(100)));
+    for error in [
+        client.add_member(id, UNREACHABLE).await.unwrap_err(),
+        client.add_learner(id, UNREACHABLE).await.unwrap_err(),
+        client.remove_member(id).await.unwrap_err(),
+        client.scrub(id).await.unwrap_err(),
+    ] {
+        assert!(error.to_string().contains("Client::operator"), "{error}");
+        assert!(!error.is_unknown() && !error.is_retryable());
+    }
+    assert!(client.operator().remove_member(id).await.unwrap_err().is_retryable());
+}
+
+#[tokio::test]
 async fn n6_a_client_cannot_change_the_members() {
     let cluster = Cluster::new(1);
     cluster.leader().await;

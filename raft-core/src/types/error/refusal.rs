@@ -236,6 +236,59 @@ pub enum Refusal {
 }
 
 impl Refusal {
+    /// Whether the cause usually passes by itself, so that the same request may succeed later, or on another server.
+    #[must_use]
+    pub const fn is_retryable(self) -> bool {
+        match self {
+            // An election, another request or a lack of resources is in the way.
+            Self::NotLeader { .. }
+            | Self::TransferInProgress { .. }
+            | Self::NoCommitInTerm
+            | Self::ChangeInProgress
+            | Self::PendingVoter { .. }
+            | Self::SnapshotInProgress
+            | Self::Overloaded
+            | Self::DiskFull
+            | Self::Cancelled => true,
+            // A server is slow or down.
+            Self::ReadTimeout { .. }
+            | Self::Unavailable(_)
+            | Self::VoterUnreachable { .. }
+            | Self::NeededForQuorum { .. }
+            | Self::HealthUnknown
+            | Self::UnknownVersions { .. }
+            | Self::UnknownState { .. } => true,
+            // The request may be tied to a term, which never returns.
+            Self::LeadershipLost => false,
+            // The request itself is wrong.
+            Self::Empty
+            | Self::TooLarge { .. }
+            | Self::TooMuchWork
+            | Self::Undecodable
+            | Self::Skipped
+            | Self::Unchanged
+            | Self::EmptyVoters
+            | Self::NotVoter { .. }
+            | Self::NoMember { .. }
+            | Self::AddressTaken { .. }
+            | Self::NoOtherVoter
+            | Self::NotApplied
+            | Self::OutOfOrder
+            | Self::NotSkippable
+            | Self::NotPanicked { .. } => false,
+            // An operator must act first.
+            Self::Halted
+            | Self::Panicked { .. }
+            | Self::StatesDiffer { .. }
+            | Self::DiskLost { .. }
+            | Self::Replaced { .. }
+            | Self::QuotaExceeded { .. }
+            | Self::InactiveVersion { .. }
+            | Self::UnsupportedVersion { .. }
+            | Self::UpgradeDiffers { .. } => false,
+        }
+    }
+
     /// Whether release 0.1 of this library cannot decode this refusal.
     #[must_use]
     pub const fn needs_release_0_2(self) -> bool {

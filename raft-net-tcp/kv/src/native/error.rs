@@ -39,6 +39,16 @@ pub enum KvError {
 }
 
 impl KvError {
+    /// Whether to send the request again after a pause: it had no effect, never will, and may succeed later.
+    #[must_use]
+    pub const fn is_retryable(&self) -> bool {
+        match self {
+            Self::Client(error) => error.is_retryable(),
+            Self::Contended => true,
+            _ => false,
+        }
+    }
+
     /// Whether a write may have been applied, or may still be.
     #[must_use]
     pub const fn is_unknown(&self) -> bool {
