@@ -1,13 +1,19 @@
 //! The code of `docs/GUIDE.md`. Each block of Rust there is a part of this file, or of an example.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use raft_net_tcp::{Application, Cause, Error, Group, LogTime, Options, Raft, ServerError, TestCluster};
+use raft_net_tcp::raft_core::Message;
+use raft_net_tcp::{
+    Application, BackendChange, BlockingBackend, BlockingStorage, Cause, Error, Group, LogTime, Options, Raft,
+    RaftOptions, ServerError, StorageContext, TestCluster,
+};
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Seats {
@@ -41,6 +47,52 @@ impl Application for Seats {
 async fn book(raft: &Raft<Seats>, seat: u32, guest: &str) -> Result<bool, Error> {
     let reply = raft.write(SeatCommand::Book { seat, guest: guest.into() }).await?;
     Ok(reply.is_ok())
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Account {
+    balance: u64,
+    /// The ids of the payments of the current day and of the day before.
+    paid: [BTreeSet<String>; 2],
+    day: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+enum AccountCommand {
+    Pay { id: String, amount: u64 },
+}
+
+impl Application for Account {
+    type Command = AccountCommand;
+    type Reply = ();
+
+    fn apply(&mut self, AccountCommand::Pay { id, amount }: AccountCommand) {
+        if !self.paid.iter().any(|ids| ids.contains(&id)) {
+            self.paid[0].insert(id);
+            self.balance = self.balance.saturating_add(amount);
+        }
+    }
+
+    fn advance(&mut self, time: LogTime) {
+        let day = time.now.as_secs() / (24 * 60 * 60);
+        if day > self.day {
+            self.day = day;
+            self.paid[1] = std::mem::take(&mut self.paid[0]);
+        }
+    }
+}
+
+async fn pay(raft: &Raft<Account>, id: &str, amount: u64) -> Result<(), Error> {
+    for _ in 0..10 {
+        match raft.write(AccountCommand::Pay { id: id.into(), amount }).await {
+            Ok(()) | Err(Error::ReplyLost) => return Ok(()),
+            Err(error) if error.is_retryable() || matches!(error, Error::OutcomeUnknown) => {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Err(Error::OutcomeUnknown)
 }
 
 async fn guest_of(raft: &Raft<Seats>, seat: u32) -> Result<Option<String>, Error> {
@@ -221,6 +273,70 @@ async fn an_error_is_retryable_only_if_the_same_call_can_succeed() -> Result<(),
     assert!(!fenced.unwrap_err().is_retryable());
     cluster.stop(raft.id()).await;
     assert!(!book(&raft, 2, "Bob").await.unwrap_err().is_retryable());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_payment_that_times_out_on_a_stalled_disk_is_made_once() -> Result<(), Cause> {
+    let disk = StallingDisk::default();
+    let stall = disk.stall.clone();
+    let builder = Raft::builder(RaftOptions::new(1, [(1, "nowhere")]))
+        .storage(move |context: &StorageContext| Ok(BlockingStorage::open(disk.clone(), context)?))
+        .transport(|_| Ok(Vec::<Message>::new()));
+    let raft = builder.start(Account::default()).await?.with_timeout(Duration::from_secs(60));
+    pay(&raft, "first", 1).await?;
+
+    // All attempts time out, and a read finds none of them.
+    let stalled = stall.lock().await;
+    let error = pay(&raft.with_timeout(Duration::from_millis(50)), "second", 100).await.unwrap_err();
+    assert!(matches!(error, Error::OutcomeUnknown) && !error.is_retryable());
+    assert_eq!(raft.read(|account| account.balance).await?, 1);
+
+    // The payment is made nevertheless, and a repeat changes nothing.
+    drop(stalled);
+    pay(&raft, "third", 0).await?;
+    assert_eq!(raft.read(|account| account.balance).await?, 101);
+    pay(&raft, "second", 100).await?;
+    assert_eq!(raft.read(|account| account.balance).await?, 101);
+    Ok(())
+}
+
+/// A disk whose writes wait while the test holds `stall`.
+#[derive(Clone, Default)]
+struct StallingDisk {
+    stall: Arc<Mutex<()>>,
+    values: Arc<std::sync::Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>,
+}
+
+impl BlockingBackend for StallingDisk {
+    type Error = Infallible;
+
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Infallible> {
+        Ok(self.values.lock().unwrap().get(key).cloned())
+    }
+
+    fn commit(&self, changes: &[BackendChange]) -> Result<(), Infallible> {
+        drop(self.stall.blocking_lock());
+        let mut values = self.values.lock().unwrap();
+        for change in changes {
+            match change {
+                BackendChange::Put { key, value } => drop(values.insert(key.clone(), value.to_vec())),
+                BackendChange::Delete(range) => values.retain(|key, _| !range.contains(key)),
+            }
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_id_of_a_payment_is_kept_for_one_day_and_forgotten_after_two() -> Result<(), Error> {
+    let cluster = TestCluster::start(3, Account::default).await;
+    for (server, balance) in [(1, 100), (2, 100), (3, 200)] {
+        let raft = cluster.server(server);
+        pay(&raft, "order", 100).await?;
+        assert_eq!(raft.read(|account| account.balance).await?, balance);
+        cluster.advance(Duration::from_hours(24)).await;
+    }
     Ok(())
 }
 

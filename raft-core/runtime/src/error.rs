@@ -19,9 +19,12 @@ pub enum Error {
     /// The request had no effect, and never will. [`is_retryable`](Self::is_retryable) tells whether a repeat may help.
     #[error(transparent)]
     NotApplied(#[from] Rejection),
-    /// The request may have taken effect, or may still. A write never takes effect after a later write through the same
+    /// The request may have taken effect, or may still, even after a later read has not found it. To repeat a command
+    /// safely, give it an id that `apply` remembers. A write never takes effect after a later write through the same
     /// server.
-    #[error("no response in time, the outcome is unknown: check whether the command was applied before you repeat it")]
+    #[error(
+        "no response in time, the outcome is unknown: the command may still apply, so repeat it only if that is harmless"
+    )]
     OutcomeUnknown,
     /// A change of the members has begun, but a new server does not get its vote. Remove the obstacle and repeat the
     /// call, or remove the server.

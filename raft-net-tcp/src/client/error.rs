@@ -172,7 +172,7 @@ pub(super) fn about(server: NodeId, problem: impl std::fmt::Display) -> String {
 
 const fn timeout_text(unknown: bool) -> &'static str {
     if unknown {
-        "no response in time, the outcome is unknown: check whether the command was applied before you repeat it"
+        "no response in time, the outcome is unknown: the command may still apply, so repeat it only if that is harmless"
     } else {
         "no response in time, nothing was done: try again"
     }

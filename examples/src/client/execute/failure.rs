@@ -190,7 +190,7 @@ fn reaches_majority(server: &ServerStatus, statuses: &[&ServerStatus]) -> bool {
     is_voter(server.id) && 2 * reached > server.members.iter().filter(|member| is_voter(member.id)).count()
 }
 
-const MAY_HAPPEN: &str = "The write may have happened, or may still: check before you repeat it";
+const MAY_HAPPEN: &str = "The write may have happened, or may still: repeat it only if that is harmless";
 
 /// Enough for a handshake and a request between continents. Only a server that hangs delays the error this long.
 const PROBE_TIME: Duration = Duration::from_secs(2);
