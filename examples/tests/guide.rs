@@ -10,7 +10,7 @@ use std::time::Duration;
 use raft_net_tcp::raft_core::Message;
 use raft_net_tcp::{
     Application, BackendChange, BlockingBackend, BlockingStorage, Cause, Error, Group, LogTime, Options, Raft,
-    RaftOptions, ServerError, StorageContext, TestCluster,
+    RaftOptions, Readiness, ServerError, StorageContext, TestCluster,
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
@@ -336,6 +336,24 @@ async fn the_id_of_a_payment_is_kept_for_one_day_and_forgotten_after_two() -> Re
         pay(&raft, "order", 100).await?;
         assert_eq!(raft.read(|account| account.balance).await?, balance);
         cluster.advance(Duration::from_hours(24)).await;
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_booking_survives_the_loss_of_one_disk_after_another() -> Result<(), Cause> {
+    let mut cluster = TestCluster::start(3, Seats::default).await;
+    book(&cluster.server(1), 7, "Ada").await?;
+    for id in 1..=3 {
+        let wiped = cluster.wipe(id).await;
+        assert!(wiped.status().borrow().as_ref().is_none_or(|status| status.commit_index.0 == 0));
+        let rejoin = async {
+            while wiped.status().borrow().as_ref().is_none_or(|status| status.readiness != Readiness::Ready) {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), rejoin).await?;
+        assert_eq!(guest_of(&wiped, 7).await?.unwrap(), "Ada");
     }
     Ok(())
 }
