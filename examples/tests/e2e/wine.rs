@@ -67,16 +67,14 @@ fn check_equal_and_intact(cluster: &Cluster) {
         files.any(|file| file.unwrap().file_name().to_string_lossy().starts_with("snapshot-"))
     });
 
-    // The remark has the time of the scrub.
+    // The remark has the time in seconds. At its default rate, a scrub of these files takes longer than one.
     let last_scrub = || {
         let remarks = status_under_wine(cluster)["remarks"].as_array()?.clone();
         remarks.into_iter().find(|remark| remark.to_string().contains("scrub: no damage"))
     };
     let before = wait_for("the scrub after the start", last_scrub);
-    wait_until("another scrub", || {
-        cluster.client(1, &["scrub"]).ok();
-        last_scrub().is_some_and(|remark| remark != before)
-    });
+    cluster.client(1, &["scrub"]).ok();
+    wait_until("another scrub", || last_scrub().is_some_and(|remark| remark != before));
     let server = cluster.server(WINDOWS);
     for word in ["damaged", "repair", "ERROR"] {
         assert_eq!(server.log_line_count(word), 0, "{word}: {server:#?}");
