@@ -83,14 +83,17 @@ impl Application for Account {
 }
 
 async fn pay(raft: &Raft<Account>, id: &str, amount: u64) -> Result<(), Error> {
+    let mut is_unknown = false;
     for _ in 0..10 {
         match raft.write(AccountCommand::Pay { id: id.into(), amount }).await {
             Ok(()) | Err(Error::ReplyLost) => return Ok(()),
-            Err(error) if error.is_retryable() || matches!(error, Error::OutcomeUnknown) => {
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
+            Err(Error::OutcomeUnknown) => is_unknown = true,
+            Err(error) if error.is_retryable() => {}
+            // This attempt had no effect, but an earlier one may have.
+            Err(_) if is_unknown => break,
             Err(error) => return Err(error),
         }
+        tokio::time::sleep(Duration::from_millis(200)).await;
     }
     Err(Error::OutcomeUnknown)
 }

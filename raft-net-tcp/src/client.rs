@@ -51,6 +51,7 @@ mod pool;
 mod routes;
 mod typed;
 
+use attempt::AttemptError;
 use cached_connection::CachedConnection;
 use connection::Identity;
 use dropped::Silences;
@@ -274,7 +275,8 @@ impl Client {
         }
     }
 
-    /// Sends a request to the [extension](crate::Tcp::extend) of one server, and returns the response.
+    /// Sends a request to the [extension](crate::Tcp::extend) of one server, and returns the response. The request must
+    /// only read: a lost response counts as [retryable](ClientError::is_retryable).
     pub async fn ask(&mut self, server: NodeId, request: &[u8]) -> Result<Bytes, ClientError> {
         match self.ask_server(server, RequestBody::Extension(request)).await? {
             ResponseBody::Extension(response) => Ok(response),
@@ -368,8 +370,7 @@ impl Client {
         Ok(status)
     }
 
-    /// Sends a request to one particular server, and waits until the deadline. Use it only for requests that can be
-    /// repeated without harm: an error never reports an unknown outcome.
+    /// Sends a request to one particular server, and waits until the deadline.
     async fn ask_server(&mut self, server: NodeId, body: RequestBody<'_>) -> Result<ResponseBody, ClientError> {
         let deadline = self.deadline();
         self.ask_within(server, body, Duration::MAX, &mut self.search(deadline), deadline).await
@@ -395,6 +396,12 @@ impl Client {
             Ok((_, ResponseBody::Refused(refusal))) => Err(ClientError::Refused(refusal)),
             Ok((_, ResponseBody::Denied(reason))) => Err(ClientError::Denied { reason }),
             Ok((_, response)) => Ok(response),
+            // These requests begin something, while the others only read.
+            Err(AttemptError::NoResponse)
+                if matches!(body, RequestBody::Init | RequestBody::CreateSnapshot | RequestBody::Scrub) =>
+            {
+                Err(ClientError::Timeout { unknown: true })
+            }
             Err(error) => Err(error.at(server)),
         }
     }

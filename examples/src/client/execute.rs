@@ -338,8 +338,8 @@ pub fn unreachable(error: &ClientError) -> String {
     match error {
         ClientError::Unreachable { reason } => reason.clone(),
         ClientError::Rejected { refusal, .. } => refusal.to_string(),
-        // The full text says that nothing was done, which need not hold for the command that this reason explains.
-        ClientError::Timeout { unknown: false } => "no response in time".into(),
+        // The full text says whether anything was done, which need not hold for the command that this reason explains.
+        ClientError::Timeout { .. } => "no response in time".into(),
         error => error.to_string(),
     }
 }

@@ -39,7 +39,8 @@ impl Client {
         if !body.is_for_clients()
             && let Err(error) = self.check_operator()
         {
-            return Ok((server, ResponseBody::Denied(error.to_string())));
+            let reached = self.connections.get(&server).map_or(server, |connection| connection.info.server);
+            return Ok((reached, ResponseBody::Denied(error.to_string())));
         }
         let now = self.connect(server, need, search, *deadline).await?;
 

@@ -20,6 +20,7 @@ impl Client {
     /// [`ClientError::Denied`] names a listed server that has not responded until the deadline, is not empty, or has
     /// another list.
     pub async fn init(&mut self) -> Result<bool, ClientError> {
+        self.check_operator()?;
         let mut search = self.search(self.deadline());
         loop {
             match self.begin_init().await {
@@ -64,11 +65,9 @@ impl Client {
         let first = statuses.into_iter().map(|(_, status)| status).reduce(Result::or);
         let status =
             first.ok_or_else(|| ClientError::Unreachable { reason: "the list of servers is empty".into() })??;
-        match self.ask_server(status.id, RequestBody::Init).await {
-            Ok(ResponseBody::Done) => Ok(true),
-            Ok(_) => Err(ClientError::UnexpectedReply),
-            Err(ClientError::Timeout { .. }) => Err(ClientError::Timeout { unknown: true }),
-            Err(error) => Err(error),
+        match self.ask_server(status.id, RequestBody::Init).await? {
+            ResponseBody::Done => Ok(true),
+            _ => Err(ClientError::UnexpectedReply),
         }
     }
 

@@ -120,11 +120,18 @@ async fn a_client_refuses_the_requests_of_an_operator_without_asking_a_server() 
         client.add_learner(id, UNREACHABLE).await.unwrap_err(),
         client.remove_member(id).await.unwrap_err(),
         client.scrub(id).await.unwrap_err(),
+        client.init().await.unwrap_err(),
     ] {
         assert!(error.to_string().contains("Client::operator"), "{error}");
         assert!(!error.is_unknown() && !error.is_retryable());
     }
     assert!(client.operator().remove_member(id).await.unwrap_err().is_retryable());
+
+    // A connection without an id has reached the server.
+    let cluster = Cluster::new(1);
+    let mut client = Client::new([(Client::ANY_SERVER, cluster.addresses[&id])], within(PATIENCE));
+    client.members().await.unwrap();
+    assert!(matches!(client.scrub(id).await, Err(ClientError::Denied { .. })));
 }
 
 #[tokio::test]

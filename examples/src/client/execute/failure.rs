@@ -58,7 +58,9 @@ pub(super) fn interrupted(command: &ClientCommand) -> CommandOutput {
         | ClientCommand::Promote(_)
         | ClientCommand::Remove(_)
         | ClientCommand::Transfer(_)
-        | ClientCommand::Snapshot => ("The change may still happen: check with members and status", Exit::Unknown),
+        | ClientCommand::Snapshot => {
+            ("The change may still happen, even if members and status do not show it yet", Exit::Unknown)
+        }
         _ => (MAY_HAPPEN, Exit::Unknown),
     };
     CommandOutput::error(command.name(), &format!("interrupted. {outcome}"), exit)

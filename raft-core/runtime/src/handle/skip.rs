@@ -26,8 +26,13 @@ impl<A> Raft<A> {
     pub async fn skip(&self, step: ApplyStep) -> Result<(), Error> {
         let start = self.inbox.shared.now();
         let timeout = self.inbox.timeout.unwrap_or(DECISION_TIMEOUT);
+        let mut was_interrupted = false;
         loop {
             let result = self.inbox.change(ClusterRequest::Skip(step), timeout).await;
+            // The earlier copy may be the obstacle, so the error must not claim that nothing was done.
+            if was_interrupted && result.as_ref().is_err_and(Error::is_retryable) {
+                return Err(Error::OutcomeUnknown);
+            }
             // After each panic, this server rebuilds its state with a new replica, which ends the request. Repeat it
             // once the new replica has started.
             let is_interrupted =
@@ -35,6 +40,7 @@ impl<A> Raft<A> {
             if !is_interrupted || self.inbox.shared.now() - start >= timeout {
                 return result;
             }
+            was_interrupted = true;
             // The interrupted request may have taken effect, even if this server does not start again.
             self.started().await.map_err(|_| Error::OutcomeUnknown)?;
         }

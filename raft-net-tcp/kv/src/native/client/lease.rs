@@ -46,7 +46,7 @@ impl KvClient {
     }
 
     /// Creates a lease, and spawns a Tokio task that renews it four times per `ttl`. It survives a failover of up to
-    /// half of `ttl`.
+    /// half of `ttl`. Any error may leave a lease without keys, which expires by itself.
     pub async fn keep_lease(&mut self, ttl: Duration) -> Result<KeptLease, KvError> {
         let mut sent = Instant::now();
         let ttl = ttl.min(TTL_MAX);
