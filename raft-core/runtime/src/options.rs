@@ -238,3 +238,20 @@ pub(crate) const PREFERRED_AFTER: Duration = Duration::from_secs(5);
 /// for the other initial members, one of which may have the data of an existing cluster (fault M12), and a leader for
 /// a new member. With the default election timeout on top, that is two seconds.
 const CONNECTING_MAX: Duration = Duration::from_millis(1700);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::system::uptime;
+
+    #[test]
+    fn r4_leases_are_refused_unless_the_uptime_increases() {
+        let before = uptime();
+        std::thread::sleep(Duration::from_millis(1));
+        assert_eq!(uptime() > before, cfg!(unix));
+
+        let mut options = RaftOptions::new(NodeId(1), [(NodeId(1), "")]);
+        options.lease_drift = Some(Duration::from_millis(20));
+        assert_eq!(matches!(options.check(), Err(ServerError::LeasesUnsupported)), cfg!(windows));
+    }
+}

@@ -56,22 +56,3 @@ fn read(clock: ClockId) -> Duration {
     // A clock never shows a negative time.
     Duration::try_from(clock_gettime(clock)).unwrap_or_default()
 }
-
-#[cfg(test)]
-mod tests {
-    use raft_core::NodeId;
-
-    use super::*;
-    use crate::{RaftOptions, ServerError};
-
-    #[test]
-    fn r4_leases_are_refused_unless_the_uptime_increases() {
-        let before = uptime();
-        std::thread::sleep(Duration::from_millis(1));
-        assert_eq!(uptime() > before, cfg!(unix));
-
-        let mut options = RaftOptions::new(NodeId(1), [(NodeId(1), "")]);
-        options.lease_drift = Some(Duration::from_millis(20));
-        assert_eq!(matches!(options.check(), Err(ServerError::LeasesUnsupported)), cfg!(windows));
-    }
-}
