@@ -289,11 +289,11 @@ async fn a_payment_that_times_out_on_a_stalled_disk_is_made_once() -> Result<(),
     let raft = builder.start(Account::default()).await?.with_timeout(Duration::from_secs(60));
     pay(&raft, "first", 1).await?;
 
-    // All attempts time out, and a read finds none of them.
+    // All attempts time out, and the state has none of them.
     let stalled = stall.lock().await;
     let error = pay(&raft.with_timeout(Duration::from_millis(50)), "second", 100).await.unwrap_err();
     assert!(matches!(error, Error::OutcomeUnknown) && !error.is_retryable());
-    assert_eq!(raft.read(|account| account.balance).await?, 1);
+    assert_eq!(raft.read_local(|account| account.balance).await?, 1);
 
     // The payment is made nevertheless, and a repeat changes nothing.
     drop(stalled);
