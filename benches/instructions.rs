@@ -16,7 +16,8 @@ use raft_core::{
     Bytes, Configuration, Digest, Entry, LogIndex, NodeId, Payload, StateMachine as _, Storage as _, Term,
 };
 use raft_kv::BlockLog;
-use raft_kv::log::{ClusterId, Genesis, LogOptions, MemDisk, link};
+use raft_kv::internals::{MemDisk, link};
+use raft_kv::log::{ClusterId, Genesis, LogOptions};
 
 mod wire;
 
@@ -145,7 +146,8 @@ fn gets(iterations: usize) -> Box<dyn FnMut()> {
 fn appends(iterations: usize) -> Box<dyn FnMut()> {
     let disk = MemDisk::new().reserving();
     let members = Configuration::new([NodeId(1)]);
-    let options = LogOptions { segment_bytes: 8 << 20, ..LogOptions::default() };
+    let mut options = LogOptions::default();
+    options.segment_bytes = 8 << 20;
     let mut log = BlockLog::create(disk, Genesis::new(ClusterId([1; 16]), members), Incarnation(1), options).unwrap();
     let mut hash = log.block(LogIndex(0)).unwrap().hash;
     let payload: Bytes = block(1, 256);

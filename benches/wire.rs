@@ -2,9 +2,10 @@
 
 use raft_benches::group::NodeGroup;
 use raft_benches::material;
-use raft_core::message::Body;
+use raft_core::internals::Body;
 use raft_core::{Digest, GroupId, LogIndex, Message, Term};
-use raft_kv::store::{KvReply, OperationOutcome};
+use raft_kv::internals::KvReply;
+use raft_kv::store::OperationOutcome;
 use raft_net_tcp::internals::frame::{self, FrameKind, FrameReader};
 use raft_net_tcp::internals::protocol::{ClientRequest, RequestBody, Response, ResponseBody};
 use raft_net_tcp::internals::{self, read_body};

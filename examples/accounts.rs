@@ -187,7 +187,9 @@ async fn wait_for_leaders(preferred: impl Fn(u64) -> u32) -> Result<(), ClientEr
 }
 
 fn client(group: u64) -> Client {
-    let options = ClientOptions { group: group.into(), deadline: Duration::from_secs(60), ..ClientOptions::default() };
+    let mut options = ClientOptions::default();
+    options.group = group.into();
+    options.deadline = Duration::from_secs(60);
     Client::new(servers(), options)
 }
 

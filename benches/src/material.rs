@@ -1,11 +1,13 @@
 //! Keys, values and commands for the benchmarks.
 
+use raft_core::internals::Batch;
 use raft_core::machine::Position;
-use raft_core::replica::Batch;
 use raft_core::{Bytes, LogIndex, StateMachine, Term};
 use raft_kv::KvMachine;
-use raft_kv::store::{Key, KvCommand, KvQuery, KvReply, Operation, Value};
-use raft_typed::session::{OperationId, Sessions};
+use raft_kv::internals::{KvCommand, KvReply};
+use raft_kv::store::{Key, KvQuery, Operation, Value};
+use raft_typed::internals::OperationId;
+use raft_typed::session::Sessions;
 
 /// The client of all writes.
 pub const CLIENT: u64 = 7001;

@@ -5,11 +5,12 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use raft_core::replica::{ApplyState, SkipDecision};
+use raft_core::internals::SkipDecision;
+use raft_core::replica::ApplyState;
 use raft_core::storage::SnapshotMeta;
 use raft_core::{Digest, Entry, LogIndex, Payload, StateMachine as _};
 use raft_kv::KvMachine;
-use raft_kv::log::inspect::{FoundBlock, Inspection};
+use raft_kv::internals::inspect::{FoundBlock, Inspection};
 use raft_kv::store::KeyRange;
 use raft_typed::session::Sessions;
 use serde_json::json;

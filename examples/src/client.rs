@@ -123,7 +123,10 @@ fn run(program: &str, args: &ClientArgs) -> Result<Exit, String> {
     }
     let group = GroupId(args.group);
     let deadline = args.timeout.unwrap_or(TIMEOUT_DEFAULT);
-    let options = ClientOptions { group, deadline, tls: args.tls.load()?, ..ClientOptions::default() };
+    let mut options = ClientOptions::default();
+    options.group = group;
+    options.deadline = deadline;
+    options.tls = args.tls.load()?;
     let mut client = KvClient::new(args.shared.client(id, options)?);
     let runtime = crate::runtime()?;
     print_client_log();

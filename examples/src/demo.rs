@@ -89,7 +89,9 @@ pub fn run(args: &DemoArgs) -> Result<(), String> {
         return Err("the demo starts all servers on this machine: use --servers and --base-port, not --peers".into());
     }
     let deadline = args.timeout.unwrap_or(TIMEOUT_DEFAULT);
-    let options = ClientOptions { deadline, attempt_max: ATTEMPT_MAX, ..ClientOptions::default() };
+    let mut options = ClientOptions::default();
+    options.deadline = deadline;
+    options.attempt_max = ATTEMPT_MAX;
     let mut client = KvClient::new(args.shared.client(CLIENT_MAX, options)?);
     let runtime = crate::runtime()?;
     let mut processes =

@@ -12,10 +12,11 @@ use raft_core::config::SharedSettings;
 use raft_core::error::{Fault, Mismatch, StartError, StorageError};
 use raft_core::status::{Readiness, Status};
 use raft_kv::KvMachine;
+use raft_kv::internals::inspect::Inspection;
 use raft_kv::log::OpenError;
-use raft_kv::log::inspect::Inspection;
 use raft_net_kv::FrontEnds;
-use raft_net_tcp::port::{PortSecurity, port_of};
+use raft_net_tcp::internals::port_of;
+use raft_net_tcp::port::PortSecurity;
 use raft_net_tcp::{ClientOptions, Options, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, TcpOptions, Tls};
 use raft_typed::session::Sessions;
 use tokio::task::spawn_blocking;
@@ -247,22 +248,23 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     let recorded = (args.http.is_some() || args.etcd_port.is_some()).then(monitoring::record_metrics).transpose()?;
     // Records the expiry for the first scrape. An error is logged by the next check of the files.
     drop(tls.as_ref().map(Tls::reload));
-    let front_ends = FrontEnds {
-        redis_port: args.resp_port,
-        etcd_port: args.etcd_port,
-        etcd_urls: args.client_ports.etcd_advertise.clone(),
-        listen: args.client_ports.client_listen,
-        history_age: args.history_seconds.map(Duration::from_secs),
-        history_bytes: args.history_mib.map(|mib| u64::from(mib) << 20),
-        recorded_metrics: recorded.clone(),
-    };
+    let mut front_ends = FrontEnds::default();
+    front_ends.redis_port = args.resp_port;
+    front_ends.etcd_port = args.etcd_port;
+    front_ends.etcd_urls = args.client_ports.etcd_advertise.clone();
+    front_ends.listen = args.client_ports.client_listen;
+    front_ends.history_age = args.history_seconds.map(Duration::from_secs);
+    front_ends.history_bytes = args.history_mib.map(|mib| u64::from(mib) << 20);
+    front_ends.recorded_metrics = recorded.clone();
     let spawned = raft_net_kv::spawn(options, front_ends);
     let server = spawned.map(|(raft, tcp)| Server { raft, tcp }).map_err(|error| explain(args, &error))?;
     server.raft.inbox().spawn(memory::return_free_memory);
     if let Some(address) = args.http {
         // It creates a runtime of its own, which must not happen within this one.
         let monitored = server.clone();
-        let client = ClientOptions { cluster, tls: tls.clone(), ..ClientOptions::default() };
+        let mut client = ClientOptions::default();
+        client.cluster = cluster;
+        client.tls = tls.clone();
         spawn_blocking(move || monitoring::start(address, monitored, client, recorded))
             .await
             .map_err(|error| error.to_string())??;

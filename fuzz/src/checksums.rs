@@ -74,7 +74,7 @@ fn blocks(mut bytes: &mut [u8], last: &mut Digest) {
         };
         let index = LogIndex(u64_at(header, 0).unwrap_or(0));
         let term = Term(u64_at(header, 8).unwrap_or(0));
-        *last = raft_kv::log::link(last, &Entry { index, term, payload });
+        *last = raft_kv::internals::link(last, &Entry { index, term, payload });
         put(header, 21, &last.0);
         put(header, 53, &crc32c(body).to_le_bytes());
         let crc = crc32c(&header[..57]);

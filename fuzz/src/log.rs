@@ -7,11 +7,16 @@ use raft_core::error::StorageError;
 use raft_core::storage::{HardState, Incarnation, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
 use raft_kv::BlockLog;
-use raft_kv::log::{ClusterId, Genesis, LogOptions, MemDisk, OpenError};
+use raft_kv::internals::MemDisk;
+use raft_kv::log::{ClusterId, Genesis, LogOptions, OpenError};
 
 pub type Files = BTreeMap<String, Vec<u8>>;
 
-const OPTIONS: LogOptions = LogOptions { segment_bytes: 700, archive: false };
+fn options() -> LogOptions {
+    let mut options = LogOptions::default();
+    options.segment_bytes = 700;
+    options
+}
 
 pub fn members() -> Configuration {
     Configuration::new([1, 2, 3].map(NodeId))
@@ -19,7 +24,7 @@ pub fn members() -> Configuration {
 
 pub fn open(files: Files) -> Result<BlockLog<MemDisk>, OpenError> {
     let cluster = ClusterId::from_name("fuzz");
-    BlockLog::open_or_create(MemDisk::from_files(files), Genesis::new(cluster, members()), Incarnation(7), OPTIONS)
+    BlockLog::open_or_create(MemDisk::from_files(files), Genesis::new(cluster, members()), Incarnation(7), options())
 }
 
 /// Everything that can be read from a log.

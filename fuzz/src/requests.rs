@@ -6,13 +6,15 @@ use std::time::Duration;
 use raft_core::machine::{LogTime, Position};
 use raft_core::{Bytes, Digest, LogIndex, NodeId, StateMachine as _, Term};
 use raft_kv::KvMachine;
+use raft_kv::internals::{HistoryLimits, KvCommand, KvReply};
 use raft_kv::literal::Literal;
 use raft_kv::store::{
-    Comparison, Condition, Edit, EventDetail, Expiry, Field, HistoryLimits, InlineList, Key, KeyRange, KvCommand,
-    KvQuery, KvReply, LeaseId, Operation, Operations, QueryReply, RangeQuery, SortBy, Value,
+    Comparison, Condition, Edit, EventDetail, Expiry, Field, InlineList, Key, KeyRange, KvQuery, LeaseId, Operation,
+    Operations, QueryReply, RangeQuery, SortBy, Value,
 };
 use raft_typed::codec;
-use raft_typed::session::{DIRECT_PREFIX, OperationId, SessionLimits, Sessions};
+use raft_typed::internals::OperationId;
+use raft_typed::session::{DIRECT_PREFIX, SessionLimits, Sessions};
 
 use crate::input::{FuzzInput, sized};
 use crate::snapshot::encode;
@@ -27,7 +29,10 @@ const RESTORE: u8 = 3;
 const STATE_BYTES_MAX: u64 = 8 << 20;
 
 fn machine() -> Sessions<KvMachine> {
-    Sessions::new(KvMachine::default(), SessionLimits { sessions_max: 3, reply_bytes_max: 300 })
+    let mut limits = SessionLimits::default();
+    limits.sessions_max = 3;
+    limits.reply_bytes_max = 300;
+    Sessions::new(KvMachine::default(), limits)
 }
 
 /// Input: for each step its kind, a length, and as many bytes.
@@ -149,7 +154,10 @@ pub(crate) fn seed_with_history() -> Vec<u8> {
         Operation::Compact { revision: 3 }.into(),
         Operation::LimitHistory { server: NodeId(1), limits: Some(HistoryLimits::of_size(3000)) }.into(),
     ];
-    let earlier = RangeQuery { revision: Some(4), sort_by: SortBy::Value, limit: 2, ..RangeQuery::new(KeyRange::ALL) };
+    let mut earlier = RangeQuery::new(KeyRange::ALL);
+    earlier.revision = Some(4);
+    earlier.sort_by = SortBy::Value;
+    earlier.limit = 2;
     let queries = [
         KvQuery::Range(earlier.into()),
         KvQuery::Events { keys: KeyRange::ALL, from: 3, skip: 1, detail: EventDetail::PreviousValues },

@@ -7,9 +7,11 @@ use raft_core::error::StorageError;
 use raft_core::machine::{LogTime, Position, SnapshotReader};
 use raft_core::{Bytes, Digest, LogIndex, StateMachine as _, Storage as _, Term};
 use raft_kv::KvMachine;
+use raft_kv::internals::KvCommand;
 use raft_kv::literal::Literal;
-use raft_kv::store::{EventDetail, Key, KeyRange, KvCommand, KvQuery, Operation, RangeQuery, Value};
-use raft_typed::session::{OperationId, Sessions};
+use raft_kv::store::{EventDetail, Key, KeyRange, KvQuery, Operation, RangeQuery, Value};
+use raft_typed::internals::OperationId;
+use raft_typed::session::Sessions;
 
 use crate::checksums;
 use crate::log::{self, Files};
@@ -66,9 +68,10 @@ pub(crate) fn restore(bytes: &[u8]) {
         assert_eq!((encode(&machine), machine.digest()), (encoded, digest));
     }
     let oldest = machine.machine().status().compact_revision;
-    let _ = machine
-        .machine()
-        .read(&[KvQuery::Range(RangeQuery { revision: Some(oldest), ..RangeQuery::new(KeyRange::ALL) }.into())]);
+
+    let mut query = RangeQuery::new(KeyRange::ALL);
+    query.revision = Some(oldest);
+    let _ = machine.machine().read(&[KvQuery::Range(query.into())]);
     let _ = machine.machine().read(&[KvQuery::Events {
         keys: KeyRange::ALL,
         from: oldest,

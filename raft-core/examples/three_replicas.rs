@@ -31,7 +31,9 @@ fn run() -> Result<Vec<Bytes>, Box<dyn Error>> {
     let mut random = ChaCha8Rng::seed_from_u64(1);
     let mut servers = BTreeMap::new();
     for (id, address) in &addresses {
-        let config = Config { addresses: addresses.clone(), boot_id: Some(random.random()), ..Config::new(*id) };
+        let mut config = Config::new(*id);
+        config.addresses = addresses.clone();
+        config.boot_id = Some(random.random());
         let storage = MemStorage::new(Configuration::new(addresses.keys().copied()), Incarnation(random.random()));
         let socket = Socket { peers: BTreeMap::new(), unsent: Vec::new(), network: network.clone() };
         let mut server = Replica::new(config, Limits::default(), storage, socket, Counter(0))?;
@@ -109,7 +111,7 @@ impl StateMachine for Counter {
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
-        let count = snapshot.remaining()?.try_into().map_err(|_| RestoreError { what: "expected 8 bytes".into() })?;
+        let count = snapshot.remaining()?.try_into().map_err(|_| RestoreError::new("expected 8 bytes"))?;
         self.0 = u64::from_le_bytes(count);
         Ok(())
     }

@@ -16,7 +16,6 @@ mod permits;
 mod scheduler;
 mod stop_probe;
 
-pub use crate::replica::shares::share;
 pub use activity::Activity;
 pub use groups::{GroupError, Groups, OpenMode, Route, cannot_greet};
 pub use scheduler::Scheduler;

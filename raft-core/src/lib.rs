@@ -162,11 +162,13 @@ extern crate std;
 #[macro_use]
 mod mark;
 
-pub mod host;
+mod host;
+#[doc(hidden)]
+pub mod internals;
 #[cfg(feature = "marks")]
-pub mod marks;
+mod marks;
 mod node;
-pub mod recovery;
+mod recovery;
 pub mod replica;
 mod traits;
 mod types;
@@ -195,35 +197,27 @@ pub mod config {
 
 /// Refusals of requests, and faults that stop a server.
 pub mod error {
+    pub use crate::host::GroupError;
     pub use crate::traits::snapshot_stream::SnapshotError;
     pub use crate::types::entry::skip::MachinePanic;
     pub use crate::types::error::{
         ConfigError, DatabaseError, DecodeError, Fault, Mismatch, Obstacle, PeerFault, Refusal, RejoinDelay,
         RestoreError, StartError, StorageError, UnreadableEntry, UnsupportedVersion,
     };
-    pub use crate::types::init::InitError;
 }
 
 /// The types that an implementation of [`StateMachine`] uses.
 pub mod machine {
     pub use crate::traits::snapshot_stream::{FrozenState, SnapshotReader, SnapshotWriter};
-    pub use crate::traits::state_machine::{
-        CheckCommand, CommandNeeds, DatabaseContent, DurableState, MachineUsage, Position,
-    };
+    pub use crate::traits::state_machine::{CommandNeeds, DatabaseContent, DurableState, MachineUsage, Position};
     pub use crate::types::entry::skip::{ApplyStep, MachineCall};
     pub use crate::types::log_time::{LogTime, TimeGap};
     pub use crate::types::version::Versions;
 }
 
-/// The contents of a [`Message`], and the id of a read.
+/// The kind of a [`Message`], and the parts of messages that also occur in events and actions.
 pub mod message {
-    pub use crate::types::init::EmptyServer;
-    pub use crate::types::message::cluster_request::ClusterMessage;
-    pub use crate::types::message::{
-        AppendEntries, AppendEntriesResponse, Body, Forward, ForwardResponse, Greeting, Heartbeat, HeartbeatResponse,
-        InstallSnapshotResponse, MessageKind, PreVote, PreVoteResponse, ReadIndex, ReadIndexResponse, ReadToken,
-        RequestVote, RequestVoteResponse, StateDigest, StateReport, StateSource,
-    };
+    pub use crate::types::message::{ForwardResponse, MessageKind};
     pub use crate::types::{Entries, ReadId};
 }
 
@@ -240,8 +234,10 @@ pub mod status {
 
 /// The types that an implementation of [`Storage`] uses.
 pub mod storage {
+    pub use crate::recovery::{Damage, DamagedStorage, GapState};
     pub use crate::traits::storage::Snapshot;
     pub use crate::types::action::{HardState, Write, WriteOp};
+    pub use crate::types::config::FormerMembership;
     pub use crate::types::message::{SnapshotChunk, SnapshotMeta};
     pub use crate::types::{Incarnation, LineageId, WriteId};
 }

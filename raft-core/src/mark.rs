@@ -8,7 +8,7 @@
 #[macro_export]
 macro_rules! mark {
     ($name:ident) => {
-        $crate::marks::hit($crate::marks::Mark::$name)
+        $crate::internals::marks::hit($crate::internals::marks::Mark::$name)
     };
 }
 

@@ -46,14 +46,12 @@ mod reset;
 mod storage;
 
 use crate::types::message::recovery::Content;
-pub use crate::types::message::recovery::RecoveryMessage;
+use crate::types::message::recovery::RecoveryMessage;
 use fetch::GapFetch;
 pub use new_cluster::force_new_cluster;
 pub use policy::{RecoveryPolicy, RecoveryStep};
 use reset::LeaderWatch;
 pub use storage::{Damage, DamagedStorage, GapState};
-
-pub use crate::types::config::FormerMembership;
 
 /// Repairs or resets a storage. It runs instead of a [`Replica`](crate::Replica), with the same ticks and messages.
 ///

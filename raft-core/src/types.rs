@@ -35,8 +35,7 @@ pub(crate) mod version;
 #[serde(transparent)]
 pub struct NodeId(pub u32);
 
-/// Identifies a *group*, one instance of Raft, among those of a [host](crate::host). A server with only one group
-/// uses 0.
+/// Identifies a *group*, one instance of Raft, among those of a process. A server with only one group uses 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct GroupId(pub u64);
@@ -98,8 +97,7 @@ pub enum Payload {
     Command(Bytes),
     /// The members of the cluster from this entry on (§6), [encoded](crate::Configuration::to_bytes).
     Configuration(Bytes),
-    /// The state that a majority had after an earlier entry, or a dispute about it,
-    /// [encoded](crate::message::StateDigest::to_bytes).
+    /// The state that a majority had after an earlier entry, or a dispute about it, as opaque bytes.
     StateDigest(Bytes),
 }
 

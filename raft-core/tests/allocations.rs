@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use alloc_tracker::{Allocator, Session};
 use raft_core::error::RestoreError;
-use raft_core::host::Scheduler;
+use raft_core::internals::Scheduler;
 use raft_core::machine::{FrozenState, MachineUsage, Position, SnapshotReader};
 use raft_core::message::ReadId;
 use raft_core::replica::Limits;
@@ -17,7 +17,7 @@ use raft_core::{
     Action, Bytes, Config, Configuration, Digest, Event, GroupId, MemStorage, Node, NodeId, Replica, StateMachine,
     Storage,
 };
-use raft_suite::{BufferedStorage, Cluster, ClusterStorage, StepObserver};
+use raft_suite::internals::{BufferedStorage, Cluster, ClusterStorage, StepObserver};
 
 #[global_allocator]
 static ALLOCATOR: Allocator<System> = Allocator::system();
@@ -159,7 +159,9 @@ fn an_idle_group_allocates_nothing() {
     let ids = [1, 2, 3].map(NodeId);
     let mut hosts = ids.map(|id| {
         let addresses = ids.map(|id| (id, format!("host{id}"))).into();
-        let config = Config { boot_id: Some(1), addresses, ..Config::new(id) };
+        let mut config = Config::new(id);
+        config.boot_id = Some(1);
+        config.addresses = addresses;
         let storage = MemStorage::new(Configuration::new(ids), Incarnation::UNKNOWN);
         let mut replica = Replica::new(config, Limits::default(), storage, Vec::new(), Stateless).unwrap();
         replica.prefer_as_leader((id == NodeId(2)).then_some(20));
@@ -198,7 +200,9 @@ impl StateMachine for Stateless {
         Bytes::new()
     }
     fn usage(&self) -> MachineUsage {
-        MachineUsage { size: Some(0), ..MachineUsage::default() }
+        let mut usage = MachineUsage::default();
+        usage.size = Some(0);
+        usage
     }
     fn snapshot(&self) -> FrozenState {
         FrozenState::from_bytes(self, [])

@@ -102,6 +102,7 @@ impl Genesis {
     /// Encodes the cluster id (16 bytes), the group (8), and the configuration's [`to_bytes`](Configuration::to_bytes)
     /// if it has members.
     #[must_use]
+    #[doc(hidden)]
     pub fn to_bytes(&self) -> Vec<u8> {
         let members = if self.configuration.voters().is_empty() { Vec::new() } else { self.configuration.to_bytes() };
         [self.chain_id(), members].concat()
@@ -109,6 +110,7 @@ impl Genesis {
 
     /// Decodes [`to_bytes`](Self::to_bytes), or the payload of block 0.
     #[must_use]
+    #[doc(hidden)]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (cluster, rest) = bytes.split_first_chunk::<16>()?;
         let (group, members) = rest.split_first_chunk()?;

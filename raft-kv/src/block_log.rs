@@ -97,6 +97,7 @@ use write::PendingWrite;
 
 /// Options of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct LogOptions {
     /// Full length of a segment in bytes; 64 MiB by default. The first segment has at most 64 KiB, and each further one
     /// twice as much. A longer write gets a longer segment. On a small device, a segment has at most 4 MiB or, if that
@@ -113,7 +114,7 @@ impl Default for LogOptions {
     }
 }
 
-/// A [`Storage`] on a [`Disk`] whose entries are hash-chained blocks.
+/// A [`Storage`] whose entries are hash-chained blocks. `D` is a [`FileDisk`](crate::log::FileDisk) outside of tests.
 ///
 /// In memory it keeps 8 bytes per block, and all blocks that are not durable yet.
 #[derive(Debug)]

@@ -31,7 +31,7 @@ mod work;
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use raft_typed::session::{SessionCommand, SessionReply};
+use raft_typed::internals::{SessionCommand, SessionReply};
 use serde::{Deserialize, Serialize};
 
 use crate::literal::Literal;
@@ -46,7 +46,7 @@ pub use limits::{
 pub use list::InlineList;
 pub use operation::{Operation, OperationOutcome, Operations, Outcomes};
 pub use query::{KvQuery, QueryReply};
-use raft_typed::codec::ByteField;
+use raft_typed::internals::ByteField;
 pub use range::{KeyRange, RangePage, RangeQuery, SortBy};
 pub use record::{
     EventDetail, EventPage, Expiry, KeyEvent, KeyRecord, Lease, LeaseId, LeasePage, Lifetime, RecordMeta, StoreStatus,

@@ -63,39 +63,27 @@ use work_limit::WorkLimit;
 
 /// A key-value store. Its commands are [`Operations`], and its replies are [`Outcomes`].
 ///
-/// A server wraps it in [`Sessions`](raft_typed::session::Sessions), so that each write is applied exactly once:
+/// A server wraps it in [`Sessions`](raft_typed::session::Sessions), so that each write is applied exactly once.
 ///
 /// ```
-/// use bytes::Bytes;
-/// use raft_typed::session::{OperationId, Sessions};
-/// use raft_core::{LogIndex, StateMachine, Term};
 /// use raft_core::machine::Position;
-/// use raft_kv::store::{Key, KvCommand, KvReply, Operation, OperationOutcome, KvQuery, QueryReply, Value};
+/// use raft_core::{LogIndex, StateMachine, Term};
 /// use raft_kv::KvMachine;
+/// use raft_kv::store::{Key, KvQuery, Operation, OperationOutcome, Operations, Outcomes, QueryReply, Value};
+/// use raft_typed::codec;
 ///
-/// let mut machine = Sessions::<KvMachine>::default();
-/// let at = |index| Position { index: LogIndex(index), term: Term(1), number: 0, digest: None };
+/// let mut machine = KvMachine::default();
+/// let key = Key::of_bytes(b"greeting");
+/// let value = Value::of_bytes(b"hello");
 ///
-/// let nonce = 0x9e37_79b9_7f4a_7c15; // A real client draws a random number.
-/// let reply = machine.apply(&at(1), &KvCommand::OpenSession { client: 7001, nonce }.encode());
-/// let KvReply::SessionOpened { session } = KvReply::decode(&reply)? else { panic!() };
+/// let put = Operations::from(Operation::put(key.clone(), value.clone()));
+/// let at = Position { index: LogIndex(1), term: Term(1), number: 0, digest: None };
+/// let outcomes: Outcomes = codec::decode(&machine.apply(&at, &codec::encode(&put)))?;
+/// assert_eq!(outcomes[..], [OperationOutcome::Applied { revision: 2 }]);
 ///
-/// let key = Key { canonical: Bytes::from("k"), literal: None };
-/// let value = Value(Bytes::from("v"));
-/// let write = KvCommand::Write {
-///     request: OperationId { client: 7001, session, number: 1 },
-///     acknowledged: 0,
-///     operation: Operation::put(key, value.clone()).into(),
-/// };
-/// let first = machine.apply(&at(2), &write.encode());
-/// let retried = machine.apply(&at(3), &write.encode());
-/// let outcome = OperationOutcome::Applied { revision: 2 }.into();
-/// assert_eq!(KvReply::decode(&first)?, KvReply::Done { outcome, height: 2, hash: None });
-/// assert_eq!(first, retried);
-///
-/// let reply = machine.query(&KvQuery::Get { key: Bytes::from("k") }.encode());
+/// let reply = machine.query(&KvQuery::Get { key: key.canonical }.encode());
 /// assert_eq!(QueryReply::decode(&reply)?, QueryReply::Value { value: Some(value) });
-/// # Ok::<(), raft_typed::codec::CodecError>(())
+/// # Ok::<(), codec::CodecError>(())
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct KvMachine {
@@ -118,6 +106,7 @@ impl KvMachine {
     }
 
     /// All pairs, in the order of the canonical keys.
+    #[doc(hidden)]
     pub fn pairs(&self) -> impl Iterator<Item = Pair> {
         self.store.pairs.iter().map(|(canonical, slot)| slot.stored.pair(canonical))
     }
@@ -136,12 +125,14 @@ impl KvMachine {
 
     /// The limits that each server has set for the history.
     #[must_use]
+    #[doc(hidden)]
     pub const fn history_limits(&self) -> &BTreeMap<NodeId, HistoryLimits> {
         &self.store.retention.servers
     }
 
     /// The users and the roles.
     #[must_use]
+    #[doc(hidden)]
     pub const fn users(&self) -> &Arc<Users> {
         &self.store.users
     }
@@ -160,6 +151,7 @@ impl KvMachine {
 
     /// Counts and hashes all keys, which scans each of them.
     #[must_use]
+    #[doc(hidden)]
     pub fn summary(&self) -> DataSummary {
         let mut summary = DataSummary::new(self.store.revision());
         self.records().for_each(|record| summary.add(&record));
@@ -201,12 +193,12 @@ impl StateMachine for KvMachine {
     }
 
     fn usage(&self) -> MachineUsage {
-        MachineUsage {
-            size: Some(self.store.size()),
-            reclaimable_size: count(self.store.history.bytes()),
-            retained_size: count(self.store.pinned.bytes()),
-            work_done: self.work_done,
-        }
+        let mut usage = MachineUsage::default();
+        usage.size = Some(self.store.size());
+        usage.reclaimable_size = count(self.store.history.bytes());
+        usage.retained_size = count(self.store.pinned.bytes());
+        usage.work_done = self.work_done;
+        usage
     }
 
     /// The work limit ends each query after about a millisecond.

@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft_core::{Digest, Entry, LogIndex, NodeId};
 use raft_kv::log::ClusterId;
-use raft_typed::session::{AppliedWrite, SessionWriter};
+use raft_typed::internals::{AppliedWrite, SessionWriter};
 
 use crate::identity::CertificateOwner;
 use crate::time::deadline_after;
@@ -97,6 +97,7 @@ pub struct Client {
 
 /// A reply of the state machine, and its place in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ClientResponse<T = Bytes> {
     /// The server that responded.
     pub server: NodeId,
@@ -106,6 +107,17 @@ pub struct ClientResponse<T = Bytes> {
     pub hash: Option<Digest>,
     /// The reply.
     pub value: T,
+}
+
+impl<T> ClientResponse<T> {
+    /// Converts the value, for example by decoding it, and keeps the other fields.
+    ///
+    /// # Errors
+    /// That of `convert`.
+    pub fn try_map<U, E>(self, convert: impl FnOnce(T) -> Result<U, E>) -> Result<ClientResponse<U>, E> {
+        let Self { server, index, hash, value } = self;
+        Ok(ClientResponse { server, index, hash, value: convert(value)? })
+    }
 }
 
 /// The proof of a user's login. It is a secret, so `Debug` does not show it.
@@ -165,8 +177,8 @@ impl Client {
         self.clone()
     }
 
-    /// Returns another client, with its own connections. It presents `token` to the [extension](crate::Tcp::extend) of
-    /// each server, which identifies the user by it.
+    /// Returns another client, with its own connections. It presents `token` to each server, which identifies the user
+    /// by it.
     #[must_use]
     pub fn with_token(&self, token: &[u8]) -> Self {
         Self { token: Some(Token(token.into())), ..self.unconnected() }
@@ -275,8 +287,9 @@ impl Client {
         }
     }
 
-    /// Sends a request to the [extension](crate::Tcp::extend) of one server, and returns the response. The request must
+    /// Sends a request to the extension of one server, and returns the response. The request must
     /// only read: a lost response counts as [retryable](ClientError::is_retryable).
+    #[doc(hidden)]
     pub async fn ask(&mut self, server: NodeId, request: &[u8]) -> Result<Bytes, ClientError> {
         match self.ask_server(server, RequestBody::Extension(request)).await? {
             ResponseBody::Extension(response) => Ok(response),

@@ -12,11 +12,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raft_core::error::StorageError;
-use raft_core::recovery::{DamagedStorage, FormerMembership};
+use raft_core::storage::{DamagedStorage, FormerMembership};
 use raft_core::{GroupId, LogIndex, Storage as _};
 use raft_kv::BlockLog;
-use raft_kv::log::inspect::Inspection;
-use raft_kv::log::{ClusterId, DiskError, FileDisk, Genesis, HostDirectory, LogOptions, OpenError, repair};
+use raft_kv::internals::inspect::Inspection;
+use raft_kv::internals::{HostDirectory, repair};
+use raft_kv::log::{ClusterId, DiskError, FileDisk, Genesis, LogOptions, OpenError};
 use raft_runtime::{Cause, GroupError, HostStorage, OpenStorage, StorageContext, StoredGroups};
 use tracing::{debug, info, warn};
 
@@ -142,7 +143,11 @@ impl HostStorage for BlockFiles {
 
         let stored = host.stored_groups();
         let types = stored.iter().filter_map(|group| Some((*group, host.stored_type(*group)?))).collect();
-        Ok(StoredGroups { stored, deleted: host.deleted_groups()?, types })
+        let mut groups = StoredGroups::default();
+        groups.stored = stored;
+        groups.deleted = host.deleted_groups()?;
+        groups.types = types;
+        Ok(groups)
     }
 
     fn group(&self, group: GroupId) -> Self {

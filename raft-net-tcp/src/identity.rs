@@ -9,6 +9,7 @@ use raft_core::NodeId;
 
 /// The owner of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum CertificateOwner {
     /// A server of the cluster.
     Server(NodeId),

@@ -37,7 +37,6 @@ mod client;
 mod error;
 mod files;
 mod identity;
-#[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod internals;
 mod link;
@@ -69,16 +68,9 @@ pub use tls::Tls;
 pub use wire::handshake::HandshakeRefusal;
 pub use wire::status::{ServerDetails, ServerStatus};
 
-/// The ports of a server: their limits, and the parts for [another protocol](Tcp::listen) or for
-/// [further requests](Tcp::extend) in this one. `raft-net-kv` serves the clients of Redis and etcd with them.
+/// The limits and the certificates of a server's ports.
 pub mod port {
-    pub use raft_runtime::{ServerView, StopGuard};
-
-    pub use crate::address::port_of;
     pub use crate::identity::CertificateOwner;
-    pub use crate::server::{
-        AcceptedSocket, AnonymousConnections, ClientService, ConnectionLimits, ConnectionPlace, OpenConnections,
-        ServedRequest, ServiceError, ServiceFuture,
-    };
+    pub use crate::server::ConnectionLimits;
     pub use crate::tls::{PortSecurity, PortTls};
 }

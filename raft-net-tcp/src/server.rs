@@ -28,9 +28,10 @@ use std::time::{Duration, Instant};
 use raft_core::config::PeerAddress;
 use raft_core::storage::Incarnation;
 use raft_core::{GroupId, Message, NodeId, Transport};
-use raft_kv::LogLimit;
+use raft_kv::internals::LogLimit;
 use raft_kv::log::ClusterId;
-use raft_runtime::{Cause, Error, HostInbox, HostTransport, Inbox, OneGroup, StatusWatch};
+use raft_runtime::internals::OneGroup;
+use raft_runtime::{Cause, Error, HostInbox, HostTransport, Inbox, StatusWatch};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
@@ -216,6 +217,7 @@ impl Tcp {
 
     /// Returns the limits of connections, reduced to the open files that this process may have.
     #[must_use]
+    #[doc(hidden)]
     pub fn limits(&self) -> ConnectionLimits {
         self.0.options.connections
     }
@@ -233,6 +235,7 @@ impl Tcp {
     ///
     /// # Errors
     /// The address is in use, or [exposed](TcpError::Exposed).
+    #[doc(hidden)]
     pub fn listen<F: Future<Output = ()> + 'static>(
         &self,
         inbox: &Inbox,
@@ -292,6 +295,7 @@ impl Tcp {
     /// [token](crate::Client::with_token). Only the first call has an effect. Call it in
     /// [`Builder::transport`](crate::Builder::transport): earlier connections have no service, and each response to
     /// [`ask`](crate::Client::ask) is empty there.
+    #[doc(hidden)]
     pub fn extend<S: ClientService + 'static>(
         &self,
         create: impl Fn(Option<CertificateOwner>, Option<&[u8]>) -> S + Send + Sync + 'static,
@@ -312,6 +316,7 @@ impl Tcp {
     }
 
     /// Returns the status that remote clients get from the server with this inbox.
+    #[doc(hidden)]
     pub async fn status(&self, inbox: &Inbox) -> Result<ServerStatus, Error> {
         self.0.status(inbox).await
     }

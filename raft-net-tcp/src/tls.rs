@@ -59,9 +59,10 @@ pub enum Tls {}
 #[derive(Clone, Debug)]
 pub enum PortTls {}
 
-/// The protection of [further ports](crate::Tcp::listen). With TLS, they accept versions 1.2 and 1.3, and every
+/// The protection of further ports. With TLS, they accept versions 1.2 and 1.3, and every
 /// certificate of their authority.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub enum PortSecurity {
     /// The certificate and the authority of [the server](crate::TcpOptions::tls), if it has them.
     #[default]

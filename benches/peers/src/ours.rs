@@ -2,7 +2,7 @@
 //! servers.
 
 use bytes::Bytes;
-use raft_core::replica::{Batch, Commands};
+use raft_core::internals::{Batch, Commands};
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{Incarnation, SnapshotChunk, WriteId};
 use raft_core::{
@@ -29,9 +29,11 @@ pub(crate) fn cluster(cell: Cell, chained: bool) -> RoundCluster<RaftCoreReplica
     let tail_entries = if chained { KEPT / cell.batch as u64 } else { KEPT };
     let replica = |id| {
         let memory = MemStorage::new(Configuration::new(ids()), Incarnation::UNKNOWN);
-        let memory = if chained { memory.with_hash_chain(raft_kv::log::link) } else { memory };
+        let memory = if chained { memory.with_hash_chain(raft_kv::internals::link) } else { memory };
         // Send each batch in one message, as raft-rs does.
-        let config = Config { tail_entries, max_append_bytes: usize::MAX, ..Config::new(id) };
+        let mut config = Config::new(id);
+        config.tail_entries = tail_entries;
+        config.max_append_bytes = usize::MAX;
         let node = Node::new(config, memory).unwrap();
         RaftCoreReplica { node, actions: Vec::new(), chained, applied: Applied::new(cell), compacted: 0 }
     };

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use raft_core::error::{RestoreError, UnreadableEntry};
 use raft_kv::KvMachine;
-use raft_kv::store::ImportError;
+use raft_kv::internals::ImportError;
 use raft_net_tcp::{BackupError, BackupInfo};
 use raft_typed::session::Sessions;
 use serde_json::{Value as Json, json};
@@ -77,7 +77,8 @@ fn read_backup(path: &Path) -> Result<Report, BackupError> {
     let data = match BackupInfo::replay(path, Sessions::<KvMachine>::default()) {
         Ok(store) => Ok(store.machine().clone()),
         Err(
-            BackupError::OtherMachine(RestoreError { what }) | BackupError::OtherCommands(UnreadableEntry { what, .. }),
+            BackupError::OtherMachine(RestoreError { what, .. })
+            | BackupError::OtherCommands(UnreadableEntry { what, .. }),
         ) => Err(what),
         Err(error) => return Err(error),
     };

@@ -1,7 +1,7 @@
 //! Detects a rewritten chain. Such a chain has valid hashes too, so only a hash that was kept elsewhere exposes it.
 
 use raft_core::{Digest, LogIndex};
-use raft_kv::log::inspect::Inspection;
+use raft_kv::internals::inspect::Inspection;
 
 use super::{last_block, missing_blocks};
 

@@ -1,13 +1,12 @@
 //! Blocks as text and as JSON.
 
-use raft_core::message::StateDigest;
-use raft_core::replica::{Commands, SkipDecision};
+use raft_core::internals::{Commands, SkipDecision, StateDigest};
 use raft_core::{Configuration, LogIndex};
-use raft_kv::log::inspect::FoundBlock;
-use raft_kv::log::{GENESIS_KIND, Genesis};
-use raft_kv::store::{Expiry, KvCommand, Operation, Pair};
-use raft_kv::users::Caller;
-use raft_typed::session::client_id;
+use raft_kv::internals::inspect::FoundBlock;
+use raft_kv::internals::{Caller, GENESIS_KIND, KvCommand, Pair};
+use raft_kv::log::Genesis;
+use raft_kv::store::{Expiry, Operation};
+use raft_typed::internals::client_id;
 use serde_json::{Value as Json, json};
 
 use crate::client::execute::merged;
@@ -157,7 +156,7 @@ mod tests {
     use raft_core::{Bytes, Digest, Term};
     use raft_kv::literal::Literal;
     use raft_kv::store::{Key, Value};
-    use raft_typed::session::OperationId;
+    use raft_typed::internals::OperationId;
 
     use super::*;
 
@@ -174,7 +173,7 @@ mod tests {
         let put = |key: &str| Operation::put(Key::from(&literal(key)), Value::from(&literal("[1]")));
         let request = OperationId { client: 7, session: 1, number: 2 };
         let operation = vec![put("'a'"), Operation::Delete { key: Key::from(&literal("1")) }].into();
-        let mut batch = raft_core::replica::Batch::default();
+        let mut batch = raft_core::internals::Batch::default();
         batch.push(&KvCommand::OpenSession { client: 7, nonce: 0 }.encode());
         batch.push(&KvCommand::Write { request, acknowledged: 1, operation }.encode());
         let payload = batch.into_payload().to_vec();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use raft_core::LogIndex;
-use raft_kv::log::inspect::{Counts, Finding, FindingSeverity, Inspection};
+use raft_kv::internals::inspect::{Counts, Finding, FindingSeverity, Inspection};
 use serde_json::json;
 
 use super::{ChainError, ChainOutputFormat, NotedBlock, inspect};

@@ -101,7 +101,8 @@ fn run(args: &BenchArgs) -> Result<Exit, LoadError<KvError>> {
         measured: Duration::from_secs(args.seconds.into()),
         pids: args.pids.clone(),
     };
-    let options = ClientOptions { tls: args.tls.load().map_err(LoadError::Setup)?, ..ClientOptions::default() };
+    let mut options = ClientOptions::default();
+    options.tls = args.tls.load().map_err(LoadError::Setup)?;
     let mut client = KvClient::new(args.shared.client(CLIENT_MAX, options.clone()).map_err(LoadError::Setup)?);
     let token = runtime.block_on(args.login.log_in(&mut client)).map_err(LoadError::Request)?;
     let mut exit = Exit::Ok;

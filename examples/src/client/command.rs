@@ -435,8 +435,9 @@ mod tests {
     fn scan_takes_an_optional_prefix_and_an_optional_limit() {
         let scan = |prefix: Option<&str>, limit| {
             let keys = prefix.map_or(KeyRange::ALL, |prefix| KeyRange::prefix(&literal(prefix).key()));
-            let query = RangeQuery { limit, ..RangeQuery::new(keys) }.into();
-            ClientCommand::Scan { prefix: prefix.map(literal), query, details: false }
+            let mut query = RangeQuery::new(keys);
+            query.limit = limit;
+            ClientCommand::Scan { prefix: prefix.map(literal), query: query.into(), details: false }
         };
         assert_eq!(parse("scan"), scan(None, u64::MAX));
         assert_eq!(parse("scan 7"), scan(None, 7));

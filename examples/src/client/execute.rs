@@ -319,7 +319,7 @@ fn members(ServerStatus { members, id: server, leader, .. }: ServerStatus) -> Co
 fn listed(name: &str, members: &[MemberStatus], shows_catching_up: bool) -> CommandOutput {
     let mut lines = Vec::new();
     let mut result = Vec::new();
-    for member @ MemberStatus { id, role, address } in members {
+    for member @ MemberStatus { id, role, address, .. } in members {
         let is_learner = *role == MemberRole::Learner && shows_catching_up;
         let advice = if is_learner { format!("; to make it a voter: promote {id}") } else { String::new() };
         lines.push(format!("{}, {role}{advice}", member_address(member)));

@@ -2,14 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::message::StateDigest;
-use raft_core::replica::{Commands, SkipDecision};
+use raft_core::internals::{Commands, SkipDecision, StateDigest};
 use raft_core::{Configuration, LogIndex, Payload};
+use raft_kv::internals::{Caller, GENESIS_KIND, KvCommand, Pair};
 use raft_kv::literal::Literal;
-use raft_kv::log::GENESIS_KIND;
-use raft_kv::store::{KvCommand, Operation, Pair};
-use raft_kv::users::Caller;
-use raft_typed::session::{OperationId, client_id};
+use raft_kv::store::Operation;
+use raft_typed::internals::{OperationId, client_id};
 
 mod operations;
 
@@ -139,7 +137,7 @@ pub fn literal(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use raft_core::replica::Batch;
+    use raft_core::internals::Batch;
     use raft_kv::store::{Key, Value};
 
     use super::*;

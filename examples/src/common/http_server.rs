@@ -14,7 +14,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use raft_net_tcp::port::AnonymousConnections;
+use raft_net_tcp::internals::AnonymousConnections;
 use raft_net_tcp::{Tcp, TcpOptions};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Builder;

@@ -8,7 +8,7 @@ use raft_core::NodeId;
 use raft_kv::store::StoreError;
 use raft_kv::users::UserError;
 use raft_net_kv::{KvClient, KvError};
-use raft_net_tcp::port::port_of;
+use raft_net_tcp::internals::port_of;
 use raft_net_tcp::{Client, ClientOptions, Tls};
 
 /// Options that servers, clients and the demo share.
@@ -159,10 +159,9 @@ impl SharedArgs {
     }
 
     /// A client of this cluster with this id, or the [default](ClientOptions::id) one. Fails like [`addresses`](Self::addresses).
-    pub fn client(&self, id: impl Into<Option<u16>>, options: ClientOptions) -> Result<Client, String> {
-        Ok(Client::new(
-            self.addresses()?,
-            ClientOptions { cluster: self.cluster.clone(), id: id.into().map(u64::from), ..options },
-        ))
+    pub fn client(&self, id: impl Into<Option<u16>>, mut options: ClientOptions) -> Result<Client, String> {
+        options.cluster = self.cluster.clone();
+        options.id = id.into().map(u64::from);
+        Ok(Client::new(self.addresses()?, options))
     }
 }

@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 
 use clap::Parser as _;
 use raft_core::NodeId;
-use raft_kv::log::inspect::Inspection;
-use raft_net_tcp::port::port_of;
+use raft_kv::internals::inspect::Inspection;
+use raft_net_tcp::internals::port_of;
 
 use crate::common::options::SharedArgs;
 use crate::common::system;

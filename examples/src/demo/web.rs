@@ -88,8 +88,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Serves the page on this port, from a thread of its own.
 pub fn start(port: u16, shared: &SharedArgs, processes: &SharedProcesses) -> Result<(), String> {
     let cluster = shared.cluster.clone();
-    let options =
-        ClientOptions { cluster, id: Some(CLIENT_MAX.into()), deadline: POLL_DEADLINE, ..ClientOptions::default() };
+    let mut options = ClientOptions::default();
+    options.cluster = cluster;
+    options.id = Some(CLIENT_MAX.into());
+    options.deadline = POLL_DEADLINE;
     let operator = shared.client(CLIENT_MAX, options.clone())?.operator();
     let demo = Demo { addresses: shared.addresses()?.into_iter().collect(), processes: processes.clone(), operator };
     let mut observer = Observer::new(Source::Demo(demo.into()), options);

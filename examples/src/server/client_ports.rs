@@ -3,7 +3,8 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use raft_net_tcp::port::{PortSecurity, PortTls, port_of};
+use raft_net_tcp::internals::port_of;
+use raft_net_tcp::port::{PortSecurity, PortTls};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ClientPortArgs {

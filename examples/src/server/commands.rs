@@ -6,7 +6,7 @@ use std::io::{BufRead as _, IsTerminal as _, stdin};
 use raft_core::status::MemberStatus;
 use raft_core::{NodeId, Payload};
 use raft_net_tcp::Link;
-use raft_net_tcp::port::{ServerView, port_of};
+use raft_net_tcp::internals::{ServerView, port_of};
 
 use super::{Server, ServerArgs};
 use crate::client::command::unknown_command;
@@ -179,7 +179,7 @@ fn request_queue(server: &dyn ServerView) -> String {
     while let Ok(entries) = server.entries(next, status.last_index) {
         let Some(last) = entries.last() else { break };
         for entry in entries.iter().filter(|entry| matches!(entry.payload, Payload::Command(_))) {
-            let commands = raft_core::replica::Commands::of(entry.payload.bytes());
+            let commands = raft_core::internals::Commands::of(entry.payload.bytes());
             lines.extend(commands.map(|command| format!("{} (block {})", request(command), entry.index)));
         }
         next = last.index.next();

@@ -18,7 +18,8 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Json, Router};
 use metrics_exporter_prometheus::PrometheusBuilder;
-use raft_net_kv::{Monitor, MonitorResponse, RecordedMetrics};
+use raft_net_kv::RecordedMetrics;
+use raft_net_kv::internals::{Monitor, MonitorResponse};
 use raft_net_tcp::{ClientOptions, Rejection, ServerStatus};
 use tokio::time::sleep;
 

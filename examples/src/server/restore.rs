@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
 use raft_kv::KvMachine;
-use raft_kv::store::{ImportError, StoreStatus};
+use raft_kv::internals::ImportError;
+use raft_kv::store::StoreStatus;
 use raft_net_tcp::{BackupError, Options, Raw};
 use raft_typed::session::{SessionLimits, Sessions};
 

@@ -8,7 +8,8 @@ use raft_core::error::{DecodeError, RestoreError};
 use raft_core::machine::{CommandNeeds, FrozenState, Position, SnapshotReader};
 use raft_core::{Bytes, Digest, StateMachine};
 use raft_kv::KvMachine;
-use raft_kv::store::{Pair, TEXT_BYTES_MAX};
+use raft_kv::internals::Pair;
+use raft_kv::store::TEXT_BYTES_MAX;
 use raft_net_tcp::{BackupError, BackupInfo, Options, Raw};
 use raft_typed::session::Sessions;
 use serde_json::Value;
@@ -267,7 +268,7 @@ impl StateMachine for OtherMachine {
     }
 
     fn check_command(_: &[u8]) -> Result<CommandNeeds, DecodeError> {
-        Err(DecodeError { what: "another format".into() })
+        Err(DecodeError::new("another format"))
     }
 
     fn query(&self, _: &[u8]) -> Bytes {
@@ -279,7 +280,7 @@ impl StateMachine for OtherMachine {
     }
 
     fn restore(&mut self, _: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
-        if self.accepts_snapshots { Ok(()) } else { Err(RestoreError { what: "another format".into() }) }
+        if self.accepts_snapshots { Ok(()) } else { Err(RestoreError::new("another format")) }
     }
 
     fn digest(&self) -> Digest {

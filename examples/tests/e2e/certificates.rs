@@ -94,7 +94,9 @@ fn n15_a_running_server_and_a_running_client_use_renewed_files() {
 
     let [certificate, key, authority] = paths(&operator);
     let tls = Some(Tls::from_paths(&certificate, Some(&key), Some(&authority)).unwrap());
-    let options = ClientOptions { cluster: "example".into(), tls, ..ClientOptions::default() };
+    let mut options = ClientOptions::default();
+    options.cluster = "example".into();
+    options.tls = tls;
     let client = Client::new([(1, format!("127.0.0.1:{}", cluster.base_port + 1))], options);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let connects = || runtime.block_on(client.operator().status(1.into())).is_ok();

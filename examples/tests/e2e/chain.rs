@@ -33,7 +33,9 @@ fn log_with(archive: bool, received: Option<u64>, committed: u64) -> tempfile::T
     let dir = tempfile::tempdir().unwrap();
     let disk = FileDisk::open(dir.path(), || ()).unwrap();
     let members = Configuration::new([NodeId(1)]);
-    let options = LogOptions { segment_bytes: 2000, archive };
+    let mut options = LogOptions::default();
+    options.segment_bytes = 2000;
+    options.archive = archive;
     let id = ClusterId::from_name("chain");
     let mut log = BlockLog::create(disk, Genesis::new(id, members.clone()), Incarnation(1), options).unwrap();
     let mut last = 0;

@@ -61,7 +61,10 @@ fn client(base_port: u16, id: u64) -> KvClient {
     let cluster = "example".into();
     let id = Some(id);
     let deadline = Duration::from_secs(20);
-    let options = ClientOptions { cluster, id, deadline, ..ClientOptions::default() };
+    let mut options = ClientOptions::default();
+    options.cluster = cluster;
+    options.id = id;
+    options.deadline = deadline;
     KvClient::new(Client::new((1..=SERVERS).map(address), options).with_token(token(USER).as_bytes()))
 }
 

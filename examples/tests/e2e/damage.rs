@@ -3,12 +3,12 @@
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
+use raft_core::internals::Commands;
 use raft_core::machine::Position;
-use raft_core::replica::Commands;
 use raft_core::storage::{SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Configuration, LogIndex, NodeId, StateMachine as _, Storage as _};
+use raft_kv::internals::KvCommand;
 use raft_kv::log::{ClusterId, FileDisk, Genesis, LogOptions};
-use raft_kv::store::KvCommand;
 use raft_kv::{BlockLog, KvMachine};
 use raft_typed::session::Sessions;
 use rustix::process::Signal;

@@ -14,7 +14,9 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 fn client(cluster: &Cluster, servers: u16) -> KvClient {
     let addresses = (1..=servers).map(|id| (u32::from(id), format!("127.0.0.1:{}", cluster.base_port + id)));
-    let options = ClientOptions { cluster: "example".into(), deadline: PATIENCE, ..ClientOptions::default() };
+    let mut options = ClientOptions::default();
+    options.cluster = "example".into();
+    options.deadline = PATIENCE;
     KvClient::new(Client::new(addresses, options))
 }
 

@@ -12,8 +12,9 @@ use crate::support::Cluster;
 async fn the_example_of_the_client_reaches_a_default_server() -> Result<(), KvError> {
     let cluster = Cluster::start(1);
     let address = format!("127.0.0.1:{}", cluster.base_port + 1);
+    let mut options = ClientOptions::default();
     // "example" is the default of `raftkv server --cluster`.
-    let options = ClientOptions { cluster: "example".into(), ..ClientOptions::default() };
+    options.cluster = "example".into();
     let mut client = KvClient::new(Client::new([(Client::ANY_SERVER, address)], options));
     let key = Key::of_bytes(b"session");
     let value = Value::of_bytes(b"ada");

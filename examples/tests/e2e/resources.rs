@@ -150,7 +150,7 @@ fn k1_the_history_gives_way_on_a_nearly_full_disk() {
     let disk = rustix::fs::fstatvfs(&file).unwrap();
     let all_but_20_mib = disk.f_bavail * disk.f_frsize - (20 << 20);
     std::io::copy(&mut std::io::repeat(0).take(all_but_20_mib), &mut file).unwrap();
-    cluster.server(3).wait_for_log("the history gives way: the disk is nearly full");
+    cluster.server(3).wait_for_log("early compaction: the disk is nearly full");
     wait_until("a smaller history", || history("bytes") <= 8 << 20);
 }
 

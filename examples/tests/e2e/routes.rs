@@ -76,8 +76,9 @@ fn c8_a_client_dials_the_addresses_of_members_only_if_it_was_given_one_of_them()
     let addresses =
         [Proxy::default().forward(ports(&cluster, [follower])), format!("127.0.0.1:{}", cluster.base_port + follower)];
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let options =
-        ClientOptions { cluster: "example".into(), deadline: Duration::from_secs(3), ..ClientOptions::default() };
+    let mut options = ClientOptions::default();
+    options.cluster = "example".into();
+    options.deadline = Duration::from_secs(3);
     let mut clients = addresses.map(|address| Client::new([(Client::ANY_SERVER, address)], options.clone()));
     let other = NodeId(u32::from(follower) % 3 + 1);
     for client in &mut clients {

@@ -4,13 +4,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use raft_core::{GroupId, LogIndex, NodeId};
+use raft_kv::internals::KvCommand;
 use raft_kv::log::ClusterId;
-use raft_kv::store::{Key, KvCommand, Operation, Outcomes};
+use raft_kv::store::{Key, Operation, Outcomes};
 use raft_kv::users::Access;
 use raft_net_tcp::internals::handshake::Role;
 use raft_net_tcp::internals::{ClientConnection, Identity};
 use raft_net_tcp::{Client, ClientError, ClientOptions, Tls};
-use raft_typed::session::{OperationId, SessionReply};
+use raft_typed::internals::{OperationId, SessionReply};
 
 use crate::support::{Cluster, PASSWORD, program, run_program};
 
@@ -32,8 +33,9 @@ fn address(cluster: &Cluster) -> String {
 
 /// It takes its id from the certificate of `owner`, and knows no id of a server.
 fn client(cluster: &Cluster, owner: &str) -> Client {
-    let options =
-        ClientOptions { cluster: "example".into(), tls: Some(tls(cluster, owner)), ..ClientOptions::default() };
+    let mut options = ClientOptions::default();
+    options.cluster = "example".into();
+    options.tls = Some(tls(cluster, owner));
     Client::new([(Client::ANY_SERVER, address(cluster))], options)
 }
 
@@ -95,7 +97,10 @@ async fn c6_a_session_belongs_to_the_certificate_that_opened_it() {
     cluster.start_all();
     let submit = async |owner, command: KvCommand| {
         let tls = Some(tls(&cluster, owner));
-        let options = ClientOptions { cluster: "example".into(), id: Some(1), tls, ..ClientOptions::default() };
+        let mut options = ClientOptions::default();
+        options.cluster = "example".into();
+        options.id = Some(1);
+        options.tls = tls;
         let reply = Client::new([(1, address(&cluster))], options).submit(&command.encode()).await.unwrap();
         SessionReply::<Outcomes>::decode(&reply.value).unwrap()
     };

@@ -149,10 +149,15 @@ impl WideArea {
         let tls = Some(Tls::from_files(&self.cluster.certificates().join("operator.pem")).unwrap());
         let cluster = "example".into();
         let deadline = Duration::from_secs(60);
-        let options = ClientOptions { cluster, tls, deadline, ..ClientOptions::default() };
+        let mut options = ClientOptions::default();
+        options.cluster = cluster;
+        options.tls = tls;
+        options.deadline = deadline;
         CheckingClients::start(keys.collect(), move |id| {
             let servers = (1..=SERVERS).map(|id| (NodeId(id.into()), address(id)));
-            KvClient::new(Client::new(servers, ClientOptions { id: Some(id), ..options.clone() }))
+            let mut options = options.clone();
+            options.id = Some(id);
+            KvClient::new(Client::new(servers, options))
         })
     }
 

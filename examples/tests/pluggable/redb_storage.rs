@@ -83,7 +83,7 @@ impl StorageHarness for Harness {
     }
 
     fn seeds(&self) -> u64 {
-        8_u64.div_ceil(raft_suite::stride() as u64)
+        8_u64.div_ceil(raft_suite::internals::stride() as u64)
     }
 }
 

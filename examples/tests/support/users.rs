@@ -25,7 +25,9 @@ impl Cluster {
         }
         changes.push(UserChange::Enable);
         let tls = self.tls.then(|| Tls::from_files(&self.certificates().join("operator.pem")).unwrap());
-        let options = ClientOptions { cluster: "example".into(), tls, ..ClientOptions::default() };
+        let mut options = ClientOptions::default();
+        options.cluster = "example".into();
+        options.tls = tls;
         let address = format!("127.0.0.1:{}", self.base_port + 1);
         let apply = async move {
             let mut client = KvClient::new(Client::new([(1, address)], options));

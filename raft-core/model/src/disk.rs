@@ -5,7 +5,7 @@ use std::fmt;
 use raft_core::error::StorageError;
 use raft_core::storage::{HardState, Incarnation, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Bytes, Configuration, Digest, Entry, LogIndex, MemStorage, Payload, Storage, Term};
-use raft_suite::{BufferedStorage, ClusterStorage};
+use raft_suite::internals::{BufferedStorage, ClusterStorage};
 
 use crate::Defect;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raft_core::config::MembershipChange;
 use raft_core::storage::Incarnation;
 use raft_core::{Config, Configuration, Event, MemStorage, NodeId, Storage, Term};
-use raft_suite::Cluster;
+use raft_suite::internals::Cluster;
 
 use crate::disk::ModelDisk;
 use crate::past::{ClusterPast, identity};
@@ -94,15 +94,14 @@ impl ClusterModel {
     }
 
     pub(crate) fn config(&self, id: u32) -> Config {
-        Config {
-            // With an election timeout of two ticks, the random generator has only one choice.
-            election_timeout_ticks: 2,
-            heartbeat_ticks: 1,
-            max_inflight: 2,
-            // Only leaders tick, so the discovery times out at once or never.
-            discovery_ticks: 0,
-            waits_for_all_members: self.start == Start::Discovering,
-            ..Config::new(NodeId(id))
-        }
+        let mut config = Config::new(NodeId(id));
+        // With an election timeout of two ticks, the random generator has only one choice.
+        config.election_timeout_ticks = 2;
+        config.heartbeat_ticks = 1;
+        config.max_inflight = 2;
+        // Only leaders tick, so the discovery times out at once or never.
+        config.discovery_ticks = 0;
+        config.waits_for_all_members = self.start == Start::Discovering;
+        config
     }
 }

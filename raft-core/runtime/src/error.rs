@@ -7,8 +7,7 @@
 
 use std::sync::Arc;
 
-use raft_core::error::{Fault, Obstacle, Refusal, StartError};
-use raft_core::host::GroupError;
+use raft_core::error::{Fault, GroupError, Obstacle, Refusal, StartError};
 use raft_core::machine::ApplyStep;
 use raft_core::{GroupId, NodeId};
 pub(crate) use raft_typed::Cause;

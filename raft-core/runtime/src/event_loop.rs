@@ -5,7 +5,7 @@
 //! ```
 //!
 //! One such cycle is a *pass*. A *tick* is the protocol's unit of time. At a tick, all groups have work, so their
-//! heartbeats share one write per peer. Only an idle group [rests](raft_core::host::Scheduler::end_of_rest): it skips
+//! heartbeats share one write per peer. Only an idle group rests (`Scheduler::end_of_rest`): it skips
 //! some ticks, and gets them with its next poll. That saves loading its memory into the cache, which is most of its
 //! cost.
 //!

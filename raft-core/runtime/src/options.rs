@@ -80,6 +80,8 @@ pub struct RaftOptions {
 impl RaftOptions {
     /// Returns the default options for server `id`, with this [list of servers](Self::members).
     pub fn new(id: impl Into<NodeId>, members: impl IntoIterator<Item = (impl Into<NodeId>, impl ToString)>) -> Self {
+        let mut limits = Limits::default();
+        limits.snapshot_every_bytes = Some(64 << 20);
         Self {
             id: id.into(),
             group: GroupId(0),
@@ -91,7 +93,7 @@ impl RaftOptions {
             election_timeout: Duration::from_millis(300),
             lease_drift: None,
             preferred_leader: None,
-            limits: Limits { snapshot_every_bytes: Some(64 << 20), ..Limits::default() },
+            limits,
             client_threads: NonZeroUsize::MIN,
             skip: step_from_environment(),
             initial_version: None,
@@ -173,23 +175,21 @@ impl RaftOptions {
     /// of this server.
     pub(crate) fn node_config(&self, address: Option<&str>) -> Config {
         // The drift gets one more tick, because the ticks of two servers do not begin at the same time.
-        let lease = |drift| LeaderLease { drift_ticks: self.ticks(drift).saturating_add(1).min(ELECTION_TICKS) };
+        let lease = |drift| LeaderLease::new(self.ticks(drift).saturating_add(1).min(ELECTION_TICKS));
         let own = address.map(|address| (self.id, address.to_owned()));
-        let mut config = Config {
-            tick: self.tick(),
-            election_timeout_ticks: ELECTION_TICKS,
-            heartbeat_ticks: HEARTBEAT_TICKS,
-            seed: self.executor.random(),
-            boot_id: Some(self.executor.random()),
-            is_initial_member: !self.join,
-            discovery_ticks: self.ticks(CONNECTING_MAX).saturating_add(ELECTION_TICKS),
-            waits_for_all_members: self.waits_for_all_members,
-            lease: self.lease_drift.map(lease),
-            initial_version: self.initial_version,
-            addresses: self.members.iter().cloned().chain(own).collect(),
-            skippable: self.skip,
-            ..Config::new(self.id)
-        };
+        let mut config = Config::new(self.id);
+        config.tick = self.tick();
+        config.election_timeout_ticks = ELECTION_TICKS;
+        config.heartbeat_ticks = HEARTBEAT_TICKS;
+        config.seed = self.executor.random();
+        config.boot_id = Some(self.executor.random());
+        config.is_initial_member = !self.join;
+        config.discovery_ticks = self.ticks(CONNECTING_MAX).saturating_add(ELECTION_TICKS);
+        config.waits_for_all_members = self.waits_for_all_members;
+        config.lease = self.lease_drift.map(lease);
+        config.initial_version = self.initial_version;
+        config.addresses = self.members.iter().cloned().chain(own).collect();
+        config.skippable = self.skip;
         if self.executor.is_virtual() {
             config.tail_entries = VIRTUAL_TAIL_ENTRIES;
         }

@@ -13,8 +13,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use raft_core::error::StorageError;
-use raft_core::recovery::{DamagedStorage, FormerMembership};
-use raft_core::storage::Incarnation;
+use raft_core::storage::{DamagedStorage, FormerMembership, Incarnation};
 use raft_core::{Configuration, GroupId, NodeId, Storage};
 
 use crate::error::Cause;
@@ -41,7 +40,7 @@ pub trait OpenStorage: Send + 'static {
         let _ = storage;
     }
 
-    /// Returns the next result of a check that runs in the background, as a [remark](crate::Inbox::remarks). Called in
+    /// Returns the next result of a check that runs in the background, as a remark in the status. Called in
     /// each iteration of the event loop, so it must be fast. Default: there is no check.
     ///
     /// # Errors
@@ -115,6 +114,7 @@ pub trait HostStorage: Send + Sync + 'static {
 
 /// The groups in a [`HostStorage`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct StoredGroups {
     /// The groups that have a storage.
     pub stored: BTreeSet<GroupId>,

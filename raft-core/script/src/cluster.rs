@@ -5,12 +5,12 @@ use raft_core::storage::{HardState, Incarnation};
 use raft_core::{
     Bytes, Config, Configuration, Digest, Entry, Event, LogIndex, MemStorage, NodeId, Payload, Storage as _, Term,
 };
-use raft_suite::BufferedStorage;
-pub use raft_suite::{ClusterStep as Step, all_entries, snapshot_chunks, state_digest};
+use raft_suite::internals::BufferedStorage;
+pub use raft_suite::internals::{ClusterStep as Step, all_entries, snapshot_chunks, state_digest};
 
 use crate::safety::Safety;
 
-pub type Cluster = raft_suite::Cluster<BufferedStorage, Safety>;
+pub type Cluster = raft_suite::internals::Cluster<BufferedStorage, Safety>;
 
 pub const ELECTION_TIMEOUT: u32 = 15;
 pub const HEARTBEAT_INTERVAL: u32 = 3;
@@ -40,7 +40,10 @@ pub fn with_logs(logs: &[&[u64]], term: u64) -> Cluster {
     let mut cluster = Cluster::empty();
     for (terms, id) in logs.iter().zip(1..) {
         let storage = storage(logs.len() as u32, terms, term);
-        cluster.add(Config { max_inflight: 4, boot_id: Some(1), ..Config::new(NodeId(id)) }, storage);
+        let mut config = Config::new(NodeId(id));
+        config.max_inflight = 4;
+        config.boot_id = Some(1);
+        cluster.add(config, storage);
     }
     cluster
 }

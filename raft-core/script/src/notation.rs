@@ -5,8 +5,8 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_core::message::AppendEntriesResponse::{Accepted, Diverged, EntriesLost, Rejected, SnapshotRejected};
-use raft_core::message::{
+use raft_core::internals::AppendEntriesResponse::{Accepted, Diverged, EntriesLost, Rejected, SnapshotRejected};
+use raft_core::internals::{
     AppendEntries, Body, Heartbeat, HeartbeatResponse, InstallSnapshotResponse, PreVote, PreVoteResponse, ReadIndex,
     ReadIndexResponse, ReadToken, RequestVote, RequestVoteResponse, StateDigest, StateReport, StateSource,
 };
@@ -364,9 +364,8 @@ pub fn payload(bytes: &Bytes) -> String {
 
 pub fn progress(progress: &Progress, config: &Config) -> String {
     let state = match progress.state() {
-        ProgressState::Probe => "probe".to_owned(),
-        ProgressState::Replicate => "replicate".to_owned(),
         ProgressState::Snapshot { index } => format!("snapshot={index}"),
+        state => format!("{state:?}").to_lowercase(),
     };
     let mut text = format!("match={} next={} {state}", progress.match_index(), progress.next_index());
     if progress.in_flight() > 0 {

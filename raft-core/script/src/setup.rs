@@ -23,7 +23,10 @@ pub struct Setup {
 
 impl Setup {
     pub fn new(nodes: u32, voters: u32) -> Self {
-        let config = Config { max_inflight: 4, boot_id: Some(1), discovery_ticks: 0, ..Config::new(NodeId(1)) };
+        let mut config = Config::new(NodeId(1));
+        config.max_inflight = 4;
+        config.boot_id = Some(1);
+        config.discovery_ticks = 0;
         Self { nodes, voters, seed: 0, config, logs: BTreeMap::new(), committed: 0, incarnations: false }
     }
 
@@ -59,7 +62,9 @@ impl Setup {
             let seed = self.seed.wrapping_mul(101).wrapping_add(u64::from(id));
             let (terms, term) = self.logs.get(&id).cloned().unwrap_or_default();
             let incarnation = Incarnation(if self.incarnations { u64::from(id) * 10 } else { 0 });
-            let config = Config { id: NodeId(id), seed, ..self.config.clone() };
+            let mut config = self.config.clone();
+            config.id = NodeId(id);
+            config.seed = seed;
             cluster.add(config, storage_on(incarnation, self.voters, &terms, term));
         }
         if self.voters > self.nodes {
@@ -84,7 +89,7 @@ fn set_limit(config: &mut Config, limit: &str) -> Result<(), String> {
         "tail" => config.tail_entries = number(value)?,
         // A follower without a boot id refuses reads.
         "boot-id" => config.boot_id = Some(number(value)?).filter(|id| *id > 0),
-        "lease" => config.lease = Some(LeaderLease { drift_ticks: number(value)? }),
+        "lease" => config.lease = Some(LeaderLease::new(number(value)?)),
         "discovery" => config.discovery_ticks = number(value)?,
         "heartbeat" => config.heartbeat_ticks = number(value)?,
         _ => return Err(format!("unknown limit \"{name}\"")),

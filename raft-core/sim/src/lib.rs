@@ -49,12 +49,12 @@
 //! # Checks
 //!
 //! The [`oracle`] checks the invariants after every input of every server. During a leader lease, no other server
-//! may lead or be electable. The replies to clients must be [linearizable](linearizability).
+//! may lead or be electable. The replies to clients must be linearizable (`linearizability.rs`).
 //!
 //! # Storages
 //!
 //! The default storage is a [`SimStorage`] in memory. [`Simulation::storage`] replaces it by one that writes to a
-//! [`SimulatedDisk`]. For a storage that writes to a `raft_kv::log::Disk`, use `raft_kv_sim::SimDisk`.
+//! [`SimulatedDisk`].
 //!
 //! # When a run fails
 //!
@@ -72,9 +72,11 @@
 //!
 //! The last line shows the error. The run has no fault, so the application is wrong.
 
-pub mod linearizability;
+#[doc(hidden)]
+pub mod internals;
+mod linearizability;
 mod minimize;
-pub mod network;
+mod network;
 pub mod oracle;
 pub mod plan;
 mod queue;
@@ -90,4 +92,4 @@ pub use minimize::{MinimizeProgress, minimize};
 pub use report::{Failure, Report};
 pub use simulation::{Simulation, StorageConfig};
 pub use storage::{SimStorage, SimulatedDisk};
-pub use time::{Rng, Time, between, chance, exponential, rng};
+pub use time::{Rng, Time};

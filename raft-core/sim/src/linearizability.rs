@@ -130,7 +130,7 @@ pub const CONFIGURATIONS_MAX: u64 = 2_000_000;
 ///
 /// ```
 /// use raft_core_sim::Time;
-/// use raft_core_sim::linearizability::{CheckError, SequentialModel, ClientOperation, check};
+/// use raft_core_sim::internals::linearizability::{CheckError, SequentialModel, ClientOperation, check};
 ///
 /// /// A number that can be written and read.
 /// struct Register;

@@ -15,6 +15,7 @@ use crate::time::Time;
 
 /// The progress of [`minimize`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct MinimizeProgress {
     /// Runs that were made.
     pub runs: usize,

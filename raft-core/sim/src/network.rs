@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use raft_core::config::PeerAddress;
-use raft_core::message::Body;
+use raft_core::internals::Body;
 use raft_core::storage::Incarnation;
 use raft_core::{Message, NodeId, Transport};
 use smallvec::SmallVec;
@@ -83,7 +83,7 @@ impl Network {
     }
 
     pub(crate) fn transmit_message(&mut self, now: Time, message: &Message) -> Arrivals {
-        let is_control = self.shape.has_control_lane && !message.body.carries_data();
+        let is_control = self.shape.has_control_lane && !message.carries_data();
         self.transmit_on(is_control, now, message.from.0, message.to.0, wire_bytes(message))
     }
 

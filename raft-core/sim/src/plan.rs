@@ -3,7 +3,6 @@
 //! A plan is drawn from a seed ([`RunPlan::draw`]), written by hand ([`RunPlan::calm`]), or read from a JSON file.
 //! Equal plans give equal runs.
 
-use raft_core::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::time::Time;
@@ -12,13 +11,16 @@ mod applications;
 mod calm;
 mod draw;
 mod fault;
-mod hosting;
+pub(crate) mod hosting;
 mod scenarios;
+pub(crate) mod shape;
 mod steady;
 
 pub(crate) use fault::FaultCategory;
 pub use fault::{FaultTarget, InjectedFault};
-pub use hosting::Hosting;
+pub(crate) use hosting::Hosting;
+pub use shape::{ClusterShape, NetworkProfile};
+pub(crate) use shape::{DiskProfile, ServerLimits, SteadyLoad};
 
 /// Everything that a run depends on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -40,168 +42,8 @@ pub struct ScheduledFault {
     pub fault: InjectedFault,
 }
 
-/// The cluster of a run and its environment.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ClusterShape {
-    /// For a program that simulates several applications: the one that this plan is for. The simulator ignores it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub application: Option<String>,
-    /// The number of initial voters, with the ids from 1 on.
-    pub voters: u32,
-    /// Servers that run from the beginning but are not members.
-    pub others: u32,
-    /// How long faults are injected.
-    pub duration: Time,
-    /// The length of a tick on a correct clock.
-    pub tick: Time,
-    /// [`raft_core::Config::election_timeout_ticks`].
-    pub election_ticks: u32,
-    /// [`raft_core::Config::heartbeat_ticks`].
-    pub heartbeat_ticks: u32,
-    /// A server handles all requests that arrive within this time as one batch.
-    #[serde(rename = "turn")]
-    pub batch_window: Time,
-    /// All links.
-    pub network: NetworkProfile,
-    /// All disks.
-    pub disk: DiskProfile,
-    /// How long a task of the state machine takes ([`raft_core::replica::MachineTask`]).
-    #[serde(default)]
-    pub machine_task: Time,
-    /// How long it takes to write or verify a snapshot ([`raft_core::replica::SnapshotTask`]).
-    #[serde(default)]
-    pub snapshot_task: Time,
-    /// The configuration of the servers.
-    pub limits: ServerLimits,
-    /// The number of clients.
-    pub clients: u32,
-    /// The average pause of a client between two operations.
-    pub think: Time,
-    /// The commands whose client hangs up at once, in thousandths. Their server cancels them at its next tick.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub hang_ups: Option<u32>,
-    /// With this, the run also checks that there is no election, and that every transfer ends. Its faults must leave a majority
-    /// healthy; those of the leader are skipped.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub steady: Option<SteadyLoad>,
-    /// `None`: one group, without deletes and without a preferred leader.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub hosting: Option<Hosting>,
-    /// Whether the operator edits lists of addresses, and the old machine of a replaced server boots again.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_moves: bool,
-    /// Whether all servers wait to join, and the operator creates the cluster with `init`. There must be no `others`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub begins_with_init: bool,
-}
-
-/// Makes the commands and snapshots of any application costly: see [`RunPlan::steady`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SteadyLoad {
-    /// Bytes that are added to a command, as often as the links allow.
-    pub command_bytes: usize,
-    /// Bytes that are added to each snapshot.
-    pub snapshot_bytes: usize,
-    /// The time to apply one command.
-    pub command_time: Time,
-}
-
 impl ScheduledFault {
     pub(crate) fn end(&self) -> Time {
         self.at + self.fault.duration().unwrap_or(Time::ZERO)
     }
-}
-
-impl ClusterShape {
-    pub(crate) fn groups(&self) -> u32 {
-        self.hosting.map_or(1, |hosting| hosting.groups.max(1))
-    }
-
-    /// Whether the options of this server let it create a cluster by itself.
-    pub(crate) const fn is_initial_member(&self, id: NodeId) -> bool {
-        id.0 <= self.voters && !self.begins_with_init
-    }
-
-    pub(crate) fn servers(&self) -> impl Iterator<Item = NodeId> + use<> {
-        (1..=self.voters.saturating_add(self.others)).map(NodeId)
-    }
-}
-
-/// The properties of all links.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct NetworkProfile {
-    /// The minimum latency.
-    pub latency_min: Time,
-    /// The average latency above the minimum.
-    pub latency_mean: Time,
-    /// Lost messages, in thousandths.
-    pub loss: u32,
-    /// Duplicated messages, in thousandths.
-    pub duplication: u32,
-    /// Late messages, in thousandths.
-    pub late: u32,
-    /// The maximum additional latency of late messages.
-    pub late_max: Time,
-    /// Whether messages stay in order, apart from late ones.
-    pub in_order: bool,
-    /// Bytes per millisecond and link. `None` means no limit.
-    pub capacity: Option<u64>,
-    /// Whether a link is like a TCP connection: its queue is long, and the receiver learns that
-    /// [parts of a message arrive](raft_core::Event::Receiving).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_stream: bool,
-    /// Whether small messages overtake those that [carry data](raft_core::message::Body::carries_data).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_control_lane: bool,
-}
-
-/// The properties of all disks.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct DiskProfile {
-    /// The minimum time of a write with its sync.
-    pub sync_min: Time,
-    /// The average time above the minimum.
-    pub sync_mean: Time,
-}
-
-/// The configuration of the servers.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ServerLimits {
-    /// [`raft_core::Config::max_append_bytes`].
-    pub max_append_bytes: usize,
-    /// [`raft_core::Config::max_inflight`].
-    pub max_inflight: usize,
-    /// [`raft_core::Config::max_uncommitted_bytes`].
-    pub max_uncommitted_bytes: usize,
-    /// [`raft_core::Config::max_apply_bytes`].
-    pub max_apply_bytes: usize,
-    /// [`raft_core::Config::cache_bytes`].
-    #[serde(rename = "window_bytes")]
-    pub cache_bytes: usize,
-    /// [`raft_core::Config::max_chunk_bytes`].
-    pub max_chunk_bytes: usize,
-    /// [`raft_core::Config::tail_entries`].
-    pub tail_entries: u64,
-    /// [`raft_core::replica::Limits::max_batch_bytes`].
-    pub max_batch_bytes: usize,
-    /// [`raft_core::replica::Limits::max_state_bytes`]. The run checks it, and its clients must accept refusals.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max_state_bytes: Option<u64>,
-    /// [`raft_core::replica::Limits::snapshot_every_bytes`].
-    pub snapshot_every_bytes: Option<usize>,
-    /// [`raft_core::replica::Limits::state_digest_every`].
-    #[serde(default)]
-    pub state_digest_every: Option<u64>,
-    /// If set, leader leases are used, with this bound on clock drift in ticks. Plans with leader leases must not contain
-    /// drift, jumps and pauses.
-    #[serde(default)]
-    pub lease_drift: Option<u32>,
-    /// The segment size of the block log.
-    #[serde(default = "segment_bytes")]
-    pub segment_bytes: u64,
-}
-
-/// Old plans do not contain the field.
-const fn segment_bytes() -> u64 {
-    16 << 10
 }

@@ -26,12 +26,14 @@ pub struct Report {
     /// The first broken rule, if any. The run ends there.
     pub failure: Option<Failure>,
     /// All events of the group that has failed, or else of group 0, if they were requested.
+    #[doc(hidden)]
     pub trace: Vec<TraceEntry>,
 }
 
 /// A broken rule.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{at} s: {rule}: {details}")]
+#[non_exhaustive]
 pub struct Failure {
     /// Simulated time.
     pub at: Time,

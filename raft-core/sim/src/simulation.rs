@@ -6,7 +6,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use raft_core::machine::CheckCommand;
+use raft_core::internals::CheckCommand;
 use raft_core::storage::Incarnation;
 use raft_core::{Configuration, NodeId, StateMachine, Storage};
 use raft_typed::session::{SessionLimits, Sessions};
@@ -59,6 +59,7 @@ type OpenStorage<S> = dyn Fn(&StorageConfig) -> Result<S, String>;
 
 /// The parameters of a server's storage.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct StorageConfig {
     /// The server that owns the storage.
     pub server: NodeId,

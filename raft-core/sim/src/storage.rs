@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raft_core::error::StorageError;
 use raft_core::storage::{HardState, Incarnation, SnapshotMeta, Write, WriteId};
 use raft_core::{Configuration, Digest, Entry, LogIndex, MemStorage, Storage, Term};
-use raft_suite::{BufferedStorage, ClusterStorage};
+use raft_suite::internals::{BufferedStorage, ClusterStorage};
 use rand::RngExt;
 
 use crate::time::Rng;

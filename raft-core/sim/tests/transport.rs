@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use raft_core::{Message, NodeId, Transport};
-use raft_core_sim::network::{Network, Outbox, wire_bytes};
-use raft_core_sim::{Time, plan, rng};
+use raft_core_sim::internals::{Network, Outbox, rng, wire_bytes};
+use raft_core_sim::plan::NetworkProfile;
+use raft_core_sim::{Time, plan};
 use raft_suite::{TransportHarness, check_transport};
 
 const SERVERS: u32 = 3;
@@ -19,7 +20,7 @@ struct Simulated {
 }
 
 impl Simulated {
-    fn new(shape: plan::NetworkProfile) -> Self {
+    fn new(shape: NetworkProfile) -> Self {
         Self {
             now: Time::ZERO,
             network: Network::new(shape, SERVERS, rng(1, "network")),
@@ -66,19 +67,19 @@ impl TransportHarness for Simulated {
     }
 }
 
-fn healthy() -> plan::NetworkProfile {
-    plan::NetworkProfile { latency_min: Time::micros(100), ..plan::RunPlan::calm(1, SERVERS).shape.network }
+fn healthy() -> NetworkProfile {
+    NetworkProfile { latency_min: Time::micros(100), ..plan::RunPlan::calm(1, SERVERS).shape.network }
 }
 
 #[test]
 fn a_reliable_network_passes_the_suite() {
     assert_eq!(check_transport(Simulated::new(healthy())), Ok(()));
-    assert_eq!(check_transport(Simulated::new(plan::NetworkProfile { in_order: false, ..healthy() })), Ok(()));
+    assert_eq!(check_transport(Simulated::new(NetworkProfile { in_order: false, ..healthy() })), Ok(()));
 }
 
 #[test]
 fn an_unreliable_network_passes_the_suite() {
-    let rough = plan::NetworkProfile {
+    let rough = NetworkProfile {
         latency_mean: Time::millis(5),
         loss: 300,
         duplication: 500,

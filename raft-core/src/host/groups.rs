@@ -220,7 +220,7 @@ impl<G> Groups<G> {
 }
 
 /// Returns the response for a group that may have data but has no running replica. It keeps an empty sender from
-/// creating the group. Only a [greeting](crate::message::Greeting) gets one.
+/// creating the group. Only a [greeting](crate::internals::Greeting) gets one.
 #[must_use]
 pub fn cannot_greet(message: &Message) -> Option<Message> {
     match &message.body {

@@ -18,7 +18,7 @@ use crate::types::action::RoleName;
 /// Gives the replicas of a host their permits, and their shares of its budgets. A *permit* is the right to do work that
 /// only a few groups may do at once.
 ///
-/// * Each group gets an equal [share](super::share) of the queued and uncommitted bytes, of the cache, and of the size
+/// * Each group gets an equal share of the queued and uncommitted bytes, of the cache, and of the size
 ///   of log after which a snapshot is due. Start each replica with the limits of the whole host.
 /// * A group is *heavy* while its commands fill a quarter of its equal share. If less than half of the groups are
 ///   heavy, these share one half of the queued and uncommitted bytes. The shares of the others are halved.

@@ -96,7 +96,9 @@
 //! Three nodes run in memory, in the test cluster of the crate `raft-suite`. The leader is cut off, and is replaced.
 //!
 //! ```
-//! let mut cluster: raft_suite::Cluster = raft_suite::Cluster::new(3);
+//! use raft_suite::internals::Cluster;
+//!
+//! let mut cluster: Cluster = Cluster::new(3);
 //! cluster.elect(1);
 //! cluster.propose(1, "x = 1");
 //! cluster.settle(); // delivers all messages

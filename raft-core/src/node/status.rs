@@ -26,6 +26,7 @@ use crate::types::{Digest, Incarnation, LineageId, LogIndex, NodeId, Term, mix};
 
 /// Status of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Status {
     /// This server.
     pub id: NodeId,
@@ -88,6 +89,7 @@ pub struct Status {
     /// Leader only: remaining ticks of its [leader lease](crate::config::LeaderLease).
     pub lease: Option<u64>,
     /// Leader only: the change that waits for its new voters.
+    #[doc(hidden)]
     pub promotion: Option<MembershipChange>,
     /// Leader only: the progress of the others.
     pub followers: Vec<(NodeId, Progress)>,
@@ -108,6 +110,7 @@ pub struct Status {
 
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct MemberStatus {
     /// The server.
     pub id: NodeId,
@@ -119,6 +122,7 @@ pub struct MemberStatus {
 
 /// The role of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum MemberRole {
     /// Votes, and counts towards a quorum.
     Voter,
@@ -135,6 +139,7 @@ pub enum MemberRole {
 /// How far a server is with a snapshot. All numbers are bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "`done` is the progress, and `total` the size of the snapshot")]
+#[non_exhaustive]
 pub enum SnapshotProgress {
     /// The server writes a snapshot of its own state.
     Writing { done: u64 },
@@ -221,12 +226,14 @@ impl<S: Storage> Node<S> {
     /// Returns the election timer as `(elapsed, timeout)`, in ticks. It counts since this server last received a
     /// message from a leader, granted a vote or asked for votes. At `timeout`, the server asks for votes.
     #[must_use]
+    #[doc(hidden)]
     pub fn election_timer(&self) -> (u32, u32) {
         (self.election_elapsed, self.randomized_election_timeout.saturating_add(self.extra_silence_ticks()))
     }
 
     /// The number of votes that a candidate has, including its own; or of pre-votes.
     #[must_use]
+    #[doc(hidden)]
     pub fn votes(&self) -> usize {
         match &self.role {
             Role::PreCandidate { votes } | Role::Candidate { votes, .. } => votes.granted(),
@@ -301,6 +308,7 @@ impl<S: Storage> Node<S> {
 
     /// The value of [`Message::settings`](crate::Message::settings) that this server sends and accepts.
     #[must_use]
+    #[doc(hidden)]
     pub fn settings_digest(&self) -> u64 {
         if !self.awaits_lineage() {
             return self.settings.digest();
@@ -321,6 +329,7 @@ impl<S: Storage> Node<S> {
 
     /// Whether this server must not vote, because of a [leader lease](crate::config::LeaderLease).
     #[must_use]
+    #[doc(hidden)]
     pub const fn has_lease_promise(&self) -> bool {
         self.now < self.lease_promise_end
     }

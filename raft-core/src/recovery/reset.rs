@@ -18,8 +18,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{DamagedStorage, FormerMembership, Phase, Recovery, RecoveryError, RecoveryOutcome};
+use super::{DamagedStorage, Phase, Recovery, RecoveryError, RecoveryOutcome};
 use crate::types::address_book::{AddressBook, AddressSource, PeerAddress};
+use crate::types::config::FormerMembership;
 use crate::types::message::recovery::{Content, Leading};
 use crate::types::{Incarnation, LineageId, NodeId, Term};
 

@@ -29,6 +29,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Both get the storage, so that they can relate a step to the writes. The simulator checks its invariants this
     /// way.
     #[must_use]
+    #[doc(hidden)]
     pub fn with_step_observer(mut self, before: fn(&mut S, &Event), after: fn(&mut S, &[Action])) -> Self {
         self.observer = Some(StepObserver { before, after });
         self

@@ -15,6 +15,7 @@ use crate::types::error::{Obstacle, Refusal};
 
 /// Limits of a [`Replica`](crate::Replica). All sizes are in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Limits {
     /// Maximum size of a command.
     pub max_command_bytes: usize,

@@ -13,7 +13,7 @@
 //! which runs on the bytes that the storage returns before the log is compacted (fault S11).
 
 use alloc::boxed::Box;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -58,6 +58,7 @@ pub struct SnapshotReader<'a> {
 
 /// Why a snapshot could not be written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum SnapshotError {
     /// The state could not be encoded, stored or verified. The server keeps its log, and tries again later.
     #[error("{what}")]
@@ -86,7 +87,7 @@ impl FrozenState {
                 return Ok(());
             }
             let what = "it is restored to another state: `snapshot` and `restore` must cover all that `digest` covers";
-            Err(RestoreError { what: what.into() })
+            Err(RestoreError::new(what))
         };
         Self::verified_stream(move |out| out.append(&bytes), verify)
     }
@@ -111,6 +112,7 @@ impl FrozenState {
     /// iterator runs on the thread that writes the snapshot. `verify_parts` reads exactly these parts from the stored
     /// snapshot, and checks them.
     #[must_use]
+    #[doc(hidden)]
     pub fn with_prefix(
         self,
         parts: impl IntoIterator<Item = Vec<u8>> + Send + 'static,
@@ -193,6 +195,7 @@ impl<'a> SnapshotReader<'a> {
 
     /// Sets the [`position`](Self::position).
     #[must_use]
+    #[doc(hidden)]
     pub fn with_position(self, position: &'a [u8]) -> Self {
         Self { position, ..self }
     }
@@ -219,7 +222,7 @@ impl<'a> SnapshotReader<'a> {
         while self.unread().len() < count {
             let has_more = self.fill()?;
             if !has_more {
-                return Err(RestoreError { what: "it ends early".into() });
+                return Err(RestoreError::new("it ends early"));
             }
         }
         Ok(self.consume(count))
@@ -257,7 +260,7 @@ impl<'a> SnapshotReader<'a> {
             // the size limit, or at the end of the snapshot.
             let has_more = if self.unread().len() < ITEM_BYTES_MAX { self.fill()? } else { false };
             if !has_more {
-                return Err(RestoreError { what: error.to_string() });
+                return Err(RestoreError::new(error));
             }
         }
     }
@@ -316,9 +319,10 @@ impl From<RestoreError> for SnapshotError {
 
 #[cfg(feature = "std")]
 mod io {
+    use alloc::string::ToString as _;
     use std::io::{Error, Read, Result, Write};
 
-    use super::{SnapshotError, SnapshotReader, SnapshotWriter, ToString as _};
+    use super::{SnapshotError, SnapshotReader, SnapshotWriter};
 
     impl Write for SnapshotWriter<'_> {
         fn write(&mut self, bytes: &[u8]) -> Result<usize> {
@@ -392,7 +396,7 @@ mod tests {
         let mut snapshot = reader(b"12one\ntwo\nrest");
         assert_eq!(snapshot.bytes(2).unwrap(), b"12");
         assert_eq!([snapshot.next_item(line).unwrap(), snapshot.next_item(line).unwrap()], [b"one\n", b"two\n"]);
-        assert_eq!(snapshot.next_item(line), Err(RestoreError { what: "no end of line".into() }));
+        assert_eq!(snapshot.next_item(line), Err(RestoreError::new("no end of line")));
         assert!(snapshot.bytes(5).is_err() && !snapshot.is_at_end().unwrap());
         assert_eq!(snapshot.remaining().unwrap(), b"rest");
         assert!(snapshot.is_at_end().unwrap());

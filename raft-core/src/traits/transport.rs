@@ -28,7 +28,7 @@ use crate::types::{Incarnation, NodeId};
 ///
 /// If a message may need longer than an election timeout, report its parts with
 /// [`Replica::receiving`](crate::Replica::receiving). Also let other messages overtake those that
-/// [carry data](crate::message::Body::carries_data), so that reads and elections do not wait for them (fault N12).
+/// [carry data](Message::carries_data), so that reads and elections do not wait for them (fault N12).
 pub trait Transport {
     /// Sends `message` to the server `message.to`, or drops it.
     fn send(&mut self, message: Message);
@@ -37,7 +37,7 @@ pub trait Transport {
     /// transport that collects messages sends them here. Default: does nothing.
     fn flush(&mut self) {}
 
-    /// Reports that this server no longer leads, so its queued [data](crate::message::Body::carries_data) is useless. A
+    /// Reports that this server no longer leads, so its queued [data](Message::carries_data) is useless. A
     /// transport with long queues should drop it: as long as it arrives, the followers take it for a sign of life, and
     /// elect no new leader. Default: does nothing.
     fn discard_data(&mut self) {}

@@ -139,6 +139,7 @@ pub struct HardState {
 
 /// How the leadership was confirmed for a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum ReadKind {
     /// By a quorum of heartbeat responses (dissertation §6.4).
     Quorum,

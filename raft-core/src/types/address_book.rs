@@ -40,6 +40,7 @@ impl PeerAddress {
     /// Returns the address that a stopped server has last used for member `id`, from its
     /// [address book](crate::Storage::address_book). Returns `None` if the book has none, or is damaged.
     #[must_use]
+    #[doc(hidden)]
     pub fn last_used(address_book: &[u8], id: NodeId) -> Option<Self> {
         AddressBook::from_bytes(address_book)?.address(id, None)
     }
@@ -47,6 +48,7 @@ impl PeerAddress {
 
 /// Where an address came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum AddressSource {
     /// This server's [list](crate::Config::addresses).
     List,

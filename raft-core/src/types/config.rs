@@ -15,6 +15,7 @@ use crate::types::{Incarnation, LineageId, NodeId};
 
 /// Configuration of one server. [`Config::new`] has defaults for a tick of 20 ms.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Config {
     /// This server.
     pub id: NodeId,
@@ -77,12 +78,13 @@ pub struct Config {
     /// that lack this server.
     pub is_initial_member: bool,
     /// The membership to which this server returns with a new disk: the argument of its
-    /// [reset](crate::recovery::DamagedStorage::reset), or the last
+    /// [reset](crate::storage::DamagedStorage::reset), or the last
     /// [`former_membership`](crate::Replica::former_membership) of the previous run. Such a server is not an initial
     /// member.
     pub rejoin: Option<FormerMembership>,
     /// Whether an operator has [deleted](crate::host::Groups::was_deleted) an earlier storage of this server. An empty
     /// storage is then no accident, so the server waits to be added instead of rejoining. Default: `false`.
+    #[doc(hidden)]
     pub was_deleted: bool,
     /// The [panic](crate::error::Fault::Panicked) that has ended the previous run. A [`Replica`](crate::Replica) stops
     /// before its entry, and awaits the [decision](crate::replica::ClusterRequest::Skip) of an operator.
@@ -118,6 +120,7 @@ pub struct Config {
 /// All servers need the same leader lease and the same election timeout, because another voter could elect a leader too
 /// early. Servers that differ in one of them refuse each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct LeaderLease {
     /// Bound on the clock drift between two servers within an election timeout T. **The assumption: while one server
     /// counts T ticks, every other server counts at least `T - drift_ticks`.** 1 is enough for clocks of the same rate.
@@ -127,6 +130,14 @@ pub struct LeaderLease {
     /// A leader lease lasts `T - drift_ticks` from the moment when a heartbeat is sent, so it is useful only if that is
     /// longer than `heartbeat_ticks`.
     pub drift_ticks: u32,
+}
+
+impl LeaderLease {
+    /// Returns the configuration with this [bound on the clock drift](Self::drift_ticks).
+    #[must_use]
+    pub const fn new(drift_ticks: u32) -> Self {
+        Self { drift_ticks }
+    }
 }
 
 /// The membership of a server before it lost or discarded its disk. It rejoins the same lineage in the same role.

@@ -12,7 +12,7 @@
 //! A state machine returns [`DecodeError`], [`RestoreError`] and [`DatabaseError`] to the library. Operators read the
 //! texts of all errors, so a text names the next step where there is one.
 
-use alloc::string::String;
+use alloc::string::{String, ToString};
 
 use serde::{Deserialize, Serialize};
 
@@ -108,7 +108,7 @@ pub enum StartError {
          `import` on its first server. All other servers need an empty database"
     )]
     UnreplicatedData,
-    /// The database for an [import](crate::replica::Import) is empty. Opening a wrong path usually creates such a one.
+    /// The database for an import is empty. Opening a wrong path usually creates such a one.
     #[error("the database has no data to import: check its path. An empty database needs no import")]
     NothingToImport,
     /// The database of the state machine lacks entries that the log no longer has, so it cannot catch up.
@@ -145,6 +145,7 @@ pub enum StartError {
     "entry {index} cannot be decoded ({what}). This server stops instead of skipping it, and keeps its files: start a \
      version of the program that can decode the entry"
 )]
+#[non_exhaustive]
 pub struct UnreadableEntry {
     /// The entry.
     pub index: LogIndex,
@@ -158,6 +159,7 @@ pub struct UnreadableEntry {
     "entry {index} needs version {version} of the state machine, but this program supports {supported}. This server stops, \
      and keeps its files: start a release that supports version {version}"
 )]
+#[non_exhaustive]
 pub struct UnsupportedVersion {
     /// An entry at which the version is active.
     pub index: LogIndex,
@@ -234,6 +236,7 @@ pub enum StorageError {
 
 /// Why a message from a peer was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum PeerFault {
     /// The message has a wrong sender or receiver.
     #[error("the message is not for this server")]
@@ -263,6 +266,7 @@ pub enum PeerFault {
 
 /// Why a server refuses to work with a peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
 pub enum Mismatch {
     /// Their logs belong to different [lineages](LineageId), in which the same index and term name different entries. A
     /// server that followed the other could discard acknowledged writes (faults M12, M13).
@@ -341,6 +345,7 @@ pub enum RejoinDelay {
 
 /// Why a node has halted. It then refuses all requests, and keeps its files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
 pub enum Fault {
     /// The storage could not be read or written.
     #[error("storage: {0}")]
@@ -437,23 +442,47 @@ pub enum Fault {
 /// The bytes are not a command of this state machine.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a command of this state machine: {what}")]
+#[non_exhaustive]
 pub struct DecodeError {
     /// The reason.
     pub what: String,
 }
 
+impl DecodeError {
+    /// Creates the error from its reason.
+    pub fn new(what: impl ToString) -> Self {
+        Self { what: what.to_string() }
+    }
+}
+
 /// The bytes are not a snapshot of this state machine.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a snapshot of this state machine: {what}")]
+#[non_exhaustive]
 pub struct RestoreError {
     /// The reason.
     pub what: String,
 }
 
+impl RestoreError {
+    /// Creates the error from its reason.
+    pub fn new(what: impl ToString) -> Self {
+        Self { what: what.to_string() }
+    }
+}
+
 /// The database of a [`DurableState`](crate::machine::DurableState) has failed, for example because its disk is full.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, thiserror::Error)]
 #[error("the database has failed: {what}")]
+#[non_exhaustive]
 pub struct DatabaseError {
     /// The reason.
     pub what: String,
+}
+
+impl DatabaseError {
+    /// Creates the error from its reason.
+    pub fn new(what: impl ToString) -> Self {
+        Self { what: what.to_string() }
+    }
 }

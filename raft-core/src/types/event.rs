@@ -21,6 +21,7 @@ use crate::types::{Incarnation, LogIndex, NodeId, ReadId, Term, WriteId};
 
 /// An input of a [`Node`](crate::Node).
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Event {
     /// One tick has passed. All timeouts of a [`Config`](crate::Config) are numbers of ticks.
     Tick,
@@ -43,6 +44,7 @@ pub enum Event {
     ChangeMembership(MembershipChange),
     /// Record another disk for this learner, which has lost its own (fault M10). Only a leader handles it, and only
     /// while no membership change or leadership transfer is in progress.
+    #[doc(hidden)]
     ReplaceDisk(NodeId, Incarnation),
     /// Transfer leadership to this voter. A failure returns [`TransferRefused`](crate::status::Notice::TransferRefused)
     /// at once, or [`TransferAborted`](crate::status::Notice::TransferAborted) after an election timeout.
@@ -75,6 +77,7 @@ pub enum Event {
     /// The transport has lost messages to this peer.
     Unreachable(NodeId),
     /// This server's digest of its state after an entry.
+    #[doc(hidden)]
     StateDigested(StateReport),
     /// The state machine cannot continue, for example because a majority had another state. The node halts.
     MachineFailed(Box<Fault>),
@@ -90,6 +93,7 @@ pub enum Event {
     PeerCannotGreet,
     /// Replaces these limits of the [`Config`](crate::Config).
     #[allow(missing_docs, reason = "`Config` describes the fields")]
+    #[doc(hidden)]
     SetLimits { max_uncommitted_bytes: usize, cache_bytes: usize, tail_bytes: usize },
     /// The transport has received a part of a message from this peer. On a narrow link, this keeps a large message from
     /// causing an election, and from being sent again (fault N12). Once per tick is enough.
@@ -109,12 +113,14 @@ pub enum Event {
     SetWatched(bool),
     /// Ask the leader for its commit index, as for a read. A [`Replica`](crate::Replica) measures its lag with the
     /// response.
+    #[doc(hidden)]
     RequestReadIndex,
     /// A state machine had applied the entry with this index and term before the restart. If the log has that entry,
     /// the node commits it.
     AppliedBeforeRestart(LogIndex, Term),
     /// Create a cluster of this server and the others with these [reports](crate::Node::report_empty). It has no effect
     /// where [`Replica::init`](crate::Replica::init) returns an error.
+    #[doc(hidden)]
     Init(Vec<EmptyServer>),
 }
 

@@ -32,7 +32,7 @@ pub struct LogTime {
 pub enum TimeGap {
     /// The entry is the first one of its leader. Clients may need some time to find that server.
     Election,
-    /// A restore or a [forced recovery](crate::recovery::force_new_cluster) has begun this term. Acknowledged writes
+    /// A restore or a forced recovery has begun this term. Acknowledged writes
     /// may be lost, so a counter in the state may have gone back. The term is the date in milliseconds: continue from a
     /// multiple of it.
     Recovery(Term),

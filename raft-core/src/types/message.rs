@@ -33,7 +33,8 @@ mod state_digest;
 pub use kind::MessageKind;
 pub use state_digest::{StateDigest, StateReport, StateSource};
 
-/// A message from one server to another.
+/// A message from one server to another. A transport encodes it with serde, and needs only the public fields.
+/// `Display` describes its content, whose types are in `types/message.rs`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
     /// The sender. The receiving transport sets it to the authenticated peer.
@@ -43,21 +44,27 @@ pub struct Message {
     /// The sender's `current_term`.
     pub term: Term,
     /// The sender's lineage.
+    #[doc(hidden)]
     pub lineage: LineageId,
     /// Digest of the sender's [`SharedSettings`].
+    #[doc(hidden)]
     pub settings: u64,
     /// The sender's disk.
+    #[doc(hidden)]
     pub from_incarnation: Incarnation,
     /// The disk for which the message is meant, if the sender knows it. A process with the receiver's id but another
     /// disk ignores it.
+    #[doc(hidden)]
     pub to_incarnation: Incarnation,
     /// The content.
+    #[doc(hidden)]
     pub body: Body,
 }
 
 impl Message {
     /// Creates a message from a server without a lineage, an incarnation and shared settings.
     #[must_use]
+    #[doc(hidden)]
     pub const fn new(from: NodeId, to: NodeId, term: Term, body: Body) -> Self {
         Self {
             from,
@@ -68,6 +75,18 @@ impl Message {
             from_incarnation: Incarnation::UNKNOWN,
             to_incarnation: Incarnation::UNKNOWN,
             body,
+        }
+    }
+
+    /// Whether this kind of message can be large. A transport should keep such messages in order, and let all others
+    /// overtake them: heartbeats and votes must not wait behind data (fault N12).
+    #[must_use]
+    pub const fn carries_data(&self) -> bool {
+        match &self.body {
+            Body::AppendEntries(_) | Body::InstallSnapshot(_) | Body::Forward(_) | Body::Recovery(_) => true,
+            // A trial is the only cluster message that contains a batch of commands.
+            Body::Cluster(message) => matches!(message.content, Content::Trial(..)),
+            _ => false,
         }
     }
 
@@ -128,18 +147,6 @@ pub enum Body {
 }
 
 impl Body {
-    /// Whether this kind of message can be large. A transport should keep such messages in order, and let all others
-    /// overtake them: heartbeats and votes must not wait behind data (fault N12).
-    #[must_use]
-    pub const fn carries_data(&self) -> bool {
-        match self {
-            Self::AppendEntries(_) | Self::InstallSnapshot(_) | Self::Forward(_) | Self::Recovery(_) => true,
-            // A trial is the only cluster message that contains a batch of commands.
-            Self::Cluster(message) => matches!(message.content, Content::Trial(..)),
-            _ => false,
-        }
-    }
-
     /// Whether only a leader sends this message.
     pub(crate) const fn is_from_leader(&self) -> bool {
         matches!(self, Self::AppendEntries(_) | Self::Heartbeat(_) | Self::InstallSnapshot(_) | Self::TimeoutNow)
@@ -318,7 +325,7 @@ pub struct Forward {
     pub payload: Bytes,
 }
 
-/// Response to [`Forward`]: the leader's log has this batch, and all earlier ones that the follower awaits.
+/// Confirms a forwarded batch: the leader's log has it, and all earlier ones that the follower awaits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForwardResponse {
     /// The boot id in the batch.

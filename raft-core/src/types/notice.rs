@@ -22,6 +22,7 @@ use crate::types::{LogIndex, NodeId, Term};
 /// An event of interest to an operator, or the result of an operator's request. Its text is one line. A server works
 /// correctly even if all notices are ignored.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Notice {
     /// The role, the term or the known leader has changed.
     RoleChanged {
@@ -207,6 +208,7 @@ pub enum Notice {
 
 /// Why a leader has become a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum StepDownReason {
     /// No quorum has responded for an election timeout. Its heartbeats could keep the others from electing a leader
     /// that can commit (fault E9).

@@ -29,6 +29,7 @@ pub struct Configuration {
 
 /// Details of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Member {
     /// The disk whose responses count as this member's. Another disk lacks its votes and its entries (fault M10).
     /// Unknown until the member first responds to a leader.

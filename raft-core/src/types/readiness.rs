@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// Whether a server is ready for requests, or why not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Readiness {
     /// It has a leader, and has applied everything that was committed until a few seconds ago. It takes part in
     /// writes, as far as its role requires.

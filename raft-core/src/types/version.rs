@@ -34,6 +34,7 @@ pub struct Versions {
 
 /// A version that a server supports, but that is not active yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct PendingUpgrade {
     /// The version.
     pub version: u32,

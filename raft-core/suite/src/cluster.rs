@@ -27,7 +27,7 @@ pub use inspect::{all_entries, entries_between};
 /// Nodes with the ids 1, 2, 3, …, the network between them, and their state machines.
 ///
 /// ```
-/// use raft_suite::Cluster;
+/// use raft_suite::internals::Cluster;
 ///
 /// let mut cluster: Cluster = Cluster::new(3);
 /// cluster.elect(1);
@@ -160,8 +160,11 @@ impl<S: ClusterStorage + From<MemStorage>, O: StepObserver<S> + Default> Cluster
         let mut cluster = Self::empty();
         for id in 1..=nodes {
             let seed = seed.wrapping_mul(101).wrapping_add(u64::from(id));
-            let mut config =
-                Config { seed, max_inflight: 4, boot_id: Some(1), discovery_ticks: 0, ..Config::new(NodeId(id)) };
+            let mut config = Config::new(NodeId(id));
+            config.seed = seed;
+            config.max_inflight = 4;
+            config.boot_id = Some(1);
+            config.discovery_ticks = 0;
             modify(&mut config);
             cluster.add(config, MemStorage::new(initial.clone(), incarnation(id)));
         }

@@ -1,5 +1,5 @@
-//! Tools for tests: conformance suites for implementations of [`Storage`](raft_core::Storage),
-//! [`Transport`](raft_core::Transport) and [`Database`](raft_typed::Database), and a [`Cluster`] in memory.
+//! Conformance suites for implementations of [`Storage`](raft_core::Storage),
+//! [`Transport`](raft_core::Transport) and [`Database`](raft_typed::Database).
 //!
 //! Add this crate to your `[dev-dependencies]`, and pass a function that creates an empty storage:
 //!
@@ -19,16 +19,14 @@ mod buffered;
 mod cluster;
 mod crash;
 mod database;
+#[doc(hidden)]
+pub mod internals;
 mod model;
 mod run;
 mod snapshot;
 mod storage;
 mod transport;
 
-pub use buffered::{BufferedStorage, short_hash};
-pub use cluster::{
-    Cluster, ClusterStep, ClusterStorage, StepObserver, all_entries, entries_between, snapshot_chunks, state_digest,
-};
 pub use database::{DatabaseHarness, check_database};
 pub use storage::{StorageHarness, check_storage};
 pub use transport::{TransportHarness, check_transport};
@@ -57,14 +55,6 @@ pub fn database(harness: impl DatabaseHarness) {
     assert_conforms(check_database(harness));
 }
 
-/// A test with many seeds or inputs can take every n-th one, and this is n. It is 1, unless the environment variable
-/// `PROPTEST_CASES` asks for fewer cases than the 256 of `proptest`. It is odd, so that a sample has all alignments.
-#[must_use]
-pub fn stride() -> usize {
-    let cases = std::env::var("PROPTEST_CASES").ok().and_then(|cases| cases.parse().ok());
-    cases.and_then(|cases| 256_usize.checked_div(cases)).unwrap_or(1) | 1
-}
-
 #[allow(clippy::panic, reason = "tests fail by panicking, and only tests call this")]
 fn assert_conforms(result: Result<(), Violation>) {
     if let Err(violation) = result {
@@ -74,6 +64,7 @@ fn assert_conforms(result: Result<(), Violation>) {
 
 /// A rule of the contract of [`Storage`](raft_core::Storage), [`Transport`](raft_core::Transport) or [`Database`](raft_typed::Database).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum Clause {
     /// A new storage is empty.
     New,
@@ -141,6 +132,7 @@ pub enum Clause {
     "violation of {rule}\n  checked:  {check}\n  expected: {expected}\n  found:    {found}\n  steps:    {steps}",
     rule = .clause.rule()
 )]
+#[non_exhaustive]
 pub struct Violation {
     /// The broken rule.
     pub clause: Clause,

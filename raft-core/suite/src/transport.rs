@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, HeartbeatResponse, PreVoteResponse};
+use raft_core::internals::{AppendEntries, AppendEntriesResponse, Body, HeartbeatResponse, PreVoteResponse};
 use raft_core::storage::{Incarnation, LineageId};
 use raft_core::{Entry, LogIndex, Message, NodeId, Payload, Term};
 
@@ -15,6 +15,7 @@ pub trait TransportHarness {
 
     /// Message `number` of a route, different from all others. Override it if the transport can only send messages that
     /// a real server produces.
+    #[doc(hidden)]
     fn message(&mut self, from: NodeId, to: NodeId, number: u64) -> Message {
         sample_message(from, to, number)
     }

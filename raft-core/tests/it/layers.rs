@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 
 #[test]
 fn the_core_has_layers() {
-    check("../src", &["marks", "mark", "types", "traits", "node", "replica", "recovery", "host"]);
+    // The macro in `mark` also expands in other crates, so it takes the path through `internals`.
+    check("../src", &["marks", "types", "traits", "node", "replica", "recovery", "host", "internals", "mark"]);
 }
 
 #[test]
 fn the_runtime_has_layers() {
     let lower = ["system", "error", "executor", "options", "policy", "threads", "storage", "transport", "backup"];
-    let higher = ["inbox", "group", "event_loop", "handle", "test_cluster"];
+    let higher = ["inbox", "group", "event_loop", "handle", "test_cluster", "internals"];
     check("../runtime/src", &[&lower[..], &higher].concat());
 }
 

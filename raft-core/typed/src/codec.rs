@@ -10,18 +10,17 @@
 //!
 //! bincode is unmaintained (RUSTSEC-2025-0141). It is pinned to 2.0.1, because version 3.0.0 is deliberately unusable.
 
-use std::borrow::Cow;
-
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
 use bincode::de::read::{BorrowReader, Reader};
 use bincode::de::{BorrowDecode as _, Decoder as _, DecoderImpl};
 use bincode::enc::write::Writer;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::serde::BorrowCompat;
-use bytes::{Bytes, TryGetError};
-use serde::{Deserialize, Deserializer, Serialize};
+use bytes::TryGetError;
+use serde::{Deserialize, Serialize};
 
-pub mod digest;
+pub(crate) mod byte_field;
+pub(crate) mod digest;
 
 /// The longest encoding of one value that is decoded: 64 MiB.
 pub const ENCODED_BYTES_MAX: usize = 64 << 20;
@@ -51,7 +50,7 @@ pub(crate) fn encode_with_tail(head: &impl Serialize, tail: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes a value that does not fit into the buffer on the stack. It measures the value first, because a buffer
-/// without spare capacity becomes [`Bytes`] without a copy.
+/// without spare capacity becomes `Bytes` without a copy.
 fn encode_long<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     let mut buffer = Vec::with_capacity(encoded_len(value));
     encode_into(value, &mut buffer);
@@ -113,48 +112,9 @@ fn malformed(error: DecodeError) -> CodecError {
     CodecError::Malformed { what: if is_short { "the bytes end early".into() } else { error.to_string() } }
 }
 
-/// A decoded byte string: owned ([`Bytes`]) or borrowed from the input (`&[u8]`).
-///
-/// A type that is generic over this trait can be decoded with or without a copy of its bytes. Name these functions in
-/// `#[serde(deserialize_with = "...")]`.
-pub trait ByteField<'de>: Sized {
-    /// Decodes the field.
-    fn read<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error>;
-
-    /// Decodes an optional field.
-    fn read_optional<D: Deserializer<'de>>(deserializer: D) -> Result<Option<Self>, D::Error>;
-}
-
-/// Copies the input once. The `Deserialize` of [`Bytes`] would also zero the memory first.
-impl<'de> ByteField<'de> for Bytes {
-    fn read<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        serde_bytes::deserialize(deserializer).map(owned)
-    }
-
-    fn read_optional<D: Deserializer<'de>>(deserializer: D) -> Result<Option<Self>, D::Error> {
-        serde_bytes::deserialize::<Option<_>, D>(deserializer).map(|bytes| bytes.map(owned))
-    }
-}
-
-impl<'de> ByteField<'de> for &'de [u8] {
-    fn read<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::deserialize(deserializer)
-    }
-
-    fn read_optional<D: Deserializer<'de>>(deserializer: D) -> Result<Option<Self>, D::Error> {
-        Option::deserialize(deserializer)
-    }
-}
-
-fn owned(bytes: Cow<'_, [u8]>) -> Bytes {
-    match bytes {
-        Cow::Borrowed(bytes) => Bytes::copy_from_slice(bytes),
-        Cow::Owned(bytes) => bytes.into(),
-    }
-}
-
 /// Bytes that cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum CodecError {
     /// The bytes end early, claim an impossible length, or contain an unknown enum variant.
     #[error("malformed: {what}")]
@@ -179,7 +139,7 @@ pub enum CodecError {
 impl From<CodecError> for raft_core::error::DecodeError {
     #[cold]
     fn from(error: CodecError) -> Self {
-        Self { what: error.to_string() }
+        Self::new(error)
     }
 }
 
@@ -234,7 +194,7 @@ impl Writer for &mut ByteCounter {
 
 #[cfg(test)]
 mod tests {
-
+    use bytes::Bytes;
     use proptest::prelude::*;
 
     use super::*;

@@ -13,7 +13,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use twox_hash::XxHash3_128;
 
-use super::{NO_REPLY, UNKNOWN, encode_into, reply_hash};
+use super::{NO_REPLY, UNKNOWN, encode_into};
+use crate::value::hash::reply_hash;
 use crate::value::receive;
 
 /// The command digest of one state machine.

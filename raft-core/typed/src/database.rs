@@ -186,7 +186,7 @@ pub trait Database: Sized + Send + Sync + 'static {
 }
 
 /// The state machine of a [`Database`], with client sessions. Its commands are
-/// [`SessionCommand`](crate::session::SessionCommand)s.
+/// encoded as for [`Sessions`](crate::session::Sessions).
 pub struct OnDisk<D> {
     /// The user's function that opens or creates the database.
     open: Arc<dyn Fn() -> Result<D, Cause> + Send + Sync>,
@@ -226,6 +226,7 @@ impl<D: Database> OnDisk<D> {
 
     /// Returns another state machine for the same database, which has not opened it yet.
     #[must_use]
+    #[doc(hidden)]
     pub fn unopened(&self) -> Self {
         Self::closed(self.open.clone())
     }
@@ -240,7 +241,7 @@ impl<D: Database> OnDisk<D> {
     /// Returns `None` if the database is not open, or has no reader.
     pub(crate) fn open_reader(&self) -> Result<Option<Self>, DatabaseError> {
         let Some(database) = self.database() else { return Ok(None) };
-        let reader = D::reader(database).map_err(|cause| DatabaseError { what: cause.to_string() })?;
+        let reader = D::reader(database).map_err(DatabaseError::new)?;
         Ok(reader.map(|reader| Self { connection: Connection::new(reader), ..self.unopened() }))
     }
 
@@ -301,7 +302,7 @@ impl<D: Database> Connection<D> {
             Ok(result) => Some(result),
             Err(cause) => {
                 // An earlier error stays.
-                _ = read_error.set(DatabaseError { what: cause.to_string() });
+                _ = read_error.set(DatabaseError::new(cause));
                 None
             }
         }
@@ -320,11 +321,11 @@ impl<D: Database> Connection<D> {
             (Some(error), _) => error,
             (None, Self::Open { database, .. }) => match call(database) {
                 Ok(result) => return Ok(result),
-                Err(cause) => DatabaseError { what: cause.to_string() },
+                Err(cause) => DatabaseError::new(cause),
             },
             // The server opens the database before any change, so this is a mistake of the caller. It counts as a
             // failure, because the change would otherwise be lost unnoticed.
-            (None, _) => DatabaseError { what: "it is not open".into() },
+            (None, _) => DatabaseError::new("it is not open"),
         };
 
         // The transaction may contain a part of a command. Dropping the database rolls it back.
@@ -395,7 +396,7 @@ impl<D: Database> StateMachine for OnDisk<D> {
         self.stored_sessions = SessionSlots::default();
         let metadata_rows = self.changed_metadata_rows(snapshot.position());
         let restored = self.connection.call(|database| database.restore(snapshot, metadata_rows));
-        restored.map_err(|DatabaseError { what }| RestoreError { what })
+        restored.map_err(|error| RestoreError::new(error.what))
     }
 
     fn digest(&self) -> Digest {
@@ -412,7 +413,9 @@ impl<D: Database> StateMachine for OnDisk<D> {
     }
 
     fn usage(&self) -> MachineUsage {
-        MachineUsage { size: self.connection.read(D::size).flatten(), ..MachineUsage::default() }
+        let mut usage = MachineUsage::default();
+        usage.size = self.connection.read(D::size).flatten();
+        usage
     }
 
     fn versions(&self) -> Versions {
@@ -440,7 +443,7 @@ impl<D: Database> DurableState for OnDisk<D> {
     /// Opens the database. If it is already open, this only reads its metadata rows again.
     fn open(&mut self) -> Result<DatabaseContent, DatabaseError> {
         if matches!(self.connection, Connection::Closed) {
-            let database = (self.open)().map_err(|cause| DatabaseError { what: cause.to_string() })?;
+            let database = (self.open)().map_err(DatabaseError::new)?;
             self.connection = Connection::new(database);
         }
         self.load()

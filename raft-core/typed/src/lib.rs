@@ -103,6 +103,8 @@ use serde::de::DeserializeOwned;
 pub mod codec;
 mod command_digest;
 mod database;
+#[doc(hidden)]
+pub mod internals;
 mod query;
 mod replicated;
 pub mod session;
@@ -113,7 +115,6 @@ use command_digest::CommandDigest;
 pub use database::{Cause, Database, MetadataRow, OnDisk};
 pub use query::{Queries, Query};
 pub use replicated::{Raw, Replicated};
-pub use value::hash::reply_hash;
 use value::{encoder, receive, send};
 
 /// A replicated type.
@@ -366,7 +367,9 @@ impl<A: Application> StateMachine for Typed<A> {
     }
 
     fn usage(&self) -> MachineUsage {
-        MachineUsage { size: self.application.size(), ..MachineUsage::default() }
+        let mut usage = MachineUsage::default();
+        usage.size = self.application.size();
+        usage
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
@@ -384,7 +387,7 @@ impl<A: Application> StateMachine for Typed<A> {
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
         let (command_digest, version) = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
-        self.application = state::read(snapshot).map_err(|error| RestoreError { what: error.to_string() })?;
+        self.application = state::read(snapshot).map_err(RestoreError::new)?;
         self.state_hash.take();
         self.command_digest.hash = command_digest;
         self.version = version;

@@ -17,9 +17,9 @@ use super::{
 use crate::command_digest::CommandDigest;
 use crate::session::{DIRECT_PREFIX, SessionLimits, Sessions};
 
-/// Connects the types of a server's handle with a [`StateMachine`], which works with bytes. You do not implement this
-/// trait: implement [`Application`], or wrap a [`Database`] in [`OnDisk`], or a state machine in [`Raw`].
-pub trait Replicated: Send + 'static {
+/// Connects the types of a server's handle with a [`StateMachine`], which works with bytes. This trait is sealed:
+/// implement [`Application`], or wrap a [`Database`] in [`OnDisk`], or a state machine in [`Raw`].
+pub trait Replicated: sealed::Sealed + Send + 'static {
     /// The argument of a write.
     type Command;
     /// The result of a write.
@@ -27,45 +27,67 @@ pub trait Replicated: Send + 'static {
     /// The argument of the closure of a read.
     type State;
     /// Applies the encoded commands.
+    #[doc(hidden)]
     type Machine: StateMachine + Send + Sync + 'static;
 
-    /// Whether the commands of the state machine are [`SessionCommand`](crate::session::SessionCommand)s.
+    /// Whether the commands of the state machine are those of [`Sessions`].
+    #[doc(hidden)]
     const HAS_SESSIONS: bool = true;
 
     /// Returns a new state machine, in the state before the first command.
+    #[doc(hidden)]
     fn machine(&self) -> Self::Machine;
 
     /// Returns a state machine with the data of this value, for an import.
+    #[doc(hidden)]
     fn into_imported(self) -> Self::Machine;
 
     /// Returns the state within the state machine; `None` if its database is closed.
+    #[doc(hidden)]
     fn state(machine: &Self::Machine) -> Option<&Self::State>;
 
     /// Returns a second state machine that only reads the same state, if reads may run beside commands.
+    #[doc(hidden)]
     fn reader(_machine: &Self::Machine) -> Result<Option<Self::Machine>, DatabaseError> {
         Ok(None)
     }
 
     /// Encodes the command of a caller in the server's process, as the state machine expects it.
+    #[doc(hidden)]
     fn encode(command: Self::Command) -> Result<Vec<u8>, TypedError>;
 
     /// Encodes a query, if it has the type in [`Application::QUERIES`].
+    #[doc(hidden)]
     fn encode_query(_query: &impl Query<Self::State>) -> Result<Vec<u8>, TypedError> {
         Err(TypedError::NoQueries)
     }
 
     /// Decodes the state machine's reply to such a command.
+    #[doc(hidden)]
     fn decode(reply: Bytes) -> Result<Self::Reply, TypedError>;
 
     /// Encodes the command that writes this state to the log as the initial one, if the state machine needs that.
+    #[doc(hidden)]
     fn initial_command(&self) -> Result<Option<Vec<u8>>, TypedError> {
         Ok(None)
     }
 
     /// Whether the state machine still needs the [`initial_command`](Self::initial_command).
+    #[doc(hidden)]
     fn lacks_initial_state(_machine: &Self::Machine) -> bool {
         false
     }
+}
+
+mod sealed {
+    use super::{Application, OnDisk, Raw};
+
+    /// Other crates cannot name this trait, so they cannot implement `Replicated`.
+    pub trait Sealed {}
+
+    impl<A: Application> Sealed for A {}
+    impl<D> Sealed for OnDisk<D> {}
+    impl<M> Sealed for Raw<M> {}
 }
 
 /// A [`StateMachine`] in its initial state. Its commands and replies are bytes, and it writes its own snapshots.

@@ -31,7 +31,7 @@
 //!
 //! Writes are applied in the order of the log, not of their numbers, and numbers may be missing.
 //!
-//! Servers wrap their state machine in [`Sessions`], and clients encode their writes with a [`SessionWriter`].
+//! Servers wrap their state machine in [`Sessions`], and the clients of `raft-net-tcp` number their writes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -39,24 +39,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 use twox_hash::XxHash3_128;
 
 use crate::codec;
 
-mod command;
+pub(crate) mod command;
 mod machine;
 mod stored;
 mod stored_reply;
-mod writer;
+pub(crate) mod writer;
 
-pub use command::{
-    DIRECT_PREFIX, OUTSTANDING_MAX, OperationId, SessionCommand, SessionReply, claim_session, client_id,
-};
+pub use command::DIRECT_PREFIX;
+pub(crate) use command::{OUTSTANDING_MAX, OperationId, SessionCommand, SessionReply, session_id};
 pub use machine::Sessions;
 use stored::StoredSession;
 use stored_reply::StoredReply;
-pub use writer::{AppliedWrite, SessionError, SessionWriter};
 
 use raft_core::error::RestoreError;
 use raft_core::machine::{CommandNeeds, Position, SnapshotReader};
@@ -64,6 +61,7 @@ use raft_core::mark;
 
 /// Limits on the memory of sessions. They are part of the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct SessionLimits {
     /// The maximum number of open sessions; 0 counts as 1. Opening one more expires the least recently used one.
     pub sessions_max: u32,
@@ -133,7 +131,7 @@ impl Session {
         self.acknowledged
     }
 
-    /// Returns the numbers of the unacknowledged writes, each with its encoded [`SessionReply`]; `None` if the reply
+    /// Returns the numbers of the unacknowledged writes, each with its encoded reply; `None` if the reply
     /// was discarded.
     pub fn replies(&self) -> impl Iterator<Item = (u64, Option<&[u8]>)> {
         self.replies.iter().map(|(number, reply)| (*number, reply.as_deref()))
@@ -197,7 +195,12 @@ impl SessionTable {
     ///
     /// Opening a session does not count as growth. Sessions have their own memory limits, and a client needs one to
     /// delete data when the state is at its quota.
-    const OPEN_NEEDS: CommandNeeds = CommandNeeds { work: 64 << 10, may_grow: false, ..CommandNeeds::of_version(1) };
+    const OPEN_NEEDS: CommandNeeds = {
+        let mut needs = CommandNeeds::of_version(1);
+        needs.work = 64 << 10;
+        needs.may_grow = false;
+        needs
+    };
 
     /// Creates a table without sessions.
     pub(crate) fn new(limits: SessionLimits) -> Self {
@@ -332,19 +335,18 @@ impl SessionTable {
         count: u64,
         snapshot: &mut SnapshotReader<'_>,
     ) -> Result<Self, RestoreError> {
-        let failed = |what| RestoreError { what };
         let mut sessions = Self { opened, ..Self::new(limits) };
         for _ in 0..count {
             let stored: StoredSession = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
             // Sessions are written in the order of their ids. This check also rules out duplicates.
             if sessions.open.last_key_value().is_some_and(|(previous, _)| stored.id <= *previous) {
-                return Err(failed(format!("session {} is not in order", stored.id)));
+                return Err(RestoreError::new(format!("session {} is not in order", stored.id)));
             }
-            sessions.insert(stored.id, Session::from_stored(limits, stored).map_err(failed)?);
+            sessions.insert(stored.id, Session::from_stored(limits, stored).map_err(RestoreError::new)?);
         }
 
         if sessions.open.len() > sessions_max(limits) || count > opened {
-            return Err(failed("more sessions than were opened, or than its limit allows".into()));
+            return Err(RestoreError::new("more sessions than were opened, or than its limit allows"));
         }
         Ok(sessions)
     }
@@ -388,13 +390,6 @@ const TOTAL_REPLY_BYTES_MAX: usize = 64 << 20;
 /// The highest effective [`SessionLimits::reply_bytes_max`]. A snapshot stores each session as one value, which must
 /// stay well below the codec's limit of 64 MiB.
 const REPLY_BYTES_LIMIT_MAX: u32 = 16 << 20;
-
-/// Returns the id of a new session. `opened` counts the sessions, from 1. `nonce` is the client's random number.
-#[must_use]
-pub fn session_id(opened: u64, nonce: u64) -> u64 {
-    let hash = Sha256::new().chain_update(opened.to_le_bytes()).chain_update(nonce.to_le_bytes()).finalize();
-    hash.first_chunk().copied().map_or(0, u64::from_le_bytes)
-}
 
 fn malformed(what: &'static str) -> Bytes {
     encoded(&SessionReply::Malformed { what: what.into() })

@@ -48,7 +48,7 @@ pub(super) fn freeze<A: Application>(clone: A, hash: u64) -> FrozenState {
             }
             Ok(())
         },
-        |stored| check_copy::<A>(stored).map_err(|what| RestoreError { what }),
+        |stored| check_copy::<A>(stored).map_err(RestoreError::new),
     )
 }
 
@@ -57,7 +57,7 @@ pub(super) fn with_header(state: FrozenState, header: &impl Serialize) -> Frozen
     let header = crate::codec::encode(header);
     state.with_prefix([header.clone()], move |stored| {
         let what = "its header has changed";
-        if stored.bytes(header.len())? == header { Ok(()) } else { Err(RestoreError { what: what.into() }) }
+        if stored.bytes(header.len())? == header { Ok(()) } else { Err(RestoreError::new(what)) }
     })
 }
 

@@ -65,7 +65,7 @@ impl From<std::io::Error> for ValueError {
 
 impl From<ValueError> for raft_core::error::DecodeError {
     fn from(error: ValueError) -> Self {
-        Self { what: error.to_string() }
+        Self::new(error)
     }
 }
 

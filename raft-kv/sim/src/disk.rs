@@ -10,8 +10,10 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use raft_core_sim::{Rng, SimulatedDisk, chance};
-use raft_kv::log::{Disk, DiskError, FileOperation, MemDisk};
+use raft_core_sim::internals::chance;
+use raft_core_sim::{Rng, SimulatedDisk};
+use raft_kv::internals::{Disk, FileOperation, MemDisk};
+use raft_kv::log::DiskError;
 use rand::RngExt;
 
 mod coverage;

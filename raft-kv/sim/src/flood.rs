@@ -2,10 +2,12 @@
 
 use raft_core::NodeId;
 use raft_core::error::Refusal;
+use raft_core_sim::Time;
+use raft_core_sim::internals::{between, chance, rng};
 use raft_core_sim::plan::{FaultTarget, InjectedFault, RunPlan};
 use raft_core_sim::workload::{Call, CallOutcome, ClientContext, Workload};
-use raft_core_sim::{Time, between, chance, rng};
-use raft_kv::store::{Edit, Key, KvCommand, Operation};
+use raft_kv::internals::KvCommand;
+use raft_kv::store::{Edit, Key, Operation};
 use rand::RngExt as _;
 
 /// The simulator checks the size of the state, so these clients check nothing.

@@ -11,7 +11,7 @@
 //!
 //! This package adds three parts to `raft-core-sim`, whose items it also exports:
 //!
-//! * [`SimDisk`], a [`Disk`](raft_kv::log::Disk) in memory with every fault of a real one.
+//! * [`SimDisk`], a [`Disk`](raft_kv::internals::Disk) in memory with every fault of a real one.
 //! * [`KvWorkload`], the clients of the key-value machine, with a [`model`] to check their histories.
 //! * The command `raft-sim`, which runs many seeds or replays one. [Some seeds](draw_plan) have clients with watches,
 //!   leases and locks, and some run a job queue instead.
@@ -24,7 +24,9 @@
 //! use raft_kv_sim::{SimDisk, StorageConfig, kv_simulation};
 //!
 //! fn open_with_archive(disk: SimDisk, config: &StorageConfig) -> Result<BlockLog<SimDisk>, String> {
-//!     let options = LogOptions { segment_bytes: config.segment_bytes, archive: true };
+//!     let mut options = LogOptions::default();
+//!     options.segment_bytes = config.segment_bytes;
+//!     options.archive = true;
 //!     BlockLog::open_or_create(disk, Genesis::new(ClusterId([1; 16]), config.configuration.clone()), config.incarnation, options)
 //!         .map_err(|error| error.to_string())
 //! }

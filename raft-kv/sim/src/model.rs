@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use raft_kv::store::{OperationOutcome, Value};
 
-use raft_core_sim::linearizability::{
+use raft_core_sim::internals::linearizability::{
     CONFIGURATIONS_MAX, ClientOperation, KeyError, SequentialModel, check_simplified,
 };
 

@@ -20,6 +20,7 @@ use crate::system;
 /// The marker file of an incomplete restore.
 pub(super) const RESTORING: &str = "restoring";
 
+#[doc(hidden)]
 impl BlockLog<FileDisk> {
     /// Creates a log that cannot be opened again before [`finish_restore`](Self::finish_restore). `root` is the
     /// directory of the host, and `running` is `Some` if this process has it open. The directory of the group must be
@@ -114,8 +115,8 @@ mod tests {
     use raft_core::{Configuration, NodeId, Storage as _};
 
     use super::*;
+    use crate::block_log::inspect::Inspection;
     use crate::log::ClusterId;
-    use crate::log::inspect::Inspection;
 
     const OPTIONS: LogOptions = LogOptions { segment_bytes: 1 << 16, archive: false };
 

@@ -232,6 +232,7 @@ impl<D: Disk> BlockLog<D> {
     ///
     /// # Errors
     /// A write failed, now or earlier.
+    #[doc(hidden)]
     pub fn poll_sealed(&mut self) -> Result<bool, StorageError> {
         let durable_ticket = self.refresh()?;
         self.write_seal(LogIndex(0))?;

@@ -282,7 +282,8 @@ fn d10_an_idle_server_marks_the_end_of_its_log() {
     let members = Configuration::new([NodeId(1)]);
     let log = Log::create(disk, Genesis::new(genesis().cluster, members.clone()), DISK, LONG).unwrap();
     let machine = raft_typed::session::Sessions::<crate::KvMachine>::default();
-    let config = Config { boot_id: Some(1), ..Config::new(NodeId(1)) };
+    let mut config = Config::new(NodeId(1));
+    config.boot_id = Some(1);
     let mut server = Replica::new(config, Limits::default(), log, Vec::<Message>::new(), machine).unwrap();
     let mut run = |ticks, command: Option<&[u8]>| {
         command.into_iter().for_each(|command| server.submit(RequestId(1), command));
@@ -297,7 +298,7 @@ fn d10_an_idle_server_marks_the_end_of_its_log() {
         server.storage_mut().disk().crash(0, |_, _| true)
     };
     let open = |disk| Log::open(disk, Genesis::new(genesis().cluster, members.clone()), LONG);
-    let command = crate::store::KvCommand::OpenSession { client: 999, nonce: 0x1122_3344 }.encode();
+    let command = crate::command::KvCommand::OpenSession { client: 999, nonce: 0x1122_3344 }.encode();
     let damage_last_block = |mut disk: MemDisk| {
         let position = disk.bytes(FIRST).windows(command.len()).rposition(|bytes| bytes == command).unwrap();
         disk.corrupt(FIRST, |bytes| bytes[position] ^= 1);
@@ -352,7 +353,7 @@ fn d9_bytes_that_change_while_the_server_runs_are_damage() {
 fn d1_a_truncated_file_opens_with_all_complete_writes() {
     for synced in [true, false] {
         let recorded = record(synced);
-        for len in (recorded.founding_len()..=recorded.bytes.len()).step_by(raft_suite::stride()) {
+        for len in (recorded.founding_len()..=recorded.bytes.len()).step_by(raft_suite::internals::stride()) {
             let mut log = open(disk_with(&recorded.bytes[..len]), LONG).unwrap();
             assert_eq!(read(&log), *recorded.at(len), "cut at {len}");
             append_blocks(&mut log, &[(7, 3)]);

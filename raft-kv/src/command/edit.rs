@@ -27,6 +27,7 @@ pub enum Edit {
 
 /// Why a value cannot be changed. Unlike a [`StoreError`](super::StoreError), it does not undo a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
 pub enum EditError {
     /// The value has no [text](super::Value::text).
     #[error("the value is a Python literal other than bytes, str or a small int")]

@@ -7,6 +7,7 @@ use crate::users::UserError;
 
 /// Why an operation or a query has failed. Nothing was changed, also by the rest of its transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
 pub enum StoreError {
     /// The history no longer has the revision.
     #[error("this revision has been compacted: the oldest one is {oldest}")]

@@ -15,7 +15,7 @@ use super::{
     StoreError, Value,
 };
 use crate::users::UserChange;
-use raft_typed::codec::ByteField;
+use raft_typed::internals::ByteField;
 
 /// The operations of one command. They are a transaction: all their changes have one revision, and if one of them
 /// [aborts](OperationOutcome::aborts), none is applied.
@@ -129,6 +129,7 @@ pub enum Operation<B = Bytes> {
     },
     /// Records the options of a server for the history: [`OperationOutcome::Applied`]. The servers send this
     /// themselves.
+    #[doc(hidden)]
     LimitHistory {
         /// The server.
         server: NodeId,

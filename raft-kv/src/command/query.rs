@@ -13,7 +13,8 @@ use super::{
     StoreStatus, Value,
 };
 use crate::users::{UserQuery, UserReply};
-use raft_typed::codec::{self, ByteField, CodecError};
+use raft_typed::codec::{self, CodecError};
+use raft_typed::internals::ByteField;
 
 /// A read of the store. A request is an [`InlineList`] of them, see [`KvMachine::read`](crate::KvMachine::read).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -37,6 +37,7 @@ pub struct KeyRange {
 
 /// Selects records: it filters, then sorts, and then limits them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct RangeQuery {
     /// The keys.
     pub keys: KeyRange,
@@ -86,6 +87,7 @@ pub struct RangePage {
     /// The revision of the store, also if an earlier one was read.
     pub revision: u64,
     /// The key with which the next slice begins; `None` after the last slice. A transaction has no slices.
+    #[doc(hidden)]
     pub next_slice: Option<Bytes>,
 }
 
@@ -114,6 +116,7 @@ impl KeyRange {
 
     /// The keys of type bytes in a range of etcd. An empty `range_end` means one key, and a zero byte means no end.
     #[must_use]
+    #[doc(hidden)]
     pub fn of_etcd(key: &[u8], range_end: &[u8]) -> Self {
         let start = Literal::key_of_bytes(key);
         match range_end {
@@ -127,6 +130,7 @@ impl KeyRange {
     /// Like [`of_etcd`](Self::of_etcd), for the range of a permission. etcd has no empty key, but its range of all keys
     /// must include it, or Redis clients could not scan.
     #[must_use]
+    #[doc(hidden)]
     pub fn of_etcd_permission(key: &[u8], range_end: &[u8]) -> Self {
         Self::of_etcd(if key == [0] && range_end == [0] { &[] } else { key }, range_end)
     }
@@ -178,6 +182,7 @@ impl RangeQuery {
 
     /// Adds the reply to this query to `all`. Returns whether `all` is complete. Otherwise this query now reads the
     /// next slice.
+    #[doc(hidden)]
     pub fn add_slice(&mut self, slice: RangePage, all: &mut RangePage) -> bool {
         let RangePage { mut records, count, more, revision, next_slice } = slice;
 

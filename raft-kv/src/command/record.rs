@@ -131,6 +131,7 @@ pub struct LeasePage {
 
 /// The reply to [`KvQuery::Status`](super::KvQuery::Status).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct StoreStatus {
     /// The revision of the last change. In a transaction, this includes its earlier operations.
     pub revision: u64,
@@ -144,7 +145,7 @@ pub struct StoreStatus {
     /// by up to three times this size, or by the size of one revision.
     pub history_bytes_max: u64,
     /// The number of revisions that the history has lost for lack of space: before their
-    /// [age](super::HistoryLimits::age), or to make room for keys and values.
+    /// age, or to make room for keys and values.
     pub revisions_lost_early: u64,
     /// The [log time](LogTime::now) of the last entry.
     pub now: Duration,

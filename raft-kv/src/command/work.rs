@@ -55,7 +55,12 @@ impl Operations<&[u8]> {
         // A renewal overtakes waiting writes, so that overload does not make leases expire.
         let is_urgent = matches!(self[..], [Operation::RenewLease { .. }]);
         // All operations exist since the first version of the state machine.
-        CommandNeeds { version: 1, work, may_grow, growth, is_urgent }
+        let mut needs = CommandNeeds::of_version(1);
+        needs.work = work;
+        needs.may_grow = may_grow;
+        needs.growth = growth;
+        needs.is_urgent = is_urgent;
+        needs
     }
 }
 
@@ -118,7 +123,7 @@ fn requested_items(query: &KvQuery) -> usize {
     match query {
         // A range of one key has at most one record, whatever its limit.
         KvQuery::Range(range) if range.keys.single().is_some() => 1,
-        KvQuery::Range(range) if !range.counts_all && range.limit <= crate::store::PAGE_ITEMS_MAX.into() => {
+        KvQuery::Range(range) if !range.counts_all && range.limit <= crate::command::PAGE_ITEMS_MAX.into() => {
             range.records_max()
         }
         _ => 1,
@@ -170,8 +175,8 @@ mod tests {
 
     use super::*;
     use crate::KvMachine;
+    use crate::command::{KvCommand, Value};
     use crate::literal::Literal;
-    use crate::store::{KvCommand, Value};
 
     fn needs(operations: Vec<Operation>) -> CommandNeeds {
         let command = KvCommand::Direct { operation: operations.into() };
@@ -190,7 +195,8 @@ mod tests {
     fn p6_a_page_counts_by_its_limit_and_a_whole_range_needs_an_entry_of_its_own() {
         let page = |limit| {
             Operation::read(KvQuery::Range(
-                crate::store::RangeQuery { limit, ..crate::store::RangeQuery::new(crate::store::KeyRange::ALL) }.into(),
+                crate::command::RangeQuery { limit, ..crate::command::RangeQuery::new(crate::command::KeyRange::ALL) }
+                    .into(),
             ))
         };
         assert!(is_accepted(vec![page(4096); 6]) && is_accepted(vec![page(10); 1024]));

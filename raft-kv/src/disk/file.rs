@@ -70,7 +70,7 @@ struct FileEntry {
 }
 
 impl FileDisk {
-    /// Opens a [`HostDirectory`], and returns the [disk](HostDirectory::disk) of its group 0.
+    /// Opens the directory of a server, and returns the disk of its group 0.
     ///
     /// # Errors
     /// [`DiskError::InUse`] if the directory is open in this or another process.

@@ -9,6 +9,7 @@ pub(super) type Result<T> = std::result::Result<T, LiteralError>;
 /// A text that is not a literal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("at byte {at}: {kind}")]
+#[non_exhaustive]
 pub struct LiteralError {
     /// The byte offset in the text, at a character boundary.
     pub at: usize,
@@ -115,6 +116,7 @@ impl LiteralErrorKind {
 /// The key of a dict or the element of a set is a list, set or dict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a {type_name} cannot be the key of a dict or the element of a set: write a tuple instead")]
+#[non_exhaustive]
 pub struct Unhashable {
     /// The Python type: `list`, `set` or `dict`.
     pub type_name: &'static str,

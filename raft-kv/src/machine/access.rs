@@ -21,6 +21,7 @@ use crate::users::{Caller, Rights, UserError, UserQuery};
 impl KvMachine {
     /// Checks that the caller may send all of these queries.
     #[inline]
+    #[doc(hidden)]
     pub fn check_queries(&self, caller: &Caller<'_>, queries: &[impl Borrow<KvQuery>]) -> Result<(), UserError> {
         let store = &self.store;
         let queries = || queries.iter().map(Borrow::borrow);

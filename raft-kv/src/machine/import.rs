@@ -101,6 +101,7 @@ impl KvMachine {
     ///
     /// # Errors
     /// The file is no complete snapshot, a pair or user exceeds a limit, or the state needs more than `quota` bytes.
+    #[doc(hidden)]
     pub fn from_etcd_snapshot(
         file: impl Read + Seek,
         quota: Option<u64>,

@@ -27,7 +27,7 @@ use raft_typed::codec;
 
 impl KvMachine {
     /// Answers queries from one state without encoding them, for the closure of `Raft::read` or `Raft::watch`. It does
-    /// not [check permissions](Self::check_queries).
+    /// not check permissions.
     ///
     /// Returns the first replies, and at least one: up to [`READ_BYTES_MAX`] of values, and about a millisecond of
     /// other work (fault P6). More than [`QUERIES_MAX`] queries get one [`QueryReply::Malformed`].

@@ -154,7 +154,7 @@ pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
 pub(super) fn read(snapshot: &mut SnapshotReader<'_>, previous: &mut Store) -> Result<Store, RestoreError> {
     let format: u64 = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
     if format != FORMAT {
-        return Err(RestoreError { what: format_error(format) });
+        return Err(RestoreError::new(format_error(format)));
     }
     let StateHeader { pairs, revisions, retention, now, unix, leases, changes, first_change, users } =
         snapshot.next_item(|bytes| codec::decode_next(bytes))?;
@@ -233,7 +233,7 @@ fn decode_pair(bytes: &mut &[u8], sum: &mut PairSum) -> Result<(CanonicalKey, St
 }
 
 fn require(condition: bool, what: &str) -> Result<(), RestoreError> {
-    if condition { Ok(()) } else { Err(RestoreError { what: what.into() }) }
+    if condition { Ok(()) } else { Err(RestoreError::new(what)) }
 }
 
 /// Explains why a snapshot does not begin with [`FORMAT`].

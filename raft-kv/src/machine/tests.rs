@@ -2,7 +2,8 @@ use std::collections::BTreeSet;
 
 use raft_core::error::SnapshotError;
 use raft_core::{LogIndex, Term};
-use raft_typed::session::{OUTSTANDING_MAX, OperationId, SessionLimits, Sessions, session_id};
+use raft_typed::internals::{OUTSTANDING_MAX, OperationId, session_id};
+use raft_typed::session::{SessionLimits, Sessions};
 use sha2::{Digest as _, Sha256};
 
 use super::snapshot::FORMAT;
@@ -37,7 +38,9 @@ struct Run {
 
 impl Run {
     fn new(sessions_max: u32, reply_bytes_max: u32) -> Self {
-        let limits = SessionLimits { sessions_max, reply_bytes_max };
+        let mut limits = SessionLimits::default();
+        limits.sessions_max = sessions_max;
+        limits.reply_bytes_max = reply_bytes_max;
         Self { machine: Sessions::new(KvMachine::default(), limits), index: 0 }
     }
 
@@ -407,7 +410,9 @@ fn c2_the_session_least_recently_used_in_the_log_expires() {
 
 #[test]
 fn c2_commands_of_one_entry_are_ordered_by_their_number() {
-    let limits = SessionLimits { sessions_max: 2, reply_bytes_max: 1000 };
+    let mut limits = SessionLimits::default();
+    limits.sessions_max = 2;
+    limits.reply_bytes_max = 1000;
     let mut machine = Sessions::new(KvMachine::default(), limits);
     for number in 0..3 {
         machine.apply(&Position { number, ..at(1) }, &KvCommand::OpenSession { client: CLIENT, nonce: 0 }.encode());
@@ -575,7 +580,9 @@ fn s13_a_snapshot_is_restored_from_chunks_of_any_size() {
 
 #[test]
 fn n2_a_snapshot_that_no_machine_can_create_is_refused() {
-    let limits = SessionLimits { sessions_max: 2, reply_bytes_max: 2 };
+    let mut limits = SessionLimits::default();
+    limits.sessions_max = 2;
+    limits.reply_bytes_max = 2;
     let session = |session: u64, numbers: &[u64], reply: &'static str| {
         let replies: Vec<(u64, Option<Bytes>)> = numbers.iter().map(|number| (*number, Some(reply.into()))).collect();
         codec::encode(&(session, CLIENT, (1_u64, 0_u32), 5_u64, replies))
@@ -636,7 +643,10 @@ fn n2_random_bytes_get_a_reply_and_change_nothing() {
 fn v1_only_a_complete_command_passes_the_check() {
     let command = write(1, 1, 0, put("1", "2")).encode();
     assert_eq!(
-        Sessions::<KvMachine>::check_command(&command).map(|needs| CommandNeeds { growth: 0, ..needs }),
+        Sessions::<KvMachine>::check_command(&command).map(|mut needs| {
+            needs.growth = 0;
+            needs
+        }),
         Ok(CommandNeeds::of_version(1))
     );
     assert!(Sessions::<KvMachine>::check_command(&command[..command.len() - 1]).is_err());

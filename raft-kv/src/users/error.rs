@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// Why a request is denied, or why a login or a request about users has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
 pub enum UserError {
     /// Users are on, and the caller is anonymous.
     #[error("permission denied: users are on, so log in with a name and a password")]

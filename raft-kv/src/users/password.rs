@@ -39,6 +39,7 @@ impl PasswordHash {
 
     /// A hash for logins of unknown users. It matches no password, but takes as long to check as a usual one. So the
     /// time of a failed login does not reveal whether the user exists.
+    #[doc(hidden)]
     pub const UNKNOWN: Self = Self { cost: Self::COST, salt: [0; 16], nonce: [0; 16], verifier: 0 };
 
     /// Hashes a password with `salt`, which must be new and random. This is slow. Returns `None` unless the cost is
@@ -53,6 +54,7 @@ impl PasswordHash {
     /// Converts a hash such as `$2a$10$...`, which etcd stores. Returns `None` if it is malformed. `nonce` must be
     /// random, so that the hash alone gives no token.
     #[must_use]
+    #[doc(hidden)]
     pub fn from_bcrypt(text: &[u8], nonce: [u8; 16]) -> Option<Self> {
         let parts: HashParts = str::from_utf8(text).ok()?.parse().ok()?;
         Self::from_parts(&parts, nonce)
@@ -60,6 +62,7 @@ impl PasswordHash {
 
     /// Returns a token for the user with this hash, if the password is right. This is slow.
     #[must_use]
+    #[doc(hidden)]
     pub fn log_in(&self, user: &str, password: &[u8]) -> Option<String> {
         let parts = bcrypt::hash_with_salt(password, self.cost, self.salt).ok()?;
         let secret = secret(&parts, self.nonce)?;

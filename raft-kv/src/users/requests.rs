@@ -100,7 +100,7 @@ pub enum UserReply {
     Status {
         /// Whether requests are checked.
         is_enabled: bool,
-        /// See [`Users::revision`](super::Users::revision).
+        /// The version of the users and roles. It begins at 1, and grows with their changes.
         revision: u64,
     },
     /// Users or roles, in ascending order.

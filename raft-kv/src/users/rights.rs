@@ -7,7 +7,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Caller, ROOT, User, UserError, UserQuery, Users, require};
+use super::table::User;
+use super::{Caller, ROOT, UserError, UserQuery, Users, require};
 use crate::command::KeyRange;
 
 /// Lets a role use a range of keys.

@@ -18,7 +18,8 @@ const CURRENT: &str = "v14";
 fn open(dir: &Path) -> Result<BlockLog<FileDisk>, OpenError> {
     let disk = FileDisk::open(dir, || ()).unwrap();
     let members = Configuration::new([1, 2, 3].map(NodeId));
-    let options = LogOptions { segment_bytes: 700, archive: false };
+    let mut options = LogOptions::default();
+    options.segment_bytes = 700;
     BlockLog::open_or_create(disk, Genesis::new(ClusterId::from_name("golden"), members), Incarnation(0x60_1d), options)
 }
 

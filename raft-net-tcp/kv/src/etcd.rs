@@ -28,7 +28,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Instant;
 
-use raft_net_tcp::port::{ConnectionLimits, OpenConnections};
+use raft_net_tcp::internals::OpenConnections;
+use raft_net_tcp::port::ConnectionLimits;
 use raft_net_tcp::{ClientOptions, Tcp, TcpError};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;

@@ -1,31 +1,15 @@
-//! Exposes private parts of this crate to the tests and fuzz targets of this repository (feature `internals`). This is
-//! no API: it may change at any time.
+//! The items that only the other crates of this repository need.
+//! They are not a part of the API: any release may change them.
 
-use bytes::Bytes;
-
-pub use crate::native::request::{PollRequest, StoreRequest};
-use crate::resp::parser::{RespParser, copy_words};
-
-#[cfg(feature = "etcd")]
+#[cfg(all(feature = "internals", feature = "etcd"))]
 pub mod etcd;
+#[cfg(feature = "internals")]
+mod wire;
 
-/// Feeds `pieces` to the parser of the Redis protocol, as if each were one read from a socket.
-///
-/// Returns the words of each command, and the error that has ended the input, if any. Omits the commands that exceed a
-/// limit.
-pub fn read_resp<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Vec<Bytes>>, Option<String>) {
-    let mut parser = RespParser::default();
-    let mut commands = Vec::new();
-    for piece in pieces {
-        parser.read_buffer().extend_from_slice(piece);
-        loop {
-            match parser.next(|words| words.ok().map(copy_words)) {
-                Ok(Some(words)) => commands.extend(words),
-                // The next command needs more input.
-                Ok(None) => break,
-                Err(error) => return (commands, Some(error.to_string())),
-            }
-        }
-    }
-    (commands, None)
-}
+#[cfg(feature = "internals")]
+pub use wire::*;
+
+pub use crate::monitor::{Monitor, MonitorResponse};
+pub use crate::native::extension::serve_logins_and_watches;
+#[cfg(feature = "redis")]
+pub use crate::resp::serve_redis;

@@ -11,10 +11,11 @@ use std::borrow::Borrow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use raft_kv::KvMachine;
+use raft_kv::internals::Caller;
 use raft_kv::store::{
     InlineList, KvQuery, LeaseId, Operation, OperationOutcome, Outcomes, QueryReply, StoreError, StoreStatus,
 };
-use raft_kv::users::{Caller, UserError};
+use raft_kv::users::UserError;
 use raft_net_tcp::{Error, Inbox, Rejection};
 use raft_typed::codec;
 use raft_typed::session::{DIRECT_PREFIX, Sessions};

@@ -18,7 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use raft_net_tcp::port::{ConnectionLimits, OpenConnections};
+use raft_net_tcp::internals::OpenConnections;
+use raft_net_tcp::port::ConnectionLimits;
 use raft_net_tcp::{Inbox, Tcp, TcpError};
 use tracing::info;
 

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use raft_kv::KvMachine;
-use raft_kv::users::Caller;
+use raft_kv::internals::Caller;
 use raft_net_tcp::{ClientOptions, Inbox, Options, Raft, Raw, ServerError, Tcp};
 use raft_typed::session::Sessions;
 
@@ -21,9 +21,10 @@ use crate::resp::listen_for_redis;
 /// The options of the ports for Redis and etcd clients. By default, neither port is open. They use [these
 /// certificates](raft_net_tcp::TcpOptions::port_security).
 ///
-/// The limits of the [history](raft_kv::store::HistoryLimits), the recent changes that watches and reads of earlier
+/// The limits of the history, the recent changes that watches and reads of earlier
 /// revisions need, are here too, because they depend on the clients.
 #[derive(Clone, Default)]
+#[non_exhaustive]
 pub struct FrontEnds {
     /// The address of the ports. Default: the one on which the server listens.
     pub listen: Option<IpAddr>,
@@ -40,11 +41,11 @@ pub struct FrontEnds {
     /// The size of the history, within a quarter of the quota. Default: 4 MiB without an age; otherwise that quarter,
     /// or 1 GiB without a quota.
     pub history_bytes: Option<u64>,
-    /// The program's own metrics, which the [`Monitor`] of the etcd port adds to its response.
+    /// The program's own metrics, which the etcd port adds to its response to `/metrics`.
     pub recorded_metrics: Option<RecordedMetrics>,
 }
 
-/// Starts a server with the block log that [serves logins and watches](crate::serve_logins_and_watches), and returns at
+/// Starts a server with the block log that serves the store on all its ports, and returns at
 /// once, as [`Builder::spawn`](raft_net_tcp::Builder::spawn) does.
 #[allow(clippy::type_complexity, reason = "an alias would hide the state machine from the reader")]
 pub fn spawn(options: Options, front_ends: FrontEnds) -> Result<(Raft<Raw<Sessions<KvMachine>>>, Tcp), ServerError> {
@@ -76,7 +77,9 @@ pub fn spawn(options: Options, front_ends: FrontEnds) -> Result<(Raft<Raw<Sessio
         }
         if let Some(address) = address_of(etcd_port) {
             let monitor = Monitor::new(inbox.clone(), opened.clone(), recorded_metrics);
-            let client_options = ClientOptions { cluster, tls, ..ClientOptions::default() };
+            let mut client_options = ClientOptions::default();
+            client_options.cluster = cluster;
+            client_options.tls = tls;
             serve_etcd(&opened, &store, monitor, address, etcd_urls, client_options)?;
         }
         Ok(transport)

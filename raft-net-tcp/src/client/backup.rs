@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use raft_core::storage::SnapshotChunk;
 use raft_core::{Digest, Entry, GroupId, LogIndex, NodeId};
-use raft_runtime::{BackupError, BackupInfo, BackupSource};
+use raft_runtime::internals::BackupSource;
+use raft_runtime::{BackupError, BackupInfo};
 
 use super::{Client, ClientError, ClientResponse};
 use crate::wire::protocol::{RequestBody, ResponseBody};

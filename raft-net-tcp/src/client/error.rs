@@ -5,7 +5,7 @@
 
 use raft_core::error::{Obstacle, Refusal};
 use raft_core::{LogIndex, NodeId};
-use raft_typed::session::SessionError;
+use raft_typed::internals::SessionError;
 
 use super::Client;
 use crate::wire::handshake::HandshakeRefusal;

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use raft_core::message::EmptyServer;
+use raft_core::internals::EmptyServer;
 use raft_core::{LogIndex, NodeId};
 
 use super::{Client, ClientError};

@@ -280,8 +280,11 @@ fn members_without_leader(responses: &BTreeMap<NodeId, ServerStatus>) -> Option<
     let source =
         responses.values().max_by_key(|status| (status.commit_index, status.last_index, !has_lost_disk(status.id)))?;
     let merged = |member: &MemberStatus| {
-        let role = if has_lost_disk(member.id) { MemberRole::Replaced } else { member.role };
-        MemberStatus { role, ..member.clone() }
+        let mut member = member.clone();
+        if has_lost_disk(member.id) {
+            member.role = MemberRole::Replaced;
+        }
+        member
     };
     // If the named leader has responded, it does not lead any more. Otherwise only this client may be unable to reach
     // it.

@@ -6,10 +6,9 @@ use raft_core::GroupId;
 
 use crate::tls::Tls;
 
-/// Options of a client.
-///
-/// The struct is exhaustive, so that you can write `ClientOptions { deadline, ..ClientOptions::default() }`.
+/// Options of a client. Begin with `ClientOptions::default()`, and set the fields that you need.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct ClientOptions {
     /// The [name of the cluster](crate::RaftOptions::cluster). Default: `"raft"`. The servers of `raftkv` have
     /// `"example"`, unless they were started with `--cluster`.

@@ -1,6 +1,6 @@
 //! The files of a group whose log is damaged, while the server repairs or replaces them.
 //!
-//! [`Recovery`](raft_core::recovery::Recovery) makes the decisions for any storage, and [`raft_kv::log::repair`]
+//! [`Recovery`](raft_core::internals::Recovery) makes the decisions for any storage, and [`raft_kv::internals::repair`]
 //! changes the files of a block log. This file only connects the two. There are two remedies:
 //!
 //! * A *repair* fetches the damaged entries from other servers. It is possible if the files still prove the server's
@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use raft_core::error::StorageError;
-use raft_core::recovery::{Damage, DamagedStorage, FormerMembership, GapState};
-use raft_core::storage::{Incarnation, LineageId};
+use raft_core::storage::{Damage, DamagedStorage, FormerMembership, GapState, Incarnation, LineageId};
 use raft_core::{Bytes, Configuration, Entry, LogIndex};
-use raft_kv::log::inspect::Inspection;
-use raft_kv::log::repair::{self, AddBlocksError, Diagnosis, Repair};
-use raft_kv::log::{FileDisk, Genesis, HostDirectory, LogOptions, OpenError, read_address_book};
+use raft_kv::internals::inspect::Inspection;
+use raft_kv::internals::repair::{self, AddBlocksError, Diagnosis, Repair};
+use raft_kv::internals::{HostDirectory, read_address_book};
+use raft_kv::log::{FileDisk, Genesis, LogOptions, OpenError};
 
 /// The locked directory of a damaged log.
 ///

@@ -16,7 +16,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use raft_core::error::StorageError;
 use raft_kv::BlockLog;
-use raft_kv::log::{DiskError, FileDisk, ScrubOutcome, scrub};
+use raft_kv::internals::{ScrubOutcome, scrub};
+use raft_kv::log::{DiskError, FileDisk};
 use tracing::{error, warn};
 
 use crate::sync::lock;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use raft_core::NodeId;
-use raft_core::message::EmptyServer;
+use raft_core::internals::EmptyServer;
 use raft_runtime::Error;
 
 use super::GroupEndpoint;

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use metrics::gauge;
-use raft_runtime::StopGuard;
+use raft_runtime::internals::StopGuard;
 
 use crate::sync::lock;
 

@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use raft_runtime::RaftOptions;
-use raft_typed::session::claim_session;
+use raft_typed::internals::claim_session;
 
 use crate::address::port_of;
 use crate::error::TcpError;
@@ -26,15 +26,15 @@ pub struct TcpOptions {
     pub listen: Option<SocketAddr>,
     /// Encrypts and authenticates all connections. The certificate must belong to this server.
     pub tls: Option<Tls>,
-    /// The certificates of [further ports](crate::Tcp::listen). Unless such a port has a loopback address, it needs
-    /// client certificates, or TLS and [passwords](crate::port::AcceptedSocket::needs_password), or
-    /// [`insecure`](Self::insecure).
+    /// The certificates of further ports, such as those for Redis and etcd clients. Unless such a port has a loopback
+    /// address, it needs client certificates, or TLS and passwords, or [`insecure`](Self::insecure).
     pub port_security: PortSecurity,
     /// Accept connections from other machines without [`tls`](Self::tls). Everybody who reaches the port can then read
     /// and erase all data.
     pub insecure: bool,
     /// With [`tls`](Self::tls), decides whether a client may submit a command, and may add the fingerprint of its
-    /// certificate to it. The default is [`claim_session`]: replace it if the state machine has no sessions.
+    /// certificate to it. By default, a client may use only its own sessions. Replace this function if the state
+    /// machine has no sessions.
     pub claim_command: fn(command: &mut [u8], client: u64, fingerprint: u32) -> bool,
     /// Artificial latency of each message to another server. Responses to clients have none.
     pub delay: Duration,
@@ -49,14 +49,13 @@ pub struct TcpOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConnectionLimits {
-    /// The limit of [connections that are not authenticated yet](crate::port::AnonymousConnections). A further port has four
-    /// times as many. Open files are left for twice this number on ports of your own.
+    /// The limit of connections that are not authenticated yet. A further port has four times as many. Open files are
+    /// left for twice this number on ports of your own.
     pub handshakes_max: usize,
     /// Connections of clients; 0 refuses all. A client needs one per group. Beyond this number, the client with the
     /// most connections loses an idle one.
     pub clients_max: usize,
-    /// Connections on a [further port](crate::Tcp::listen), such as that for Redis clients. Its server enforces this,
-    /// with [`OpenConnections`](crate::port::OpenConnections).
+    /// Connections on a further port, such as that for Redis clients.
     pub port_clients_max: usize,
     /// Connections of operators' tools; 0 refuses all.
     pub admins_max: usize,
@@ -82,6 +81,7 @@ pub struct ConnectionLimits {
     pub client_stall_max: Duration,
 }
 
+#[doc(hidden)]
 impl TcpOptions {
     /// Checks the options, and returns the address on which a server with them listens. A server calls this before it
     /// touches a file or a port.

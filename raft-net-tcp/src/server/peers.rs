@@ -33,7 +33,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use metrics::{Counter, counter, histogram};
 use raft_core::config::{AddressSource, PeerAddress};
-use raft_core::message::{Body, MessageKind};
+use raft_core::internals::Body;
+use raft_core::message::MessageKind;
 use raft_core::storage::Incarnation;
 use raft_core::{GroupId, LogIndex, Message, NodeId};
 use serde::{Deserialize, Serialize};
@@ -153,7 +154,7 @@ impl Peers {
         let to = message.to;
         // The receiver is neither wanted nor connected, so there is nowhere to record a loss.
         let Some(peer) = self.peers.get_mut(&to) else { return };
-        let sent = peer.sent.entry(message.body.kind()).or_default();
+        let sent = peer.sent.entry(message.kind()).or_default();
         *sent = sent.saturating_add(1);
 
         // A cut link reports no loss, like a network that drops packets.
@@ -540,7 +541,7 @@ impl Process {
             return true;
         }
 
-        let carries_data = message.body.carries_data();
+        let carries_data = message.carries_data();
         // Data must keep its order, so only the other messages may overtake a backlog.
         let should_overtake = self.busy_checks > 0 && !carries_data;
         if should_overtake && let Some(control) = &mut self.control {
@@ -646,7 +647,7 @@ mod tests {
     use std::future::poll_fn;
     use std::task::Poll;
 
-    use raft_core::message::{Body, Heartbeat};
+    use raft_core::internals::{Body, Heartbeat};
     use raft_core::{Entry, Payload, Term};
     use tokio::io::AsyncReadExt as _;
     use tokio::net::{TcpListener, TcpStream};
@@ -668,7 +669,7 @@ mod tests {
         let prev_log_index = LogIndex(0);
         let prev_log_term = Term(0);
         let leader_commit = LogIndex(0);
-        let append = raft_core::message::AppendEntries {
+        let append = raft_core::internals::AppendEntries {
             prev_log_index,
             prev_log_term,
             prev_log_hash: None,

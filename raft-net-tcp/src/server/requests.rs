@@ -23,7 +23,8 @@ use raft_core::error::{Refusal, StorageError};
 use raft_core::replica::ClusterRequest;
 use raft_core::status::Status;
 use raft_core::{LogIndex, NodeId, Term};
-use raft_runtime::{Error, Inbox, Rejection, ServerView};
+use raft_runtime::internals::ServerView;
+use raft_runtime::{Error, Inbox, Rejection};
 
 use super::anonymous::client_ip;
 use super::service::{ClientService, PlainService, ServiceError};

@@ -19,7 +19,7 @@ pub trait ClientService {
     /// Answers a [request to this one server](crate::Client::ask), which any client may send. It must change nothing.
     ///
     /// Clients can be served round-robin by `connection`, which a new token does not change, and by their
-    /// [`ip`](crate::port::AcceptedSocket::ip).
+    /// [`ip`](crate::internals::AcceptedSocket::ip).
     fn respond(&self, request: &[u8], connection: u64, ip: IpAddr) -> ServiceFuture<Vec<u8>>;
 
     /// Turns a command of the client into the command that enters the log. It may add the client's user.

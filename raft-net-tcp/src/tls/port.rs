@@ -23,8 +23,8 @@ use super::pem::{BUFFER_BYTES_MAX, KeyMaterial, validity_error};
 use super::{NamedSocket, Tls};
 use crate::error::TcpError;
 
-/// A separate certificate for [further ports](crate::Tcp::listen), and the authorities of their clients. The files have
-/// the formats of [`Tls`](crate::Tls), and are renewed in the same way. The certificates may have any names.
+/// A separate certificate for further ports, and the authorities of their clients. The files have the formats of
+/// [`Tls`](crate::Tls), and are renewed in the same way. The certificates may have any names.
 #[derive(Clone, Debug)]
 pub struct PortTls(Arc<WatchedFiles<PortCredentials>>);
 

@@ -84,6 +84,7 @@ pub enum Role {
 ///
 /// Both sides may show these messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
 pub enum HandshakeRefusal {
     /// The protocol versions differ.
     #[error("this does not work between protocol versions {ours} and {yours}: upgrade the older side")]

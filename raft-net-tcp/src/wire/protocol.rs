@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::error::{Obstacle, Refusal};
-use raft_core::message::EmptyServer;
+use raft_core::internals::EmptyServer;
 use raft_core::replica::ClusterRequest;
 use raft_core::status::MemberStatus;
 use raft_core::storage::SnapshotChunk;
@@ -134,7 +134,7 @@ pub enum ResponseBody {
         /// Its term.
         term: Term,
         /// The hash of its block, if the storage keeps a chain.
-        #[serde(with = "raft_typed::codec::digest")]
+        #[serde(with = "raft_typed::internals::digest")]
         hash: Option<Digest>,
         /// The encoded reply.
         reply: Bytes,
@@ -144,7 +144,7 @@ pub enum ResponseBody {
         /// The last entry applied before the query.
         index: LogIndex,
         /// The hash of its block, if the server has it.
-        #[serde(with = "raft_typed::codec::digest")]
+        #[serde(with = "raft_typed::internals::digest")]
         hash: Option<Digest>,
         /// The encoded reply.
         reply: Bytes,

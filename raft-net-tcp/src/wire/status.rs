@@ -17,6 +17,7 @@ use crate::link::Link;
 
 /// The status of a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ServerStatus {
     /// The server.
     pub id: NodeId,
@@ -37,6 +38,7 @@ pub struct ServerStatus {
     /// The last entry in the log, durable or not.
     pub last_index: LogIndex,
     /// The terms of the entries up to `last_index`, oldest first. There are at most 16.
+    #[doc(hidden)]
     pub last_terms: Vec<Term>,
     /// The last durable entry.
     pub persisted_index: LogIndex,
@@ -74,14 +76,18 @@ pub struct ServerStatus {
     /// Why the server has halted.
     pub fault: Option<Fault>,
     /// Time since the server last received a message from a leader, granted a vote or asked for votes.
+    #[doc(hidden)]
     pub silence: Duration,
     /// The server asks for votes when `silence` reaches this time.
+    #[doc(hidden)]
     pub election_timeout: Duration,
     /// The number of votes that a candidate has, or of pre-votes.
+    #[doc(hidden)]
     pub votes: usize,
     /// The number of commands applied since the start.
     pub applied_commands: u64,
     /// The number of messages sent since the start, by receiver and kind. It includes those that were lost.
+    #[doc(hidden)]
     pub sent: BTreeMap<(NodeId, MessageKind), u64>,
     /// `None` if the server runs release 0.2.0 or an older one. It is not serialized with the other fields, because the
     /// clients of those releases must be able to decode them.

@@ -14,11 +14,11 @@ use raft_core::{GroupId, NodeId};
 use raft_kv::KvMachine;
 use raft_kv::log::{ClusterId, LogOptions};
 use raft_kv::store::{Key, Value};
-use raft_net_kv::{KvClient, serve_logins_and_watches};
+use raft_net_kv::KvClient;
+use raft_net_kv::internals::serve_logins_and_watches;
 use raft_net_tcp::internals::handshake::{HandshakeError, Role};
 use raft_net_tcp::internals::protocol::RequestBody;
-use raft_net_tcp::internals::{ClientConnection, Identity};
-use raft_net_tcp::port::ServerView;
+use raft_net_tcp::internals::{ClientConnection, Identity, ServerView};
 use raft_net_tcp::{Client, ClientOptions, Link, OpenStorage, Options, Raft, Raw, ServerStatus, Tcp};
 use raft_typed::session::Sessions;
 use tokio::net::TcpSocket;
@@ -192,8 +192,9 @@ impl Cluster {
         self.client_with(id, within(PATIENCE))
     }
 
-    pub(crate) fn client_with(&self, id: u64, options: ClientOptions) -> KvClient {
-        KvClient::new(Client::new(self.addresses.clone(), ClientOptions { id: Some(id), ..options }))
+    pub(crate) fn client_with(&self, id: u64, mut options: ClientOptions) -> KvClient {
+        options.id = Some(id);
+        KvClient::new(Client::new(self.addresses.clone(), options))
     }
 
     pub(crate) async fn connect(&self, server: NodeId, client: u64) -> ClientConnection {
@@ -302,7 +303,9 @@ pub(crate) async fn expect_at_deadline<T: Debug, E: Debug>(
 ) {
     let mut deadline = Duration::from_millis(400);
     loop {
-        let error = request(ClientOptions { attempt_max: PATIENCE, ..within(deadline) }).await.unwrap_err();
+        let mut options = within(deadline);
+        options.attempt_max = PATIENCE;
+        let error = request(options).await.unwrap_err();
         if is_expected(&error) {
             return;
         }
@@ -319,7 +322,10 @@ pub(crate) async fn send(connection: &mut ClientConnection, requests: &[RequestB
 }
 
 pub(crate) fn within(deadline: Duration) -> ClientOptions {
-    ClientOptions { id: Some(7001), deadline, ..ClientOptions::default() }
+    let mut options = ClientOptions::default();
+    options.id = Some(7001);
+    options.deadline = deadline;
+    options
 }
 
 pub(crate) fn identity(client: u64) -> Identity {

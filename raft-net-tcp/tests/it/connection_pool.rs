@@ -41,7 +41,8 @@ fn encoded(query: &[u8]) -> Bytes {
 #[tokio::test]
 async fn each_client_gets_the_response_to_its_own_request() {
     const COUNT: usize = 40;
-    let options = ClientOptions { attempt_max: PATIENCE, ..ClientOptions::default() };
+    let mut options = ClientOptions::default();
+    options.attempt_max = PATIENCE;
     let (listener, clients) = clients([&options; COUNT].map(Clone::clone)).await;
     let queries = clients.map(|mut client| {
         tokio::spawn(async move {
@@ -64,7 +65,9 @@ async fn each_client_gets_the_response_to_its_own_request() {
 }
 
 async fn clients_with_short_and_long_timeout() -> (TcpListener, [Client; 2]) {
-    clients([within(Duration::from_millis(100)), ClientOptions { attempt_max: PATIENCE, ..within(PATIENCE) }]).await
+    let mut options = within(PATIENCE);
+    options.attempt_max = PATIENCE;
+    clients([within(Duration::from_millis(100)), options]).await
 }
 
 #[tokio::test]
@@ -90,7 +93,8 @@ async fn a_timeout_on_a_working_connection_affects_only_one_client() {
 
 #[tokio::test]
 async fn a_connection_without_responses_is_replaced() {
-    let options = ClientOptions { attempt_max: Duration::from_millis(100), ..within(PATIENCE) };
+    let mut options = within(PATIENCE);
+    options.attempt_max = Duration::from_millis(100);
     let (listener, clients) = clients([&options; 3].map(Clone::clone)).await;
     let queries = clients.map(|mut client| tokio::spawn(async move { client.query(b"?").await }));
     let mut silent = accept(&listener).await;
@@ -166,7 +170,10 @@ async fn n4_waiting_for_another_clients_handshake_counts_towards_the_deadline() 
     // The operating system accepts connections to the listener, but no handshake follows.
     let options = |millis| {
         let time = Duration::from_millis(millis);
-        ClientOptions { deadline: time, attempt_max: 2 * time, ..ClientOptions::default() }
+        let mut options = ClientOptions::default();
+        options.deadline = time;
+        options.attempt_max = 2 * time;
+        options
     };
     let (listener, [mut first, mut second]) = clients([800, 1000].map(options)).await;
     // This client has its own connection, and only measures time.

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use raft_core::NodeId;
+use raft_kv::internals::HistoryLimits;
 use raft_kv::literal::Literal;
 use raft_kv::log::LogOptions;
-use raft_kv::store::{
-    Comparison, Condition, EventDetail, Field, HistoryLimits, Key, KeyRange, Operation, OperationOutcome, Value,
-};
+use raft_kv::store::{Comparison, Condition, EventDetail, Field, Key, KeyRange, Operation, OperationOutcome, Value};
 use raft_net_kv::KvError;
 use raft_net_tcp::Link;
 use tempfile::TempDir;

@@ -3,11 +3,12 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_kv::store::{KeyRange, KvCommand, KvReply, Operation, OperationOutcome, RangeQuery};
+use raft_kv::internals::{KvCommand, KvReply};
+use raft_kv::store::{KeyRange, Operation, OperationOutcome, RangeQuery};
 use raft_net_kv::KvError;
 use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
 use raft_net_tcp::{Client, ClientError, ClientOptions, Link};
-use raft_typed::session::OperationId;
+use raft_typed::internals::OperationId;
 
 use crate::cluster::{Cluster, PATIENCE, key, send, value, within};
 

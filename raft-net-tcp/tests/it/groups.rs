@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raft_core::NodeId;
 use raft_net_tcp::{
-    BlockFiles, Client, ClientError, ClientOptions, GroupError, GroupId, HandshakeRefusal, Host, Options, Raft,
-    RaftClient, ServerError,
+    BlockFiles, Client, ClientError, GroupError, GroupId, HandshakeRefusal, Host, Options, Raft, RaftClient,
+    ServerError,
 };
 
 use crate::cluster::{PATIENCE, within};
@@ -28,8 +28,10 @@ async fn open(hosts: &[Host<BlockFiles>], group: u64, members: &[u32]) -> Vec<Ra
     join_all(members.iter().map(open)).await.into_iter().map(|raft| raft.unwrap().with_timeout(PATIENCE)).collect()
 }
 
-fn client(options: &Options, group: u64, deadline: Duration) -> Client {
-    Client::new(options.raft.members.clone(), ClientOptions { group: GroupId(group), ..within(deadline) })
+fn client(server: &Options, group: u64, deadline: Duration) -> Client {
+    let mut options = within(deadline);
+    options.group = GroupId(group);
+    Client::new(server.raft.members.clone(), options)
 }
 
 #[tokio::test]

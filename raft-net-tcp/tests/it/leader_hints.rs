@@ -8,7 +8,7 @@ use raft_core::error::Refusal;
 use raft_core::{LogIndex, NodeId, Term};
 use raft_net_tcp::Client;
 use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
-use raft_typed::session::SessionReply;
+use raft_typed::internals::SessionReply;
 use tokio::net::{TcpListener, TcpSocket};
 
 use crate::cluster::{PATIENCE, within};

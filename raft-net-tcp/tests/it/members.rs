@@ -9,7 +9,7 @@ use raft_core::{LogIndex, NodeId};
 use raft_net_tcp::internals::handshake::Role;
 use raft_net_tcp::internals::protocol::{CloseReason, RequestBody, ResponseBody};
 use raft_net_tcp::internals::{ConnectionError, Identity};
-use raft_net_tcp::{Client, ClientError, ClientOptions, Link, ServerError, ServerStatus};
+use raft_net_tcp::{Client, ClientError, Link, ServerError, ServerStatus};
 
 use crate::cluster::{Cluster, PATIENCE, expect_at_deadline, identity, key, send, value, wait_for, within};
 use crate::fake_server::FakeServer;
@@ -340,7 +340,8 @@ async fn an_operators_deadline_holds_if_servers_accept_connections_but_never_res
         silent.push(listener);
     }
     // No attempt times out, so only the deadline can end a request.
-    let options = ClientOptions { attempt_max: 10 * PATIENCE, ..within(DEADLINE) };
+    let mut options = within(DEADLINE);
+    options.attempt_max = 10 * PATIENCE;
     let mut operator = cluster.client_with(7001, options).cluster().operator();
     let requests = async {
         assert!(operator.add_member(NodeId(4), UNREACHABLE).await.is_err());

@@ -7,7 +7,7 @@ use raft_core::error::RestoreError;
 use raft_core::machine::{FrozenState, Position, SnapshotReader};
 use raft_core::{Bytes, Digest, NodeId, StateMachine};
 use raft_net_tcp::internals::handshake::Role;
-use raft_net_tcp::{Client, ClientError, ClientOptions, Raft, RaftOptions, Raw, Tcp, TcpOptions};
+use raft_net_tcp::{Client, ClientError, Raft, RaftOptions, Raw, Tcp, TcpOptions};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -84,7 +84,8 @@ async fn p5_a_remote_query_that_panics_fails_alone() {
 #[tokio::test]
 async fn a6_a_remote_query_that_hangs_blocks_neither_the_event_loop_nor_other_queries() {
     let (raft, _) = faulty_server(&Log::default()).await;
-    let options = ClientOptions { attempt_max: PATIENCE, ..within(PATIENCE) };
+    let mut options = within(PATIENCE);
+    options.attempt_max = PATIENCE;
     let address: std::net::SocketAddr = raft.address().unwrap().parse().unwrap();
     let [mut blocked, mut other] = [(); 2].map(|()| Client::new([(NodeId(1), address)], options.clone()));
     // A waiting entry would keep the second query out.

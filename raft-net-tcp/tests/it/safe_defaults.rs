@@ -4,8 +4,8 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-use raft_kv::store::KvCommand;
-use raft_net_kv::serve_redis;
+use raft_kv::internals::KvCommand;
+use raft_net_kv::internals::serve_redis;
 use raft_net_tcp::{Application, Options, Raft, ServerError, Tcp, TcpError, TcpOptions, start};
 use serde::{Deserialize, Serialize};
 

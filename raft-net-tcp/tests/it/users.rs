@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use raft_core::replica::ClusterRequest;
 use raft_core::{LogIndex, NodeId};
+use raft_kv::internals::{Caller, KvCommand};
 use raft_kv::log::LogOptions;
-use raft_kv::store::{EventDetail, KeyRange, KvCommand, KvQuery, Operation};
-use raft_kv::users::{Access, Caller, PasswordHash, Permission, ROOT, UserChange, UserError};
+use raft_kv::store::{EventDetail, KeyRange, KvQuery, Operation};
+use raft_kv::users::{Access, PasswordHash, Permission, ROOT, UserChange, UserError};
 use raft_net_kv::internals::{PollRequest, StoreRequest};
 use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::codec;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use raft_core::NodeId;
-use raft_kv::store::DataSummary;
+use raft_kv::internals::DataSummary;
 use raft_net_kv::{KvClient, KvError};
 use serde_json::json;
 

@@ -1,9 +1,10 @@
 //! The commands that read and write keys.
 
+use raft_kv::internals::Pair;
 use raft_kv::literal::Literal;
 use raft_kv::store::{
-    Condition, Expiry, KeyRange, KeyRecord, Lifetime, Operation, OperationOutcome, Pair, QueryReply, RangePage,
-    RangeQuery, RecordMeta, StoreError, Value,
+    Condition, Expiry, KeyRange, KeyRecord, Lifetime, Operation, OperationOutcome, QueryReply, RangePage, RangeQuery,
+    RecordMeta, StoreError, Value,
 };
 use raft_net_kv::{KvClient, KvError, TransactionOutcome};
 use raft_net_tcp::ClientResponse;
@@ -22,7 +23,9 @@ pub(super) async fn get(client: &mut KvClient, key: &Literal, at: Option<u64>, d
         let answer = client.get(key.key().into()).await?;
         found(answer.value.as_ref()).answered_by(&answer)
     } else {
-        let answer = client.range(RangeQuery { revision: at, ..RangeQuery::new(KeyRange::key(&key.key())) }).await?;
+        let mut query = RangeQuery::new(KeyRange::key(&key.key()));
+        query.revision = at;
+        let answer = client.range(query).await?;
         let record = answer.value.records.first();
         let mut output = found(record.map(|record| &record.value)).answered_by(&answer);
         output.json = merged(output.json, json!({"revision": at.unwrap_or(answer.value.revision)}));
@@ -81,7 +84,9 @@ pub(super) async fn scan(
     details: bool,
 ) -> CommandResult {
     let keys = prefix.map_or(KeyRange::ALL, |prefix| KeyRange::prefix(&prefix.key()));
-    let has_options = details || *query != RangeQuery { limit: query.limit, ..RangeQuery::new(keys) };
+    let mut plain = RangeQuery::new(keys);
+    plain.limit = query.limit;
+    let has_options = details || *query != plain;
     let (output, is_empty) = match client.range(query.clone()).await {
         Ok(answer) if query.counts_all => {
             let fields =
@@ -104,7 +109,8 @@ pub(super) async fn scan(
         Err(error) => return Err(error),
     };
     let Some(twin) = prefix.filter(|_| is_empty).and_then(twin) else { return Ok(output) };
-    let twins = RangeQuery { limit: 0, ..RangeQuery::new(KeyRange::prefix(&twin.key())) };
+    let mut twins = RangeQuery::new(KeyRange::prefix(&twin.key()));
+    twins.limit = 0;
     let has_twins = client.range(twins).await.is_ok_and(|page| page.value.more);
     Ok(if has_twins { output.with_hint(&format!("there are keys that begin with {twin}: {TWINS}")) } else { output })
 }
@@ -113,7 +119,9 @@ pub(super) async fn scan(
 async fn scan_without_revision(client: &mut KvClient, mut query: RangeQuery) -> CommandResult {
     let mut all = RangePage::default();
     loop {
-        let mut answer = client.range_slice(RangeQuery { revision: None, ..query.clone() }).await?;
+        let mut newest = query.clone();
+        newest.revision = None;
+        let mut answer = client.range_slice(newest).await?;
         if query.add_slice(std::mem::take(&mut answer.value), &mut all) {
             return Ok(listed(&all, false).answered_by(&answer));
         }
@@ -149,7 +157,7 @@ pub(super) async fn transaction(
     otherwise: &[Operation],
 ) -> CommandResult {
     let answer = client.transaction(conditions.into(), then.into(), otherwise.into()).await?;
-    let TransactionOutcome { holds, outcomes, revision } = &answer.value;
+    let TransactionOutcome { holds, outcomes, revision, .. } = &answer.value;
     if !holds && otherwise.is_empty() {
         let error = "nothing was changed: a condition does not hold";
         return Ok(CommandOutput::error("txn", error, Exit::Failed).answered_by(&answer));

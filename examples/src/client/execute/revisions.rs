@@ -77,7 +77,7 @@ async fn print_events(watch: &mut KeyWatch, mut limit: u64, format: ClientOutput
 }
 
 pub(super) async fn key_history(client: &mut KvClient, key: &Literal) -> CommandResult {
-    let KeyHistory { events, complete_since } = client.history(&key.key()).await?;
+    let KeyHistory { events, complete_since, .. } = client.history(&key.key()).await?;
     let text = events.iter().map(event_text).collect::<Vec<_>>().join("\n");
     let fields = json!({"result": events.iter().map(event_json).collect::<Vec<_>>(), "complete_since": complete_since});
     let note = match (complete_since, events.is_empty()) {

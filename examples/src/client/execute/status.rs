@@ -134,7 +134,7 @@ pub(crate) fn status_json(status: &ServerStatus) -> Json {
     let follower = |(id, match_index): &(NodeId, Option<LogIndex>)| json!({"server": id.0, "responded": match_index.is_some(), "match": match_index.map(|index| index.0)});
     let refused =
         |(id, mismatch): &(NodeId, raft_core::error::Mismatch)| json!({"server": id.0, "reason": mismatch.to_string()});
-    let upgrade = |PendingUpgrade { version, blocked_by }: &PendingUpgrade| json!({"version": version, "blocked_by": blocked_by.iter().map(|id| id.0).collect::<Vec<u32>>()});
+    let upgrade = |PendingUpgrade { version, blocked_by, .. }: &PendingUpgrade| json!({"version": version, "blocked_by": blocked_by.iter().map(|id| id.0).collect::<Vec<u32>>()});
     let details = status.details.as_ref();
     json!({
         "server": status.id.0,

@@ -1,8 +1,8 @@
 //! The newest blocks of a log for the page, newest first.
 
 use raft_core::{Digest, LogIndex, Term};
-use raft_kv::log::link;
-use raft_net_tcp::port::ServerView;
+use raft_kv::internals::link;
+use raft_net_tcp::internals::ServerView;
 use raft_net_tcp::{Client, ServerStatus};
 use serde_json::{Value, json};
 

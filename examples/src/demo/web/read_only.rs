@@ -30,7 +30,8 @@ pub(crate) fn page(server: Server, options: ClientOptions) -> (Router, impl Futu
     let observe = async move {
         loop {
             requested.notified().await;
-            let options = ClientOptions { deadline: STATUS_DEADLINE, ..options.clone() };
+            let mut options = options.clone();
+            options.deadline = STATUS_DEADLINE;
             let mut observer = Observer::new(Source::Server(server.clone()), options);
             let mut requested_at = Instant::now();
             while requested_at.elapsed() < IDLE_MAX {

@@ -3,7 +3,7 @@
 use raft_core::{Digest, Entry, LogIndex, Term};
 use raft_kv::log::FileDisk;
 use raft_kv::{BlockLog, KvMachine};
-use raft_net_tcp::port::ServerView;
+use raft_net_tcp::internals::ServerView;
 use raft_typed::session::Sessions;
 
 use super::Output;

@@ -36,7 +36,7 @@ async fn k1_the_history_gives_way_with_a_metric_and_a_warning_before_a_write_is_
     for key in [0; 10].into_iter().chain(0..19).chain(0..19) {
         etcd.put(&format!("k{key}"), &value).await;
     }
-    cluster.servers.server(1).wait_for_log("the history gives way");
+    cluster.servers.server(1).wait_for_log("early compaction");
     let metrics = std::io::read_to_string(http(port, "GET /metrics", "", "").unwrap()).unwrap();
     let lost = metrics.lines().find_map(|line| line.strip_prefix("raft_store_history_lost_early_total "));
     assert_ne!(lost.unwrap(), "0");

@@ -220,7 +220,7 @@ pub(crate) fn read_snapshot<'a>(file: impl Read + 'a) -> SnapshotReader<'a> {
     let mut is_done = false;
     SnapshotReader::new(move || {
         while !is_done {
-            let (_, body) = read_frame(&mut file).map_err(|error| RestoreError { what: error.to_string() })?;
+            let (_, body) = read_frame(&mut file).map_err(RestoreError::new)?;
             if let Ok(BackupSection::Snapshot(chunk)) = codec::decode(&body) {
                 is_done = chunk.done;
                 // The reader would take an empty chunk for the end of the snapshot.

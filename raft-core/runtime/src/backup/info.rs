@@ -13,7 +13,8 @@ use std::io::Seek as _;
 use std::path::Path;
 
 use raft_core::error::RestoreError;
-use raft_core::replica::{ApplyState, Replay, check_entry};
+use raft_core::internals::{Replay, check_entry};
+use raft_core::replica::ApplyState;
 use raft_core::storage::SnapshotMeta;
 use raft_core::{Configuration, GroupId, LogIndex, StateMachine};
 
@@ -56,9 +57,10 @@ impl BackupInfo {
     ///
     /// # Errors
     /// As for [`verify`](Self::verify). Or the backup is of another state machine, or one of its commands panics.
+    #[doc(hidden)]
     pub fn replay<M: StateMachine>(path: &Path, mut machine: M) -> Result<M, BackupError> {
         if machine.durable().is_some() {
-            return Err(RestoreError { what: "a replay would change the database".into() }.into());
+            return Err(RestoreError::new("a replay would change the database").into());
         }
 
         // The check also gives the snapshot to the machine.
@@ -115,7 +117,7 @@ impl Contents {
         let version = meta.apply_state.version().max(1);
         if !versions.contains(version) {
             let what = format!("it has version {version}, but this program supports {versions}");
-            return Err(RestoreError { what }.into());
+            return Err(RestoreError::new(what).into());
         }
 
         // Trying the snapshot would change a database, so that gets it only when the restored server starts.

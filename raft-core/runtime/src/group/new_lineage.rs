@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use raft_core::config::{AddressSource, PeerAddress};
-use raft_core::host::{OpenMode, StopProbe, cannot_greet};
+use raft_core::internals::{OpenMode, StopProbe, cannot_greet};
 use raft_core::{Configuration, NodeId, Transport as _};
 
 use crate::error::{Rejection, ServerError};

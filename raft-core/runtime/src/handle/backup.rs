@@ -50,6 +50,7 @@ impl Inbox {
     /// # Errors
     /// The leader does not respond in time. Or the server has compacted its log, after the receiver had paused for 16
     /// election timeouts.
+    #[doc(hidden)]
     pub async fn stream_backup(&self, parts: mpsc::Sender<Vec<u8>>) -> Result<Digest, BackupError> {
         let source = LocalSource(self.clone());
         on_thread(self.options().executor.clone(), move || source.stream(parts)).await

@@ -19,9 +19,8 @@ use std::task::Waker;
 use std::time::Duration;
 
 use raft_core::error::{RestoreError, SnapshotError, StorageError};
+use raft_core::internals::{Import, force_new_cluster};
 use raft_core::machine::{FrozenState, SnapshotReader};
-use raft_core::recovery::force_new_cluster;
-use raft_core::replica::Import;
 use raft_core::storage::{HardState, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Bytes, Configuration, Entry, GroupId, LogIndex, Payload, StateMachine, Storage, Term};
 use raft_typed::Replicated;
@@ -100,7 +99,7 @@ impl<A, S: OpenStorage, T> Builder<A, S, T> {
     /// lost for good. Returns its last entry, or `None` if it is already the only member. Later writes of the old
     /// cluster are lost.
     ///
-    /// Stop all other servers first, or two clusters may accept writes. See [`raft_core::recovery::force_new_cluster`].
+    /// Stop all other servers first, or two clusters may accept writes.
     ///
     /// # Errors
     /// The storage is empty, or cannot be read or written.
@@ -245,7 +244,7 @@ fn write_state(storage: &mut impl Storage, meta: &SnapshotMeta, state: FrozenSta
     let mut verified = 0;
     let mut stored = SnapshotReader::new(|| {
         let chunk = storage.snapshot_chunk(meta.last_included_index, verified, READ_BYTES);
-        let chunk = chunk.map_err(|error| RestoreError { what: error.to_string() })?;
+        let chunk = chunk.map_err(RestoreError::new)?;
         verified += chunk.len() as u64;
         Ok(chunk)
     });

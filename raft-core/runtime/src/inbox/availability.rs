@@ -15,6 +15,7 @@ use crate::inbox::host::HostShared;
 use crate::inbox::{Inbox, Shared};
 use crate::policy::availability::Availability;
 
+#[doc(hidden)]
 impl Inbox {
     /// Checks that this server can serve remote clients. Otherwise the writes and linearizable reads of [their
     /// tasks](Self::spawn) fail at once.

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use raft_core::host::{Groups, OpenMode, Route, share};
+use raft_core::internals::{Groups, OpenMode, Route, share};
 use raft_core::{GroupId, Message, NodeId};
 use tokio::sync::{Notify, SetOnce, oneshot};
 use tokio::task::spawn_local;
@@ -97,18 +97,21 @@ impl HostInbox {
 
     /// The inbox of a group, if it is open. A group that is opened again has a new inbox.
     #[must_use]
+    #[doc(hidden)]
     pub fn group(&self, group: GroupId) -> Option<Inbox> {
         self.0.groups().get(group).cloned().map(Inbox::new)
     }
 
     /// Whether the host has this group, open or not.
     #[must_use]
+    #[doc(hidden)]
     pub fn is_stored(&self, group: GroupId) -> bool {
         self.0.groups().stored().any(|stored| stored == group)
     }
 
     /// The inboxes of all open groups.
     #[must_use]
+    #[doc(hidden)]
     pub fn groups(&self) -> Vec<Inbox> {
         self.0.groups().iter_mut().map(|(_, shared)| Inbox::new(shared.clone())).collect()
     }
@@ -120,12 +123,14 @@ impl HostInbox {
     }
 
     /// See [`Inbox::spawn`].
+    #[doc(hidden)]
     pub fn spawn<F: Future<Output = ()> + 'static>(&self, task: impl FnOnce() -> F + Send + 'static) {
         self.0.client_threads.run(ClientThread::FIRST, || drop(spawn_local(async { task().await })));
     }
 
     /// The number of [client threads](RaftOptions::client_threads) that this host runs.
     #[must_use]
+    #[doc(hidden)]
     pub fn client_threads(&self) -> usize {
         self.0.options.client_thread_count()
     }
@@ -136,6 +141,7 @@ impl HostInbox {
     /// Returns the channel for its result. Dropping that cancels the task. The channel fails if the host stops first,
     /// or has no such thread.
     #[must_use]
+    #[doc(hidden)]
     pub fn run_on<R: Send + 'static, F: Future<Output = R> + 'static>(
         &self,
         thread: usize,

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use raft_core::GroupId;
-use raft_core::host::Scheduler;
+use raft_core::internals::Scheduler;
 
 use crate::error::ServerError;
 use crate::threads::busy_warning::BusyWarning;

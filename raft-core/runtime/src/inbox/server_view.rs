@@ -8,8 +8,8 @@ use std::any::Any;
 use std::borrow::Cow;
 use std::time::Duration;
 
-use raft_core::error::{InitError, StorageError};
-use raft_core::message::EmptyServer;
+use raft_core::error::StorageError;
+use raft_core::internals::{EmptyServer, InitError};
 use raft_core::status::Status;
 use raft_core::storage::SnapshotChunk;
 use raft_core::{Digest, Entry, LogIndex, Replica, StateMachine, Storage, Transport};

@@ -25,6 +25,7 @@ pub(crate) struct StopGuards {
 impl Inbox {
     /// Returns a guard for one connection or task.
     #[must_use]
+    #[doc(hidden)]
     pub fn stop_guard(&self) -> StopGuard {
         self.host().stop_guard()
     }
@@ -34,6 +35,7 @@ impl HostInbox {
     /// Returns a guard for one connection or task. It delays the shutdown of the host, but not that of one group among
     /// many.
     #[must_use]
+    #[doc(hidden)]
     pub fn stop_guard(&self) -> StopGuard {
         let guards = &self.0.stop_guards;
         let own = ClientThread::current(&self.0).and_then(|thread| guards.of_client_threads.get(thread));

@@ -36,10 +36,11 @@ impl Availability {
             Readiness::Halted | Readiness::StatesDiffer => return None,
             // These only concern writes, and reads must continue.
             Readiness::Rejoining | Readiness::DiskStalled | Readiness::CommitStalled => return None,
-            Readiness::CatchingUp | Readiness::NoMember => (self.readiness, CHECKS_MAX),
             Readiness::NoLeader => (self.readiness, LEADERLESS_CHECKS_MAX),
             // Each report of `Ready` resets the count. So it reaches the limit only if the event loop hangs.
             Readiness::Ready => (Readiness::CatchingUp, LEADERLESS_CHECKS_MAX),
+            // This server lags or is no member, so another one may serve the client.
+            _ => (self.readiness, CHECKS_MAX),
         };
         if self.failed_checks > checks_max { Some(Refusal::Unavailable(reason)) } else { None }
     }

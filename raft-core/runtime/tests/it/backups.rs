@@ -10,7 +10,7 @@ use raft_runtime::{
     BackendChange, BackupError, BackupInfo, BlockingBackend, BlockingStorage, Builder, Cause, OpenStorage, Raft,
     Replicated as _, ServerError, StorageContext,
 };
-use raft_suite::short_hash;
+use raft_suite::internals::short_hash;
 
 use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, status, three, virtual_options};
 

@@ -3,9 +3,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use raft_core::error::Refusal;
 use raft_core::status::{Readiness, RoleName};
 use raft_core::{LogIndex, MemStorage, NodeId};
-use raft_runtime::{Raft, RaftOptions, ServerError, StorageContext, TestCluster};
+use raft_runtime::{Error, Raft, RaftOptions, Rejection, ServerError, StorageContext, TestCluster};
 
 use crate::support::{
     Command, Journal, PATIENCE, SHORT, isolate, journal, next, paused_runtime, status, three, virtual_options,
@@ -58,6 +59,26 @@ async fn a_follower_adds_promotes_and_removes_members() {
     follower.remove_member(4).await.unwrap();
     assert_eq!(members(), (vec![1, 2, 3, 5], vec![]));
     assert!(matches!(tokio::time::timeout(PATIENCE, fourth.stopped()).await.unwrap(), ServerError::Removed));
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_call_replaces_several_members() {
+    let (mut cluster, _, _) = three().await;
+    let raft = cluster.server(1);
+    raft.write(Command::Push(1)).await.unwrap();
+    let fourth = cluster.start_joining().await;
+    cluster.start_joining().await;
+    let member = |id: u32| (id, cluster.server(id).address().unwrap().to_owned());
+
+    let refused = raft.set_members([], [member(1)]).await;
+    assert!(matches!(refused, Err(Error::NotApplied(Rejection::Refused(Refusal::EmptyVoters)))), "{refused:?}");
+    for attempt in ["first", "repeated"] {
+        raft.set_members([1, 4, 5].map(member), [member(2)]).await.unwrap();
+        let members = status(&raft).configuration;
+        assert_eq!(members.voters(), [1, 4, 5].map(NodeId), "{attempt}");
+        assert_eq!(members.learners(), [NodeId(2)], "{attempt}");
+    }
+    assert_eq!(journal(&fourth).await, [1]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -87,7 +87,11 @@ impl HostStorage for Disks {
     fn open(&mut self) -> Result<StoredGroups, Cause> {
         let stored = self.tables.lock().unwrap().keys().copied().collect();
         let types = self.types.lock().unwrap().clone();
-        Ok(StoredGroups { stored, types, deleted: self.deleted.lock().unwrap().clone() })
+        let mut groups = StoredGroups::default();
+        groups.stored = stored;
+        groups.types = types;
+        groups.deleted = self.deleted.lock().unwrap().clone();
+        Ok(groups)
     }
 
     fn group(&self, _: GroupId) -> Self {

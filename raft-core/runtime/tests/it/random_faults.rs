@@ -14,7 +14,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_core_sim::{Rng, rng};
+use raft_core_sim::Rng;
+use raft_core_sim::internals::rng;
 use raft_runtime::{Error, Raft, RaftOptions, Rejection, ServerError, TestCluster};
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
@@ -37,7 +38,7 @@ fn each_call_ends_with_a_true_and_linearizable_result() {
 #[test]
 fn a_seed_repeats_its_history() {
     let mut previous = String::new();
-    for seed in (seed()..).take(20).step_by(raft_suite::stride()) {
+    for seed in (seed()..).take(20).step_by(raft_suite::internals::stride()) {
         let history = format!("{:?}", run(seed));
         assert!(history == format!("{:?}", run(seed)), "seed {seed} has two histories");
         assert!(history != previous, "seed {seed} has the history of another seed");

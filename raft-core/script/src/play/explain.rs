@@ -3,7 +3,8 @@
 //! The result in a sentence comes from the messages that the node has sent, and from its new state. The reason is a
 //! condition that held before the event. If no known reason holds, the sentence gives none.
 
-use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, MessageKind, PreVote, RequestVote};
+use raft_core::internals::{AppendEntries, AppendEntriesResponse, Body, PreVote, RequestVote};
+use raft_core::message::MessageKind;
 use raft_core::status::{RoleName, Status};
 use raft_core::{LogIndex, Message, NodeId, Term};
 use serde::Serialize;
@@ -67,8 +68,8 @@ pub fn link(a: u32, b: u32, is_cut: bool) -> Sentence {
     Sentence { text, importance: Importance::Normal, code: None }
 }
 
-pub fn loss(Message { from, to, body, .. }: &Message, reason: &str) -> Sentence {
-    let text = format!("The {} from server {from} to server {to} is lost, because {reason}.", name(body));
+pub fn loss(message @ Message { from, to, body, .. }: &Message, reason: &str) -> Sentence {
+    let text = format!("The {} from server {from} to server {to} is lost, because {reason}.", name(message));
     Sentence { text, importance: if is_heartbeat(body) { Importance::Routine } else { Importance::Loss }, code: None }
 }
 
@@ -174,7 +175,7 @@ impl Transition {
         let own = self.before.status.term;
         let term = message.term;
         let it = the(message);
-        match message.body.kind() {
+        match message.kind() {
             // These concern a term that has not begun, so their terms are not compared.
             MessageKind::PreVoteRequest | MessageKind::PreVote => None,
             _ if term == own => None,
@@ -248,7 +249,7 @@ impl Transition {
         let term = self.after.status.term;
         let majority = self.before.majority();
         // The rounds of pre-votes for one term cannot be told apart, so a server may respond twice.
-        let is_repeated = message.body.kind() == MessageKind::PreVote
+        let is_repeated = message.kind() == MessageKind::PreVote
             && before.configuration.is_voter(message.from)
             && self.after.votes == self.before.votes;
         match self.after.status.role {
@@ -350,7 +351,7 @@ impl Transition {
     }
 
     fn has_sent(&self, kind: MessageKind) -> bool {
-        self.sent.iter().any(|message| message.body.kind() == kind)
+        self.sent.iter().any(|message| message.kind() == kind)
     }
 
     /// Makes this server the subject of a sentence. `is_periodic` marks an input that an idle cluster has too.
@@ -429,11 +430,11 @@ fn entry_range(first: usize, last: usize) -> String {
 
 /// `the vote from server 2`.
 fn the(message: &Message) -> String {
-    format!("the {} from server {}", name(&message.body), message.from)
+    format!("the {} from server {}", name(message), message.from)
 }
 
-fn name(body: &Body) -> &'static str {
-    match body.kind() {
+fn name(message: &Message) -> &'static str {
+    match message.kind() {
         MessageKind::PreVoteRequest => "pre-vote request",
         MessageKind::PreVote => "pre-vote",
         MessageKind::VoteRequest => "RequestVote",

@@ -1,6 +1,6 @@
 //! The state of a cluster in the format of `docs/lesson/draw.js`.
 
-use raft_core::message::{AppendEntries, AppendEntriesResponse, Body};
+use raft_core::internals::{AppendEntries, AppendEntriesResponse, Body};
 use raft_core::status::RoleName;
 use raft_core::{Configuration, Entry, LogIndex, Message, NodeId, Payload, Term};
 use serde::Serialize;
@@ -154,7 +154,7 @@ fn content(entry: &Entry) -> String {
     }
 }
 
-fn message(Message { from, to, term, body, .. }: &Message) -> MessageInFlight {
+fn message(message @ Message { from, to, term, body, .. }: &Message) -> MessageInFlight {
     let details = match body {
         Body::PreVote(request) => {
             format!("for term {}; {}", request.next_term, log_end(request.last_log_index, request.last_log_term))
@@ -177,7 +177,7 @@ fn message(Message { from, to, term, body, .. }: &Message) -> MessageInFlight {
         Body::Heartbeat(request) => format!("in term {term}; commit index {}", request.leader_commit),
         _ => format!("in term {term}"),
     };
-    MessageInFlight { from: from.0, to: to.0, kind: body.kind().name(), details }
+    MessageInFlight { from: from.0, to: to.0, kind: message.kind().name(), details }
 }
 
 fn log_end(index: LogIndex, term: Term) -> String {

@@ -6,7 +6,7 @@
 
 use std::rc::Rc;
 
-use raft_core::replica::Batch;
+use raft_core::internals::Batch;
 use raft_core::status::Status;
 use raft_core::{Digest, NodeId, Replica, StateMachine, Storage, Transport};
 

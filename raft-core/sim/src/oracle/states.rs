@@ -9,7 +9,7 @@
 
 use std::collections::VecDeque;
 
-use raft_core::message::StateDigest;
+use raft_core::internals::StateDigest;
 use raft_core::{Digest, Entry, Event, LogIndex, NodeId, Payload, Term};
 
 use super::past::check;

@@ -9,11 +9,11 @@ use std::fmt::Display;
 use std::rc::Rc;
 
 use raft_core::error::StorageError;
-use raft_core::message::{AppendEntriesResponse, Body};
+use raft_core::internals::{AppendEntriesResponse, Body};
 use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Action, Configuration, Digest, Entry, LogIndex, Message, NodeId, Payload, Storage, Term};
-use raft_typed::session::SessionReply;
-use raft_typed::{codec, reply_hash};
+use raft_typed::codec;
+use raft_typed::internals::{SessionReply, reply_hash};
 
 use super::shadow::{EntryMark, ShadowState, ShadowWrite};
 use super::states::{MajorityState, OwnState};

@@ -11,7 +11,7 @@ use group::{JOINING_INCARNATION_MIN, TestGroup};
 
 #[test]
 fn correct_servers_are_accepted() {
-    for seed in (0..12).step_by(raft_suite::stride()) {
+    for seed in (0..12).step_by(raft_suite::internals::stride()) {
         let mut group = TestGroup::new(seed, 3 + u32::try_from(seed % 3).unwrap(), 1);
         for _ in 0..6_000 {
             group.random_step();
@@ -23,7 +23,7 @@ fn correct_servers_are_accepted() {
 
 #[test]
 fn a_server_that_lost_its_disk_is_accepted() {
-    for seed in (100..106).step_by(raft_suite::stride()) {
+    for seed in (100..106).step_by(raft_suite::internals::stride()) {
         let mut group = TestGroup::new(seed, 5, 0);
         group.settle();
         for round in 0..3_u32 {

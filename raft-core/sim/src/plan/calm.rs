@@ -91,21 +91,25 @@ impl Default for ServerLimits {
 
 impl ServerLimits {
     pub(crate) fn node_config(&self, id: NodeId) -> Config {
-        Config {
-            max_append_bytes: self.max_append_bytes,
-            max_inflight: self.max_inflight,
-            max_uncommitted_bytes: self.max_uncommitted_bytes,
-            max_apply_bytes: self.max_apply_bytes,
-            cache_bytes: self.cache_bytes,
-            max_chunk_bytes: self.max_chunk_bytes,
-            tail_entries: self.tail_entries,
-            lease: self.lease_drift.map(|drift_ticks| LeaderLease { drift_ticks }),
-            ..Config::new(id)
-        }
+        let mut config = Config::new(id);
+        config.max_append_bytes = self.max_append_bytes;
+        config.max_inflight = self.max_inflight;
+        config.max_uncommitted_bytes = self.max_uncommitted_bytes;
+        config.max_apply_bytes = self.max_apply_bytes;
+        config.cache_bytes = self.cache_bytes;
+        config.max_chunk_bytes = self.max_chunk_bytes;
+        config.tail_entries = self.tail_entries;
+        config.lease = self.lease_drift.map(LeaderLease::new);
+        config
     }
 
     pub(crate) fn replica_limits(&self) -> Limits {
         let Self { max_batch_bytes, max_state_bytes, snapshot_every_bytes, state_digest_every, .. } = *self;
-        Limits { max_batch_bytes, max_state_bytes, snapshot_every_bytes, state_digest_every, ..Limits::default() }
+        let mut limits = Limits::default();
+        limits.max_batch_bytes = max_batch_bytes;
+        limits.max_state_bytes = max_state_bytes;
+        limits.snapshot_every_bytes = snapshot_every_bytes;
+        limits.state_digest_every = state_digest_every;
+        limits
     }
 }

@@ -7,6 +7,7 @@ use crate::time::Time;
 
 /// The server that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum FaultTarget {
     /// The server with this id.
     Server(u32),
@@ -20,6 +21,7 @@ pub enum FaultTarget {
 /// the server is started again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the enum describes the common fields")]
+#[non_exhaustive]
 pub enum InjectedFault {
     /// The process crashes. The disk may lose data that was not synced.
     Crash { target: FaultTarget, down: Time },
@@ -225,6 +227,7 @@ impl InjectedFault {
 
     /// Mutable access to [`duration`](Self::duration).
     #[must_use]
+    #[doc(hidden)]
     pub const fn duration_mut(&mut self) -> Option<&mut Time> {
         match self {
             Self::Crash { down: lasts, .. }

@@ -3,7 +3,7 @@
 //! As a real server does, the receiver of the request first collects a report from each other server. The operator is
 //! impatient: it repeats the request on any server until an entry is committed, and may send it to several at once.
 
-use raft_core::error::InitError;
+use raft_core::internals::InitError;
 use raft_core::{NodeId, Storage};
 
 use super::server::CrashAt;

@@ -76,7 +76,7 @@ impl<S: Storage> Node<S> {
             self.on_own_disk_lost();
         }
         // A transport may copy all of the member's entries to this process. A greeting per heartbeat is enough.
-        if !message.body.carries_data() {
+        if !message.carries_data() {
             self.greet(message.from, false);
         }
     }

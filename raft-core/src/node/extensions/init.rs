@@ -39,6 +39,7 @@ impl<S: Storage> Node<S> {
     ///
     /// # Errors
     /// This server must not take part in one.
+    #[doc(hidden)]
     pub fn report_empty(&self) -> Result<EmptyServer, InitError> {
         let id = self.config.id;
         let disk = self.identity.incarnation;

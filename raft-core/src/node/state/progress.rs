@@ -109,6 +109,7 @@ pub(crate) struct Challenge {
 
 /// How the leader sends entries to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum ProgressState {
     /// The leader searches for the last entry on which both logs agree, one append at a time.
     Probe,
@@ -195,6 +196,7 @@ impl Progress {
 
     /// Whether nothing is sent until the follower responds.
     #[must_use]
+    #[doc(hidden)]
     pub fn is_paused(&self, config: &Config) -> bool {
         self.paused || self.is_window_full(config)
     }

@@ -64,6 +64,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Asks the cluster to record a digest that covers all commands in this server's log, unless there is one. The next
     /// start checks its replay against it. Call it before a planned shutdown, and continue while
     /// [`awaits_digest_entry`](Self::awaits_digest_entry).
+    #[doc(hidden)]
     pub fn request_digest_entry(&mut self) {
         self.comparisons.stops_after = self.node.log().last().index;
         self.comparisons.waited = 0;
@@ -73,6 +74,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether this server waits for the [digest entry](Self::request_digest_entry) for its state. It gives up after
     /// three election timeouts, not counting the time in which its state machine works.
     #[must_use]
+    #[doc(hidden)]
     pub fn awaits_digest_entry(&self) -> bool {
         self.lacks_digest_entry() && self.comparisons.waited < self.election_timeouts(WAIT_TIMEOUTS)
     }
@@ -88,6 +90,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// not checked against the last digest in the log (fault A1), or has not reached the last restore or forced
     /// recovery (fault K2).
     #[must_use]
+    #[doc(hidden)]
     pub fn replay_end(&self) -> LogIndex {
         self.recorded_at_start.0.max(self.last_recovery)
     }

@@ -140,7 +140,7 @@ pub(crate) fn load_state<S: Storage, M: StateMachine>(
     let meta = node.storage().snapshot_meta()?;
     let index = meta.last_included_index;
     let wrong_digest =
-        || StartError::Snapshot { index, error: RestoreError { what: "the restored state has another digest".into() } };
+        || StartError::Snapshot { index, error: RestoreError::new("the restored state has another digest") };
     let start_error = |fault| match fault {
         Fault::Storage(error) => error.into(),
         Fault::Version(error) => error.into(),

@@ -119,6 +119,7 @@ impl<M: StateMachine> MachineTask<M> {
     /// Whether the state must not be read: the task has yet to check it against a recorded digest, or has found it
     /// wrong.
     #[must_use]
+    #[doc(hidden)]
     pub fn is_state_unverified(&self) -> bool {
         match &self.work {
             // Only these faults show that the state differs from that of the other servers.

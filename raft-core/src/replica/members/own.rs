@@ -33,6 +33,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether a leader has confirmed that this server is no longer a member. Unlike [`is_removed`](Self::is_removed),
     /// this leaves an operator no time to add it again.
     #[must_use]
+    #[doc(hidden)]
     pub const fn may_be_deleted(&self) -> bool {
         self.members.removal.is_confirmed()
     }

@@ -45,6 +45,7 @@ pub(crate) struct PendingCost {
     applying: u64,
 }
 
+#[doc(hidden)]
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether this server can accept a command with this size and these needs. Otherwise [`submit`](Self::submit)
     /// refuses it as [`Overloaded`](crate::error::Refusal::Overloaded). Always `true` once the submitted commands are

@@ -40,8 +40,7 @@ use crate::types::{Entry, LogIndex, Payload, Term};
 
 /// The replicated state outside of the state machine. It is part of each [snapshot](crate::storage::SnapshotMeta).
 ///
-/// A [`Replica`](crate::Replica) maintains it. A program that replays a log itself begins with the value in the
-/// snapshot, and passes each later entry to [`admit`](Self::admit).
+/// A [`Replica`](crate::Replica) maintains it. A storage only keeps it with each snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApplyState {
     /// The active version of the state machine; 0 before the first batch. It never decreases.
@@ -96,6 +95,7 @@ impl ApplyState {
     }
 
     /// Records the next entry of the log. Returns whether it is a batch whose commands apply.
+    #[doc(hidden)]
     pub fn admit(&mut self, entry: &Entry) -> bool {
         self.admit_batch(entry).is_some()
     }

@@ -28,6 +28,7 @@ pub struct ApplyStep {
 
 /// The calls that apply an entry, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum MachineCall {
     /// [`migrate`](crate::StateMachine::migrate), which cannot be skipped.
     Migrate,
@@ -41,6 +42,7 @@ pub enum MachineCall {
 /// A panic of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("the state machine has panicked in entry {} (step {step}): {message}", .step.index)]
+#[non_exhaustive]
 pub struct MachinePanic {
     /// The call that has panicked.
     pub step: ApplyStep,
@@ -50,6 +52,7 @@ pub struct MachinePanic {
 
 /// The steps that operators have skipped. This is a part of the replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Skipped {
     /// The skipped steps, oldest first.
     pub steps: Vec<ApplyStep>,

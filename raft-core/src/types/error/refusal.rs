@@ -14,6 +14,7 @@ use crate::types::{LogIndex, NodeId};
 
 /// Why a request was refused. It had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
 pub enum Refusal {
     /// This server is not the leader.
     #[error("{}", leader_hint(*.leader))]
@@ -291,6 +292,7 @@ impl Refusal {
 
     /// Whether release 0.1 of this library cannot decode this refusal.
     #[must_use]
+    #[doc(hidden)]
     pub const fn needs_release_0_2(self) -> bool {
         matches!(self, Self::UnknownState { .. } | Self::UpgradeDiffers { .. })
     }

@@ -24,6 +24,7 @@ use crate::types::{Digest, Incarnation, LogIndex, NodeId, Term};
 
 /// A change of the members, the leader or the version: see [`Replica::request`](crate::Replica::request).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum ClusterRequest {
     /// Adds a server, which votes once it has caught up. For a voter, this only changes its address.
     AddVoter {

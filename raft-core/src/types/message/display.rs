@@ -1,11 +1,16 @@
 //! Messages as text for logs and traces, for example `AppendEntries after 8/3: entries 9-12, commit 8`.
-//!
-//! The text covers only the body. The caller adds the sender, the receiver and the term.
 
 use core::fmt;
 
-use super::{AppendEntries, AppendEntriesResponse, Body, StateSource};
+use super::{AppendEntries, AppendEntriesResponse, Body, Message, StateSource};
 use crate::types::entry::batch::BatchHeader;
+
+/// A summary in one line, for example `1 to 2 in term 3: AppendEntries after 8/3: entries 9-12, commit 8`.
+impl fmt::Display for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} to {} in term {}: {}", self.from, self.to, self.term, self.body)
+    }
+}
 
 /// A summary in one line, without payloads. The first word is the name of the variant. `9/3` is entry 9 of term 3.
 impl fmt::Display for Body {

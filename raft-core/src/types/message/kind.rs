@@ -2,10 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{AppendEntriesResponse, Body};
+use super::{AppendEntriesResponse, Body, Message};
 
-/// The meaning of a message. Unlike the variants of [`Body`], it separates a positive response from a negative one.
+/// The meaning of a message. It separates a positive response from a negative one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum MessageKind {
     /// A pre-candidate asks whether it could win (dissertation §9.6).
     PreVoteRequest,
@@ -23,7 +24,7 @@ pub enum MessageKind {
     Append,
     /// A follower has stored entries or a snapshot.
     Acknowledgement,
-    /// Any other [`AppendEntriesResponse`].
+    /// Any other response to `AppendEntries`.
     Rejection,
     /// A heartbeat.
     Heartbeat,
@@ -57,23 +58,23 @@ impl MessageKind {
     }
 }
 
-impl Body {
+impl Message {
     /// The kind of this message.
     #[must_use]
     pub const fn kind(&self) -> MessageKind {
-        match self {
-            Self::PreVote(_) => MessageKind::PreVoteRequest,
-            Self::PreVoteResponse(response) if response.vote_granted => MessageKind::PreVote,
-            Self::PreVoteResponse(..) => MessageKind::PreVoteRefusal,
-            Self::RequestVote(_) => MessageKind::VoteRequest,
-            Self::RequestVoteResponse(response) if response.vote_granted => MessageKind::Vote,
-            Self::RequestVoteResponse(..) => MessageKind::VoteRefusal,
-            Self::AppendEntries(_) => MessageKind::Append,
-            Self::AppendEntriesResponse(AppendEntriesResponse::Accepted { .. }) => MessageKind::Acknowledgement,
-            Self::AppendEntriesResponse(..) => MessageKind::Rejection,
-            Self::Heartbeat(_) => MessageKind::Heartbeat,
-            Self::HeartbeatResponse(..) => MessageKind::HeartbeatResponse,
-            Self::InstallSnapshot(_) => MessageKind::Snapshot,
+        match &self.body {
+            Body::PreVote(_) => MessageKind::PreVoteRequest,
+            Body::PreVoteResponse(response) if response.vote_granted => MessageKind::PreVote,
+            Body::PreVoteResponse(..) => MessageKind::PreVoteRefusal,
+            Body::RequestVote(_) => MessageKind::VoteRequest,
+            Body::RequestVoteResponse(response) if response.vote_granted => MessageKind::Vote,
+            Body::RequestVoteResponse(..) => MessageKind::VoteRefusal,
+            Body::AppendEntries(_) => MessageKind::Append,
+            Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { .. }) => MessageKind::Acknowledgement,
+            Body::AppendEntriesResponse(..) => MessageKind::Rejection,
+            Body::Heartbeat(_) => MessageKind::Heartbeat,
+            Body::HeartbeatResponse(..) => MessageKind::HeartbeatResponse,
+            Body::InstallSnapshot(_) => MessageKind::Snapshot,
             _ => MessageKind::Other,
         }
     }

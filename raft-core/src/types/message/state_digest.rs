@@ -88,6 +88,7 @@ impl StateDigest {
 }
 
 /// The two halves of a [state digest](crate::StateMachine::digest).
+#[doc(hidden)]
 impl Digest {
     /// Returns the part of a state digest that a release with these `versions` can compare with other servers. Until
     /// its newest version is `active`, that is only the first half, because older releases may represent the state

@@ -10,7 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::error::RestoreError;
 use raft_core::machine::{LogTime, SnapshotReader};
-use raft_typed::{Cause, Database, MetadataRow, encode, reply_hash};
+use raft_typed::internals::reply_hash;
+use raft_typed::{Cause, Database, MetadataRow, encode};
 
 use super::DatabaseHarness;
 use crate::{Clause, NEXT_STEP, Violation, ensure};
@@ -388,7 +389,7 @@ impl Countdown {
 
     fn read_step(&self) -> Result<(), RestoreError> {
         self.step();
-        if self.is_due(Failure::ReadError) { Err(RestoreError { what: "the disk has failed".into() }) } else { Ok(()) }
+        if self.is_due(Failure::ReadError) { Err(RestoreError::new("the disk has failed")) } else { Ok(()) }
     }
 
     /// There is a step before each row, and after the last one.

@@ -72,7 +72,7 @@ fn only_the_commit_of_a_forwarded_proposal_is_announced_to_its_origin() {
 #[test]
 fn a_read_on_a_follower_waits_for_no_heartbeat() {
     // With a lease, the leader answers without a round of heartbeats, which would carry the commit index.
-    let mut cluster = unwatched(|config| config.lease = Some(LeaderLease { drift_ticks: 1 }));
+    let mut cluster = unwatched(|config| config.lease = Some(LeaderLease::new(1)));
     assert_eq!(write(&mut cluster), [2, 1, 1]);
     cluster.step(3, Event::Read(ReadId(1)));
     cluster.settle();

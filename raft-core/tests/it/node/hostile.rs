@@ -6,15 +6,16 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use proptest::prelude::*;
 use raft_core::config::MembershipChange;
-use raft_core::message::{
+use raft_core::internals::{
     AppendEntries, AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse, InstallSnapshotResponse, PreVote,
-    PreVoteResponse, ReadId, RequestVote, RequestVoteResponse, StateDigest, StateReport, StateSource,
+    PreVoteResponse, RequestVote, RequestVoteResponse, StateDigest, StateReport, StateSource,
 };
+use raft_core::message::ReadId;
 use raft_core::storage::{Incarnation, SnapshotChunk, SnapshotMeta};
 use raft_core::{
     Action, Config, Configuration, Digest, Entry, Event, LogIndex, Message, Node, NodeId, Payload, Storage, Term,
 };
-use raft_suite::BufferedStorage;
+use raft_suite::internals::BufferedStorage;
 
 use crate::support::cluster::storage_on;
 
@@ -225,7 +226,10 @@ proptest! {
         let mut terms = terms;
         terms.sort_unstable();
         let storage = storage_on(Incarnation(1), 3, &terms, 0);
-        let config = Config { tail_entries: 1, max_chunk_bytes: 2, max_inflight: 2, ..Config::new(NodeId(1)) };
+        let mut config = Config::new(NodeId(1));
+config.tail_entries = 1;
+config.max_chunk_bytes = 2;
+config.max_inflight = 2;
         if linked {
             run_events(Node::new(config, BufferedStorage::from(storage)).unwrap(), events);
         } else {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use raft_core::storage::WriteId;
 use raft_core::{Action, Event, LogIndex, Storage as _};
-use raft_suite::ClusterStorage as _;
+use raft_suite::internals::ClusterStorage as _;
 
 use crate::support::cluster::Cluster;
 

@@ -2,16 +2,18 @@
 
 use raft_core::config::{LeaderLease, MembershipChange};
 use raft_core::error::{Mismatch, Refusal, StorageError};
-use raft_core::recovery::force_new_cluster;
+use raft_core::internals::force_new_cluster;
 use raft_core::status::Notice;
 use raft_core::storage::{Incarnation, LineageId};
 use raft_core::{Action, Config, Configuration, Event, LogIndex, MemStorage, Node, NodeId, Storage, Term};
-use raft_suite::{BufferedStorage, Cluster};
+use raft_suite::internals::{BufferedStorage, Cluster};
 
 const DISCOVERY_TICKS: u32 = 100;
 
 fn config(id: u32) -> Config {
-    Config { discovery_ticks: DISCOVERY_TICKS, ..Config::new(NodeId(id)) }
+    let mut config = Config::new(NodeId(id));
+    config.discovery_ticks = DISCOVERY_TICKS;
+    config
 }
 
 fn disk(voters: u32, incarnation: u64) -> MemStorage {
@@ -382,7 +384,7 @@ fn m13_an_empty_server_joins_the_new_lineage_although_it_has_met_the_old_one() {
 
 #[test]
 fn n10_a_server_with_another_setting_is_refused_and_both_values_are_named() {
-    let mut cluster = new_cluster(|config| config.lease = (config.id.0 < 3).then_some(LeaderLease { drift_ticks: 1 }));
+    let mut cluster = new_cluster(|config| config.lease = (config.id.0 < 3).then_some(LeaderLease::new(1)));
     cluster.run(2 * DISCOVERY_TICKS);
     cluster.propose(cluster.leaders()[0], "x");
     cluster.run(10);
@@ -410,7 +412,7 @@ fn n10_no_cluster_is_created_while_a_member_has_another_list_of_members() {
 
 #[test]
 fn n10_a_leader_gives_up_its_lease_when_a_voter_restarts_without_leases() {
-    let mut cluster = new_cluster(|config| config.lease = Some(LeaderLease { drift_ticks: 1 }));
+    let mut cluster = new_cluster(|config| config.lease = Some(LeaderLease::new(1)));
     cluster.run(1);
     cluster.elect(1);
     cluster.run(6);

@@ -2,7 +2,8 @@
 //! again.
 
 use raft_core::error::{PeerFault, Refusal};
-use raft_core::message::{Body, PreVote, ReadId};
+use raft_core::internals::{Body, PreVote};
+use raft_core::message::ReadId;
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::Incarnation;
 use raft_core::{Action, Config, Configuration, Event, LogIndex, Message, NodeId, Term};
@@ -395,13 +396,11 @@ fn m10_a_server_obeys_an_uncommitted_configuration_with_its_old_disk() {
 fn cluster_with_a_disk_recorded_late() -> Cluster {
     let mut cluster = Cluster::empty();
     for id in 1..=3 {
-        let config = Config {
-            seed: id.into(),
-            max_append_bytes: 1,
-            boot_id: Some(1),
-            discovery_ticks: 0,
-            ..Config::new(NodeId(id))
-        };
+        let mut config = Config::new(NodeId(id));
+        config.seed = id.into();
+        config.max_append_bytes = 1;
+        config.boot_id = Some(1);
+        config.discovery_ticks = 0;
         cluster.add(config, storage_on(Incarnation(u64::from(id) * 10), 3, &[], 0));
     }
     cluster.isolate(3);

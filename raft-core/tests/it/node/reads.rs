@@ -3,7 +3,8 @@
 
 use raft_core::config::LeaderLease;
 use raft_core::error::{Refusal, StorageError};
-use raft_core::message::{Body, PreVote, ReadId, ReadIndex, ReadIndexResponse, ReadToken, RequestVote};
+use raft_core::internals::{Body, PreVote, ReadIndex, ReadIndexResponse, ReadToken, RequestVote};
+use raft_core::message::ReadId;
 use raft_core::status::ReadKind::{ForwardedLease, ForwardedQuorum};
 use raft_core::status::{Notice, ReadKind, RoleName};
 use raft_core::storage::Incarnation;
@@ -484,7 +485,7 @@ const DRIFT_TICKS: u32 = 2;
 const LEASE_TICKS: u32 = ELECTION_TIMEOUT - DRIFT_TICKS;
 
 fn with_lease(voters: u32) -> Cluster {
-    Cluster::with_config(voters, |config| config.lease = Some(LeaderLease { drift_ticks: DRIFT_TICKS }))
+    Cluster::with_config(voters, |config| config.lease = Some(LeaderLease::new(DRIFT_TICKS)))
 }
 
 fn lease(cluster: &Cluster, id: u32) -> Option<u32> {
@@ -583,8 +584,10 @@ fn r4_a_lease_needs_a_quorum() {
 fn r4_m10_a_replaced_disk_does_not_count_for_a_lease() {
     let mut cluster = Cluster::empty();
     for id in 1..=3 {
-        let lease = Some(LeaderLease { drift_ticks: 1 });
-        let config = Config { seed: id.into(), lease, ..Config::new(NodeId(id)) };
+        let lease = Some(LeaderLease::new(1));
+        let mut config = Config::new(NodeId(id));
+        config.seed = id.into();
+        config.lease = lease;
         cluster.add(config, storage_on(Incarnation(u64::from(id) * 10), 3, &[], 0));
     }
     cluster.run(ELECTION_TIMEOUT);
@@ -610,8 +613,7 @@ fn r4_the_heartbeat_round_of_a_read_also_begins_a_lease() {
 
 #[test]
 fn r4_a_drift_bound_of_a_whole_election_timeout_prevents_leases() {
-    let mut cluster =
-        Cluster::with_config(3, |config| config.lease = Some(LeaderLease { drift_ticks: ELECTION_TIMEOUT }));
+    let mut cluster = Cluster::with_config(3, |config| config.lease = Some(LeaderLease::new(ELECTION_TIMEOUT)));
     cluster.elect(1);
     cluster.run(HEARTBEAT_INTERVAL);
     assert_eq!(lease(&cluster, 1), None);
@@ -701,8 +703,11 @@ fn r5_after_a_timeout_now_the_leader_has_no_lease_for_the_rest_of_its_term() {
 fn in_a_joint_configuration_a_lease_needs_a_quorum_of_both_halves() {
     let mut cluster = Cluster::empty();
     for id in 1..=5 {
-        let lease = Some(LeaderLease { drift_ticks: DRIFT_TICKS });
-        cluster.add(Config { lease, boot_id: Some(1), ..Config::new(NodeId(id)) }, storage(3, &[], 0));
+        let lease = Some(LeaderLease::new(DRIFT_TICKS));
+        let mut config = Config::new(NodeId(id));
+        config.lease = lease;
+        config.boot_id = Some(1);
+        cluster.add(config, storage(3, &[], 0));
     }
     cluster.elect(1);
     cluster.tick(1, HEARTBEAT_INTERVAL);
@@ -842,7 +847,7 @@ fn random_run(seed: u64, steps: u64) -> Vec<ReadKind> {
     let mut cluster = Cluster::with_config(3, |config| {
         config.election_timeout_ticks = 6;
         config.heartbeat_ticks = 1;
-        config.lease = Some(LeaderLease { drift_ticks: 2 }).filter(|_| !seed.is_multiple_of(4));
+        config.lease = Some(LeaderLease::new(2)).filter(|_| !seed.is_multiple_of(4));
         config.seed = seed.wrapping_mul(31).wrapping_add(u64::from(config.id.0));
     });
     let mut random = seed;

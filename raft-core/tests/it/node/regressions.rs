@@ -1,11 +1,12 @@
 //! Bugs that this crate once had. Each test is named after the correct behaviour.
 
 use raft_core::error::{Refusal, StartError, StorageError};
-use raft_core::message::{Body, ReadId};
+use raft_core::internals::Body;
+use raft_core::message::ReadId;
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{HardState, Incarnation};
 use raft_core::{Action, Config, Configuration, Entry, Event, LogIndex, MemStorage, Node, NodeId, Payload, Term};
-use raft_suite::short_hash;
+use raft_suite::internals::short_hash;
 
 use crate::support::cluster::{Cluster, change, commit_on, elected, elected_with_spares, entries, storage, with_logs};
 use crate::support::messages::{
@@ -71,7 +72,8 @@ fn a_log_with_a_higher_term_than_the_hard_state_is_reported_as_damaged() {
 
 #[test]
 fn the_longest_election_timeout_is_valid() {
-    let config = Config { election_timeout_ticks: u32::MAX, ..Config::new(NodeId(1)) };
+    let mut config = Config::new(NodeId(1));
+    config.election_timeout_ticks = u32::MAX;
     assert!(Node::new(config, MemStorage::new(Configuration::new([NodeId(1)]), Incarnation::UNKNOWN)).is_ok());
 }
 
@@ -108,7 +110,9 @@ fn a_follower_that_rejects_acknowledged_entries_is_probed_once_per_heartbeat() {
 fn an_append_from_the_storage_respects_the_size_limit() {
     let limit = entries(&[1])[0].counted_bytes() * 2 - 1;
     let mut cluster = Cluster::empty();
-    cluster.add(Config { max_append_bytes: limit, ..Config::new(NodeId(1)) }, storage(3, &[1; 5], 1));
+    let mut config = Config::new(NodeId(1));
+    config.max_append_bytes = limit;
+    cluster.add(config, storage(3, &[1; 5], 1));
     for id in 2..=3 {
         cluster.add(Config::new(NodeId(id)), storage(3, &[], 0));
     }

@@ -1,6 +1,7 @@
 //! Large messages that need longer than an election timeout (fault N12).
 
-use raft_core::message::{Body, ReadId};
+use raft_core::internals::Body;
+use raft_core::message::ReadId;
 use raft_core::status::RoleName;
 use raft_core::{Action, Event, NodeId};
 
@@ -95,7 +96,7 @@ fn n12_a_read_on_a_follower_waits_while_its_entries_arrive() {
     cluster.step(2, Event::Read(ReadId(1)));
     while !cluster.network.is_empty() {
         cluster.deliver(0);
-        cluster.network.retain(|message| !message.body.carries_data());
+        cluster.network.retain(|message| !message.carries_data());
     }
     let fails = |actions: &[Action]| actions.iter().any(|action| matches!(action, Action::ReadFailed { .. }));
     assert!(!fails(&receive_slowly(&mut cluster, 2, 1, 3 * ELECTION_TIMEOUT)));

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use raft_core::error::{Fault, PeerFault, Refusal, StorageError};
-use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, InstallSnapshotResponse};
+use raft_core::internals::{AppendEntries, AppendEntriesResponse, Body, InstallSnapshotResponse};
 use raft_core::status::{Notice, ProgressState};
 use raft_core::storage::{Incarnation, Snapshot, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{
     Action, Config, Configuration, Digest, Entry, Event, LogIndex, MemStorage, Message, Node, NodeId, Payload, Storage,
     Term,
 };
-use raft_suite::{BufferedStorage, short_hash};
+use raft_suite::internals::{BufferedStorage, short_hash};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -86,7 +86,8 @@ fn the_last_chunk_is_marked_for_every_size_of_the_state() {
 
 #[test]
 fn compaction_keeps_tail_entries_for_followers_that_lag_slightly() {
-    let config = Config { tail_entries: 2, ..config(1) };
+    let mut config = config(1);
+    config.tail_entries = 2;
     let mut solo = SingleNode::leader(config, &[1, 1, 1, 2, 2]);
     solo.create_snapshot("s");
     assert_eq!((solo.node.status().snapshot_index, solo.node.status().first_index), (LogIndex(6), LogIndex(5)));
@@ -101,7 +102,8 @@ fn compaction_keeps_tail_entries_for_followers_that_lag_slightly() {
     solo.create_snapshot("t");
     assert_eq!((solo.node.status().snapshot_index, solo.node.status().first_index), (LogIndex(7), LogIndex(6)));
     // More trailing entries do not bring deleted entries back.
-    let config = Config { tail_entries: 100, ..self::config(1) };
+    let mut config = self::config(1);
+    config.tail_entries = 100;
     let kept = SingleNode::new(config, solo.node.storage().clone().reopen());
     assert_eq!(kept.node.status().first_index, LogIndex(6));
 }
@@ -190,7 +192,9 @@ fn l11_a_follower_that_needs_compacted_entries_gets_the_snapshot_in_chunks() {
 
 #[test]
 fn a_long_transfer_has_up_to_8_mib_in_flight() {
-    let mut solo = SingleNode::leader(Config { tail_entries: 0, ..Config::new(NodeId(1)) }, &[1, 2]);
+    let mut config = Config::new(NodeId(1));
+    config.tail_entries = 0;
+    let mut solo = SingleNode::leader(config, &[1, 2]);
     let snapshot = Snapshot { state: vec![0; (25 << 20) - 1].into(), ..solo.describe("") };
     snapshot_chunks(snapshot, 256 << 10).for_each(|chunk| drop(solo.step(chunk)));
     let respond = |action| {
@@ -230,7 +234,9 @@ fn duplicated_and_reordered_chunks_and_responses_do_not_multiply() {
     for seed in 0..20 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (mut leader, first) = sender(STATE);
-        let mut follower = SingleNode::new(Config { max_chunk_bytes: 4, ..Config::new(NodeId(3)) }, storage(3, &[], 2));
+        let mut config = Config::new(NodeId(3));
+        config.max_chunk_bytes = 4;
+        let mut follower = SingleNode::new(config, storage(3, &[], 2));
         let mut in_flight: Vec<Message> = messages(first).collect();
         let mut chunks = 0;
         while !in_flight.is_empty() {

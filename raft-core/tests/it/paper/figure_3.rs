@@ -93,7 +93,9 @@ fn figure_3_state_machine_safety() {
 fn discovered() -> Cluster {
     let mut cluster = Cluster::empty();
     for id in 1..=3 {
-        let config = Config { seed: id.into(), waits_for_all_members: true, ..Config::new(NodeId(id)) };
+        let mut config = Config::new(NodeId(id));
+        config.seed = id.into();
+        config.waits_for_all_members = true;
         cluster.add(config, storage_on(Incarnation(id.into()), 3, &[], 0));
     }
     assert_eq!(cluster.step(1, Event::Campaign), [], "no server campaigns before its discovery");

@@ -42,7 +42,9 @@ fn s7_a_snapshot_replaces_the_log_prefix_and_the_previous_snapshot() {
 /// discarded the next log entry that it needs to send to a follower."
 #[test]
 fn s7_the_leader_sends_its_snapshot_when_the_next_entry_is_discarded() {
-    let mut solo = SingleNode::leader(Config { tail_entries: 0, ..Config::new(NodeId(1)) }, &[1, 2]);
+    let mut config = Config::new(NodeId(1));
+    config.tail_entries = 0;
+    let mut solo = SingleNode::leader(config, &[1, 2]);
     let rejected = |prev| message(3, 1, 3, rejected(prev, (0, 0)));
     let before = sent_to(&solo.step(rejected(2)), 3);
     assert!(matches!(&before[..], [Body::AppendEntries(_)]), "the log still contains the entry: {before:?}");

@@ -1,13 +1,11 @@
 //! Membership requests, removal and rejoin.
 
 use raft_core::config::MembershipChange;
-use raft_core::error::RejoinDelay;
-use raft_core::error::{Obstacle, PeerFault, Refusal, StartError};
-use raft_core::message::Body;
-use raft_core::recovery::FormerMembership;
+use raft_core::error::{Obstacle, PeerFault, Refusal, RejoinDelay, StartError};
+use raft_core::internals::Body;
 use raft_core::replica::{ClusterRequest, Limits, Outcome};
 use raft_core::status::{MemberRole, Notice, Readiness, RoleName};
-use raft_core::storage::{Incarnation, LineageId};
+use raft_core::storage::{FormerMembership, Incarnation, LineageId};
 use raft_core::{Config, Configuration, MemStorage, Message, NodeId, Replica, Storage as _, Term};
 
 use crate::support::servers::{Servers, add, address, empty_storage, transfer};
@@ -461,7 +459,8 @@ fn m10_a_server_reports_its_lost_disk_only_if_the_leader_confirms_it() {
 
 #[test]
 fn a_server_remembers_that_it_has_joined() {
-    let config = Config { boot_id: Some(1), ..Config::new(NodeId(4)) };
+    let mut config = Config::new(NodeId(4));
+    config.boot_id = Some(1);
     let refused = Replica::new(config, Limits::default(), empty_storage(1), Vec::new(), Sum::default());
     assert_eq!(refused.err(), Some(StartError::NoMember { id: NodeId(4) }));
     let mut servers = Servers::stopped(|_| Sum::default());

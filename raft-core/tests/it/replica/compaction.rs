@@ -1,9 +1,8 @@
 //! Log compaction by replicas: automatically, on request, and with a snapshot of the leader.
 
 use raft_core::error::{Fault, PeerFault, RestoreError, StartError};
+use raft_core::internals::{Body, force_new_cluster};
 use raft_core::machine::{FrozenState, Position, SnapshotReader};
-use raft_core::message::Body;
-use raft_core::recovery::force_new_cluster;
 use raft_core::replica::{Limits, Outcome, RequestId};
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{Incarnation, Snapshot, SnapshotChunk, SnapshotMeta};
@@ -209,9 +208,9 @@ fn a_server_does_not_start_from_a_snapshot_that_cannot_be_restored() {
     let start = |state: &[u8]| {
         replica(Config::new(NodeId(3)), Limits::default(), with_snapshot(state, Sum::default().digest())).err()
     };
-    let error = RestoreError { what: "not eight bytes".into() };
+    let error = RestoreError::new("not eight bytes");
     assert_eq!(start(b"short"), Some(StartError::Snapshot { index: LogIndex(50), error }));
-    let error = RestoreError { what: "the restored state has another digest".into() };
+    let error = RestoreError::new("the restored state has another digest");
     assert_eq!(start(&[7, 0, 0, 0, 0, 0, 0, 0]), Some(StartError::Snapshot { index: LogIndex(50), error }));
 }
 

@@ -1,13 +1,13 @@
 //! State machines with their own database (fault S12).
 
 use raft_core::error::{DatabaseError, Fault, StartError};
-use raft_core::message::Body;
-use raft_core::recovery::FormerMembership;
+use raft_core::internals::Body;
 use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::status::Notice;
-use raft_core::storage::{Incarnation, LineageId, Snapshot, SnapshotMeta};
+use raft_core::storage::{FormerMembership, Incarnation, LineageId, Snapshot, SnapshotMeta};
 use raft_core::{Digest, LogIndex, MemStorage, NodeId, Storage};
-use raft_typed::session::{DIRECT_PREFIX, OperationId, SessionCommand, session_id};
+use raft_typed::internals::{OperationId, SessionCommand, session_id};
+use raft_typed::session::DIRECT_PREFIX;
 use raft_typed::{OnDisk, decode, encode};
 
 use crate::support::faulty_database::{Disk, SharedDisk, Table};
@@ -204,7 +204,7 @@ fn s12_an_io_error_halts_only_that_server_and_is_never_a_reply() {
     assert_eq!(databases.servers.write(1, &insertion(2)), Outcome::Unknown);
     let step = format!("{}.0", databases.servers[1].node().last_applied().next());
     let advice = format!("if the step itself is the cause, restart all servers with RAFT_SKIP={step} to skip it");
-    let error = DatabaseError { what: format!("the disk is full (in step {step}; {advice})") };
+    let error = DatabaseError::new(format!("the disk is full (in step {step}; {advice})"));
     assert_eq!(databases.servers[1].status().fault, Some(Fault::Database(error)));
     assert!(matches!(databases.servers.write(2, &insertion(3)), Outcome::Applied { .. }));
     assert_eq!(databases.disks[1].committed().data.rows, [0, 1]);
@@ -220,7 +220,7 @@ fn a2_an_error_of_a_checksum_is_no_difference() {
     let mut databases = Databases::new(None);
     databases.disks[3].lock().fails_checksums = true;
     databases.insert_until_halt_of(3);
-    let error = DatabaseError { what: "a page is unreadable".into() };
+    let error = DatabaseError::new("a page is unreadable");
     assert_eq!(databases.servers[3].status().fault, Some(Fault::Database(error)));
     databases.disks[3].lock().fails_checksums = false;
     databases.servers.restart(3);

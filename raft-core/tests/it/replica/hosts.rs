@@ -1,7 +1,7 @@
 //! The decisions of a host with several groups.
 
-use raft_core::error::Refusal;
-use raft_core::host::{GroupError, Groups, OpenMode, Route, Scheduler};
+use raft_core::error::{GroupError, Refusal};
+use raft_core::internals::{Groups, OpenMode, Route, Scheduler};
 use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::status::Notice;
 use raft_core::{Config, Event, GroupId, LogIndex, NodeId, StateMachine as _};

@@ -1,7 +1,6 @@
 //! An operator creates a cluster of servers that all wait to join one.
 
-use raft_core::error::InitError;
-use raft_core::message::EmptyServer;
+use raft_core::internals::{EmptyServer, InitError};
 use raft_core::storage::{HardState, Incarnation, Write, WriteId, WriteOp};
 use raft_core::{Configuration, LogIndex, MemStorage, NodeId, Storage as _, Term};
 

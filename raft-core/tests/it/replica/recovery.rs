@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use raft_core::config::{AddressSource, PeerAddress};
 use raft_core::error::StorageError;
-use raft_core::message::Body;
-use raft_core::recovery::{Damage, DamagedStorage, FormerMembership, GapState, Recovery, RecoveryOutcome};
+use raft_core::internals::{Body, Recovery, RecoveryOutcome};
 use raft_core::replica::{ClusterRequest, Limits, RequestId};
 use raft_core::status::{Notice, RoleName};
-use raft_core::storage::{HardState, Incarnation, LineageId};
+use raft_core::storage::{Damage, DamagedStorage, FormerMembership, GapState, HardState, Incarnation, LineageId};
 use raft_core::{Config, Configuration, Entry, LogIndex, MemStorage, NodeId, Payload, Replica, Term};
 
 use crate::support::cluster::storage_on;
@@ -102,7 +101,9 @@ fn files(gap: (u64, u64)) -> Files {
 
 /// Each response has one entry.
 fn config(id: u32) -> Config {
-    Config { max_append_bytes: 1, ..Config::new(NodeId(id)) }
+    let mut config = Config::new(NodeId(id));
+    config.max_append_bytes = 1;
+    config
 }
 
 fn peer(id: u32) -> (NodeId, PeerAddress) {

@@ -37,7 +37,7 @@ impl StateMachine for Machine {
     fn restore(&mut self, snapshot: &mut SnapshotReader) -> Result<(), RestoreError> {
         self.restores += 1;
         if self.is_refusing {
-            return Err(RestoreError { what: "another format version".into() });
+            return Err(RestoreError::new("another format version"));
         }
         self.applied = snapshot.bytes(1)?[0];
         Ok(())
@@ -64,8 +64,12 @@ struct Outcome {
 fn follower_returns(is_refusing: bool, restore_rounds: u64, tail_entries: u64) -> Outcome {
     let voters = Configuration::new([1, 2, 3].map(NodeId));
     let server = |id| -> Server {
-        let config = Config { tail_entries, max_chunk_bytes: 64, ..Config::new(NodeId(id)) };
-        let limits = Limits { snapshot_every_bytes: Some(500), state_digest_every: None, ..Limits::default() };
+        let mut config = Config::new(NodeId(id));
+        config.tail_entries = tail_entries;
+        config.max_chunk_bytes = 64;
+        let mut limits = Limits::default();
+        limits.snapshot_every_bytes = Some(500);
+        limits.state_digest_every = None;
         let machine = Machine { is_refusing: is_refusing && id == 3, ..Machine::default() };
         Replica::new(
             crate::support::servers::booted(config),
@@ -141,7 +145,8 @@ fn s9_a_follower_that_restores_for_longer_than_an_election_timeout_catches_up() 
 fn s10_the_log_is_limited_in_bytes() {
     const ENTRY: usize = 20_000;
     const INTERVAL: usize = 1 << 20;
-    let limits = Limits { snapshot_every_bytes: Some(INTERVAL), ..Limits::default() };
+    let mut limits = Limits::default();
+    limits.snapshot_every_bytes = Some(INTERVAL);
     let storage = MemStorage::new(Configuration::new([NodeId(1)]), Incarnation::UNKNOWN);
     let mut server: Server = Replica::new(
         crate::support::servers::booted(Config::new(NodeId(1))),

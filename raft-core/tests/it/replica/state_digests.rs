@@ -3,12 +3,12 @@
 
 use bytes::Bytes;
 use raft_core::error::{Fault, Refusal};
-use raft_core::message::{Body, StateDigest, StateReport, StateSource};
+use raft_core::internals::{Body, StateDigest, StateReport, StateSource};
 use raft_core::replica::Outcome;
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{Write, WriteOp};
 use raft_core::{Action, Config, Digest, Event, LogIndex, MemStorage, Node, NodeId, Payload, Storage, Term};
-use raft_suite::Cluster;
+use raft_suite::internals::Cluster;
 
 use crate::support::cluster::{all_entries, digest, storage};
 use crate::support::messages::{append_entries, message};

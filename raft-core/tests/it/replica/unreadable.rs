@@ -1,7 +1,8 @@
 //! Entries and snapshots that a server cannot read (faults V1, S11).
 
-use raft_core::error::{Fault, Refusal, StartError, StorageError, UnreadableEntry};
-use raft_core::replica::{Batch, Limits, Outcome};
+use raft_core::error::{Fault, Refusal, StartError, StorageError};
+use raft_core::internals::Batch;
+use raft_core::replica::{Limits, Outcome};
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{HardState, Incarnation};
 use raft_core::{Bytes, Config, Configuration, Entry, LogIndex, MemStorage, NodeId, Payload, Storage, Term};
@@ -66,8 +67,8 @@ fn v1_a_server_stops_at_a_committed_entry_that_it_cannot_decode() {
         servers.run_only(&[2], 3);
 
         let status = servers[2].status();
-        let entry = UnreadableEntry { index: LogIndex(5), what: what.into() };
-        assert_eq!((status.fault, status.role), (Some(Fault::Unreadable(entry)), RoleName::Follower));
+        let Some(Fault::Unreadable(entry)) = status.fault else { panic!("{:?}", status.fault) };
+        assert_eq!((entry.index, entry.what, status.role), (LogIndex(5), what.into(), RoleName::Follower));
         assert_eq!((status.snapshot_index, status.first_index), (LogIndex(0), LogIndex(1)));
         assert_eq!(servers[2].machine().unwrap().sum, 3, "nothing of this entry or a later one is applied");
     }
@@ -85,7 +86,8 @@ fn v1_a_server_does_not_start_with_a_log_that_it_cannot_decode() {
         let storage =
             MemStorage::new(Configuration::new([NodeId(1)]), Incarnation::UNKNOWN).with_log(hard_state, log).unwrap();
         let error = replica(Config::new(NodeId(1)), Limits::default(), storage).err();
-        assert_eq!(error, Some(StartError::Unreadable(UnreadableEntry { index: LogIndex(2), what: what.into() })));
+        let Some(StartError::Unreadable(entry)) = error else { panic!("{error:?}") };
+        assert_eq!((entry.index, entry.what), (LogIndex(2), what.into()));
     }
 }
 

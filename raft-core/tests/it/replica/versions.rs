@@ -2,10 +2,9 @@
 
 use raft_core::config::MembershipChange;
 use raft_core::error::{DecodeError, Fault, Refusal, RestoreError, StartError, UnsupportedVersion};
+use raft_core::internals::Body;
 use raft_core::machine::{CommandNeeds, FrozenState, Position, SnapshotReader, Versions};
-use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Outcome};
-use raft_core::status::PendingUpgrade;
 use raft_core::{Bytes, Digest, LogIndex, MemStorage, NodeId, StateMachine};
 use raft_typed::{Application, Typed, decode, encode};
 use serde::{Deserialize, Serialize};
@@ -127,7 +126,7 @@ fn v2_a_command_is_refused_until_its_version_is_active() {
 #[test]
 fn a3_a_write_waits_for_its_trial_but_not_for_an_old_server_that_is_down() {
     let mut servers = upgraded(&[1, 2]);
-    servers.is_lost = |message| matches!(message.body, Body::Cluster(_)) && message.body.carries_data();
+    servers.is_lost = |message| matches!(message.body, Body::Cluster(_)) && message.carries_data();
     servers.restart(2);
     let request = servers.submit(2, &[1]);
     servers.run(100);
@@ -162,8 +161,10 @@ fn v2_the_status_names_the_members_that_block_an_activation() {
     let mut servers = upgraded(&[1, 2]);
     let blocked_by = |servers: &mut Servers<Release>, ids: &[u32]| {
         servers.run(60);
-        let pending = PendingUpgrade { version: 2, blocked_by: ids.iter().copied().map(NodeId).collect() };
-        assert_eq!([1, 2].map(|id| servers[id].status().upgrade), [Some(pending.clone()), Some(pending)]);
+        for id in [1, 2] {
+            let pending = servers[id].status().upgrade.unwrap();
+            assert_eq!((pending.version, pending.blocked_by), (2, ids.iter().copied().map(NodeId).collect()));
+        }
     };
     let request = servers.request(2, ACTIVATE);
     blocked_by(&mut servers, &[3]);
@@ -242,9 +243,10 @@ fn v1_an_old_release_does_not_start_after_the_activation_and_names_the_version()
         }
         let index = servers[3].status().last_index;
         let storage = servers.stop(3);
-        let error = UnsupportedVersion { index, version: 2, supported: Versions::FIRST };
+        let refusal = start_error(&mut servers, &storage, release(1, 1));
+        let Some(StartError::Version(error)) = refusal else { panic!("{refusal:?}") };
+        assert_eq!((error.index, error.version, error.supported), (index, 2, Versions::FIRST));
         assert!(error.to_string().contains("start a release that supports version 2"));
-        assert_eq!(start_error(&mut servers, &storage, release(1, 1)), Some(error.into()));
         servers.start(3, Some(storage), |_| ());
         assert_events(&mut servers, 2, &["command 1", "migration 2"]);
     }
@@ -256,7 +258,7 @@ fn v1_an_old_release_that_receives_the_activation_stops_and_keeps_its_files() {
         let mut servers = upgraded(&[1, 2, 3]);
         assert_eq!(servers.call(1, ClusterRequest::TransferLeadership { target: Some(1.into()) }), Outcome::Done);
         servers.run(20);
-        servers.is_lost = |message| message.to.0 == 3 && message.body.carries_data();
+        servers.is_lost = |message| message.to.0 == 3 && message.carries_data();
         assert_eq!(servers.call(1, ACTIVATE), Outcome::Done);
         let storage = servers.stop(3);
         servers.is_lost = |_| false;

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::ProptestConfig;
-use raft_core::message::{Body, MessageKind as Kind};
+use raft_core::internals::Body;
+use raft_core::message::MessageKind as Kind;
 use raft_core::status::RoleName::{self, Candidate, Follower, Leader, PreCandidate};
 use raft_core::{Configuration, Message, NodeId};
 use raft_script::cluster::Cluster;
@@ -79,7 +80,7 @@ const CLAIMS: &[Claim] = &[
     ("still needs the", |it, n| it.old.role == it.new.role && n == [it.new.votes]),
     ("becomes a candidate in term", |it, n| it.has_sent(Kind::VoteRequest) && n[0] == it.old.term + 1),
     ("becomes the leader of term", |it, n| it.old.role != Leader && (it.new.role, it.new.term) == (Leader, n[0])),
-    ("gives up", |it, _| it.new.role == Follower && matches!(it.message().body.kind(), Kind::PreVoteRefusal | Kind::VoteRefusal)),
+    ("gives up", |it, _| it.new.role == Follower && matches!(it.message().kind(), Kind::PreVoteRefusal | Kind::VoteRefusal)),
     // Replication.
     ("lacks the preceding entry", |it, n| it.has_sent(Kind::Rejection) && it.old.term_at(n[0]) != Some(n[1])),
     ("the terms differ at index", |it, n| it.old.term_at(n[0]) == Some(n[1]) && it.new.term_at(n[0]) == Some(n[2]) && n[1] != n[2]),
@@ -96,7 +97,7 @@ const CLAIMS: &[Claim] = &[
     ("restarts its election timer", |it, _| it.new.elapsed == 0),
     ("whether that server has entry", |it, n| it.has_sent_append_after(n[0])),
     ("sends it entries from index", |it, n| it.has_sent_append_after(n[0] - 1)),
-    ("sends it no entries", |it, _| !it.sent.iter().any(|sent| sent.to == it.message().from && sent.body.kind() == Kind::Append)),
+    ("sends it no entries", |it, _| !it.sent.iter().any(|sent| sent.to == it.message().from && sent.kind() == Kind::Append)),
 ];
 
 #[test]
@@ -195,7 +196,7 @@ impl Facts<'_> {
     }
 
     fn has_sent(&self, kind: Kind) -> bool {
-        self.sent.iter().any(|message| message.body.kind() == kind)
+        self.sent.iter().any(|message| message.kind() == kind)
     }
 
     fn has_sent_append_after(&self, index: u64) -> bool {

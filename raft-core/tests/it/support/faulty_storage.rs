@@ -4,7 +4,8 @@
 use raft_core::error::StorageError;
 use raft_core::storage::{HardState, Incarnation, Snapshot, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Bytes, Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
-use raft_suite::{Clause, StorageHarness, short_hash};
+use raft_suite::internals::short_hash;
+use raft_suite::{Clause, StorageHarness};
 
 use StorageFault::*;
 

@@ -7,11 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use raft_core::error::StartError;
-use raft_core::message::Body;
-use raft_core::recovery::{FormerMembership, Recovery};
+use raft_core::internals::{Body, Recovery};
 use raft_core::replica::{ClusterRequest, Limits, Outcome, RequestId};
 use raft_core::status::{MemberRole, Notice, RoleName};
-use raft_core::storage::Incarnation;
+use raft_core::storage::{FormerMembership, Incarnation};
 use raft_core::{Bytes, Config, Configuration, MemStorage, Message, NodeId, Replica, StateMachine, Storage};
 
 use crate::support::cluster::storage;
@@ -78,7 +77,9 @@ impl Servers {
     pub fn plain_with(size: u32, change: impl Fn(&mut Config, &mut Limits) + 'static) -> Self {
         let mut servers = Self { has_addresses: false, ..Self::stopped(|_| Sum::default()) };
         servers.configure = Box::new(move |config, limits| {
-            *limits = Limits { max_command_bytes: 100, max_batch_bytes: 64, max_queued_bytes: 500, ..*limits };
+            limits.max_command_bytes = 100;
+            limits.max_batch_bytes = 64;
+            limits.max_queued_bytes = 500;
             change(config, limits);
         });
         (1..=size).for_each(|id| servers.start(id, Some(storage(size, &[], 0)), |_| ()));
@@ -156,7 +157,8 @@ impl<M: StateMachine> Servers<M> {
         change: impl Fn(&mut Config),
     ) -> Result<(), StartError> {
         self.counter += 1;
-        let mut config = Config { boot_id: Some(self.counter), ..Config::new(NodeId(id)) };
+        let mut config = Config::new(NodeId(id));
+        config.boot_id = Some(self.counter);
         if self.has_addresses {
             config.addresses = [1, 2, 3, id].map(|id| (NodeId(id), address(id))).into();
         }
@@ -402,9 +404,10 @@ pub fn poll_and_apply(server: &mut Replica<impl Storage, Vec<Message>, impl Stat
 }
 
 /// The configuration with a new boot id.
-pub fn booted(config: Config) -> Config {
+pub fn booted(mut config: Config) -> Config {
     static STARTS: AtomicU64 = AtomicU64::new(1);
-    Config { boot_id: Some(STARTS.fetch_add(1, Ordering::Relaxed)), ..config }
+    config.boot_id = Some(STARTS.fetch_add(1, Ordering::Relaxed));
+    config
 }
 
 /// A server outside a cluster.

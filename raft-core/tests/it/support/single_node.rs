@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use raft_core::message::Body;
+use raft_core::internals::Body;
 use raft_core::storage::{Snapshot, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{
     Action, Config, Configuration, Entry, Event, LogIndex, MemStorage, Message, Node, NodeId, Payload, Storage, Term,
@@ -95,7 +95,10 @@ impl SingleNode {
 }
 
 pub fn config(id: u32) -> Config {
-    Config { max_chunk_bytes: 4, tail_entries: 0, ..Config::new(NodeId(id)) }
+    let mut config = Config::new(NodeId(id));
+    config.max_chunk_bytes = 4;
+    config.tail_entries = 0;
+    config
 }
 
 pub fn three() -> Configuration {

@@ -56,17 +56,25 @@ impl StateMachine for Sum {
     }
     fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
         let work = match command {
-            UNDECODABLE => return Err(DecodeError { what: "unknown".into() }),
+            UNDECODABLE => return Err(DecodeError::new("unknown")),
             COSTLY => CommandNeeds::WORK_MAX,
             TOO_COSTLY => CommandNeeds::WORK_MAX + 1,
             _ => 0,
         };
         let growth = command.first().copied().map_or(0, usize::from);
-        Ok(CommandNeeds { work, may_grow: command != DELETE, growth, ..CommandNeeds::of_version(1) })
+        let mut needs = CommandNeeds::of_version(1);
+        needs.work = work;
+        needs.may_grow = command != DELETE;
+        needs.growth = growth;
+        Ok(needs)
     }
     fn usage(&self) -> MachineUsage {
         let size = self.has_size.get().then_some(self.sum);
-        MachineUsage { size, reclaimable_size: 0, retained_size: self.retained.get(), work_done: self.work_done }
+        let mut usage = MachineUsage::default();
+        usage.size = size;
+        usage.retained_size = self.retained.get();
+        usage.work_done = self.work_done;
+        usage
     }
     fn query(&self, _query: &[u8]) -> Bytes {
         Bytes::from(self.sum.to_string())
@@ -79,7 +87,7 @@ impl StateMachine for Sum {
         if self.discards_state.get() {
             snapshot.discard_state(&mut self.sum);
         }
-        let bytes = snapshot.remaining()?.try_into().map_err(|_| RestoreError { what: "not eight bytes".into() })?;
+        let bytes = snapshot.remaining()?.try_into().map_err(|_| RestoreError::new("not eight bytes"))?;
         self.sum = u64::from_le_bytes(bytes);
         Ok(())
     }

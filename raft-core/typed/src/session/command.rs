@@ -13,6 +13,7 @@ use std::ops::Range;
 use raft_core::Digest;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use crate::codec::{self, CodecError};
 
@@ -100,8 +101,15 @@ pub enum SessionReply<R> {
 /// but the servers remember each of them.
 pub const OUTSTANDING_MAX: u64 = 256;
 
-/// The first bytes of a [`SessionCommand::Direct`]: the number of the variant.
+/// The first bytes of a command without a session: the number of the variant `SessionCommand::Direct`.
 pub const DIRECT_PREFIX: &[u8] = &[2, 0, 0, 0];
+
+/// Returns the id of a new session. `opened` counts the sessions, from 1. `nonce` is the client's random number.
+#[must_use]
+pub fn session_id(opened: u64, nonce: u64) -> u64 {
+    let hash = Sha256::new().chain_update(opened.to_le_bytes()).chain_update(nonce.to_le_bytes()).finalize();
+    hash.first_chunk().copied().map_or(0, u64::from_le_bytes)
+}
 
 /// Binds an encoded [`SessionCommand`] to the certificate of its sender. Returns `false` unless it is a command of
 /// `client`. A server calls this before the command enters the log.

@@ -21,8 +21,9 @@ use crate::codec;
 
 /// Applies each command of a state machine exactly once.
 ///
-/// Its commands are [`SessionCommand`]s, whose operations are the commands of `M`. Queries are those of `M`. The
-/// replies of `M` should not be larger than 2 MiB, because they are stored until the client acknowledges them.
+/// A client wraps each command of `M` in a session. A caller in the server's process needs none, and puts
+/// [`DIRECT_PREFIX`](super::DIRECT_PREFIX) before the command. Queries are those of `M`. The replies of `M` should not
+/// be larger than 2 MiB, because they are stored until the client acknowledges them.
 ///
 /// The sessions are in memory, so `M` must be in memory too. [`OnDisk`](crate::OnDisk) stores its sessions in its
 /// database.
@@ -109,8 +110,9 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
     /// Adds the work of opening sessions to the usage of `M`. The size does not include the sessions, because they have
     /// limits of their own, and a client cannot delete them.
     fn usage(&self) -> MachineUsage {
-        let usage = self.machine.usage();
-        MachineUsage { work_done: usage.work_done.wrapping_add(self.sessions.work_done()), ..usage }
+        let mut usage = self.machine.usage();
+        usage.work_done = usage.work_done.wrapping_add(self.sessions.work_done());
+        usage
     }
 
     fn has_fast_queries(&self) -> bool {
@@ -191,7 +193,7 @@ impl SessionTable {
         let hash = self.hash();
         state.with_prefix(iter::once(codec::encode(&header)).chain(stored_sessions), move |stored| {
             let what = "it is restored to other sessions";
-            if Self::read(stored)?.hash() == hash { Ok(()) } else { Err(RestoreError { what: what.into() }) }
+            if Self::read(stored)?.hash() == hash { Ok(()) } else { Err(RestoreError::new(what)) }
         })
     }
 
@@ -199,8 +201,8 @@ impl SessionTable {
     pub(crate) fn read(snapshot: &mut SnapshotReader<'_>) -> Result<Self, RestoreError> {
         let Header { format, limits, opened, sessions } = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
         if format != FORMAT {
-            let what = "it is not a snapshot of a state machine with sessions, in this version".into();
-            return Err(RestoreError { what });
+            let what = "it is not a snapshot of a state machine with sessions, in this version";
+            return Err(RestoreError::new(what));
         }
         Self::decode(limits, opened, sessions, snapshot)
     }

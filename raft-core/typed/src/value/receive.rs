@@ -46,7 +46,11 @@ pub(crate) fn needs_of<C: Serialize + DeserializeOwned>(
     may_grow: impl FnOnce(&C) -> bool,
 ) -> Result<CommandNeeds> {
     let command = decode_checked(bytes)?;
-    catch_panic(|| Ok(CommandNeeds { may_grow: may_grow(&command), ..CommandNeeds::of_version(version_of(&command)) }))
+    catch_panic(|| {
+        let mut needs = CommandNeeds::of_version(version_of(&command));
+        needs.may_grow = may_grow(&command);
+        Ok(needs)
+    })
 }
 
 /// Decodes a value that has passed [`decode_checked`].

@@ -56,7 +56,7 @@ pub(crate) fn catch_panics_quietly() {
 
 fn marks() -> Vec<(&'static str, u64)> {
     #[cfg(feature = "marks")]
-    return raft_core::marks::all().collect();
+    return raft_core::internals::marks::all().collect();
     #[cfg(not(feature = "marks"))]
     Vec::new()
 }

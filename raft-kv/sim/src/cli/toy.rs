@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::engine::SimEngine;
 use raft_core::{NodeId, Term};
+use raft_kv_sim::internals::{TraceEntry, TraceEvent};
 use raft_kv_sim::plan::{FaultTarget, InjectedFault, RunPlan};
-use raft_kv_sim::trace::{TraceEntry, TraceEvent};
 use raft_kv_sim::{Failure, Report, Time};
 
 /// These two faults together break a rule.
@@ -30,8 +30,9 @@ fn run(plan: RunPlan, with_trace: bool) -> Report {
     }
     let breaks = HARMFUL.iter().all(|harmful| plan.faults.iter().any(|timed| timed.fault == *harmful));
     let at = Time::secs(6);
-    let failure =
-        breaks.then(|| Failure { at, rule: "Election safety", details: "servers 1 and 2 lead term 3".into() });
+    let mut failure = Failure::new("Election safety", "servers 1 and 2 lead term 3".into());
+    failure.at = at;
+    let failure = if breaks { Some(failure) } else { None };
     let mut events = vec![
         TraceEvent::Sent {
             message: 1,

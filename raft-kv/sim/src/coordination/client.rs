@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::NodeId;
+use raft_core_sim::Time;
+use raft_core_sim::internals::{between, chance, exponential};
 use raft_core_sim::workload::{Call, ClientContext};
-use raft_core_sim::{Time, between, chance, exponential};
+use raft_kv::internals::KvCommand;
 use raft_kv::store::{
-    Comparison, Condition, Expiry, Field, InlineList, Key, KeyRange, KvCommand, KvQuery, LeaseId, Operation,
-    Operations, QUERIES_MAX, RangePage, RangeQuery, Value,
+    Comparison, Condition, Expiry, Field, InlineList, Key, KeyRange, KvQuery, LeaseId, Operation, Operations,
+    QUERIES_MAX, RangePage, RangeQuery, Value,
 };
 use raft_typed::codec;
 use rand::RngExt;

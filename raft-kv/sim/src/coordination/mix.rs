@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_core_sim::{Rng, chance};
+use raft_core_sim::Rng;
+use raft_core_sim::internals::chance;
+use raft_kv::internals::HistoryLimits;
 use raft_kv::store::{
-    Comparison, Condition, EventDetail, Expiry, Field, HistoryLimits, Key, KeyRange, KvQuery, LeaseId, Operation,
-    RangeQuery, SortBy, Value,
+    Comparison, Condition, EventDetail, Expiry, Field, Key, KeyRange, KvQuery, LeaseId, Operation, RangeQuery, SortBy,
+    Value,
 };
 use rand::RngExt;
 
@@ -128,16 +130,16 @@ impl Draw<'_> {
 
     pub(super) fn range(&mut self) -> RangeQuery {
         use SortBy::{CreateRevision, Key, ModRevision, Version};
-        RangeQuery {
-            revision: chance(self.rng, 600).then(|| self.revision()),
-            mod_revisions: if chance(self.rng, 200) { 0..=self.revision() } else { 0..=u64::MAX },
-            sort_by: self.pick([Key, Key, Key, Version, CreateRevision, ModRevision]),
-            is_descending: chance(self.rng, 200),
-            limit: self.pick([0, 1, 3, u64::MAX, u64::MAX]),
-            keys_only: chance(self.rng, 200),
-            counts_all: chance(self.rng, 700),
-            ..RangeQuery::new(self.read_keys())
-        }
+        let mut query = RangeQuery::new(KeyRange::ALL);
+        query.revision = chance(self.rng, 600).then(|| self.revision());
+        query.mod_revisions = if chance(self.rng, 200) { 0..=self.revision() } else { 0..=u64::MAX };
+        query.sort_by = self.pick([Key, Key, Key, Version, CreateRevision, ModRevision]);
+        query.is_descending = chance(self.rng, 200);
+        query.limit = self.pick([0, 1, 3, u64::MAX, u64::MAX]);
+        query.keys_only = chance(self.rng, 200);
+        query.counts_all = chance(self.rng, 700);
+        query.keys = self.read_keys();
+        query
     }
 
     pub(super) fn watcher(&mut self) -> WatchPosition {

@@ -6,9 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::LogIndex;
 use raft_core::machine::{LogTime, TimeGap};
+use raft_kv::internals::KvCommand;
 use raft_kv::store::{
-    Comparison, Condition, Expiry, Field, Key, KeyEvent, KeyRange, KeyRecord, KvCommand, KvQuery, Lease, LeaseId,
-    Lifetime, Operation, OperationOutcome, Outcomes, QueryReply, RecordMeta, StoreError, Value,
+    Comparison, Condition, Expiry, Field, Key, KeyEvent, KeyRange, KeyRecord, KvQuery, Lease, LeaseId, Lifetime,
+    Operation, OperationOutcome, Outcomes, QueryReply, RecordMeta, StoreError, Value,
 };
 use raft_typed::codec;
 

@@ -7,7 +7,8 @@ use raft_core::error::RestoreError;
 use raft_core::machine::{FrozenState, SnapshotReader};
 use raft_core_sim::Simulation;
 use raft_kv::KvMachine;
-use raft_kv::store::{Expiry, Field, InlineList, KvCommand, KvQuery, Operation, QueryReply, StoreError};
+use raft_kv::internals::KvCommand;
+use raft_kv::store::{Expiry, Field, InlineList, KvQuery, Operation, QueryReply, StoreError};
 use raft_typed::codec;
 use raft_typed::session::Sessions;
 

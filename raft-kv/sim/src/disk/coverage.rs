@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use raft_kv::log::FileOperation;
+use raft_kv::internals::FileOperation;
 
 /// Each frame records how much of the log was durable when it was written. If a frame is damaged, a later frame that
 /// records a position behind it proves that it was durable, so it cannot be a torn write. The start of a later segment

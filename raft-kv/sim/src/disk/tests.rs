@@ -1,7 +1,7 @@
 //! Tests of the simulated disk: the numbered rules of the disk contract, and the injected faults.
 
 use itertools::Itertools;
-use raft_core_sim::rng;
+use raft_core_sim::internals::rng;
 
 use super::*;
 

@@ -5,9 +5,9 @@ use std::collections::HashMap;
 
 use raft_core::machine::Position;
 use raft_core::{LogIndex, NodeId};
-use raft_kv::store::KvReply;
+use raft_kv::internals::KvReply;
 use raft_typed::codec;
-use raft_typed::session::OperationId;
+use raft_typed::internals::OperationId;
 use serde::Deserialize;
 
 #[derive(Debug, Default)]

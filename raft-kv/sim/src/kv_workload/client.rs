@@ -4,12 +4,14 @@ use bytes::Bytes;
 use raft_core::NodeId;
 use raft_core::error::Refusal;
 use raft_core::machine::Position;
-use raft_kv::store::{Key, KvCommand, KvQuery, KvReply, Operation, Operations, QueryReply};
-use raft_typed::session::OperationId;
+use raft_kv::internals::{KvCommand, KvReply};
+use raft_kv::store::{Key, KvQuery, Operation, Operations, QueryReply};
+use raft_typed::internals::OperationId;
 use rand::RngExt;
 
+use raft_core_sim::Time;
+use raft_core_sim::internals::{between, chance, exponential};
 use raft_core_sim::workload::{Call, CallOutcome, ClientContext};
-use raft_core_sim::{Time, between, chance, exponential};
 
 use super::history::{Invocation, KvHistory};
 use super::mix::NextOperation;

@@ -1,7 +1,8 @@
 //! Which operations the clients of a run prefer. Each seed draws another mix, so that runs differ strongly.
 
 use bytes::Bytes;
-use raft_core_sim::{Rng, Time, between, chance};
+use raft_core_sim::internals::{between, chance};
+use raft_core_sim::{Rng, Time};
 use raft_kv::store::{Key, KeyRange, KvQuery, Operation, OperationOutcome, Operations, Outcomes, RangeQuery, Value};
 use rand::RngExt;
 
@@ -199,7 +200,9 @@ impl OperationMix {
     fn scan(&self, rng: &mut Rng) -> KvQuery {
         let after = if chance(rng, 300) { self.keys.get(rng.random_range(0..self.keys.len())) } else { None };
         let keys = KeyRange::prefix(b"k").after(after.map_or(&[], |key| key));
-        KvQuery::Range(RangeQuery { limit: rng.random_range(1..=10_u32).into(), ..RangeQuery::new(keys) }.into())
+        let mut query = RangeQuery::new(keys);
+        query.limit = rng.random_range(1..=10_u32).into();
+        KvQuery::Range(query.into())
     }
 }
 

@@ -6,15 +6,18 @@ use std::collections::BTreeMap;
 use raft_core::error::Refusal;
 use raft_core::{LogIndex, StateMachine, Term};
 use raft_kv::KvMachine;
+use raft_kv::internals::{KvCommand, KvReply};
 use raft_kv::store::{
-    Key, KeyRange, KeyRecord, KvCommand, KvQuery, KvReply, Lifetime, Operation, Operations, QueryReply, RangePage,
-    RangeQuery, RecordMeta, Value,
+    Key, KeyRange, KeyRecord, KvQuery, Lifetime, Operation, Operations, QueryReply, RangePage, RangeQuery, RecordMeta,
+    Value,
 };
-use raft_typed::session::{OperationId, SessionLimits, Sessions};
+use raft_typed::internals::OperationId;
+use raft_typed::session::{SessionLimits, Sessions};
 use rand::RngExt;
 
+use raft_core_sim::Time;
+use raft_core_sim::internals::{chance, exponential};
 use raft_core_sim::workload::{Call, CallOutcome};
-use raft_core_sim::{Time, chance, exponential};
 
 use super::history::Invocation;
 use super::*;
@@ -56,7 +59,10 @@ enum Event {
 
 impl TestCluster {
     fn new(seed: u64, bug: Option<ServerBug>) -> Self {
-        let machine = Sessions::new(KvMachine::default(), SessionLimits { sessions_max: 40, reply_bytes_max: 10_000 });
+        let mut limits = SessionLimits::default();
+        limits.sessions_max = 40;
+        limits.reply_bytes_max = 10_000;
+        let machine = Sessions::new(KvMachine::default(), limits);
         Self {
             rng: rng(seed, "world"),
             bug,
@@ -335,7 +341,9 @@ fn a_page_is_a_read_of_every_key_in_its_range() {
         key: Key { canonical: key.into(), literal: None },
         value: Value("v1".into()),
     };
-    let scan = KvQuery::Range(RangeQuery { limit: 2, ..RangeQuery::new(KeyRange::prefix(b"k").after(b"k0")) }.into());
+    let mut query = RangeQuery::new(KeyRange::prefix(b"k").after(b"k0"));
+    query.limit = 2;
+    let scan = KvQuery::Range(query.into());
     let read = |records, more| {
         let mut history = KvHistory::new(keys.clone());
         let invocation = Invocation { client: 1, at: Time(1) };

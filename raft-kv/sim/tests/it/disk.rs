@@ -8,8 +8,10 @@ use raft_core::error::StorageError;
 use raft_core::storage::{HardState, Incarnation, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
 use raft_kv::BlockLog;
-use raft_kv::log::{ClusterId, DiskError, Genesis, LogOptions, MemDisk, OpenError};
-use raft_kv_sim::{Rng, SimDisk, SimulatedDisk, chance, rng};
+use raft_kv::internals::MemDisk;
+use raft_kv::log::{ClusterId, DiskError, Genesis, LogOptions, OpenError};
+use raft_kv_sim::internals::{chance, rng};
+use raft_kv_sim::{Rng, SimDisk, SimulatedDisk};
 use raft_suite::StorageHarness;
 use rand::RngExt;
 
@@ -23,12 +25,17 @@ fn members() -> Configuration {
     Configuration::new([1, 2, 3].map(NodeId))
 }
 
-const SHORT: LogOptions = LogOptions { segment_bytes: 1_000, archive: false };
+const SHORT: u64 = 1_000;
+const LONG: u64 = 1 << 14;
 
-const LONG: LogOptions = LogOptions { segment_bytes: 1 << 14, archive: false };
+fn segments_of(bytes: u64) -> LogOptions {
+    let mut options = LogOptions::default();
+    options.segment_bytes = bytes;
+    options
+}
 
 fn open(disk: &SimDisk) -> Result<Log, OpenError> {
-    BlockLog::open(disk.clone(), genesis(), SHORT)
+    BlockLog::open(disk.clone(), genesis(), segments_of(SHORT))
 }
 
 fn sync(disk: &SimDisk) {
@@ -60,7 +67,8 @@ impl StorageHarness for Suite {
 
     fn create(&mut self, genesis: Configuration, incarnation: Incarnation) -> Log {
         assert_eq!(genesis, members());
-        BlockLog::create(SimDisk::new(String::from("disk 1")), self::genesis(), incarnation, SHORT).unwrap()
+        BlockLog::create(SimDisk::new(String::from("disk 1")), self::genesis(), incarnation, segments_of(SHORT))
+            .unwrap()
     }
 
     fn advance(&mut self, log: &mut Log) {
@@ -98,7 +106,7 @@ impl StorageHarness for Suite {
     }
 
     fn seeds(&self) -> u64 {
-        16_u64.div_ceil(raft_suite::stride() as u64)
+        16_u64.div_ceil(raft_suite::internals::stride() as u64)
     }
 }
 
@@ -147,7 +155,7 @@ impl LogRun {
     }
 
     fn with(payloads: &[usize]) -> Self {
-        let mut run = Self::new(LONG);
+        let mut run = Self::new(segments_of(LONG));
         for payload in payloads {
             run.append(&[*payload]).unwrap();
             sync(&run.disk);
@@ -277,10 +285,10 @@ fn d2_random_damage_is_always_found() {
     let mut rotten = 0;
     let mut crashed_first = 0;
     let mut of_snapshots = 0;
-    let seeds = 3_000 / raft_suite::stride() as u64;
+    let seeds = 3_000 / raft_suite::internals::stride() as u64;
     for seed in 0..seeds {
         let mut rng = rng(seed, "rot");
-        let run = LogRun::new(if seed % 2 == 0 { SHORT } else { LONG });
+        let run = LogRun::new(if seed % 2 == 0 { segments_of(SHORT) } else { segments_of(LONG) });
         let (disk, ..) = run.random_steps(rng.random_range(5..60), 30, &mut rng).end();
         let crashes_first = chance(&mut rng, 500);
         if crashes_first {
@@ -300,7 +308,7 @@ fn d2_random_damage_is_always_found() {
         }
         assert!(damaged(open(&disk)), "seed {seed}: rot at byte {at} of {file} is not found");
         assert_eq!(disk.contents(), found, "seed {seed}: opening a damaged directory changes it");
-        let reopened = BlockLog::open_or_create(disk, genesis(), Incarnation(8), SHORT);
+        let reopened = BlockLog::open_or_create(disk, genesis(), Incarnation(8), segments_of(SHORT));
         assert!(damaged(reopened), "seed {seed}: a new log replaces the damaged one, rot at byte {at} of {file}");
     }
     assert!(
@@ -313,9 +321,9 @@ fn d2_random_damage_is_always_found() {
 #[test]
 fn d15_a_bad_sector_in_a_sealed_log_is_always_found() {
     let mut found = BTreeSet::new();
-    for seed in (0..1_000).step_by(raft_suite::stride()) {
+    for seed in (0..1_000).step_by(raft_suite::internals::stride()) {
         let mut rng = rng(seed, "sector");
-        let run = LogRun::new(if seed % 2 == 0 { SHORT } else { LONG });
+        let run = LogRun::new(if seed % 2 == 0 { segments_of(SHORT) } else { segments_of(LONG) });
         let (disk, held, reported) = run.random_steps(rng.random_range(5..60), 30, &mut rng).end();
         let Some(file) = disk.damage_sector(&mut rng) else { continue };
         disk.crash(&mut rng);
@@ -358,7 +366,7 @@ fn d1_a_torn_tail_is_cut_and_nothing_acknowledged_is_lost() {
         run
     };
     for (kept, pattern) in
-        itertools::iproduct!((0..=interrupted().disk.unsynced()).rev().step_by(raft_suite::stride()), 0..4)
+        itertools::iproduct!((0..=interrupted().disk.unsynced()).rev().step_by(raft_suite::internals::stride()), 0..4)
     {
         let (disk, held, reported) = interrupted().end();
         assert_eq!(reported, 3);
@@ -400,7 +408,7 @@ fn d2_damage_in_the_middle_is_not_mistaken_for_the_end_of_the_log() {
 /// After a restart, the log has everything that was reported, and everything that it then has is durable.
 #[test]
 fn d3_a_failed_sync_is_final_until_the_log_is_opened_again() {
-    for seed in (0..300).step_by(raft_suite::stride()) {
+    for seed in (0..300).step_by(raft_suite::internals::stride()) {
         let mut rng = rng(seed, "d3");
         let mut run = LogRun::with(&[10, 20]);
         let failed = run.append(&[900, 900]).unwrap();
@@ -424,7 +432,7 @@ fn d3_a_failed_sync_is_final_until_the_log_is_opened_again() {
 
 #[test]
 fn d5_a_write_is_reported_only_after_its_sync() {
-    let mut run = LogRun::new(LONG);
+    let mut run = LogRun::new(segments_of(LONG));
     assert_eq!(run.log.persisted(), Ok(WriteId(0)));
     run.append(&[10]).unwrap();
     assert_eq!(run.log.persisted(), Ok(WriteId(0)));
@@ -446,7 +454,7 @@ fn d6_a_write_without_free_space_fails() {
     let mut run = LogRun::with(&[10, 20]);
     run.disk.set_full(true);
     run.append(&[30]).unwrap();
-    let refused = run.append(&[usize::try_from(LONG.segment_bytes).unwrap()]).unwrap_err();
+    let refused = run.append(&[usize::try_from(LONG).unwrap()]).unwrap_err();
     assert!(refused.to_string().contains("no space left") && matches!(refused, StorageError::Poisoned { .. }));
     run.disk.set_full(false);
     assert!(matches!(run.append(&[30]), Err(StorageError::Poisoned { .. })));
@@ -462,7 +470,7 @@ fn d8_lost_files_are_noticed_and_replaced_by_a_new_disk() {
     let (disk, ..) = LogRun::with(&[10]).end();
     disk.wipe();
     assert!(matches!(open(&disk), Err(OpenError::Missing { .. })));
-    let log = BlockLog::open_or_create(disk, genesis(), Incarnation(8), SHORT).unwrap();
+    let log = BlockLog::open_or_create(disk, genesis(), Incarnation(8), segments_of(SHORT)).unwrap();
     assert_eq!((log.last_index(), log.incarnation()), (LogIndex(0), Incarnation(8)));
 }
 
@@ -477,7 +485,7 @@ fn d9_a_read_error_is_not_an_empty_result() {
     let (disk, held, _) = run.end();
     disk.crash_with(0, |_, _| true);
     assert!(open(&disk).is_err());
-    assert!(BlockLog::open_or_create(disk.clone(), genesis(), Incarnation(8), SHORT).is_err());
+    assert!(BlockLog::open_or_create(disk.clone(), genesis(), Incarnation(8), segments_of(SHORT)).is_err());
     disk.fail_reads(false);
     assert_eq!(Held::read(&open(&disk).unwrap()), held[2]);
 }
@@ -485,7 +493,7 @@ fn d9_a_read_error_is_not_an_empty_result() {
 #[test]
 fn equal_seeds_give_equal_logs() {
     let lead = |seed| {
-        let run = LogRun::new(SHORT).random_steps(200, 50, &mut rng(seed, "life"));
+        let run = LogRun::new(segments_of(SHORT)).random_steps(200, 50, &mut rng(seed, "life"));
         (run.disk.contents(), run.disk.writes(), run.held)
     };
     assert_eq!(lead(1), lead(1));

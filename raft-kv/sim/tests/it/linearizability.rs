@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use raft_kv_sim::Time;
-use raft_kv_sim::linearizability::{CheckError, NotLinearizable, check};
+use raft_kv_sim::internals::linearizability::{CheckError, NotLinearizable, check};
 use raft_kv_sim::model::{KvInput, KvModel, KvOperation, KvOutput, check_keys};
 
 /// Both times are inclusive.

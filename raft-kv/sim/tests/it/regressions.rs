@@ -39,7 +39,7 @@ fn plans() -> Vec<PathBuf> {
 
 #[test]
 fn equal_plans_give_equal_runs() {
-    for seed in [1, 2, 4, 9].into_iter().step_by(raft_suite::stride()) {
+    for seed in [1, 2, 4, 9].into_iter().step_by(raft_suite::internals::stride()) {
         let plan = short(seed);
         let first = run_plan(plan.clone(), true);
         let second = run_plan(plan, false);
@@ -74,7 +74,7 @@ fn fnv(bytes: &[u8]) -> u64 {
 #[test]
 fn new_seeds_pass() {
     let mut faults = 0;
-    for seed in (1_000..1_010).step_by(raft_suite::stride()) {
+    for seed in (1_000..1_010).step_by(raft_suite::internals::stride()) {
         let report = run_plan(short(seed), false);
         assert_eq!(report.failure, None, "seed {seed}, shortened");
         faults += report.faults.values().sum::<u64>();

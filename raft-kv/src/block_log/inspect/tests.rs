@@ -6,7 +6,8 @@ use super::*;
 use crate::block_log::segments::segment_name;
 use crate::block_log::tests::fixture::*;
 use crate::block_log::tests::model::snapshot_writes;
-use crate::log::{FileDisk, LogOptions, MemDisk};
+use crate::disk::MemDisk;
+use crate::log::{FileDisk, LogOptions};
 
 const OPTIONS: LogOptions = segments_of(700);
 

@@ -9,7 +9,7 @@
 //! next checkpoint begins a new replay.
 
 use raft_core::error::StorageError;
-use raft_core::message::StateDigest;
+use raft_core::internals::StateDigest;
 use raft_core::storage::{HardState, Incarnation, SnapshotMeta};
 use raft_core::{LogIndex, Payload};
 

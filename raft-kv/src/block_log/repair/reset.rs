@@ -11,8 +11,7 @@ use std::fs::{DirEntry, File};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use raft_core::recovery::FormerMembership;
-use raft_core::storage::{Incarnation, LineageId};
+use raft_core::storage::{FormerMembership, Incarnation, LineageId};
 
 use super::super::address_book::ADDRESSES;
 use super::super::restore::{RESTORING, is_part_of_log};

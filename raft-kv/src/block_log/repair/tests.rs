@@ -13,7 +13,7 @@ mod sectors;
 
 const OPTIONS: LogOptions = segments_of(900);
 
-const FORMER: raft_core::recovery::FormerMembership = raft_core::recovery::FormerMembership {
+const FORMER: raft_core::storage::FormerMembership = raft_core::storage::FormerMembership {
     lineage: raft_core::storage::LineageId(0xfe),
     was_voter: false,
     disk: raft_core::storage::Incarnation(7),

@@ -141,7 +141,7 @@ impl TestDirectory {
 fn d2_a_flipped_bit_is_detected_or_harmless() {
     let directory = TestDirectory::after(files::small(), &appends(&[1]));
     assert!(directory.bytes() < 12_500 && directory.segments() > 2);
-    let stride = raft_suite::stride();
+    let stride = raft_suite::internals::stride();
     let counts = directory.flip(0, 7 * stride);
     let FlipCounts { refused, found_by_reading, no_difference, last_write_lost, .. } = counts;
     assert!(refused + found_by_reading > 1_400 / stride as u64, "{counts:?}");
@@ -161,7 +161,7 @@ fn a_flipped_bit_never_gives_a_wrong_result() {
     let (name, range) = &directory.last;
     let mut last = FlipCounts::default();
     (range.start * 8..range.end * 8)
-        .step_by(7 * raft_suite::stride())
+        .step_by(7 * raft_suite::internals::stride())
         .for_each(|bit| directory.flip_one(name, bit, &mut last));
     assert_eq!((last.last_write_lost, last.refused), (last.flipped, 0));
 }

@@ -3,8 +3,8 @@
 use raft_core::GroupId;
 
 use super::*;
-use crate::log::HostDirectory;
-use crate::log::inspect::Inspection;
+use crate::block_log::inspect::Inspection;
+use crate::disk::HostDirectory;
 
 fn genesis_of(group: u64) -> Genesis {
     Genesis { group: GroupId(group), ..genesis() }

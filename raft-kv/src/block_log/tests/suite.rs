@@ -43,7 +43,7 @@ impl StorageHarness for InMemory {
     }
 
     fn seeds(&self) -> u64 {
-        8_u64.div_ceil(raft_suite::stride() as u64)
+        8_u64.div_ceil(raft_suite::internals::stride() as u64)
     }
 }
 
@@ -92,7 +92,7 @@ impl StorageHarness for OnRecoveringDisk {
     }
 
     fn seeds(&self) -> u64 {
-        8_u64.div_ceil(raft_suite::stride() as u64)
+        8_u64.div_ceil(raft_suite::internals::stride() as u64)
     }
 }
 
@@ -129,7 +129,7 @@ impl StorageHarness for OnFiles {
     }
 
     fn seeds(&self) -> u64 {
-        8_u64.div_ceil(raft_suite::stride() as u64)
+        8_u64.div_ceil(raft_suite::internals::stride() as u64)
     }
 }
 

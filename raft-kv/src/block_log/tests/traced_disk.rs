@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use crate::log::{Disk, DiskError, FileOperation, MemDisk};
+use crate::disk::{Disk, DiskError, FileOperation, MemDisk};
 
 /// Contract 7 of a disk allows any time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -27,10 +27,10 @@ use super::directory::{create_dir, free_gradually, parent, sync_dir};
 use super::pool::Pool;
 use super::queue::WriteQueue;
 use super::{DiskError, FileDisk, entries, lock};
-use crate::LogLimit;
 use crate::block_log::{belongs_to_log, has_log};
 use crate::crc::crc32c;
 use crate::disk::lock::DirectoryLock;
+use crate::log_limit::LogLimit;
 use crate::system;
 
 /// The directory of a host. Its groups share a lock, 16 writer threads, 256 open files and the free space.

@@ -25,9 +25,9 @@ use super::device::Device;
 use super::directory::FileSystem;
 use super::pool::Pool;
 use super::{DiskError, HostDirectory, lock};
-use crate::LogLimit;
 use crate::block_log::{RECEIVING, SEGMENT};
 use crate::disk::clear_buffer;
+use crate::log_limit::LogLimit;
 use crate::system::{ZEROS_SYNCED, ZEROS_WRITTEN};
 
 /// The pause before an operation is repeated for lack of a resource, such as file descriptors. It avoids a busy loop,

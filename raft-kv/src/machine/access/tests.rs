@@ -4,14 +4,16 @@ use bytes::Bytes;
 use raft_core::machine::Position;
 use raft_core::{LogIndex, StateMachine as _, Term};
 use raft_typed::codec;
-use raft_typed::session::{OperationId, Sessions};
+use raft_typed::internals::OperationId;
+use raft_typed::session::Sessions;
 
 use super::*;
-use crate::store::{
+use crate::command::{
     Condition, Edit, EventDetail, Key, KeyRange, KvCommand, KvReply, OperationOutcome, Outcomes, QueryReply,
     RangeQuery, StoreError, Value,
 };
-use crate::users::{PasswordHash, Permission, ROOT, Right, UserChange};
+use crate::users::rights::Right;
+use crate::users::{PasswordHash, Permission, ROOT, UserChange};
 
 /// Users are on. `ada` has the empty role `team`, and the key `k` has the lease [`LEASE`].
 struct Fixture(Sessions<KvMachine>);
@@ -182,7 +184,7 @@ fn a_client_cannot_name_its_own_user() {
 
 #[test]
 fn a_long_list_does_not_begin_like_a_caller() {
-    let list = codec::encode(&crate::store::InlineList::<u32>::from(vec![1_u32; 1 << 16]));
+    let list = codec::encode(&crate::command::InlineList::<u32>::from(vec![1_u32; 1 << 16]));
     assert_eq!(Caller::take_prefix(&mut &list[..]), Caller::Anonymous);
 }
 

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use raft_typed::session::{OperationId, SessionLimits, Sessions, session_id};
+use raft_typed::internals::{OperationId, session_id};
+use raft_typed::session::{SessionLimits, Sessions};
 
 use super::*;
-use crate::store::{KvCommand, KvReply};
+use crate::command::{KvCommand, KvReply};
 
 /// Refers to earlier steps by their distance from the end.
 #[derive(Clone, Debug)]
@@ -167,7 +168,10 @@ fn fresh_sum(store: &Store) -> [u8; 16] {
 }
 
 fn machine(sessions_max: u32, reply_bytes_max: u32) -> Sessions<KvMachine> {
-    Sessions::new(KvMachine::default(), SessionLimits { sessions_max, reply_bytes_max })
+    let mut limits = SessionLimits::default();
+    limits.sessions_max = sessions_max;
+    limits.reply_bytes_max = reply_bytes_max;
+    Sessions::new(KvMachine::default(), limits)
 }
 
 proptest! {

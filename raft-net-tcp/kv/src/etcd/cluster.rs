@@ -58,7 +58,7 @@ impl Handler {
         let (status, revision) = self.own_status().await?;
         let urls = cluster.urls_of(&status.members).await;
         let scheme = if cluster.peers.tls.is_some() { "https" } else { "http" };
-        let member = |MemberStatus { id, role, address }: &MemberStatus| Member {
+        let member = |MemberStatus { id, role, address, .. }: &MemberStatus| Member {
             id: id.0.into(),
             name: format!("server-{id}"),
             peer_urls: address.iter().map(|address| format!("{scheme}://{address}")).collect(),
@@ -103,7 +103,8 @@ impl Handler {
 
 impl ClusterView {
     /// Creates the view, and starts the tasks that follow the status. `urls` are the client URLs of this server.
-    pub(super) fn start(inbox: &Inbox, urls: Vec<String>, peers: ClientOptions) -> Self {
+    pub(super) fn start(inbox: &Inbox, urls: Vec<String>, mut peers: ClientOptions) -> Self {
+        peers.deadline = ASK_TIME_MAX;
         let id = inbox.options().id;
         let (sender, is_leaderless) = watch::channel(false);
         let leader = follow_leader(inbox.status(), inbox.options().election_timeout * LEADERLESS_TIMEOUTS, sender);
@@ -112,15 +113,7 @@ impl ClusterView {
         let readiness = follow_readiness(inbox.status(), sender);
         inbox.spawn(|| readiness);
         let urls = MemberUrls { by_member: Arc::new(Mutex::new([(id, urls)].into())), asked: None }.into();
-        Self {
-            id,
-            inbox: inbox.clone(),
-            status: inbox.status(),
-            is_leaderless,
-            was_ready,
-            peers: ClientOptions { deadline: ASK_TIME_MAX, ..peers },
-            urls,
-        }
+        Self { id, inbox: inbox.clone(), status: inbox.status(), is_leaderless, was_ready, peers, urls }
     }
 
     /// Returns the header of a response. The id of the cluster is that of its lineage, which a restore or a forced

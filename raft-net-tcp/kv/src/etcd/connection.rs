@@ -22,7 +22,7 @@ use std::time::Instant;
 
 use bytes::{Buf, Bytes};
 use http::HeaderMap;
-use raft_net_tcp::port::{AcceptedSocket, ConnectionPlace};
+use raft_net_tcp::internals::{AcceptedSocket, ConnectionPlace};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf, copy, sink};
 use tokio::task::spawn_local;
 use tokio::time::sleep;

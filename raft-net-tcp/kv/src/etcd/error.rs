@@ -40,6 +40,8 @@ pub(super) fn of_store(error: StoreError) -> Status {
         StoreError::LeaseExists(_) => etcd(Code::FailedPrecondition, "lease already exists"),
         StoreError::User(error) => of_user(error),
         StoreError::TooMuchWork => Status::resource_exhausted(error.to_string()),
+        // Clients do not repeat a call that fails with this code.
+        _ => Status::failed_precondition(error.to_string()),
     }
 }
 
@@ -63,6 +65,7 @@ pub(super) fn of_user(error: UserError) -> Status {
         UserError::NoRootRole => precondition("root user does not have root role"),
         UserError::RootIsNeeded | UserError::EmptyRange => invalid("invalid auth management"),
         UserError::TooManyUsers => Status::resource_exhausted(error.to_string()),
+        _ => Status::failed_precondition(error.to_string()),
     };
     // The cause is only for the log. The client does not receive it.
     status.set_source(Arc::new(error));

@@ -18,7 +18,7 @@ use hyper::body::{Body, Frame, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use raft_net_tcp::port::StopGuard;
+use raft_net_tcp::internals::StopGuard;
 use serde_json::{Deserializer, Value, json};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;

@@ -16,7 +16,7 @@ use h2::server::{Builder, SendResponse};
 use h2::{Reason, RecvStream, SendStream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
-use raft_net_tcp::port::StopGuard;
+use raft_net_tcp::internals::StopGuard;
 use tokio::task::coop::consume_budget;
 use tokio::task::spawn_local;
 use tokio::time::timeout;

@@ -198,24 +198,23 @@ impl RangeRequest {
         };
         // In etcd, a revision or a limit of 0 or less means none.
         let positive = |number| Some(unsigned(number)).filter(|number| *number > 0);
-        Ok(RangeQuery {
-            keys,
-            revision: positive(self.revision),
-            create_revisions: revisions(self.min_create_revision, self.max_create_revision),
-            mod_revisions: revisions(self.min_mod_revision, self.max_mod_revision),
-            sort_by: match target {
-                SortTarget::Key => SortBy::Key,
-                SortTarget::Version => SortBy::Version,
-                SortTarget::Create => SortBy::CreateRevision,
-                SortTarget::Mod => SortBy::ModRevision,
-                SortTarget::Value => SortBy::Value,
-            },
-            is_descending: order == SortOrder::Descend,
-            limit: if self.count_only { 0 } else { positive(self.limit).unwrap_or(u64::MAX) },
-            keys_only: self.keys_only,
-            // The `count` of etcd ignores the limit.
-            counts_all: true,
-        })
+        let mut query = RangeQuery::new(keys);
+        query.revision = positive(self.revision);
+        query.create_revisions = revisions(self.min_create_revision, self.max_create_revision);
+        query.mod_revisions = revisions(self.min_mod_revision, self.max_mod_revision);
+        query.sort_by = match target {
+            SortTarget::Key => SortBy::Key,
+            SortTarget::Version => SortBy::Version,
+            SortTarget::Create => SortBy::CreateRevision,
+            SortTarget::Mod => SortBy::ModRevision,
+            SortTarget::Value => SortBy::Value,
+        };
+        query.is_descending = order == SortOrder::Descend;
+        query.limit = if self.count_only { 0 } else { positive(self.limit).unwrap_or(u64::MAX) };
+        query.keys_only = self.keys_only;
+        // The `count` of etcd ignores the limit.
+        query.counts_all = true;
+        Ok(query)
     }
 }
 

@@ -86,7 +86,9 @@ fn defer(operations: &mut [Operation], index: usize) -> Option<DeferredRead> {
 
     // Both placeholders return the current revision. The empty read also checks the requested one, so that a compacted
     // or future revision still fails the transaction.
-    let empty = RangeQuery { revision: query.revision, limit: 0, ..RangeQuery::new(KeyRange::key(&query.keys.start)) };
+    let mut empty = RangeQuery::new(KeyRange::key(&query.keys.start));
+    empty.revision = query.revision;
+    empty.limit = 0;
     let placeholder = if query.revision.is_some() { KvQuery::Range(empty.into()) } else { KvQuery::Status };
     *read = Operation::read(placeholder);
     Some(DeferredRead { index, query: *query, follows_write })

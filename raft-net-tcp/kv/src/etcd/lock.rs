@@ -10,12 +10,12 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
+use raft_kv::internals::{EventFilter, Right};
 use raft_kv::store::{
     Comparison, Condition, EventDetail, Field, KeyRange, KeyRecord, KvQuery, Operation, OperationOutcome, QueryReply,
     RangeQuery, SortBy, StoreError,
 };
-use raft_kv::users::{Access, Right};
-use raft_kv::watch::EventFilter;
+use raft_kv::users::Access;
 use tokio::task::{spawn_local, yield_now};
 use tonic::Status;
 
@@ -131,7 +131,8 @@ impl Handler {
         let mut sent = None;
         loop {
             for revision in revisions {
-                let query = RangeQuery { revision: Some(revision), ..oldest(keys.clone()) };
+                let mut query = oldest(keys.clone());
+                query.revision = Some(revision);
                 let leader = self.read_range(query, Consistency::Local).await?.records.pop();
                 // Most changes concern only the candidates that wait, and leave the leader as it was.
                 if let Some(leader) = leader
@@ -171,7 +172,9 @@ impl Handler {
     async fn write_key(&self, put: Operation, key: KeyRange) -> Result<Candidacy, Status> {
         // The read in the same command returns the revisions of the key. If the key existed already, it keeps its place
         // in the queue.
-        let read = KvQuery::Range(RangeQuery { keys_only: true, ..RangeQuery::new(key) }.into());
+        let mut query = RangeQuery::new(key);
+        query.keys_only = true;
+        let read = KvQuery::Range(query.into());
         let operations = vec![put, Operation::read(read)];
         let own = match self.write(operations.into()).await?.pop() {
             Some(OperationOutcome::Read { reply: QueryReply::Range(mut page), .. }) => page.records.pop(),
@@ -186,7 +189,10 @@ impl Handler {
         let store = &*self.store;
         // The predecessor is the newest of the older keys.
         let create_revisions = 0..=candidacy.record.meta.create_revision.saturating_sub(1);
-        let predecessor = RangeQuery { create_revisions, is_descending: true, keys_only: true, ..oldest(queue) };
+        let mut predecessor = oldest(queue);
+        predecessor.create_revisions = create_revisions;
+        predecessor.is_descending = true;
+        predecessor.keys_only = true;
         // This server has applied the write, and no older key can appear later. So local reads suffice.
         loop {
             let mut page = self.read_range(predecessor.clone(), Consistency::Local).await?;
@@ -251,7 +257,10 @@ fn candidates(name: &[u8]) -> KeyRange {
 
 /// Returns a query for the key that was created first. In a queue, it holds the lock.
 fn oldest(keys: KeyRange) -> RangeQuery {
-    RangeQuery { sort_by: SortBy::CreateRevision, limit: 1, ..RangeQuery::new(keys) }
+    let mut query = RangeQuery::new(keys);
+    query.sort_by = SortBy::CreateRevision;
+    query.limit = 1;
+    query
 }
 
 fn missing_leader() -> Status {

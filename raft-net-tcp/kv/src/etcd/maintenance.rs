@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
-use raft_kv::users::Right;
+use raft_kv::internals::Right;
 use raft_net_tcp::{Error, Rejection};
 use tokio::sync::mpsc;
 use tokio::time::timeout;

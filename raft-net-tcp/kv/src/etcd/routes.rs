@@ -4,7 +4,7 @@
 //! A macro turns the table into the list `ROUTES` and into `Handler::route`, which `Handler::handle` calls. So no call
 //! can be added without a guard.
 
-use raft_kv::users::Right;
+use raft_kv::internals::Right;
 use tonic::Status;
 
 use super::call::Call;

@@ -167,7 +167,9 @@ impl Handler {
     async fn holds_at(&self, compare: &Compare, revision: u64) -> Result<bool, Status> {
         let Condition { keys, comparison, field, .. } = compare.condition()?;
         let compares_value = matches!(field, Field::Text(_));
-        let mut query = RangeQuery { revision: Some(revision), keys_only: !compares_value, ..RangeQuery::new(keys) };
+        let mut query = RangeQuery::new(keys);
+        query.revision = Some(revision);
+        query.keys_only = !compares_value;
         let holds = |pair: &KeyValue| match (comparison, order(pair, &field)) {
             (Comparison::NotEqual, order) => order.is_ne(),
             (Comparison::Equal, order) => order.is_eq(),

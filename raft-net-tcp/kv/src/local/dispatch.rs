@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 
 use metrics::gauge;
 use raft_kv::KvMachine;
+use raft_kv::internals::{Dispatcher, EventFilter, EventQuery, WatchId};
 use raft_kv::store::{EventPage, StoreError};
-use raft_kv::watch::{Dispatcher, EventFilter, EventQuery, WatchId};
 use tokio::sync::{Notify, oneshot};
 
 use crate::local::{Consistency, LocalStore, lock};

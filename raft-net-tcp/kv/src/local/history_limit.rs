@@ -11,10 +11,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raft_core::{NodeId, StateMachine as _, Storage as _};
-use raft_kv::log::{Disk as _, FileDisk};
-use raft_kv::store::{HistoryLimits, Operation, StoreStatus};
+use raft_kv::internals::{Disk as _, HistoryLimits};
+use raft_kv::log::FileDisk;
+use raft_kv::store::{Operation, StoreStatus};
 use raft_kv::{BlockLog, KvMachine};
-use raft_net_tcp::port::ServerView;
+use raft_net_tcp::internals::ServerView;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
@@ -98,7 +99,7 @@ async fn check(store: &LocalStore, requested: HistoryLimits, warning: &mut LossW
     let can_shrink = status.history_bytes > HistoryLimits::DEFAULT.bytes && revision > status.compact_revision;
     if server.is_disk_scarce && can_shrink {
         store.write((&Operation::Compact { revision }).into()).await?;
-        warn!("the history gives way: the disk is nearly full, so the revisions before {revision} are compacted");
+        warn!("early compaction: the disk is nearly full, so the revisions before {revision} are compacted");
     }
     Ok(())
 }
@@ -153,8 +154,8 @@ impl LossWarning {
         if lost > lost_before && self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             *self = Self { lost: Some(lost), warned_at: Some(Instant::now()) };
             warn!(
-                "the history gives way: it has room for {history_bytes_max} bytes, and has lost {lost} revisions early so far. Slow lists \
-                 and watches may fail: raise the quota or the size of the history"
+                "early compaction: the history has room for {history_bytes_max} bytes, and has lost {lost} revisions \
+                 early so far. Slow lists and watches may fail: raise the quota or the size of the history"
             );
         }
     }

@@ -21,7 +21,8 @@ use std::sync::{Arc, Mutex, Weak};
 
 use raft_core::error::Refusal;
 use raft_kv::KvMachine;
-use raft_kv::users::{PasswordHash, UserError, Users};
+use raft_kv::internals::Users;
+use raft_kv::users::{PasswordHash, UserError};
 use raft_net_tcp::{Error, Readiness, Rejection, ServerError};
 use tokio::sync::{Mutex as FairMutex, OwnedMutexGuard};
 use tokio::task::spawn_blocking;
@@ -108,7 +109,7 @@ impl LocalStore {
     /// Hashes a new password, if the caller may change users.
     #[cfg(feature = "etcd")]
     pub(crate) async fn hash_password(&self, password: &[u8]) -> Result<PasswordHash, LocalError> {
-        self.authorize(raft_kv::users::Right::Root, Consistency::Local).await?;
+        self.authorize(raft_kv::internals::Right::Root, Consistency::Local).await?;
         let permit = self.hashes.wait_in(Line::Server).await;
         let password = password.to_vec();
         let hashed = spawn_blocking(move || {

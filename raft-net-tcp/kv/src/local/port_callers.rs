@@ -2,8 +2,8 @@
 //! own port.
 
 use raft_kv::KvMachine;
-use raft_kv::users::{Caller, Right};
-use raft_net_tcp::port::AcceptedSocket;
+use raft_kv::internals::{Caller, Right};
+use raft_net_tcp::internals::AcceptedSocket;
 
 use super::{Consistency, LocalStore};
 

@@ -9,7 +9,7 @@ use std::fmt::{self, Display};
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_kv::LogLimit;
+use raft_kv::internals::LogLimit;
 use raft_kv::store::{Key, KvQuery, Operation, StoreError};
 use raft_kv::users::UserError;
 

@@ -1,7 +1,8 @@
 //! Counts and hashes the keys of this server, so that an operator can compare it with the other servers and with a
 //! backup. `KvClient::summary` asks for this.
 
-use raft_kv::store::{DataSummary, KeyRange, KvQuery, QueryReply, RangeQuery};
+use raft_kv::internals::DataSummary;
+use raft_kv::store::{KeyRange, KvQuery, QueryReply, RangeQuery};
 use tokio::task::yield_now;
 
 use super::{Consistency, LocalError, LocalStore, unexpected_reply};
@@ -19,7 +20,8 @@ impl LocalStore {
         // A query returns a slice of limited size. All slices read the same revision, so later writes do not change the
         // result.
         let mut summary = DataSummary::new(revision.unwrap_or(newest));
-        let mut range = RangeQuery { revision: Some(summary.revision), ..RangeQuery::new(KeyRange::ALL) };
+        let mut range = RangeQuery::new(KeyRange::ALL);
+        range.revision = Some(summary.revision);
         loop {
             let query = KvQuery::Range(range.clone().into());
             // The query fails if the caller may not read all keys, or if the revision is compacted between two slices.

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use bytes::Bytes;
 use raft_core::machine::Position;
 use raft_kv::KvMachine;
-use raft_kv::users::{Caller, Right, Users};
+use raft_kv::internals::{Caller, Right, Users};
 
 use super::{Consistency, LocalError, LocalStore};
 
@@ -57,9 +57,9 @@ impl LocalStore {
 #[cfg(test)]
 mod tests {
     use raft_core::MemStorage;
+    use raft_kv::internals::EventFilter;
     use raft_kv::store::{EventDetail, KeyRange, Operation, StoreError};
     use raft_kv::users::{ROOT, UserChange, UserError};
-    use raft_kv::watch::EventFilter;
     use raft_net_tcp::{Raft, RaftOptions, Raw, StorageContext, Tcp, TcpOptions};
 
     use super::*;

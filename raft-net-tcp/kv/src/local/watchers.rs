@@ -6,9 +6,9 @@
 //! `dispatch.rs` finds a change of its keys. Each read checks the permissions again.
 
 use raft_kv::KvMachine;
+use raft_kv::internals::{EventFilter, EventPosition, EventQuery, EventSource as _, Right};
 use raft_kv::store::{EventDetail, EventPage, KeyRange, StoreError};
-use raft_kv::users::{Access, Right, UserError};
-use raft_kv::watch::{EventFilter, EventPosition, EventQuery, EventSource as _};
+use raft_kv::users::{Access, UserError};
 use tokio::task::yield_now;
 
 use crate::local::dispatch::Subscription;

@@ -9,9 +9,10 @@
 
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId};
+use raft_kv::internals::DataSummary;
 use raft_kv::store::{
-    DataSummary, Expiry, Key, KeyRange, KvQuery, Operation, OperationOutcome, Operations, Outcomes, QueryReply,
-    RangePage, RangeQuery, StoreStatus, Value,
+    Expiry, Key, KeyRange, KvQuery, Operation, OperationOutcome, Operations, Outcomes, QueryReply, RangePage,
+    RangeQuery, StoreStatus, Value,
 };
 use raft_net_tcp::{Client, ClientError, ClientResponse};
 use raft_typed::codec;
@@ -44,8 +45,9 @@ pub use watch::{KeyHistory, KeyWatch};
 ///
 /// # async fn example() -> Result<(), raft_net_kv::KvError> {
 /// let address = "127.0.0.1:8001";
+/// let mut options = ClientOptions::default();
 /// // "example" is the default of `raftkv server --cluster`.
-/// let options = ClientOptions { cluster: "example".into(), ..ClientOptions::default() };
+/// options.cluster = "example".into();
 /// let mut client = KvClient::new(Client::new([(Client::ANY_SERVER, address)], options));
 /// let key = Key::of_bytes(b"session");
 /// let value = Value::of_bytes(b"ada");
@@ -120,13 +122,13 @@ impl KvClient {
     /// # Errors
     /// As for [`write`](Self::write).
     pub async fn write_all(&mut self, operations: Operations) -> Result<ClientResponse<Outcomes>, KvError> {
-        let ClientResponse { server, index, hash, value } = self.client.write(&codec::encode(&operations)).await?;
-        let value: Outcomes = codec::decode(&value).map_err(|_| ClientError::UnexpectedReply)?;
+        let response = self.client.write(&codec::encode(&operations)).await?;
+        let response = select(response, |bytes| codec::decode::<Outcomes>(&bytes).ok())?;
         // A command ends at the operation that fails, so only the last outcome can be an error.
-        match value.last() {
+        match response.value.last() {
             Some(OperationOutcome::Malformed { what }) => Err(ClientError::Malformed { what: what.to_string() }.into()),
             Some(OperationOutcome::Failed(error)) => Err((*error).into()),
-            _ => Ok(ClientResponse { server, index, hash, value }),
+            _ => Ok(response),
         }
     }
 
@@ -144,12 +146,14 @@ impl KvClient {
             // This also moves `query` on to the next slice.
             let is_complete = query.add_slice(std::mem::take(&mut response.value), &mut all);
             if is_complete {
-                return Ok(ClientResponse { value: all, ..response });
+                response.value = all;
+                return Ok(response);
             }
         }
     }
 
     /// Reads the first slice of a range, with one request. [`RangeQuery::add_slice`] continues it.
+    #[doc(hidden)]
     pub async fn range_slice(&mut self, query: RangeQuery) -> Result<ClientResponse<RangePage>, KvError> {
         let found = |reply| if let QueryReply::Range(slice) = reply { Some(*slice) } else { None };
         self.query(&KvQuery::Range(query.into()), found).await
@@ -163,6 +167,7 @@ impl KvClient {
 
     /// Counts and hashes the keys of one server at a revision, by default its newest. Needs the permission to read all
     /// keys, but no leader.
+    #[doc(hidden)]
     pub async fn summary(&mut self, server: NodeId, revision: Option<u64>) -> Result<DataSummary, KvError> {
         let response = self.client.ask(server, &codec::encode(&StoreRequest::Summary { revision })).await?;
         Ok(codec::decode::<SummaryResponse>(&response).map_err(|_| ClientError::UnexpectedReply)??)
@@ -200,6 +205,5 @@ impl KvClient {
 /// Replaces the value of a response with the part that `found` extracts. `found` returns `None` for a value that does
 /// not match the request, which becomes an error.
 fn select<T, U>(response: ClientResponse<T>, found: impl FnOnce(T) -> Option<U>) -> Result<ClientResponse<U>, KvError> {
-    let ClientResponse { server, index, hash, value } = response;
-    Ok(ClientResponse { server, index, hash, value: found(value).ok_or(ClientError::UnexpectedReply)? })
+    response.try_map(|value| found(value).ok_or(ClientError::UnexpectedReply.into()))
 }

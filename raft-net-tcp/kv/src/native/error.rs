@@ -6,6 +6,7 @@ use raft_net_tcp::ClientError;
 
 /// Why a request failed. Nothing was changed, unless [`is_unknown`](Self::is_unknown) holds.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum KvError {
     /// The cluster did not execute the request.
     #[error(transparent)]

@@ -15,8 +15,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raft_kv::KvMachine;
-use raft_kv::users::{Caller, Right};
-use raft_net_tcp::port::{CertificateOwner, ClientService, ServedRequest, ServiceError, ServiceFuture};
+use raft_kv::internals::{Caller, Right};
+use raft_net_tcp::internals::{ClientService, ServedRequest, ServiceError, ServiceFuture};
+use raft_net_tcp::port::CertificateOwner;
 use raft_net_tcp::{Inbox, Tcp};
 use raft_typed::codec;
 use serde::Serialize;
@@ -56,7 +57,7 @@ pub(crate) fn extend(tcp: &Tcp, store: &LocalStore, etcd_urls: &[String]) {
             (Some(token), _) => Caller::from_token(token),
             (None, Some(CertificateOwner::Client(id))) => Caller::certified(&format!("client-{id}")),
             (None, Some(CertificateOwner::Operator | CertificateOwner::Server(_))) => Caller::Operator,
-            (None, None) => Caller::Anonymous,
+            (None, _) => Caller::Anonymous,
         };
         StoreService {
             store: store.with_caller(caller),

@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use raft_core::status::Readiness;
+use raft_kv::internals::{EventFilter, EventPosition};
 use raft_kv::store::EventPage;
-use raft_kv::watch::{EventFilter, EventPosition};
 use raft_net_tcp::{Error, Rejection};
 use tokio::time::timeout;
 

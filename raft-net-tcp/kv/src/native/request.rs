@@ -4,7 +4,8 @@
 //! store is part of the response. An error of the server travels outside of it, so that the client can try another
 //! server.
 
-use raft_kv::store::{DataSummary, EventDetail, EventPage, KeyRange, StoreError};
+use raft_kv::internals::DataSummary;
+use raft_kv::store::{EventDetail, EventPage, KeyRange, StoreError};
 use serde::{Deserialize, Serialize};
 
 /// A request to one particular server, which does not pass through the log. It has no `Debug`, which would show a

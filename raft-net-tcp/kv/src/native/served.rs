@@ -6,11 +6,12 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use raft_kv::store::{InlineList, KvQuery, KvReply, Operation, OperationOutcome, Outcomes, QueryReply};
+use raft_kv::internals::KvReply;
+use raft_kv::store::{InlineList, KvQuery, Operation, OperationOutcome, Outcomes, QueryReply};
 use raft_kv::users::UserError;
-use raft_net_tcp::port::ServedRequest;
+use raft_net_tcp::internals::ServedRequest;
 use raft_typed::codec;
-use raft_typed::session::SessionCommand;
+use raft_typed::internals::SessionCommand;
 use serde::de::DeserializeOwned;
 
 use crate::local::LocalStore;

@@ -17,7 +17,7 @@ use std::ops::Range;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use raft_kv::store::{TEXT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
-use raft_net_tcp::port::AcceptedSocket;
+use raft_net_tcp::internals::AcceptedSocket;
 use smallvec::SmallVec;
 
 use super::inline;

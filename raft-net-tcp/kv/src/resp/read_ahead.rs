@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
-use raft_net_tcp::port::AcceptedSocket;
+use raft_net_tcp::internals::AcceptedSocket;
 use tokio::io::AsyncReadExt as _;
 
 use super::connection::ConnectionClosed;

@@ -7,7 +7,7 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use raft_net_tcp::port::AcceptedSocket;
+use raft_net_tcp::internals::AcceptedSocket;
 use tokio::io::AsyncWrite as _;
 
 use super::connection::ConnectionClosed;

@@ -5,8 +5,9 @@
 
 use raft_core::error::Refusal;
 use raft_kv::KvMachine;
+use raft_kv::internals::Right;
 use raft_kv::store::{InlineList, KeyRange, KvQuery, Lifetime, Operation, Outcomes, QueryReply, StoreError};
-use raft_kv::users::{Access, Right, UserError};
+use raft_kv::users::{Access, UserError};
 use raft_net_tcp::{Error, Rejection, ServerError};
 
 use super::command::expiry::wall_clock;

@@ -10,8 +10,9 @@ use std::thread::JoinHandle;
 
 use futures_util::future::join_all;
 use raft_core::GroupId;
+use raft_kv::internals::KvCommand;
 use raft_kv::log::ClusterId;
-use raft_kv::store::{Key, KeyRange, KvCommand, KvQuery, Operation, RangeQuery, Value};
+use raft_kv::store::{Key, KeyRange, KvQuery, Operation, RangeQuery, Value};
 use raft_net_tcp::internals::handshake::Role;
 use raft_net_tcp::internals::protocol::RequestBody;
 use raft_net_tcp::internals::{ClientConnection, Identity};
@@ -200,7 +201,10 @@ impl Burst<'_> {
         let address = format!("127.0.0.1:{}", self.ports.native);
         let mut connection = ClientConnection::connect(&address, None, &identity, Duration::MAX).await.ok()?;
         let keys = KeyRange::prefix(&Key::of_bytes(self.group.as_bytes()).canonical);
-        let count = KvQuery::Range(RangeQuery { limit: 0, counts_all: true, ..RangeQuery::new(keys.clone()) }.into());
+        let mut query = RangeQuery::new(keys.clone());
+        query.limit = 0;
+        query.counts_all = true;
+        let count = KvQuery::Range(query.into());
         let large = Operation::put(Key::of_bytes(self.key().as_bytes()), Value::of_bytes(&vec![0; self.value_bytes()]));
         let direct = |operation: Operation| KvCommand::Direct { operation: operation.into() }.encode();
         let (name, body) = match self.random.random_range(0..4) {

@@ -1,7 +1,7 @@
 //! Deletes the replica of a group from this host: it stops the group, clears its database, and erases its storage.
 //!
 //! A member that loses its log may take acknowledged writes with it. So a delete needs a confirmed removal from the
-//! group, unless it is forced; [`Groups`](raft_core::host::Groups) decides that. The work runs as a task of the host,
+//! group, unless it is forced; `Groups` in `raft-core` decides that. The work runs as a task of the host,
 //! and so continues if its caller gives up.
 
 use std::sync::Arc;

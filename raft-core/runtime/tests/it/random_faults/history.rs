@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use raft_core::NodeId;
 use raft_core_sim::Time;
-use raft_core_sim::linearizability::{self, ClientOperation, SequentialModel};
+use raft_core_sim::internals::linearizability::{self, ClientOperation, SequentialModel};
 use raft_runtime::{Error, Rejection, ServerError};
 use tokio::time::Instant;
 

@@ -10,7 +10,7 @@ use raft_core::machine::{FrozenState, Position, SnapshotReader};
 use raft_core::replica::{ClusterRequest, RequestId};
 use raft_core::status::RoleName;
 use raft_core::storage::Incarnation;
-use raft_core::{Config, Configuration, Digest, LogIndex, Message, NodeId, Replica, StateMachine};
+use raft_core::{Configuration, Digest, LogIndex, Message, NodeId, Replica, StateMachine};
 use rand::RngExt;
 
 use crate::oracle::{Oracle, WatchedMachine, WatchedStorage};
@@ -52,9 +52,8 @@ impl StateMachine for SumMachine {
         FrozenState::from_bytes(self, self.sum.to_le_bytes())
     }
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
-        self.sum = u64::from_le_bytes(
-            snapshot.remaining()?.try_into().map_err(|_| RestoreError { what: String::from("not eight bytes") })?,
-        );
+        self.sum =
+            u64::from_le_bytes(snapshot.remaining()?.try_into().map_err(|_| RestoreError::new("not eight bytes"))?);
         Ok(())
     }
     fn digest(&self) -> Digest {
@@ -141,15 +140,13 @@ impl TestGroup {
         let disk = self.disks.remove(&id).unwrap_or_else(|| SimStorage::new(format!("disk {id}")));
         let log = disk.open(self.initial_members.clone(), self.incarnations[&id]).unwrap();
         let limits = ServerLimits { state_digest_every: self.state_digest_every, ..limits() };
-        let config = Config {
-            is_initial_member: self.incarnations[&id].0 < JOINING_INCARNATION_MIN
-                && self.initial_members.is_member(NodeId(id)),
-            election_timeout_ticks: 10,
-            heartbeat_ticks: 2,
-            seed: self.starts,
-            boot_id: Some(self.starts),
-            ..limits.node_config(NodeId(id))
-        };
+        let mut config = limits.node_config(NodeId(id));
+        config.is_initial_member =
+            self.incarnations[&id].0 < JOINING_INCARNATION_MIN && self.initial_members.is_member(NodeId(id));
+        config.election_timeout_ticks = 10;
+        config.heartbeat_ticks = 2;
+        config.seed = self.starts;
+        config.boot_id = Some(self.starts);
         let storage = self.oracle.watch(NodeId(id), log);
         let machine = self.oracle.watch_machine(NodeId(id), self.machine.clone());
         let replica = Replica::new(config, limits.replica_limits(), storage, Vec::new(), machine).unwrap();

@@ -5,10 +5,10 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use raft_core::machine::Position;
-use raft_core::message::{
+use raft_core::internals::{
     AppendEntriesResponse, Body, Heartbeat, RequestVoteResponse, StateDigest, StateReport, StateSource,
 };
+use raft_core::machine::Position;
 use raft_core::replica::Outcome;
 use raft_core::status::ReadKind;
 use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId, WriteOp};

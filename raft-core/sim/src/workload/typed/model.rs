@@ -7,8 +7,9 @@ use bytes::Bytes;
 use raft_core::error::DecodeError;
 use raft_core::machine::{CommandNeeds, LogTime, Position, SnapshotReader};
 use raft_core::{LogIndex, StateMachine};
-use raft_typed::session::{DIRECT_PREFIX, OperationId};
-use raft_typed::{decode, reply_hash};
+use raft_typed::decode;
+use raft_typed::internals::{OperationId, reply_hash};
+use raft_typed::session::DIRECT_PREFIX;
 use serde::de::DeserializeOwned;
 
 /// Applies each write once, when the first server applies it. This is the order of the log.

@@ -10,7 +10,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
 
 use super::decode;
-use crate::{Application, encode, encode_command, reply_hash, state};
+use crate::value::hash::reply_hash;
+use crate::{Application, encode, encode_command, state};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Plain<T> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use raft_kv::store::{OperationOutcome, Value};
-use raft_kv_sim::linearizability::{CheckError, check, check_by_key, check_within};
+use raft_kv_sim::internals::linearizability::{CheckError, check, check_by_key, check_within};
 use raft_kv_sim::model::{KvInput, KvModel, KvOperation, KvOutput, check_keys};
 
 use super::{bytes, did, is_linearizable, pending, verdict};

@@ -1,8 +1,9 @@
 //! Histories with thousands of operations.
 
-use raft_kv_sim::linearizability::{CheckError, NotLinearizable, check_within};
+use raft_kv_sim::Time;
+use raft_kv_sim::internals::linearizability::{CheckError, NotLinearizable, check_within};
+use raft_kv_sim::internals::rng;
 use raft_kv_sim::model::{KvInput, KvModel, KvOperation, KvOutput};
-use raft_kv_sim::{Time, rng};
 use rand::RngExt;
 
 use super::histories::{Shape, truth, written};
@@ -12,7 +13,7 @@ const SHAPE: Shape =
     Shape { operations: 4_000, clients: 5, values: None, pending: 10, mix: [300, 50, 150], apart: false };
 
 fn repetitions() -> u64 {
-    8_u64.div_ceil(raft_suite::stride() as u64)
+    8_u64.div_ceil(raft_suite::internals::stride() as u64)
 }
 
 fn assert_easy(history: &[KvOperation]) {

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use itertools::Itertools;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
+use raft_kv_sim::internals::rng;
 use raft_kv_sim::model::{KvInput, KvOperation, KvOutput};
-use raft_kv_sim::rng;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
 use super::histories::{Shape, apply, truth, with_a_lie};

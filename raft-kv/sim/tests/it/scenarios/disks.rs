@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex};
 
 use raft_core::NodeId;
+use raft_kv_sim::internals::TraceEvent;
 use raft_kv_sim::plan::{FaultTarget, InjectedFault, RunPlan};
-use raft_kv_sim::trace::TraceEvent;
 use raft_kv_sim::{SimDisk, Time, kv_simulation, open_block_log};
 
 use super::{ObservedRun, halted, run, run_in, run_whatever_happens, server, started, world};

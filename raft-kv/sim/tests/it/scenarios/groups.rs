@@ -1,6 +1,7 @@
 //! Several groups on shared hosts.
 
-use raft_kv_sim::plan::{Hosting, InjectedFault};
+use raft_kv_sim::internals::Hosting;
+use raft_kv_sim::plan::InjectedFault;
 
 use super::*;
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use raft_core::NodeId;
+use raft_kv_sim::internals::TraceEvent;
 use raft_kv_sim::plan::{InjectedFault, RunPlan};
-use raft_kv_sim::trace::TraceEvent;
 use raft_kv_sim::{Time, kv_simulation};
 
 use super::{ObservedRun, run, server};

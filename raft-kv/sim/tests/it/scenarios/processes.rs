@@ -3,8 +3,8 @@
 use raft_core::NodeId;
 use raft_core::status::RoleName;
 use raft_kv_sim::Time;
+use raft_kv_sim::internals::TraceEvent;
 use raft_kv_sim::plan::{FaultTarget, InjectedFault};
-use raft_kv_sim::trace::TraceEvent;
 
 use super::{run, run_whatever_happens, server, started, world};
 

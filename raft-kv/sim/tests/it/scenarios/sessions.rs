@@ -43,7 +43,8 @@ fn c2_sessions_do_not_expire_by_a_clock() {
 /// Sessions must expire in the order of the log, on all servers, including one that starts from a snapshot.
 #[test]
 fn c2_sessions_expire_only_by_the_log() {
-    let limits = SessionLimits { sessions_max: 2, ..SessionLimits::default() };
+    let mut limits = SessionLimits::default();
+    limits.sessions_max = 2;
     let simulation =
         kv_simulation().state_machine(move || with_short_history(Sessions::new(KvMachine::default(), limits)));
     let isolation = InjectedFault::Isolate { target: server(3), lasts: Time::secs(2) };

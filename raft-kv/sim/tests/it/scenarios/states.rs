@@ -2,8 +2,8 @@
 
 use raft_core::NodeId;
 use raft_kv_sim::Time;
+use raft_kv_sim::internals::TraceEvent;
 use raft_kv_sim::plan::{InjectedFault, RunPlan};
-use raft_kv_sim::trace::TraceEvent;
 
 use super::{ObservedRun, run, server, started, world};
 

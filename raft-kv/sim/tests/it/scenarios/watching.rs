@@ -6,11 +6,12 @@ use std::sync::{Arc, Mutex};
 use raft_core::NodeId;
 use raft_core::machine::Position;
 use raft_kv::KvMachine;
-use raft_kv::store::KvCommand;
+use raft_kv::internals::KvCommand;
 use raft_kv_sim::plan::RunPlan;
 use raft_kv_sim::workload::{CallOutcome, ClientContext, Workload};
 use raft_kv_sim::{KvWorkload, kv_simulation, with_short_history};
-use raft_typed::session::{OperationId, SessionLimits, Sessions};
+use raft_typed::internals::OperationId;
+use raft_typed::session::{SessionLimits, Sessions};
 
 use super::{ObservedRun, run_in};
 

@@ -155,7 +155,7 @@ fn d12_a_missing_last_segment_or_the_seal_of_another_log_needs_a_reset() {
     let (whole, ..) = written();
     close(whole.open().unwrap());
     let segments: Vec<String> = whole.files().into_keys().filter(|file| segment_number(file).is_some()).collect();
-    let other = open_or_create(crate::log::MemDisk::new(), Incarnation(9), OPTIONS).unwrap();
+    let other = open_or_create(crate::disk::MemDisk::new(), Incarnation(9), OPTIONS).unwrap();
     let changes: [&dyn Fn(&TestDir); 3] = [
         &|dir| dir.remove(segments.last().unwrap()),
         &|dir| dir.files().keys().filter(|file| *file != SEAL).for_each(|file| dir.remove(file)),

@@ -9,7 +9,7 @@ use raft_core::NodeId;
 use raft_core::error::Refusal;
 use raft_core::replica::ClusterRequest;
 use raft_core::status::{MemberStatus, Readiness};
-use raft_kv::users::Right;
+use raft_kv::internals::Right;
 use raft_net_tcp::{Client, Error, Rejection};
 use tonic::{Code, Status};
 
@@ -30,7 +30,7 @@ impl Handler {
     /// Makes a learner a voter, and returns the new list of members.
     pub(in crate::etcd) async fn member_promote(&self, request: MemberRef) -> Result<MemberListResponse, Status> {
         self.check_operator().await?;
-        let MemberStatus { id, role, address } = self.member(request.id).await?;
+        let MemberStatus { id, role, address, .. } = self.member(request.id).await?;
         if !is_learner(role) {
             return Err(precondition("can only promote a learner member"));
         }

@@ -15,6 +15,7 @@ use crate::KvError;
 
 /// The result of a [transaction](KvClient::transaction).
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TransactionOutcome {
     /// Whether the conditions hold, so that the first branch was applied.
     pub holds: bool,

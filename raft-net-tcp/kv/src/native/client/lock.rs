@@ -104,8 +104,10 @@ impl KvClient {
 
     /// Waits until the contender whose key was created at the revision `token` is the oldest one.
     async fn wait_until_first(&mut self, name: &[u8], token: u64) -> Result<(), KvError> {
-        let own_and_previous =
-            RangeQuery { create_revisions: 0..=token, is_descending: true, limit: 2, ..contenders(name) };
+        let mut own_and_previous = contenders(name);
+        own_and_previous.create_revisions = 0..=token;
+        own_and_previous.is_descending = true;
+        own_and_previous.limit = 2;
         loop {
             let page = self.range_with_retries(&own_and_previous).await;
             match &page.records[..] {
@@ -185,7 +187,9 @@ impl Lock {
         let mut client = self.template.clone();
         let keys = KeyRange::key(&self.key.canonical);
         // A key that was deleted and created again has another create revision, and does not hold this lock.
-        let own = RangeQuery { create_revisions: self.token..=self.token, keys_only: true, ..RangeQuery::new(keys) };
+        let mut own = RangeQuery::new(keys);
+        own.create_revisions = self.token..=self.token;
+        own.keys_only = true;
         let deleted = async move {
             loop {
                 let page = client.range_with_retries(&own).await;
@@ -210,12 +214,18 @@ impl Lock {
 /// Returns the query for the keys of all contenders, the oldest first.
 fn contenders(name: &[u8]) -> RangeQuery {
     let keys = KeyRange::prefix(&Key::of_bytes(&[name, b"/"].concat()).canonical);
-    RangeQuery { sort_by: SortBy::CreateRevision, keys_only: true, ..RangeQuery::new(keys) }
+    let mut query = RangeQuery::new(keys);
+    query.sort_by = SortBy::CreateRevision;
+    query.keys_only = true;
+    query
 }
 
 /// Returns the query for the holder of the lock, with its value.
 fn oldest_contender(name: &[u8]) -> RangeQuery {
-    RangeQuery { limit: 1, keys_only: false, ..contenders(name) }
+    let mut query = contenders(name);
+    query.limit = 1;
+    query.keys_only = false;
+    query
 }
 
 /// The pause after a failed request. It prevents a busy loop, and adds at most this time to the handover of a lock.

@@ -71,6 +71,7 @@ struct Source {
 
 /// The values that a key has had.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct KeyHistory {
     /// The oldest first. The first one may be from before `complete_since`: it has the value that the key had then.
     pub events: Vec<KeyEvent>,

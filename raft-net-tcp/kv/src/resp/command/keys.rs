@@ -197,7 +197,10 @@ pub(in crate::resp) fn all() -> KeyRange {
 
 /// Returns a query for the first `limit` keys of a range, with their metadata but without their values.
 pub(in crate::resp) fn names_in(keys: KeyRange, limit: u64) -> KvQuery {
-    KvQuery::Range(RangeQuery { keys_only: true, limit, ..RangeQuery::new(keys) }.into())
+    let mut query = RangeQuery::new(keys);
+    query.keys_only = true;
+    query.limit = limit;
+    KvQuery::Range(query.into())
 }
 
 /// Returns a query for the last write of a key. It also shows whether the key exists, without copying its value.

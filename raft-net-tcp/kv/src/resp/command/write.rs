@@ -139,5 +139,6 @@ const fn edit_error(error: EditError) -> &'static str {
         EditError::Overflow => "ERR increment or decrement would overflow",
         EditError::NotFloat => "ERR value is not a valid float",
         EditError::NotFinite => "ERR increment would produce NaN or Infinity",
+        _ => "ERR the value cannot be changed",
     }
 }

@@ -153,7 +153,9 @@ impl RedisConnection {
         values.is_version_3 = self.replies.is_version_3;
         for query in &read.queries {
             let KvQuery::Get { key } = query else { return Err(UNEXPECTED_REPLY.into()) };
-            let range = KvQuery::Range(RangeQuery { revision, ..RangeQuery::new(KeyRange::key(key)) }.into());
+            let mut range = RangeQuery::new(KeyRange::key(key));
+            range.revision = revision;
+            let range = KvQuery::Range(range.into());
             let reply = self.store.query(&range, Consistency::Local).await.map_err(|error| error_reply(&error))?;
             let QueryReply::Range(page) = reply else { return Err(UNEXPECTED_REPLY.into()) };
             values.bulk_or_null(page.records.first().and_then(|record| Value::text(&record.value.0)).as_deref());

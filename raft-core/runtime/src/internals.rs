@@ -1,0 +1,8 @@
+//! The items that only the other crates of this repository need.
+//! They are not a part of the API: any release may change them.
+
+pub use crate::backup::BackupSource;
+pub use crate::handle::builder::BoxedBuilder;
+pub use crate::inbox::server_view::ServerView;
+pub use crate::inbox::stop_guard::StopGuard;
+pub use crate::transport::OneGroup;

@@ -1,0 +1,26 @@
+//! The items that only the other crates of this repository need.
+//! They are not a part of the API: any release may change them.
+
+pub use crate::host::{Activity, Groups, OpenMode, Route, Scheduler, StopProbe, cannot_greet};
+pub use crate::recovery::{Recovery, RecoveryError, RecoveryOutcome, RecoveryPolicy, RecoveryStep, force_new_cluster};
+pub use crate::replica::apply::decoding::check_entry;
+pub use crate::replica::apply::import::Import;
+pub use crate::replica::apply::replay::Replay;
+pub use crate::replica::shares::share;
+pub use crate::replica::writes::decode_task::DecodeTask;
+pub use crate::traits::state_machine::CheckCommand;
+pub use crate::types::entry::batch::{Batch, Commands};
+pub use crate::types::entry::skip::SkipDecision;
+pub use crate::types::init::{EmptyServer, InitError};
+pub use crate::types::message::cluster_request::ClusterMessage;
+pub use crate::types::message::recovery::RecoveryMessage;
+pub use crate::types::message::{
+    AppendEntries, AppendEntriesResponse, Body, Forward, Greeting, Heartbeat, HeartbeatResponse,
+    InstallSnapshotResponse, PreVote, PreVoteResponse, ReadIndex, ReadIndexResponse, ReadToken, RequestVote,
+    RequestVoteResponse, StateDigest, StateReport, StateSource,
+};
+
+#[cfg(feature = "marks")]
+pub mod marks {
+    pub use crate::marks::{Mark, all, hit, reset};
+}

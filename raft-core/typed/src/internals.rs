@@ -1,0 +1,13 @@
+//! The items that only the other crates of this repository need.
+//! They are not a part of the API: any release may change them.
+
+pub use crate::codec::byte_field::ByteField;
+pub use crate::session::command::{
+    OUTSTANDING_MAX, OperationId, SessionCommand, SessionReply, claim_session, client_id, session_id,
+};
+pub use crate::session::writer::{AppliedWrite, SessionError, SessionWriter};
+pub use crate::value::hash::reply_hash;
+
+pub mod digest {
+    pub use crate::codec::digest::{deserialize, serialize};
+}
