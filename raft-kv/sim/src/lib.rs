@@ -11,7 +11,7 @@
 //!
 //! This package adds three parts to `raft-core-sim`, whose items it also exports:
 //!
-//! * [`SimDisk`], a [`Disk`](raft_kv::internals::Disk) in memory with every fault of a real one.
+//! * [`SimDisk`], a disk for the block log, in memory, with every fault of a real one.
 //! * [`KvWorkload`], the clients of the key-value machine, with a [`model`] to check their histories.
 //! * The command `raft-sim`, which runs many seeds or replays one. [Some seeds](draw_plan) have clients with watches,
 //!   leases and locks, and some run a job queue instead.
