@@ -2,16 +2,27 @@
 //!
 //! The watchdog is a second process of the client's program. Each line of its input has the id of a process group, and the milliseconds
 //! that the group may still run. It kills the group when that time is over, or when the input ends.
+//!
+//! The client may fail at any moment, so the command must not run before the watchdog knows its group. That group has
+//! no id until its process exists. The process therefore begins as a *launcher*, which suspends itself. The client tells
+//! the watchdog, and resumes the launcher, which then replaces itself with the command.
 
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
 use crate::common::system::{self, Signal};
+use crate::common::terminal::print_error;
 
 /// With this first argument, a program must call [`main`].
 pub const ARGUMENT: &str = "--lock-watchdog";
+
+/// With this first argument, a program must call [`launch`].
+pub(crate) const LAUNCH: &str = "--lock-launcher";
+
+/// The exit code for a command that cannot start, as in a shell.
+pub(crate) const NOT_STARTED: u8 = 127;
 
 /// Dropping it ends the watchdog, and leaves the group alone.
 pub(crate) struct Watchdog(Child);
@@ -20,7 +31,13 @@ impl Watchdog {
     pub(crate) fn start() -> io::Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
         // In a group of its own, it receives neither Ctrl-C nor Ctrl-Z.
-        system::spawn_group(command.arg(ARGUMENT).stdin(Stdio::piped()).stdout(Stdio::null())).map(Self)
+        let mut watchdog =
+            Self(system::spawn_group(command.arg(ARGUMENT).stdin(Stdio::piped()).stdout(Stdio::piped()))?);
+        // It counts from the moment at which it reads a line, so a slow start would extend the deadline.
+        if let Some(ready) = &mut watchdog.0.stdout {
+            ready.read_exact(&mut [0])?;
+        }
+        Ok(watchdog)
     }
 
     pub(crate) fn kill_at(&mut self, group: u32, deadline: Instant) {
@@ -44,12 +61,22 @@ pub fn main() -> ExitCode {
     std::thread::spawn(move || {
         io::stdin().lines().map_while(|line| parse(&line.ok()?)).try_for_each(|it| sender.send(it))
     });
+    // Tells the client that the watchdog is ready. If the client has ended, so has the input.
+    let _ = writeln!(io::stdout());
     let Ok((mut group, mut remaining)) = orders.recv() else { return ExitCode::SUCCESS };
     while let Ok(order) = orders.recv_timeout(remaining) {
         (group, remaining) = order;
     }
     system::signal_group(group, Signal::Kill);
     ExitCode::SUCCESS
+}
+
+/// Runs the launcher for a program and its arguments. Returns only if that program cannot start.
+pub(crate) fn launch(mut words: impl Iterator<Item = String>) -> ExitCode {
+    let program = words.next().unwrap_or_default();
+    let error = system::exec_when_resumed(Command::new(&program).args(words));
+    print_error(&format!("lock: cannot start {program}: {error}"));
+    ExitCode::from(NOT_STARTED)
 }
 
 fn parse(line: &str) -> Option<(u32, Duration)> {

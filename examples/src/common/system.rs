@@ -12,9 +12,9 @@ mod usage;
 
 pub use os::raise_open_files_max;
 pub(crate) use os::{
-    address_space_max, check_signals, ending_signal, fail_background_reads, is_in_foreground, kill_this_process,
-    on_hangup, private_file, resume_without_parent, set_suspended, signal_group, spawn_group, stdout_file,
-    stop_signals,
+    address_space_max, check_signals, ending_signal, exec_when_resumed, fail_background_reads, is_in_foreground,
+    kill_this_process, on_hangup, private_file, resume_when_suspended, resume_without_parent, set_suspended,
+    signal_group, spawn_group, stdout_file, stop_signals,
 };
 pub(crate) use usage::{cpu_time, memory_bytes, resident_bytes};
 

@@ -1,5 +1,7 @@
 //! `lock <name> -- <command>`.
 
+use std::process::Command;
+
 use rustix::process::Signal;
 
 use crate::support::{Cluster, Process, run_program, wait_for, wait_until};
@@ -21,7 +23,7 @@ fn wait_for_contenders(cluster: &Cluster, count: u64) {
 const STUBBORN: &str = "trap '' TERM; sleep 600 & echo $!; wait";
 
 fn is_running(pid: &str) -> bool {
-    let state = std::process::Command::new("ps").args(["-o", "stat=", "-p", pid]).output().unwrap().stdout;
+    let state = Command::new("ps").args(["-o", "stat=", "-p", pid]).output().unwrap().stdout;
     state.trim_ascii().first().is_some_and(|state| *state != b'Z')
 }
 
@@ -39,7 +41,7 @@ fn the_command_gets_its_arguments_input_and_token_and_its_status_is_passed_on() 
     let script = "echo \"$1\" $(cat) $RAFT_LOCK_TOKEN $RAFT_LOCK_KEY; exit 7";
     let words = ["-o", "repr", "lock", "job", "--", "sh", "-c", script, "sh", "two  blanks"];
     run_program(cluster.client_command(1).args(words), "input").code(7).prints("two  blanks input 2 b'job/");
-    cluster.client(1, &["lock", "job", "--", "no-such-program"]).code(127).prints("cannot start no-such-program");
+    cluster.client(1, &["lock", "job", "--", "no-such-program"]).code(127).logs("cannot start no-such-program");
     let lines = cluster.script(1, &[], "lock 'job' -- cat\nscan\nlease list\n").code(0).lines();
     assert!(
         lines[0]["token"] == 6 && lines[1..].iter().all(|line| line["result"] == serde_json::json!([])),
@@ -95,4 +97,20 @@ fn the_command_of_a_killed_or_suspended_client_ends_before_the_next_one_starts()
         assert!(!is_running(&pid), "{signal:?}");
         assert!(next.wait().success());
     }
+}
+
+#[test]
+#[ignore = "needs strace"]
+fn the_command_ends_if_the_client_is_killed_while_it_starts_the_command() {
+    let cluster = Cluster::start(1);
+    let client = cluster.client_command(2);
+    let mut strace = Command::new("strace");
+    // Each new process runs before its parent continues, as it may on a busy machine.
+    strace.args(["-f", "--trace=/clone|fork", "--inject=/clone|fork:delay_exit=300ms"]);
+    strace.arg(client.get_program()).args(client.get_args());
+    strace.args(["lock", "job", "--", "sh", "-c", "echo $$; kill -KILL $PPID; exec sleep 600"]);
+    let holder = Process::start(&mut strace);
+    let pid = first_line(&holder);
+    assert!(pid.parse::<u32>().is_ok(), "the command did not start: {holder:?}");
+    wait_until("the command to end", || !is_running(&pid));
 }

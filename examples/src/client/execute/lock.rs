@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout, timeout_at};
 
 use super::{CommandOutput, CommandResult, CommandSource, Console, Exit};
 use crate::client::command::LockCommand;
-use crate::client::watchdog::Watchdog;
+use crate::client::watchdog::{LAUNCH, NOT_STARTED, Watchdog};
 use crate::common::signals::{self, Signals};
 use crate::common::system::{self, Signal};
 use crate::common::terminal::print_error;
@@ -113,15 +113,17 @@ impl Program {
         let mut watchdog = Watchdog::start()?;
         // The input may have further commands. A read from the terminal would suspend a process outside of its group.
         let has_input = source == CommandSource::Arguments && !io::stdin().is_terminal();
-        let mut program = Command::new(&command.program);
-        program
+        let mut launcher = Command::new(std::env::current_exe()?);
+        launcher
+            .args([LAUNCH, &command.program])
             .args(&command.arguments)
             .env("RAFT_LOCK_TOKEN", lock.token().to_string())
             .env("RAFT_LOCK_KEY", lock.key().to_string())
             .stdin(if has_input { Stdio::inherit() } else { Stdio::null() });
-        let child = system::spawn_group(&mut program)?;
+        let child = system::spawn_group(&mut launcher)?;
         let group = child.id();
         watchdog.kill_at(group, lock.lease().valid_until());
+        system::resume_when_suspended(&child);
         Ok((Self { group, watchdog, forwarded: None }, child))
     }
 
@@ -184,8 +186,5 @@ fn finished(status: Option<ExitStatus>, token: u64) -> CommandOutput {
     let output = CommandOutput::ok("lock", String::new(), json!({"ok": code == 0, "token": token, "status": code}));
     CommandOutput { exit: if code == 0 { Exit::Ok } else { Exit::Program(code) }, ..output }
 }
-
-/// As in a shell.
-const NOT_STARTED: u8 = 127;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -9,7 +9,11 @@ use std::process::{Child, Command, ExitStatus};
 
 use nix::sys::signal::{SIGTTIN, SigSet};
 use nix::unistd::{getpgrp, tcgetpgrp};
-use rustix::process::{self, Pid, Resource, Rlimit, getpid, getrlimit, kill_process, kill_process_group, setrlimit};
+use rustix::io::retry_on_intr;
+use rustix::process::{
+    self, Pid, Resource, Rlimit, WaitId, WaitIdOptions, getpid, getrlimit, kill_process, kill_process_group, setrlimit,
+    waitid,
+};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::Signal;
@@ -72,6 +76,22 @@ pub(crate) fn signal_group(group: u32, signal: Signal) {
 pub(crate) fn set_suspended(child: &Child, is_suspended: bool) {
     let signal = if is_suspended { process::Signal::STOP } else { process::Signal::CONT };
     let _ = kill_process(Pid::from_child(child), signal);
+}
+
+/// Suspends this process, and replaces it with a program once it is resumed. Returns only if that fails.
+pub(crate) fn exec_when_resumed(command: &mut Command) -> io::Error {
+    match kill_process(getpid(), process::Signal::STOP) {
+        Ok(()) => command.exec(),
+        Err(error) => error.into(),
+    }
+}
+
+/// Waits until a process has suspended itself, and resumes it. Also returns if the process ends.
+pub(crate) fn resume_when_suspended(child: &Child) {
+    // NOWAIT leaves the exit status for `Child::wait`.
+    let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+    let _ = retry_on_intr(|| waitid(WaitId::Pid(Pid::from_child(child)), options));
+    set_suspended(child, false);
 }
 
 /// Resumes this process if it is suspended when its parent ends. POSIX does that by itself, unless a process of the same

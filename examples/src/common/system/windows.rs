@@ -42,6 +42,12 @@ pub(crate) const fn signal_group(_: u32, _: Signal) {}
 
 pub(crate) const fn set_suspended(_: &Child, _: bool) {}
 
+pub(crate) fn exec_when_resumed(_: &mut Command) -> io::Error {
+    io::ErrorKind::Unsupported.into()
+}
+
+pub(crate) const fn resume_when_suspended(_: &Child) {}
+
 pub(crate) const fn resume_without_parent() {}
 
 pub(crate) const fn ending_signal(_: ExitStatus) -> Option<i32> {
