@@ -109,7 +109,10 @@ marks! {
     TransferTargetRemoved "A leadership transfer is aborted, because its target is no longer a voter."
 
     ReadByLease "A read is served by lease."
-    ReadForwarded "A leader confirms a read index for a follower."
+    ReadForwarded "A follower's read index request waits for a heartbeat round."
+    ReadIndexWithoutRound "A leader responds to a read index request at once."
+    RoundPipelined "A leader begins a heartbeat round while another one is in flight."
+    RequestPipelined "A follower begins a read index request while another one is in flight."
     ForwardedResent "A follower sends its read index request again."
     ForwardedTimedOut "A follower's read index request times out."
     ForwardedElsewhere "A follower's read index request fails, because the leader or the term has changed."
@@ -137,6 +140,7 @@ marks! {
     OtherLineageRefused "A server refuses a peer of another lineage (M13)."
 
     StateDecided "The leader appends the result of a comparison of the states to the log (I12)."
+    BacklogContinues "A server has more batches to send than one poll takes."
     BatchResent "An origin sends a batch again."
     CopyConfirmed "A leader receives a copy of a batch in its log, and confirms it again."
     ReplyLost "A received snapshot covers a batch of this server (S7)."

@@ -299,7 +299,8 @@ impl<S: Storage> Node<S> {
             Event::ConfirmForward(follower, response) => self.confirm_forward(follower, response),
             Event::Read(read) => self.on_read(read),
             Event::SetWatched(is_watched) => self.set_watched(is_watched),
-            Event::RequestReadIndex => self.request_read_index(),
+            Event::RequestReadIndex => self.request_read_index_if_idle(),
+            Event::PipelineReads => self.on_pipeline_reads(),
             Event::Init(others) => self.on_init(&others),
             Event::Campaign => self.start_pre_vote()?,
             Event::ChangeMembership(change) => self.on_membership_change(change)?,
@@ -436,6 +437,23 @@ impl<S: Storage> Node<S> {
             self.read_as_follower(read);
         }
     }
+
+    /// Whether [`Event::PipelineReads`] would have an effect: reads wait, and the limits allow a further round or
+    /// request.
+    pub(crate) fn may_pipeline_reads(&self) -> bool {
+        self.may_start_read_round() || self.may_request_read_index()
+    }
+
+    /// Begins a further round or request for the waiting reads.
+    fn on_pipeline_reads(&mut self) {
+        if self.may_start_read_round() {
+            mark!(RoundPipelined);
+            self.start_read_round();
+        } else if self.may_request_read_index() {
+            mark!(RequestPipelined);
+            self.request_read_index();
+        }
+    }
 }
 
 /// Checks that the log, the snapshot and the term of a storage fit together. No crash can separate them, so a violation
@@ -471,3 +489,7 @@ fn shared_settings(config: &Config, storage: &impl Storage) -> SharedSettings {
     }
     settings
 }
+
+/// The most heartbeat rounds, `ReadIndex` requests or partial batches that a server has in flight, also if the other
+/// side is silent. A `Replica` begins one per millisecond, so this covers a round trip between continents.
+pub(crate) const IN_FLIGHT_MAX: usize = 256;

@@ -49,6 +49,15 @@ impl<S> Node<S> {
         &self.forwarded_reads
     }
 
+    /// The number of a leader's newest heartbeat round for reads, or of a follower's newest `ReadIndex` request. `None`
+    /// if none is in flight.
+    pub(crate) fn newest_read_in_flight(&self) -> Option<u64> {
+        match self.as_leader() {
+            Some(leader) => leader.reads.newest_unconfirmed(),
+            None => self.forwarded_reads.requests().back().map(|request| request.token.sequence),
+        }
+    }
+
     pub(crate) fn incoming_snapshot(&self) -> Option<&IncomingSnapshot> {
         self.incoming_snapshot.as_deref()
     }

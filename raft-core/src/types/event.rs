@@ -122,6 +122,10 @@ pub enum Event {
     /// where [`Replica::init`](crate::Replica::init) returns an error.
     #[doc(hidden)]
     Init(Vec<EmptyServer>),
+    /// Confirm the waiting reads with a further heartbeat round or request, before those in flight have ended. A
+    /// [`Replica`](crate::Replica) has the clock that decides when.
+    #[doc(hidden)]
+    PipelineReads,
 }
 
 /// A request to change the members. It lists all members after the change, not the difference.

@@ -90,6 +90,17 @@ impl Message {
         }
     }
 
+    /// The size of the entries or the snapshot chunk that the receiver must store, in bytes.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn stored_bytes(&self) -> usize {
+        match &self.body {
+            Body::AppendEntries(append) => append.entries.iter().map(|entry| entry.counted_bytes()).sum(),
+            Body::InstallSnapshot(chunk) => chunk.data.len(),
+            _ => 0,
+        }
+    }
+
     /// Whether a leader sends this to a new member, and will record the disk that responds first. If several processes
     /// use the receiver's id, only the one at the member's address may get it.
     #[must_use]
@@ -316,6 +327,14 @@ pub struct ReadToken {
     pub boot_id: u64,
     /// Number of the request since the restart, from 1.
     pub sequence: u64,
+}
+
+impl ReadToken {
+    /// Whether a response to this request also confirms `other`: it is the same request, or an earlier one since the
+    /// same restart.
+    pub(crate) const fn covers(self, other: Self) -> bool {
+        self.boot_id == other.boot_id && self.sequence >= other.sequence
+    }
 }
 
 /// A numbered batch of commands for the leader's log.

@@ -2,14 +2,17 @@
 //!
 //! The state of a follower may be stale. So it asks its leader for a *read index*: a commit index from after the read
 //! arrived (`read_index.rs`). The follower waits until it has applied that entry, and serves the read from its own
-//! state. One request at a time confirms all reads that arrived before it. It is repeated, because messages may be
-//! lost.
+//! state.
+//!
+//! Reads that arrive during a request share the next one. It begins when no request is in flight any more, or earlier
+//! if the caller asks for it (`replica/pipelining.rs`). A response confirms its request and all earlier ones. Messages
+//! may be lost, so the newest request is repeated.
 //!
 //! Invariant: a response confirms only reads that arrived before its request was first sent (fault R2). The request's
 //! token contains a boot id, because the sequence numbers start again after a restart.
 
-use crate::node::Node;
 use crate::node::state::read_rounds::ConfirmedRead;
+use crate::node::{IN_FLIGHT_MAX, Node};
 use crate::traits::storage::Storage;
 use crate::types::action::{Action, ReadKind};
 use crate::types::error::Refusal;
@@ -27,27 +30,42 @@ impl<S: Storage> Node<S> {
             return;
         }
         self.forwarded_reads.push(read);
-        self.request_read_index();
+        self.request_read_index_if_idle();
     }
 
     /// Continues with the reads that arrived during the previous request.
     fn forward_waiting_reads(&mut self) {
-        if !self.forwarded_reads.is_empty() {
+        if self.forwarded_reads.has_waiting() {
+            self.request_read_index_if_idle();
+        }
+    }
+
+    /// Starts a request unless one is in flight. So a burst of reads needs only two requests.
+    pub(in crate::node) fn request_read_index_if_idle(&mut self) {
+        if self.forwarded_reads.requests().is_empty() {
             self.request_read_index();
         }
     }
 
-    /// Starts a request for all waiting reads, also if there are none. Only one request is in progress at a time.
+    /// Whether reads wait, and could begin a request beside those in flight.
+    pub(in crate::node) fn may_request_read_index(&self) -> bool {
+        let requests = self.forwarded_reads.requests();
+        // A leader of release 0.3.0 keeps only the newest request of a follower, and restarts its wait for a round with
+        // each. It responds only once the requests pause.
+        let pause_after = PAUSE_AFTER_HEARTBEATS * u64::from(self.config.heartbeat_ticks);
+        let is_paused = requests.front().is_some_and(|oldest| self.now - oldest.since >= pause_after);
+        self.forwarded_reads.has_waiting() && requests.len() < IN_FLIGHT_MAX && !is_paused
+    }
+
+    /// Starts a request for all waiting reads, also if there are none.
     pub(in crate::node) fn request_read_index(&mut self) {
-        if self.forwarded_reads.request().is_some() {
-            return;
-        }
         let (Some(leader), Some(boot_id)) = (self.leader(), self.config.boot_id) else { return };
         let token = self.forwarded_reads.start_request(boot_id, leader, self.current_term, self.now);
         self.send(leader, Body::ReadIndex(ReadIndex { token }));
     }
 
-    /// Handles the leader's response. The reads of the request then wait until its index is applied.
+    /// Handles the leader's response. The reads of its request, and of all earlier ones, then wait until its index is
+    /// applied.
     pub(in crate::node) fn on_read_index_response(&mut self, from: NodeId, response: ReadIndexResponse) {
         let ReadIndexResponse { token, index, lease } = response;
 
@@ -58,10 +76,12 @@ impl<S: Storage> Node<S> {
             self.forwarded_reads.record_response(token.sequence, index);
         }
 
-        // The index of a response to an earlier request may be too old for the current reads.
-        let is_expected = self.forwarded_reads.request().is_some_and(|request| {
-            request.token == token && request.leader == from && request.term == self.current_term
-        });
+        // The index of a response to a request that has ended may be too old for the current reads.
+        let is_expected = self
+            .forwarded_reads
+            .requests()
+            .iter()
+            .any(|request| request.token == token && request.leader == from && request.term == self.current_term);
         if !is_expected {
             mark!(ForwardedAnswerStale);
             return;
@@ -74,13 +94,13 @@ impl<S: Storage> Node<S> {
 
         let kind = if lease { ReadKind::ForwardedLease } else { ReadKind::ForwardedQuorum };
         let since = self.now;
-        let confirmed = self.forwarded_reads.end_request().map(|read| ConfirmedRead { index, read, kind, since });
+        let confirmed = self.forwarded_reads.end_requests(token).map(|read| ConfirmedRead { index, read, kind, since });
         self.confirmed_reads.extend(confirmed);
         self.release_reads();
         self.forward_waiting_reads();
     }
 
-    /// Fails the reads that have waited too long, and repeats the request in progress once per heartbeat interval.
+    /// Fails the reads that have waited too long, and repeats the newest request once per heartbeat interval.
     pub(in crate::node) fn tick_forwarded_reads(&mut self) {
         let now = self.now;
         let timeout = u64::from(self.config.election_timeout_ticks);
@@ -98,22 +118,29 @@ impl<S: Storage> Node<S> {
             self.actions.push(Action::ReadFailed { read, reason });
         }
 
-        let Some(request) = self.forwarded_reads.request() else { return };
-        let elapsed = now.saturating_sub(request.since);
-        if elapsed >= timeout.saturating_mul(REQUEST_TIMEOUTS) {
+        while let Some(&oldest) = self.forwarded_reads.requests().front()
+            && now - oldest.since >= timeout.saturating_mul(REQUEST_TIMEOUTS)
+        {
             mark!(ForwardedTimedOut);
-            self.actions.extend(self.forwarded_reads.end_request().map(|read| Action::ReadFailed { read, reason }));
-            self.forward_waiting_reads();
-        } else if elapsed.is_multiple_of(u64::from(self.config.heartbeat_ticks)) {
-            mark!(ForwardedResent);
-            self.send(request.leader, Body::ReadIndex(ReadIndex { token: request.token }));
+            let reads = self.forwarded_reads.end_requests(oldest.token);
+            self.actions.extend(reads.map(|read| Action::ReadFailed { read, reason }));
+        }
+
+        match self.forwarded_reads.requests().back() {
+            // Its response confirms the earlier requests too, so they need no copies.
+            Some(newest) if (now - newest.since).is_multiple_of(self.config.heartbeat_ticks.into()) => {
+                mark!(ForwardedResent);
+                self.send(newest.leader, Body::ReadIndex(ReadIndex { token: newest.token }));
+            }
+            Some(_) => {}
+            None => self.forward_waiting_reads(),
         }
     }
 
     /// Fails all unconfirmed reads if the term or the leader has changed since their request. The former leader will
     /// probably never confirm them, and their callers can retry at once.
     pub(in crate::node) fn fail_reads_of_former_leader(&mut self) {
-        if let Some(request) = self.forwarded_reads.request()
+        if let Some(request) = self.forwarded_reads.requests().front()
             && (request.term, Some(request.leader)) != (self.current_term, self.leader())
         {
             mark!(ForwardedElsewhere);
@@ -129,3 +156,7 @@ impl<S: Storage> Node<S> {
 /// The election timeouts after which a request fails. It needs up to three round trips, each of which may be slow on a
 /// narrow link: its own, and two heartbeat rounds of the leader.
 const REQUEST_TIMEOUTS: u64 = 3;
+
+/// The heartbeat intervals for which the oldest request may wait before no further one begins. With fewer, the requests
+/// would also pause during ordinary round trips between regions.
+const PAUSE_AFTER_HEARTBEATS: u64 = 2;

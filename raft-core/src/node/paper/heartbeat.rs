@@ -58,7 +58,7 @@ impl<S: Storage> Node<S> {
         leader.heartbeat_elapsed = leader.heartbeat_elapsed.saturating_add(1);
         // A busy leader sends the rounds for reads only to its fastest followers. One of them may have failed.
         let has_skipped_followers = leader.fastest.tick();
-        let repeats_round = has_skipped_followers && leader.reads.has_unconfirmed_round();
+        let repeats_round = has_skipped_followers && leader.reads.in_flight() > 0;
         if leader.heartbeat_elapsed < self.config.heartbeat_ticks && !repeats_round {
             return false;
         }

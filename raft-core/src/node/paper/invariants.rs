@@ -104,12 +104,12 @@ fn check_log<S: Storage>(node: &Node<S>) -> Result<(), &'static str> {
 
 fn check_reads<S: Storage>(node: &Node<S>) -> Result<(), &'static str> {
     let forwarded = &node.forwarded_reads;
-    let request = forwarded.request();
+    let requests = forwarded.requests();
     let is_to_leader =
-        request.is_none_or(|request| request.term == node.current_term && node.leader() == Some(request.leader));
+        requests.iter().all(|request| request.term == node.current_term && node.leader() == Some(request.leader));
     check([
         (is_to_leader, "reads are forwarded to the current leader"),
-        (request.is_some() || forwarded.is_empty(), "forwarded reads wait for a request"),
+        (!requests.is_empty() || !forwarded.has_waiting(), "forwarded reads wait for a request"),
         (node.config.lease.is_some() || !node.has_lease_promise(), "without leases, no votes are withheld"),
     ])
 }

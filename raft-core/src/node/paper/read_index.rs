@@ -7,18 +7,22 @@
 //!    that time, and
 //! 3. the state machine has applied everything that was committed when that heartbeat was sent (fault R3).
 //!
-//! Reads that arrive during a heartbeat round wait for the next one (`state/read_rounds.rs`). Reads of followers take
-//! part in the rounds (`follower_read.rs`). A valid leader lease replaces step 2 (`lease.rs`). A busy leader sends most
-//! rounds to a quorum only (`state/fastest_quorum.rs`).
+//! Reads that arrive during a heartbeat round share the next one (`state/read_rounds.rs`). It begins when no round is
+//! in flight any more, or earlier if the caller asks for it (`replica/pipelining.rs`). A valid leader lease replaces
+//! step 2 (`lease.rs`). A busy leader sends most rounds to a quorum only (`state/fastest_quorum.rs`).
+//!
+//! The request of a follower stands for its reads (`follower_read.rs`). It was sent after they arrived, and has this
+//! leader's term. So for these reads, it counts like that follower's response in step 2. If the two servers are no
+//! quorum, the request takes part in a round.
 //!
 //! Invariant: a quorum confirms a pair of term and round, both of which only this leader assigns. An old response
 //! therefore cannot confirm a new read (fault R2).
 
 use alloc::vec::Vec;
 
-use crate::node::Node;
-use crate::node::state::read_rounds::{ConfirmedRead, PendingReadIndex};
+use crate::node::state::read_rounds::{ConfirmedRead, FollowerRequest, ReadRound};
 use crate::node::state::role::{Leader, Role};
+use crate::node::{IN_FLIGHT_MAX, Node};
 use crate::traits::storage::Storage;
 use crate::types::action::ReadKind;
 use crate::types::message::{Body, ReadIndex, ReadIndexResponse, ReadToken};
@@ -37,56 +41,62 @@ impl<S: Storage> Node<S> {
             return;
         }
         leader.reads.push(read);
-        if !leader.reads.has_unconfirmed_round() {
+        self.start_read_round_if_idle();
+    }
+
+    /// Handles a follower's request for a read index. The response leaves at once if no further server must confirm
+    /// the leadership, and otherwise after the next round.
+    pub(in crate::node) fn on_read_index(&mut self, from: NodeId, request: ReadIndex, has_lease: bool) {
+        let token = request.token;
+        // A server that is no member is not kept up to date, so it could wait for the index forever.
+        let is_from_follower = self.as_leader().is_some_and(|leader| leader.follower(from).is_some());
+        if !is_from_follower {
+            self.send(from, Body::ReadIndexResponse(request.refused()));
+            return;
+        }
+
+        if has_lease || self.is_confirmed_by_request(from) {
+            mark!(ReadIndexWithoutRound);
+            self.send_read_index(from, token, self.log.commit_index(), has_lease);
+        } else if let Role::Leader(leader) = &mut self.role {
+            mark!(ReadForwarded);
+            leader.reads.push_request(FollowerRequest { follower: from, token });
+            // The follower needs the commit index in the heartbeats to serve its read.
+            leader.fastest.add(from);
+            self.start_read_round_if_idle();
+        }
+    }
+
+    /// Whether a request of this follower fulfils steps 1 and 2 for its own reads.
+    ///
+    /// It proves nothing for any other read, and extends no leader lease: it may have been delayed for any time.
+    fn is_confirmed_by_request(&self, follower: NodeId) -> bool {
+        let is_quorum = self.configurations.current().is_quorum(|voter| [self.config.id, follower].contains(&voter));
+        is_quorum && self.has_committed_in_term()
+    }
+
+    /// Starts a round for the waiting reads, unless one is in flight. So a burst of reads needs only two rounds.
+    fn start_read_round_if_idle(&mut self) {
+        if self.as_leader().is_some_and(|leader| leader.reads.in_flight() == 0) {
             self.start_read_round();
         }
     }
 
-    /// Handles a follower's request for a read index like a read of the leader. Only the latest request of each
-    /// follower is kept.
-    pub(in crate::node) fn on_read_index(&mut self, from: NodeId, request: ReadIndex, has_lease: bool) {
-        let commit_index = self.log.commit_index();
-        let token = request.token;
-        let Role::Leader(leader) = &mut self.role else {
-            self.send(from, Body::ReadIndexResponse(request.refused()));
-            return;
-        };
-        // A server that is no member is not kept up to date, so it could wait for the index forever.
-        let Some(progress) = leader.follower_mut(from) else {
-            self.send(from, Body::ReadIndexResponse(request.refused()));
-            return;
-        };
-        if has_lease {
-            self.send_read_index(from, token, commit_index, true);
-        } else if progress.pending_read.is_none_or(|pending| pending.is_older_than(token)) {
-            mark!(ReadForwarded);
-            progress.pending_read = Some(PendingReadIndex { token, round: None });
-            // The follower needs the commit index in the heartbeats to serve its read.
-            leader.fastest.add(from);
-            if !leader.reads.has_unconfirmed_round() {
-                self.start_read_round();
-            }
-        }
+    /// Whether this server leads, and has reads that could begin a round now.
+    pub(in crate::node) fn may_start_read_round(&self) -> bool {
+        let Some(Leader { reads, .. }) = self.as_leader() else { return false };
+        // Before the first commit of this term, the reads keep waiting (step 1). That commit starts their round.
+        reads.has_waiting() && reads.in_flight() < IN_FLIGHT_MAX && self.has_committed_in_term()
     }
 
-    /// Starts a heartbeat round for all waiting reads.
+    /// Starts a heartbeat round for all waiting reads, if they may begin one.
     pub(in crate::node) fn start_read_round(&mut self) {
-        let commit_index = self.log.commit_index();
-        let now = self.now;
-        let lease_window = self.config.lease_window();
-        let Role::Leader(leader) = &mut self.role else { return };
-        let mut pending = leader.followers().iter().filter_map(|(_, progress)| progress.pending_read);
-        let is_needed = leader.reads.has_waiting_reads() || pending.any(|pending| pending.round.is_none());
-        // Before the first commit of this term, the reads keep waiting (step 1). That commit starts their round.
-        if !is_needed || commit_index < leader.first_index {
+        if !self.may_start_read_round() {
             return;
         }
-        leader.reads.start_round(now, lease_window);
-        leader.reads.assign_waiting(commit_index);
-        let round = leader.reads.round();
-        for pending in leader.followers_mut().filter_map(|(_, progress)| progress.pending_read.as_mut()) {
-            pending.round.get_or_insert(round);
-        }
+        let Role::Leader(leader) = &mut self.role else { return };
+        leader.reads.start_round(self.now, self.config.lease_window());
+        leader.reads.assign_waiting(self.log.commit_index());
         self.send_read_round();
         // A leader that is the only voter needs no response.
         self.confirm_reads();
@@ -116,24 +126,17 @@ impl<S: Storage> Node<S> {
 
     /// Confirms the reads of each round to which a quorum has responded, and starts the next round.
     pub(in crate::node) fn confirm_reads(&mut self) {
-        let id = self.config.id;
-        let since = self.now;
-        let kind = ReadKind::Quorum;
-        let configuration = self.configurations.current();
-        let is_confirmed = |leader: &Leader, round: u64| {
-            let has_confirmed =
-                |voter| voter == id || leader.follower(voter).is_some_and(|progress| progress.confirmed_round >= round);
-            configuration.is_quorum(has_confirmed)
-        };
-        let Role::Leader(leader) = &mut self.role else { return };
         let mut last_confirmed = None;
-        while let Some(round) = leader.reads.oldest_unconfirmed().filter(|round| is_confirmed(leader, *round)) {
-            let Some((index, reads)) = leader.reads.confirm_oldest() else { break };
-            self.confirmed_reads.extend(reads.map(|read| ConfirmedRead { index, read, kind, since }));
-            last_confirmed = Some((round, index));
+        while let Some(ReadRound { round, index, requests, .. }) = self.confirm_oldest_round() {
+            self.release_reads();
+            for FollowerRequest { follower, token } in requests {
+                self.send_read_index(follower, token, index, false);
+            }
+            last_confirmed = Some(round);
         }
 
-        let Some((round, index)) = last_confirmed else { return };
+        let Some(round) = last_confirmed else { return };
+        let Role::Leader(leader) = &mut self.role else { return };
         // The leader is busy, so the remaining rounds of this tick go only to the followers that were fastest.
         if leader.fastest.count_round() {
             let responded = leader.followers().iter().filter(|(_, progress)| progress.confirmed_round >= round);
@@ -141,23 +144,25 @@ impl<S: Storage> Node<S> {
                 leader.fastest.add(follower);
             }
         }
-        self.release_reads();
-        self.respond_to_followers(round, index);
-        self.start_read_round();
+        self.start_read_round_if_idle();
     }
 
-    /// Sends the read index to each follower whose request belongs to a round up to `confirmed`.
-    fn respond_to_followers(&mut self, confirmed: u64, index: LogIndex) {
-        let is_confirmed = |pending: &mut PendingReadIndex| pending.round.is_some_and(|round| round <= confirmed);
-        for at in 0.. {
-            let Some(follower) = self.follower_at(at) else { break };
-            let Role::Leader(leader) = &mut self.role else { break };
-            let pending =
-                leader.follower_mut(follower).and_then(|progress| progress.pending_read.take_if(is_confirmed));
-            if let Some(PendingReadIndex { token, .. }) = pending {
-                self.send_read_index(follower, token, index, false);
-            }
+    /// Ends the oldest round in flight and returns it, if a quorum has responded. The leader's own reads in it then
+    /// wait until its index is applied.
+    fn confirm_oldest_round(&mut self) -> Option<ReadRound> {
+        let id = self.config.id;
+        let Role::Leader(leader) = &mut self.role else { return None };
+        let oldest = leader.reads.oldest_unconfirmed()?;
+        let has_confirmed =
+            |voter| voter == id || leader.follower(voter).is_some_and(|progress| progress.confirmed_round >= oldest);
+        if !self.configurations.current().is_quorum(has_confirmed) {
+            return None;
         }
+
+        let (round, reads) = leader.reads.confirm_oldest()?;
+        let confirmed = |read| ConfirmedRead { index: round.index, read, kind: ReadKind::Quorum, since: self.now };
+        self.confirmed_reads.extend(reads.map(confirmed));
+        Some(round)
     }
 
     /// Answers the request of a follower. Its reads then wait for the entry at `index`, so it must receive that commit

@@ -2,28 +2,30 @@
 //!
 //! A follower may lag, so it asks the leader for a *read index*: the entry that it must apply before it serves a read.
 //! The response is valid only for the reads that arrived before the request was sent. This queue therefore records
-//! which reads belong to the request. `follower_read.rs` has the protocol.
+//! which reads belong to which request. `follower_read.rs` has the protocol.
 
 use alloc::collections::VecDeque;
 
 use crate::types::message::ReadToken;
 use crate::types::{LogIndex, NodeId, ReadId, Term};
 
-/// Reads that the leader has not confirmed yet. One `ReadIndex` request at a time is in progress; later reads wait for
-/// the next.
+/// Reads that the leader has not confirmed yet, and the `ReadIndex` requests in flight.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ForwardedReads {
     /// Sequence number of the latest request.
     sequence: u64,
-    request: Option<ForwardedRequest>,
-    /// Oldest first: those of the current request, then those that wait.
+    /// Oldest first. All went to the same leader, in the same term.
+    requests: VecDeque<ForwardedRequest>,
+    /// Oldest first: those of each request, then those that wait for the next.
     reads: VecDeque<ReadId>,
+    /// How many of them wait for the next request.
+    waiting: usize,
     /// The sequence number and the index of the newest response, even if its request had already ended.
     /// `replica/readiness.rs` measures the lag of this server with it.
     newest_response: (u64, LogIndex),
 }
 
-/// The `ReadIndex` request in progress.
+/// A `ReadIndex` request without a response.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ForwardedRequest {
     pub(crate) token: ReadToken,
@@ -31,7 +33,7 @@ pub(crate) struct ForwardedRequest {
     pub(crate) term: Term,
     /// Tick at which it was first sent.
     pub(crate) since: u64,
-    /// Number of reads that it confirms.
+    /// Number of reads that arrived between the previous request and this one.
     reads: usize,
 }
 
@@ -39,15 +41,17 @@ impl ForwardedReads {
     /// Adds a read. It waits for the next request.
     pub(crate) fn push(&mut self, read: ReadId) {
         self.reads.push_back(read);
+        self.waiting += 1;
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.reads.is_empty()
+    /// Whether reads wait for the next request.
+    pub(crate) const fn has_waiting(&self) -> bool {
+        self.waiting > 0
     }
 
-    /// The request in progress.
-    pub(crate) const fn request(&self) -> Option<ForwardedRequest> {
-        self.request
+    /// The requests in flight, oldest first.
+    pub(crate) const fn requests(&self) -> &VecDeque<ForwardedRequest> {
+        &self.requests
     }
 
     pub(crate) const fn sequence(&self) -> u64 {
@@ -69,23 +73,28 @@ impl ForwardedReads {
         if answered > sequence { Some(index) } else { None }
     }
 
-    /// Starts a request for all reads.
+    /// Starts a request for all waiting reads.
     pub(crate) fn start_request(&mut self, boot_id: u64, leader: NodeId, term: Term, now: u64) -> ReadToken {
         self.sequence = self.sequence.saturating_add(1);
         let token = ReadToken { boot_id, sequence: self.sequence };
-        self.request = Some(ForwardedRequest { token, leader, term, since: now, reads: self.reads.len() });
+        let reads = core::mem::take(&mut self.waiting);
+        self.requests.push_back(ForwardedRequest { token, leader, term, since: now, reads });
         token
     }
 
-    /// Ends the request in progress. Returns its reads.
-    pub(crate) fn end_request(&mut self) -> impl Iterator<Item = ReadId> {
-        let reads = self.request.take().map_or(0, |request| request.reads);
-        self.reads.drain(..reads.min(self.reads.len()))
+    /// Ends the request with this token, and all earlier ones. Returns their reads.
+    pub(crate) fn end_requests(&mut self, last: ReadToken) -> impl Iterator<Item = ReadId> {
+        let mut reads = 0;
+        while let Some(request) = self.requests.pop_front_if(|request| last.covers(request.token)) {
+            reads += request.reads;
+        }
+        self.reads.drain(..reads)
     }
 
-    /// Ends the request in progress. Returns all reads, also those that wait for the next request.
+    /// Ends all requests. Returns all reads, also those that wait for the next request.
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = ReadId> {
-        self.request = None;
+        self.requests.clear();
+        self.waiting = 0;
         self.reads.drain(..)
     }
 }
@@ -99,14 +108,16 @@ mod tests {
     #[test]
     fn a_request_confirms_only_the_reads_that_arrived_before_it() {
         let mut forwarded = ForwardedReads::default();
-        forwarded.push(ReadId(1));
-        assert_eq!(forwarded.start_request(9, NodeId(2), Term(3), 0), ReadToken { boot_id: 9, sequence: 1 });
-        forwarded.push(ReadId(2));
-        assert_eq!(forwarded.end_request().collect::<Vec<_>>(), [ReadId(1)]);
-        assert!(forwarded.request().is_none() && !forwarded.is_empty());
-        assert_eq!(forwarded.start_request(9, NodeId(2), Term(3), 1).sequence, 2);
-        forwarded.push(ReadId(3));
-        assert_eq!(forwarded.take_all().collect::<Vec<_>>(), [ReadId(2), ReadId(3)]);
-        assert!(forwarded.request().is_none());
+        let [first, second, _] = [1, 2, 3].map(|read| {
+            forwarded.push(ReadId(read));
+            forwarded.start_request(9, NodeId(2), Term(3), 0)
+        });
+        forwarded.push(ReadId(4));
+        assert_eq!(second, ReadToken { boot_id: 9, sequence: 2 });
+
+        assert_eq!(forwarded.end_requests(second).collect::<Vec<_>>(), [ReadId(1), ReadId(2)]);
+        assert_eq!(forwarded.end_requests(first).count(), 0);
+        assert_eq!(forwarded.take_all().collect::<Vec<_>>(), [ReadId(3), ReadId(4)]);
+        assert!(forwarded.requests().is_empty() && !forwarded.has_waiting());
     }
 }

@@ -27,7 +27,6 @@
 use alloc::collections::VecDeque;
 
 use crate::node::state::chunk_window::ChunkWindow;
-use crate::node::state::read_rounds::PendingReadIndex;
 use crate::types::config::Config;
 use crate::types::message::InstallSnapshotResponse;
 use crate::types::{Incarnation, LogIndex};
@@ -87,8 +86,6 @@ pub struct Progress {
     pub(crate) confirmed_round: u64,
     /// Tick at which the latest confirmed heartbeat was sent. Leases are measured from here.
     pub(crate) lease_start: Option<u64>,
-    /// The follower's latest `ReadIndex` request, if it has no response yet.
-    pub(crate) pending_read: Option<PendingReadIndex>,
     /// The follower has reported that its log differs from the leader's where the terms agree.
     pub(crate) diverged: bool,
     /// The disk that responds as this follower; unknown before its first response.
@@ -149,7 +146,6 @@ impl Progress {
             is_reachable: false,
             confirmed_round: 0,
             lease_start: None,
-            pending_read: None,
             diverged: false,
             incarnation: Incarnation::UNKNOWN,
             has_lost_disk: false,

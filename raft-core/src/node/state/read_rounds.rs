@@ -5,13 +5,15 @@
 //! this file has its queues.
 //!
 //! Heartbeats are numbered in *rounds*. A round is confirmed when a quorum has responded to a heartbeat with its number
-//! or a higher one. Many reads share a round: while one round is in progress, new reads wait for the next.
+//! or a higher one. Several rounds may be in flight. Each has the reads that arrived before it began, and the requests
+//! of followers, which stand for their reads.
 
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 
 use crate::types::action::ReadKind;
 use crate::types::message::ReadToken;
-use crate::types::{LogIndex, ReadId};
+use crate::types::{LogIndex, NodeId, ReadId};
 
 /// The reads and heartbeat rounds of one leadership.
 #[derive(Clone, Debug, Default)]
@@ -24,26 +26,28 @@ pub(crate) struct ReadRounds {
     reads: VecDeque<ReadId>,
     /// How many of them wait for the next round.
     waiting: usize,
+    /// The requests that wait for the next round, at most one per follower.
+    waiting_requests: Vec<FollowerRequest>,
     /// Empty unless leader leases are on.
     times: RoundTimes,
 }
 
 /// A round whose reads wait for a quorum.
-#[derive(Clone, Copy, Debug)]
-struct ReadRound {
-    round: u64,
+#[derive(Clone, Debug)]
+pub(crate) struct ReadRound {
+    pub(crate) round: u64,
     /// The commit index when the round started. Its reads are served once the state machine has applied this entry.
-    index: LogIndex,
-    /// Number of reads in the round.
+    pub(crate) index: LogIndex,
+    /// Number of the leader's own reads in the round.
     reads: usize,
+    pub(crate) requests: Vec<FollowerRequest>,
 }
 
 /// A follower's `ReadIndex` request without a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PendingReadIndex {
+pub(crate) struct FollowerRequest {
+    pub(crate) follower: NodeId,
     pub(crate) token: ReadToken,
-    /// The round that will confirm it; `None` while it waits for the next.
-    pub(crate) round: Option<u64>,
 }
 
 /// A read whose leadership is confirmed. It is served once `index` is applied.
@@ -73,12 +77,28 @@ impl ReadRounds {
         self.waiting = self.waiting.saturating_add(1);
     }
 
-    pub(crate) const fn has_waiting_reads(&self) -> bool {
-        self.waiting > 0
+    /// Adds the request of a follower. It waits for the next round.
+    ///
+    /// A response also confirms the follower's earlier requests. So this one replaces any that still waits, and is
+    /// ignored if it is a copy or was overtaken.
+    pub(crate) fn push_request(&mut self, request: FollowerRequest) {
+        let queued = self.unconfirmed.iter().flat_map(|round| &round.requests).chain(&self.waiting_requests);
+        let newest = queued.rev().find(|queued| queued.follower == request.follower);
+        if newest.is_some_and(|newest| newest.token.covers(request.token)) {
+            return;
+        }
+        self.waiting_requests.retain(|waiting| waiting.follower != request.follower);
+        self.waiting_requests.push(request);
     }
 
-    pub(crate) fn has_unconfirmed_round(&self) -> bool {
-        !self.unconfirmed.is_empty()
+    /// Whether reads or requests wait for the next round.
+    pub(crate) const fn has_waiting(&self) -> bool {
+        self.waiting > 0 || !self.waiting_requests.is_empty()
+    }
+
+    /// Number of the rounds with unconfirmed reads or requests.
+    pub(crate) fn in_flight(&self) -> usize {
+        self.unconfirmed.len()
     }
 
     /// Starts a round. All heartbeats from now on have its number. Its send time is recorded only if leader leases are
@@ -90,21 +110,28 @@ impl ReadRounds {
         }
     }
 
-    /// Assigns all waiting reads to the latest round.
+    /// Assigns all waiting reads and requests to the latest round.
     pub(crate) fn assign_waiting(&mut self, commit_index: LogIndex) {
         let reads = core::mem::take(&mut self.waiting);
-        self.unconfirmed.push_back(ReadRound { round: self.round, index: commit_index, reads });
+        let requests = core::mem::take(&mut self.waiting_requests);
+        self.unconfirmed.push_back(ReadRound { round: self.round, index: commit_index, reads, requests });
     }
 
-    /// Number of the oldest round with unconfirmed reads.
+    /// Number of the oldest round in flight.
     pub(crate) fn oldest_unconfirmed(&self) -> Option<u64> {
         self.unconfirmed.front().map(|round| round.round)
     }
 
-    /// Removes the oldest unconfirmed round. Returns its commit index and its reads.
-    pub(crate) fn confirm_oldest(&mut self) -> Option<(LogIndex, impl Iterator<Item = ReadId>)> {
-        let ReadRound { index, reads, .. } = self.unconfirmed.pop_front()?;
-        Some((index, self.reads.drain(..reads.min(self.reads.len()))))
+    /// Number of the newest round in flight.
+    pub(crate) fn newest_unconfirmed(&self) -> Option<u64> {
+        self.unconfirmed.back().map(|round| round.round)
+    }
+
+    /// Removes the oldest round in flight. Returns it with the leader's own reads.
+    pub(crate) fn confirm_oldest(&mut self) -> Option<(ReadRound, impl Iterator<Item = ReadId>)> {
+        let round = self.unconfirmed.pop_front()?;
+        let reads = self.reads.drain(..round.reads);
+        Some((round, reads))
     }
 
     /// The tick at which this round was sent, if a leader lease may still count from it.
@@ -115,14 +142,6 @@ impl ReadRounds {
     /// All unconfirmed reads.
     pub(crate) fn into_reads(self) -> impl Iterator<Item = ReadId> {
         self.reads.into_iter()
-    }
-}
-
-impl PendingReadIndex {
-    /// Whether `token` belongs to a newer request. Boot ids have no order, so a request with another one is taken for
-    /// newer: the follower has probably restarted.
-    pub(crate) const fn is_older_than(self, token: ReadToken) -> bool {
-        token.boot_id != self.token.boot_id || token.sequence > self.token.sequence
     }
 }
 
@@ -144,8 +163,6 @@ impl RoundTimes {
 
 #[cfg(test)]
 mod tests {
-    use alloc::vec::Vec;
-
     use super::*;
 
     #[test]
@@ -156,10 +173,10 @@ mod tests {
         rounds.start_round(0, None);
         rounds.assign_waiting(LogIndex(7));
         rounds.push(ReadId(3));
-        assert_eq!((rounds.oldest_unconfirmed(), rounds.has_waiting_reads()), (Some(1), true));
-        let (index, reads) = rounds.confirm_oldest().unwrap();
-        assert_eq!((index, reads.collect::<Vec<_>>()), (LogIndex(7), [1, 2].map(ReadId).into()));
-        assert!(!rounds.has_unconfirmed_round());
+        assert_eq!((rounds.oldest_unconfirmed(), rounds.has_waiting()), (Some(1), true));
+        let (round, reads) = rounds.confirm_oldest().unwrap();
+        assert_eq!((round.index, reads.collect::<Vec<_>>()), (LogIndex(7), [1, 2].map(ReadId).into()));
+        assert_eq!(rounds.in_flight(), 0);
         assert_eq!(rounds.into_reads().collect::<Vec<_>>(), [ReadId(3)]);
     }
 

@@ -62,6 +62,26 @@ fn idle() -> Cluster {
     cluster
 }
 
+/// Like [`idle`], but nodes 4 and 5 are learners. Their requests take part in the rounds, as those of the voters in a
+/// larger cluster do. Entry 2 is committed.
+fn with_learners() -> Cluster {
+    let mut cluster = elected_with_spares(3, 5);
+    cluster.step(1, change(&[1, 2, 3], &[4, 5], false));
+    cluster.run(HEARTBEAT_INTERVAL);
+    cluster
+}
+
+/// The responses to requests among these actions, each as its receiver, boot id and sequence number.
+fn responses(actions: &[Action]) -> Vec<(u32, u64, u64)> {
+    let response = |action: &Action| match action {
+        Action::Send(Message { to, body: Body::ReadIndexResponse(ReadIndexResponse { token, .. }), .. }) => {
+            Some((to.0, token.boot_id, token.sequence))
+        }
+        _ => None,
+    };
+    actions.iter().filter_map(response).collect()
+}
+
 /// Node 1 becomes the leader of term 1, but its no-op is not durable anywhere.
 fn win_without_a_commit(cluster: &mut Cluster) {
     cluster.sync = false;
@@ -106,11 +126,16 @@ fn a_read_waits_for_one_tick_if_the_fastest_follower_fails() {
 }
 
 #[test]
-fn a_slower_follower_that_serves_reads_receives_all_rounds() {
-    let mut cluster = busy();
-    assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 1))), [round_to(2, 9), round_to(3, 9)]);
+fn a_slower_follower_that_waits_for_a_round_receives_all_rounds() {
+    let mut cluster = with_learners();
+    for round in 1..=8 {
+        cluster.step(1, read(round));
+        cluster.step(1, message(3, 1, 1, heartbeat_response(round)));
+    }
+    let round = |to, round| send(1, to, 1, heartbeat_of_round(2, round));
+    assert_eq!(cluster.step(1, message(4, 1, 1, read_index(1, 1))), [round(3, 9), round(4, 9)]);
     cluster.step(1, message(3, 1, 1, heartbeat_response(9)));
-    assert_eq!(cluster.step(1, read(10)), [round_to(2, 10), round_to(3, 10)]);
+    assert_eq!(cluster.step(1, read(10)), [round(3, 10), round(4, 10)]);
 }
 
 // Reads on followers.
@@ -120,10 +145,8 @@ fn a_follower_gets_the_read_index_from_its_leader_and_serves_the_read() {
     let mut cluster = idle();
     cluster.sync = false;
     assert_eq!(cluster.step(2, read(7)), [send(2, 1, 1, read_index(1, 1))]);
-    assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 1))), [round_to(2, 1), round_to(3, 1)]);
-    assert_eq!(cluster.step(1, message(3, 1, 1, heartbeat_response(0))), [], "a response to another round");
-    assert_eq!(cluster.step(1, message(3, 1, 1, heartbeat_response(1))), [send(1, 2, 1, read_index_response(1, 1, 1))]);
-    assert_eq!(cluster.step(1, message(2, 1, 1, heartbeat_response(1))), [], "the request is answered only once");
+    let response = send(1, 2, 1, read_index_response(1, 1, 1));
+    assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 1))), [response], "the two are a quorum");
     assert_eq!(cluster.step(2, message(1, 2, 1, read_index_response(1, 1, 1))), [ready(7, 1, ForwardedQuorum)]);
     assert_eq!(cluster.step(2, message(1, 2, 1, read_index_response(1, 1, 1))), []);
 }
@@ -293,8 +316,7 @@ fn r2_a_response_to_a_heartbeat_of_an_earlier_term_confirms_no_read() {
 fn r2_a_response_from_before_a_restart_confirms_no_read() {
     let mut cluster = idle();
     cluster.step(2, read(1));
-    cluster.step(1, message(2, 1, 1, read_index(1, 1)));
-    assert_eq!(cluster.step(1, message(3, 1, 1, heartbeat_response(1))), [send(1, 2, 1, read_index_response(1, 1, 1))]);
+    assert_eq!(responses(&cluster.step(1, message(2, 1, 1, read_index(1, 1)))), [(2, 1, 1)]);
     cluster.network.clear();
     cluster.propose(1, "x");
     cluster.settle();
@@ -311,46 +333,153 @@ fn r2_a_response_from_before_a_restart_confirms_no_read() {
 }
 
 #[test]
-fn a_leader_keeps_only_the_latest_request_of_each_follower() {
-    let mut cluster = idle();
-    assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 5))).len(), 2, "a heartbeat round");
-    for (boot_id, sequence) in [(1, 5), (1, 4), (1, 6), (1, 5), (9, 1), (9, 1), (9, 2)] {
-        assert_eq!(cluster.step(1, message(2, 1, 1, read_index(boot_id, sequence))), []);
+fn a_round_has_the_latest_request_of_each_follower() {
+    let mut cluster = with_learners();
+    assert_eq!(cluster.step(1, message(4, 1, 1, read_index(1, 5))).len(), 4, "a heartbeat round");
+    for (from, boot_id, sequence) in [(4, 1, 6), (5, 1, 1), (4, 9, 1), (4, 9, 3), (4, 9, 2)] {
+        assert_eq!(cluster.step(1, message(from, 1, 1, read_index(boot_id, sequence))), []);
     }
-    let second = cluster.step(1, message(3, 1, 1, heartbeat_response(1)));
-    assert_eq!(second.len(), 2, "the first round has no request left: {second:?}");
-    assert!(
-        second.iter().all(|action| matches!(action, Action::Send(sent) if matches!(sent.body, Body::Heartbeat(_))))
-    );
-    assert_eq!(cluster.step(1, message(3, 1, 1, heartbeat_response(2))), [send(1, 2, 1, read_index_response(9, 2, 1))]);
+    assert_eq!(cluster.step(1, message(3, 1, 1, heartbeat_response(0))), [], "a response to another round");
+    assert_eq!(responses(&cluster.step(1, message(3, 1, 1, heartbeat_response(1)))), [(4, 1, 5)]);
+    assert_eq!(responses(&cluster.step(1, message(3, 1, 1, heartbeat_response(2)))), [(5, 1, 1), (4, 9, 3)]);
+    assert_eq!(cluster.step(1, message(2, 1, 1, heartbeat_response(2))), [], "each is answered only once");
     assert_eq!(
-        cluster.step(1, message(2, 1, 1, read_index(9, 2))).len(),
-        2,
+        cluster.step(1, message(4, 1, 1, read_index(9, 3))).len(),
+        4,
         "the response may be lost, so the leader starts a new round"
     );
 }
 
 #[test]
-fn a_duplicated_request_does_not_delay_its_response() {
-    let mut cluster = idle();
-    cluster.step(1, message(2, 1, 1, read_index(1, 5)));
-    assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 5))), []);
-    assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 4))), [], "an older one");
-    assert_eq!(cluster.step(1, message(3, 1, 1, heartbeat_response(1))), [send(1, 2, 1, read_index_response(1, 5, 1))]);
+fn a_duplicated_request_causes_no_further_round() {
+    let mut cluster = with_learners();
+    cluster.step(1, message(4, 1, 1, read_index(1, 5)));
+    assert_eq!(cluster.step(1, message(4, 1, 1, read_index(1, 5))), []);
+    assert_eq!(cluster.step(1, message(4, 1, 1, read_index(1, 4))), [], "an older one");
+    assert_eq!(cluster.step(1, message(3, 1, 1, heartbeat_response(1))), [send(1, 4, 1, read_index_response(1, 5, 2))]);
 }
 
 #[test]
 fn reads_of_the_leader_and_of_its_followers_share_heartbeat_rounds() {
-    let mut cluster = idle();
-    assert_eq!(cluster.step(1, read(1)).len(), 2);
-    assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 1))), []);
-    assert_eq!(cluster.step(1, message(3, 1, 1, read_index(1, 1))), []);
+    let mut cluster = with_learners();
+    assert_eq!(cluster.step(1, read(1)).len(), 4);
+    assert_eq!(cluster.step(1, message(4, 1, 1, read_index(1, 1))), []);
     assert_eq!(cluster.step(1, read(2)), []);
     let first = cluster.step(1, message(3, 1, 1, heartbeat_response(1)));
-    assert_eq!((&first[0], first.len()), (&ready(1, 1, ReadKind::Quorum), 3), "and another round begins");
-    let answered = [send(1, 2, 1, read_index_response(1, 1, 1)), send(1, 3, 1, read_index_response(1, 1, 1))];
+    assert_eq!((&first[0], first.len()), (&ready(1, 2, ReadKind::Quorum), 5), "and another round begins");
     let second = cluster.step(1, message(3, 1, 1, heartbeat_response(2)));
-    assert_eq!((&second[0], &second[1..]), (&ready(2, 1, ReadKind::Quorum), &answered[..]));
+    assert_eq!(second, [ready(2, 2, ReadKind::Quorum), send(1, 4, 1, read_index_response(1, 1, 2))]);
+}
+
+#[test]
+fn a_request_extends_no_lease() {
+    let mut cluster = before_lease();
+    cluster.network.clear();
+    let request = Message { settings: cluster.node(1).settings_digest(), ..message(2, 1, 1, read_index(1, 1)) };
+    cluster.step(1, request);
+    let [Message { body, .. }] = &cluster.network[..] else { panic!("{:?}", cluster.network) };
+    assert_eq!((body, lease(&cluster, 1)), (&read_index_response(1, 1, 1), None));
+}
+
+#[test]
+fn m10_the_request_of_another_disk_gets_no_response() {
+    let mut cluster = Cluster::empty();
+    for id in 1..=3 {
+        cluster.add(Config::new(NodeId(id)), storage_on(Incarnation(u64::from(id) * 10), 3, &[], 0));
+    }
+    cluster.run(ELECTION_TIMEOUT - 1);
+    cluster.elect(1);
+    cluster.run(HEARTBEAT_INTERVAL);
+    let lineage = cluster.node(1).lineage();
+    let settings = cluster.node(1).settings_digest();
+    let request = |disk| Message { lineage, settings, from_incarnation: disk, ..message(2, 1, 1, read_index(1, 1)) };
+    assert_eq!(responses(&cluster.step(1, request(Incarnation(21)))), []);
+    assert_eq!(responses(&cluster.step(1, request(Incarnation(20)))), [(2, 1, 1)]);
+}
+
+// Several rounds and requests in flight.
+
+/// Begins a round or a request for this read, beside those in flight. Returns the actions of that step.
+fn pipeline(cluster: &mut Cluster, id: u32, number: u64) -> Vec<Action> {
+    assert_eq!(cluster.step(id, read(number)), []);
+    cluster.step(id, Event::PipelineReads)
+}
+
+#[test]
+fn r2_a_round_confirms_the_earlier_ones_but_no_later_one() {
+    let mut cluster = idle();
+    cluster.step(1, read(1));
+    for round in 2..=3 {
+        assert_eq!(pipeline(&mut cluster, 1, round), [round_to(2, round), round_to(3, round)]);
+    }
+    assert_eq!(cluster.step(1, Event::PipelineReads), [], "no read waits");
+    cluster.step(1, read(4));
+    let confirmed = [1, 2].map(|read| ready(read, 1, ReadKind::Quorum));
+    assert_eq!(cluster.step(1, message(3, 1, 1, heartbeat_response(2))), confirmed, "read 4 waits for round 3");
+    let last = [ready(3, 1, ReadKind::Quorum), round_to(2, 4), round_to(3, 4)];
+    assert_eq!(cluster.step(1, message(3, 1, 1, heartbeat_response(3))), last);
+}
+
+#[test]
+fn r2_a_response_confirms_the_earlier_requests_but_no_later_one() {
+    let mut cluster = idle();
+    cluster.step(2, read(1));
+    for sequence in 2..=3 {
+        assert_eq!(pipeline(&mut cluster, 2, sequence), [send(2, 1, 1, read_index(1, sequence))]);
+    }
+    assert_eq!(cluster.step(2, Event::PipelineReads), [], "no read waits");
+    cluster.step(2, read(4));
+    let mut respond = |sequence| cluster.step(2, message(1, 2, 1, read_index_response(1, sequence, 1)));
+    assert_eq!(respond(2), [1, 2].map(|read| ready(read, 1, ForwardedQuorum)), "read 4 waits for request 3");
+    assert_eq!(respond(1), [], "it was overtaken");
+    assert_eq!(respond(3), [ready(3, 1, ForwardedQuorum), send(2, 1, 1, read_index(1, 4))]);
+}
+
+#[test]
+fn a_steady_stream_of_requests_gets_a_response_per_round() {
+    let mut cluster = with_learners();
+    cluster.step(1, message(4, 1, 1, read_index(1, 1)));
+    for round in 1..=3 {
+        cluster.step(1, message(4, 1, 1, read_index(1, round + 1)));
+        cluster.step(1, Event::PipelineReads);
+        assert_eq!(responses(&cluster.step(1, message(3, 1, 1, heartbeat_response(round)))), [(4, 1, round)]);
+    }
+}
+
+#[test]
+fn only_the_newest_request_is_repeated() {
+    let mut cluster = idle();
+    cluster.step(2, read(1));
+    cluster.tick(2, 1);
+    pipeline(&mut cluster, 2, 2);
+    let sent: Vec<_> = (0..HEARTBEAT_INTERVAL).flat_map(|_| cluster.step(2, Event::Tick)).collect();
+    assert_eq!(sent, [send(2, 1, 1, read_index(1, 2))]);
+}
+
+/// A leader of release 0.3.0 needs that pause.
+#[test]
+fn no_further_request_begins_while_the_oldest_has_waited_for_two_heartbeat_intervals() {
+    let mut cluster = idle();
+    cluster.step(2, read(1));
+    cluster.tick(2, 2 * HEARTBEAT_INTERVAL - 1);
+    assert_eq!(pipeline(&mut cluster, 2, 2).len(), 1);
+    cluster.tick(2, 1);
+    assert_eq!(pipeline(&mut cluster, 2, 3), []);
+    assert_eq!(cluster.step(2, Event::RequestReadIndex), [], "nor one for a check of the lag");
+    cluster.step(2, message(1, 2, 1, read_index_response(1, 1, 1)));
+    assert_eq!(cluster.step(2, Event::PipelineReads), [send(2, 1, 1, read_index(1, 3))]);
+}
+
+#[test]
+fn each_request_times_out_at_its_own_time() {
+    let mut cluster = idle();
+    cluster.step(2, read(1));
+    pipeline(&mut cluster, 2, 2);
+    tick_with_heartbeats(&mut cluster, 2, 1);
+    pipeline(&mut cluster, 2, 3);
+    let late = |read| failed(read, Refusal::ReadTimeout { leader: Some(NodeId(1)) });
+    assert_eq!(tick_with_heartbeats(&mut cluster, 2, 3 * ELECTION_TIMEOUT - 1), [late(1), late(2)]);
+    assert_eq!(tick_with_heartbeats(&mut cluster, 2, 1), [late(3)]);
 }
 
 #[test]
@@ -872,6 +1001,7 @@ fn random_run(seed: u64, steps: u64) -> Vec<ReadKind> {
             44..47 => drop(cluster.propose(node, "x")),
             47..56 => drop(cluster.step(node, read(number))),
             56 => drop(cluster.step(node, Event::Campaign)),
+            61.. => drop(cluster.step(node, Event::PipelineReads)),
             57 if at.is_multiple_of(4) => {
                 drop(cluster.step(node, Event::TransferLeadership(NodeId(1 + at as u32 % 3))))
             }

@@ -93,8 +93,13 @@ scripts! {
     playground
     pre_votes_are_refused_while_the_leader_is_alive
     r1_a_new_leader_serves_reads_after_its_first_commit
+    r1_a_request_waits_for_the_first_commit_of_its_leader
+    r2_a_request_confirms_its_leader_for_no_other_read
     r2_only_responses_to_the_current_round_confirm_a_read
+    r3_a_deposed_leader_and_a_stale_follower_serve_no_read
     r3_a_read_waits_for_the_confirmation_and_for_the_state_machine
+    r3_a_request_must_confirm_both_halves_of_a_joint_configuration
+    r3_the_request_of_a_learner_does_not_confirm_its_leader
     r4_a_lease_begins_when_the_heartbeat_is_sent
     r5_a_leadership_transfer_ends_the_lease
     reads_and_progress_survive_a_membership_change
