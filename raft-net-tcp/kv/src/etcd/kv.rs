@@ -38,6 +38,7 @@ impl Handler {
         // restarted server.
         let consistency = if request.serializable { Consistency::Local } else { Consistency::Linearizable };
         if request.serializable {
+            self.store.inbox.record_local_read();
             self.server().cluster.caught_up().await?;
         }
         let query = request.query()?;

@@ -123,6 +123,9 @@ impl Handler {
         let has_operations = !request.success.is_empty() || !request.failure.is_empty();
         let is_local = has_operations && request.success.iter().chain(&request.failure).all(is_serializable);
         let consistency = if is_local { Consistency::Local } else { Consistency::Linearizable };
+        if is_local {
+            self.store.inbox.record_local_read();
+        }
         self.server().cluster.caught_up().await?;
 
         // This read fixes the revision. All others read that one, so together they are atomic.
