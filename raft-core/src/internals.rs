@@ -8,6 +8,7 @@ pub use crate::replica::apply::import::Import;
 pub use crate::replica::apply::replay::Replay;
 pub use crate::replica::shares::share;
 pub use crate::replica::writes::decode_task::DecodeTask;
+pub use crate::replica::writes::portion::PORTION_BYTES_MAX;
 pub use crate::traits::state_machine::CheckCommand;
 pub use crate::types::entry::batch::{Batch, Commands};
 pub use crate::types::entry::skip::SkipDecision;

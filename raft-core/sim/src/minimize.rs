@@ -171,7 +171,7 @@ impl<F: FnMut(&RunPlan) -> bool, P: FnMut(MinimizeProgress)> Minimizer<F, P> {
     }
 }
 
-const SIMPLIFICATIONS: [fn(&mut ClusterShape); 29] = [
+const SIMPLIFICATIONS: [fn(&mut ClusterShape); 30] = [
     |shape| shape.begins_with_init = false,
     |shape| shape.has_moves = false,
     |shape| shape.hosting = None,
@@ -197,6 +197,7 @@ const SIMPLIFICATIONS: [fn(&mut ClusterShape); 29] = [
     |shape| shape.limits = ServerLimits::default(),
     |shape| shape.limits.max_append_bytes = ServerLimits::default().max_append_bytes,
     |shape| shape.limits.max_inflight = ServerLimits::default().max_inflight,
+    |shape| shape.limits.max_inflight_bytes = ServerLimits::default().max_inflight_bytes,
     |shape| shape.limits.max_uncommitted_bytes = ServerLimits::default().max_uncommitted_bytes,
     |shape| shape.limits.max_apply_bytes = ServerLimits::default().max_apply_bytes,
     |shape| shape.limits.cache_bytes = ServerLimits::default().cache_bytes,

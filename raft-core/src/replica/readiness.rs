@@ -33,8 +33,6 @@ use crate::types::readiness::Readiness;
 /// Measures how far the state of this server is behind the cluster.
 #[derive(Debug, Default)]
 pub(super) struct LagMonitor {
-    /// The monotonic time from the last call of `set_time`.
-    pub(super) time: Duration,
     /// The monotonic time at the last tick.
     ticked_at: Duration,
     /// The lag check in progress.
@@ -152,8 +150,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Begins, continues or ends a lag check, and decides whether this server has caught up.
     pub(super) fn tick_readiness(&mut self) {
         // A process that was paused has missed its ticks, so only the clock shows how old its state is.
-        let pause = self.lag.time.saturating_sub(self.lag.ticked_at);
-        self.lag.ticked_at = self.lag.time;
+        let pause = self.time.saturating_sub(self.lag.ticked_at);
+        self.lag.ticked_at = self.time;
         if !self.may_be_ready() || pause > LAG_MAX.time {
             return self.lag.reset();
         }
@@ -189,7 +187,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Returns a new lag check, or `None` if it is too early. A server that has caught up begins only one lag check per
     /// election timeout, because each costs a request to the leader.
     fn begin_lag_check(&self) -> Option<LagCheck> {
-        let began = Moment { tick: self.node.now(), time: self.lag.time };
+        let began = Moment { tick: self.node.now(), time: self.time };
         if self.lag.current_at.is_some_and(|at| began.tick.saturating_sub(at.tick) < self.election_timeouts(1)) {
             return None;
         }
@@ -219,7 +217,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether more than `span` has passed, both by the clock and in ticks.
     fn has_passed(&self, span: Span, since: Moment) -> bool {
-        self.lag.time.saturating_sub(since.time) > span.time
+        self.time.saturating_sub(since.time) > span.time
             && self.node.now().saturating_sub(since.tick) > self.election_timeouts(span.election_timeouts)
     }
 }

@@ -74,6 +74,7 @@ impl Default for ServerLimits {
         Self {
             max_append_bytes: config.max_append_bytes,
             max_inflight: config.max_inflight,
+            max_inflight_bytes: config.max_inflight_bytes,
             max_uncommitted_bytes: config.max_uncommitted_bytes,
             max_apply_bytes: config.max_apply_bytes,
             cache_bytes: config.cache_bytes,
@@ -94,6 +95,7 @@ impl ServerLimits {
         let mut config = Config::new(id);
         config.max_append_bytes = self.max_append_bytes;
         config.max_inflight = self.max_inflight;
+        config.max_inflight_bytes = self.max_inflight_bytes;
         config.max_uncommitted_bytes = self.max_uncommitted_bytes;
         config.max_apply_bytes = self.max_apply_bytes;
         config.cache_bytes = self.cache_bytes;

@@ -43,8 +43,17 @@ impl RunPlan {
         plan.narrow_links(&mut stream("narrow links"));
         plan.shape.has_moves = chance(&mut stream("moves"), 500);
         plan.follow_recipes(&mut stream("recipes"));
+        plan.limit_bytes_in_flight(&mut stream("bytes in flight"));
         plan.faults.sort_by_key(|timed| timed.at);
         plan
+    }
+
+    /// In some plans a few small batches are already a backlog, which a server sends in several polls (fault P4).
+    fn limit_bytes_in_flight(&mut self, rng: &mut Rng) {
+        // A steady run must fill its links.
+        if self.shape.steady.is_none() && chance(rng, 200) {
+            self.shape.limits.max_inflight_bytes = pick(rng, &[300, 1_000]);
+        }
     }
 
     /// In some plans the operator continues with one server (faults M12, M13). Its state must not be altered, because it
@@ -224,6 +233,7 @@ fn limits(rng: &mut Rng) -> ServerLimits {
     ServerLimits {
         max_append_bytes: pick(rng, &[1, 200, 2_000, 512 << 10]),
         max_inflight: pick(rng, &[1, 2, 8, 32]),
+        max_inflight_bytes: super::shape::max_inflight_bytes(),
         max_uncommitted_bytes: pick(rng, &[2_000, 20_000, 1 << 20]),
         max_apply_bytes: pick(rng, &[1, 500, 16 << 20]),
         cache_bytes: pick(rng, &[0, 500, 4 << 20]),

@@ -137,6 +137,9 @@ pub struct ServerLimits {
     pub max_append_bytes: usize,
     /// [`raft_core::Config::max_inflight`].
     pub max_inflight: usize,
+    /// [`raft_core::Config::max_inflight_bytes`]. A low value also divides the waiting batches among several polls.
+    #[serde(default = "max_inflight_bytes")]
+    pub max_inflight_bytes: usize,
     /// [`raft_core::Config::max_uncommitted_bytes`].
     pub max_uncommitted_bytes: usize,
     /// [`raft_core::Config::max_apply_bytes`].
@@ -165,6 +168,11 @@ pub struct ServerLimits {
     /// The segment size of the block log.
     #[serde(default = "segment_bytes")]
     pub segment_bytes: u64,
+}
+
+/// Old plans do not contain the field.
+pub(super) fn max_inflight_bytes() -> usize {
+    ServerLimits::default().max_inflight_bytes
 }
 
 /// Old plans do not contain the field.

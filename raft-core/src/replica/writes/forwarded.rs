@@ -1,6 +1,6 @@
 //! The batches that followers have forwarded to this leader in its current term.
 //!
-//! A batch waits here until the leader's next proposal (`writes.rs`). The leader then *confirms* it to its *origin*,
+//! A batch waits here for a proposal of the leader (`writes.rs`). The leader then *confirms* it to its *origin*,
 //! the follower that has sent it. Until that response arrives, the origin repeats the batch, so the leader may receive
 //! copies, and batches after a gap.
 //!
@@ -66,13 +66,13 @@ impl ForwardedWrites {
         self.queue.iter().map(|(_, payload)| payload.len())
     }
 
-    /// Takes the queued payloads, which the caller must append to the log. Also returns one response per origin, which
-    /// confirms all its batches among them.
-    pub(super) fn take(&mut self) -> (Vec<Bytes>, BTreeMap<NodeId, ForwardResponse>) {
+    /// Takes the oldest `count` payloads, which the caller must append to the log. Also returns one response per origin,
+    /// which confirms all its batches among them.
+    pub(super) fn take(&mut self, count: usize) -> (Vec<Bytes>, BTreeMap<NodeId, ForwardResponse>) {
         let mut payloads = Vec::new();
         let mut responses = BTreeMap::new();
-        self.bytes = 0;
-        for (batch, payload) in self.queue.drain(..) {
+        for (batch, payload) in self.queue.drain(..count) {
+            self.bytes -= payload.len();
             payloads.push(payload);
             // The origin may have begun a new sequence since this batch was queued. Its number must not confirm a batch
             // of that sequence.
@@ -104,7 +104,7 @@ mod tests {
     }
 
     fn take(writes: &mut ForwardedWrites) -> (Vec<u8>, u64) {
-        let (payloads, responses) = writes.take();
+        let (payloads, responses) = writes.take(writes.sizes().count());
         (payloads.concat(), responses[&NodeId(2)].number)
     }
 

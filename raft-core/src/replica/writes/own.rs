@@ -21,6 +21,7 @@ use bytes::Bytes;
 
 use super::cost::PendingCost;
 use super::send_window::SendWindow;
+use crate::node::IN_FLIGHT_MAX;
 use crate::replica::request::{Limits, Outcome, Reply, RequestId};
 use crate::traits::state_machine::CommandNeeds;
 use crate::types::entry::apply_state::{AdmittedBatch, ApplyState};
@@ -179,11 +180,12 @@ impl OwnWrites {
         })
     }
 
-    /// Whether a follower may forward the next batch now.
-    pub(crate) fn may_forward(&self, max_inflight_bytes: usize) -> bool {
-        /// A batch that could still grow waits while this many are unapplied. A higher limit would shorten that wait,
-        /// but produce more and smaller entries.
-        const PARTIAL_BATCHES_MAX: usize = 2;
+    /// Whether a follower may forward the next batch now. `is_time` says that the previous one is old enough for a
+    /// *partial* batch to follow: one that could still grow (`pipelining.rs`).
+    pub(crate) fn may_forward(&self, max_inflight_bytes: usize, is_time: bool) -> bool {
+        /// A partial batch needs no clock while fewer than this many are unapplied. A higher limit would produce more
+        /// and smaller entries.
+        const UNTIMED_BATCHES_MAX: usize = 2;
 
         let Some(number) = self.window.next() else { return false };
         // The limits below were checked when this batch was first sent.
@@ -192,11 +194,12 @@ impl OwnWrites {
             return true;
         }
 
+        let unapplied_max = if is_time { IN_FLIGHT_MAX } else { UNTIMED_BATCHES_MAX };
         match self.sendable() {
             0 => false,
             // The last batch waits, so that the commands that arrive meanwhile share it. A batch with a successor
             // accepts no more commands, and gains nothing from waiting.
-            1 if self.sent.len() >= PARTIAL_BATCHES_MAX => false,
+            1 if self.sent.len() >= unapplied_max => false,
             _ => self.sent.iter().map(|sent| sent.payload.len()).sum::<usize>() < max_inflight_bytes,
         }
     }
@@ -236,11 +239,6 @@ impl OwnWrites {
     pub(crate) fn unconfirmed_bytes(&self) -> usize {
         let first = self.position(self.window.first_unconfirmed());
         self.sent.iter().skip(first).map(|sent| sent.payload.len()).sum()
-    }
-
-    /// Records that all sent batches are in the leader's log.
-    pub(crate) fn confirm_all(&mut self) {
-        self.window.confirm(self.last_number(), self.last_number());
     }
 
     /// Records that the leader's log has the batches up to the one in `response`.
@@ -505,7 +503,7 @@ mod tests {
         let mut writes = writes(8, 1);
         let mut state = ApplyState::new();
         let skipped = next_entry(&mut writes, 2);
-        writes.confirm_all();
+        writes.window.confirm_sent();
         assert_eq!(admit(&mut writes, &mut state, &next_entry(&mut earlier, 1)), Some(Vec::new()));
         assert_eq!(admit(&mut writes, &mut state, &skipped), None);
         writes.confirm(&ForwardResponse { boot_id: 8, since: LogIndex(0), number: 1 });
@@ -533,7 +531,7 @@ mod tests {
     fn only_full_batches_are_forwarded_while_two_are_unapplied() {
         let forwarded = |requests, max_bytes| {
             let mut writes = writes(7, requests);
-            core::iter::from_fn(|| writes.may_forward(max_bytes).then(|| next_entry(&mut writes, 1))).count()
+            core::iter::from_fn(|| writes.may_forward(max_bytes, false).then(|| next_entry(&mut writes, 1))).count()
         };
         assert_eq!([forwarded(3, 999), forwarded(5, 999), forwarded(9, 999), forwarded(9, 150)], [2, 2, 4, 3]);
     }

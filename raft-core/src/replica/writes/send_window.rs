@@ -55,6 +55,11 @@ impl SendWindow {
         }
     }
 
+    /// Records that the batches which were sent so far need not be sent again. Later ones may still be due.
+    pub(crate) fn confirm_sent(&mut self) {
+        self.confirm(self.sent, self.sent);
+    }
+
     /// Restarts the timeout, because a part of a batch has reached the leader. On a slow link, a large batch may take
     /// longer than any timeout, and a copy would only delay it (fault N12).
     pub(crate) const fn data_arrives(&mut self) {

@@ -12,6 +12,8 @@ mod hosts;
 mod init;
 mod machine_tasks;
 mod panics;
+mod pipelining;
+mod portions;
 mod preferred_leader;
 mod readiness;
 mod recovery;

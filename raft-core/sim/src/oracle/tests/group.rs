@@ -90,6 +90,7 @@ pub(super) fn limits() -> ServerLimits {
     ServerLimits {
         max_append_bytes: 256,
         max_inflight: 4,
+        max_inflight_bytes: 8 << 20,
         max_uncommitted_bytes: 2_000,
         max_apply_bytes: 300,
         cache_bytes: 500,

@@ -499,10 +499,21 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A batch that a former leader has confirmed is not sent again, although its entry is lost.")
             .in_file("raft-core/src/replica/writes.rs")
             .replace("self.own_writes.send_all_again();", ""),
+        SeededBug::new("WholeBacklogConfirmed", "C8")
+            .effect("A new leader takes all its batches for appended, although a poll has appended only a portion: the others never apply.")
+            .in_file("raft-core/src/replica/writes.rs")
+            .replace(
+                "self.own_writes.window.confirm_sent();",
+                "while self.own_writes.due_sizes().count() > 0 && self.own_writes.next_payload(commit_index, &stamp).is_some() {}\n        self.own_writes.window.confirm_sent();",
+            ),
         SeededBug::new("ReadBeforeFirstCommit", "R1")
             .effect("A new leader serves reads before it has committed an entry of its term: a stale read.")
             .in_file("raft-core/src/node/paper/read_index.rs")
-            .replace("if !is_needed || commit_index < leader.first_index {", "if !is_needed {"),
+            .replace("< IN_FLIGHT_MAX && self.has_committed_in_term()", "< IN_FLIGHT_MAX"),
+        SeededBug::new("ResponseBeforeFirstCommit", "R1")
+            .effect("A new leader responds to a follower's request before it has committed an entry of its term: a stale read.")
+            .in_file("raft-core/src/node/paper/read_index.rs")
+            .replace("is_quorum && self.has_committed_in_term()", "is_quorum"),
         SeededBug::new("AnyAnswerConfirms", "R2")
             .effect("Every heartbeat response confirms the latest round: a deposed leader serves a stale read.")
             .in_file("raft-core/src/node/paper/read_index.rs")
@@ -513,6 +524,35 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace(
                 "request.token == token && request.leader == from && request.term == self.current_term",
                 "request.term <= self.current_term",
+            ),
+        SeededBug::new("ResponseConfirmsLaterRead", "R2")
+            .effect("A response also confirms the requests that a follower has sent after its own: a stale read.")
+            .in_file("raft-core/src/node/state/forwarded_reads.rs")
+            .replace("last.covers(request.token)", "last.boot_id == request.token.boot_id"),
+        SeededBug::new("RequestConfirmsOtherReads", "R2")
+            .effect("A follower's request counts as its response to the latest round: after a delay, a deposed leader serves a stale read.")
+            .in_file("raft-core/src/node/paper/read_index.rs")
+            .replace("let token = request.token;", "let token = request.token;\n        self.confirm_round(from, u64::MAX);"),
+        SeededBug::new("AnyVoterConfirmsLeader", "R3")
+            .effect("The request of one voter confirms the leader of a large cluster: a deposed leader and its stale follower serve a stale read.")
+            .in_file("raft-core/src/node/paper/read_index.rs")
+            .replace(
+                "is_quorum && self.has_committed_in_term()",
+                "(is_quorum || self.configurations.current().is_voter(follower)) && self.has_committed_in_term()",
+            ),
+        SeededBug::new("LearnerConfirmsLeader", "R3")
+            .effect("The request of a learner confirms the leader: a deposed leader and its learner serve a stale read.")
+            .in_file("raft-core/src/node/paper/read_index.rs")
+            .replace(
+                "is_quorum && self.has_committed_in_term()",
+                "(is_quorum || !self.configurations.current().is_voter(follower)) && self.has_committed_in_term()",
+            ),
+        SeededBug::new("HalfOfJointConfirmsLeader", "R3")
+            .effect("In a joint configuration, a request needs only a majority of the new voters: the old ones elect another leader, and a read is stale.")
+            .in_file("raft-core/src/node/paper/read_index.rs")
+            .replace(
+                "self.configurations.current().is_quorum(|voter| [",
+                "crate::Configuration::new(self.configurations.current().voters().iter().copied()).is_quorum(|voter| [",
             ),
         SeededBug::new("ReadUnconfirmed", "R3")
             .effect("A leader serves reads without confirming its leadership: a deposed leader serves a stale read.")
@@ -762,7 +802,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("TimerWaitsForCommand", "I21")
             .effect("A leader appends no entry for a timer: in an idle cluster it never fires.")
             .in_file("raft-core/src/replica/writes.rs")
-            .replace("0 if self.is_timer_due() =>", "0 if self.is_timer_due() && false =>"),
+            .replace("0 if self.is_timer_due() &&", "0 if self.is_timer_due() && false &&"),
         SeededBug::new("AbandonedWritesNotCounted", "P8")
             .effect("A write stops counting when its client hangs up: the state grows far beyond its quota.")
             .in_file("raft-core/src/replica/writes/cost.rs")

@@ -1,0 +1,75 @@
+//! Decides when a further heartbeat round, `ReadIndex` request or forwarded batch begins beside those in flight.
+//!
+//! Each of them serves all calls that have arrived before it. With only one in flight, a call would first wait for the
+//! round trip of other calls, and then for its own. With one per call, a busy server would spend its time on messages.
+//! So a further one begins when the newest is [`INTERVAL`] old. Between distant servers, a call then waits no longer
+//! than that. Between near ones, the response arrives first, and the calls that it has held up share the next message.
+//!
+//! The node has no clock, so it only begins one when none is in flight. The same holds for a replica whose caller does
+//! not [set the time](Replica::set_time). The limits for those in flight are in `read_index.rs`, `follower_read.rs` and
+//! `writes/own.rs`.
+
+use core::time::Duration;
+
+use super::Replica;
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::event::Event;
+
+/// The monotonic times from which the next round, request or batch may begin.
+#[derive(Debug, Default)]
+pub(super) struct Pipelining {
+    /// The number of the newest round or request in flight, as of the last poll.
+    newest_read: Option<u64>,
+    next_read_at: Duration,
+    next_batch_at: Duration,
+}
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// The time after which [`poll`](Self::poll) has work, even if no input arrives. Ask for it after each poll.
+    ///
+    /// It is zero if a poll has left a part of many large commands to the next one, and at most a millisecond if calls
+    /// wait to share a message. A caller that ignores it delays these calls until the next input or tick.
+    #[must_use]
+    pub fn next_poll(&self) -> Option<Duration> {
+        if self.has_backlog && self.due_bytes() > 0 {
+            return Some(Duration::ZERO);
+        }
+        let Pipelining { next_read_at, next_batch_at, .. } = self.pipelining;
+        let read = if self.node.may_pipeline_reads() { Some(next_read_at) } else { None };
+        let batch = if self.may_forward(true) { Some(next_batch_at) } else { None };
+        read.into_iter().chain(batch).min().map(|at| at.saturating_sub(self.time))
+    }
+
+    /// Begins a further round or request for the waiting reads, if it is time for one.
+    pub(super) fn pipeline_reads(&mut self) {
+        // The node may have begun one by itself since the last poll.
+        self.record_newest_read();
+        if self.time >= self.pipelining.next_read_at && self.node.may_pipeline_reads() {
+            self.handle(Event::PipelineReads);
+            self.record_newest_read();
+        }
+    }
+
+    fn record_newest_read(&mut self) {
+        let newest = self.node.newest_read_in_flight();
+        if newest != self.pipelining.newest_read {
+            self.pipelining.newest_read = newest;
+            self.pipelining.next_read_at = self.time.saturating_add(INTERVAL);
+        }
+    }
+
+    /// Whether a batch that could still grow may follow those in flight.
+    pub(super) fn is_time_for_batch(&self) -> bool {
+        self.time >= self.pipelining.next_batch_at
+    }
+
+    pub(super) const fn record_forwarded_batch(&mut self) {
+        self.pipelining.next_batch_at = self.time.saturating_add(INTERVAL);
+    }
+}
+
+/// The age of the newest round, request or batch at which a further one may begin. A round trip within one data centre
+/// is shorter, so its batches stay large. `benches/compare small distances` shows both sides.
+const INTERVAL: Duration = Duration::from_millis(1);
