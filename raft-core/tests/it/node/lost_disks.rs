@@ -5,13 +5,15 @@ use raft_core::error::{PeerFault, Refusal};
 use raft_core::internals::{Body, PreVote};
 use raft_core::message::ReadId;
 use raft_core::status::{Notice, RoleName};
-use raft_core::storage::Incarnation;
-use raft_core::{Action, Config, Configuration, Event, LogIndex, Message, NodeId, Term};
+use raft_core::storage::{HardState, Incarnation};
+use raft_core::{Action, Config, Configuration, Event, LogIndex, MemStorage, Message, NodeId, Storage as _, Term};
 
 use crate::support::cluster::{Cluster, all_entries, change, configurations, elected, started, storage_on};
 use crate::support::messages::{
-    accepted, append_entries, from_disk, heartbeat_response, message, pre_vote_response, request_vote, sent_to, vote,
+    accepted, append_entries, from_disk, heartbeat, heartbeat_response, message, pre_vote_response, request_vote,
+    sent_to, vote,
 };
+use crate::support::single_node::{SingleNode, noops};
 
 /// A response of server 3 is ignored, because it does not come from the recorded disk.
 const OTHER_DISK: Action =
@@ -471,4 +473,93 @@ fn without_incarnations_is_initial_member_has_no_effect() {
     let mut cluster = Cluster::with_config(3, |config| config.is_initial_member = false);
     cluster.elect(1);
     assert!(!cluster.node(1).status().is_replaced);
+}
+
+#[test]
+fn a_server_with_entries_does_not_record_that_it_has_joined() {
+    let mut config = Config::new(NodeId(1));
+    config.is_initial_member = false;
+    let mut solo = SingleNode::new(config, storage_on(Incarnation(10), 3, &[1], 1));
+    solo.step(Event::Tick);
+    assert!(!solo.node.storage().hard_state().unwrap().has_joined);
+}
+
+/// The disks for which the messages of this step are meant.
+fn receiving_disks(cluster: &mut Cluster, id: u32, event: impl Into<Event>) -> Vec<u64> {
+    cluster.network.clear();
+    cluster.step(id, event);
+    cluster.network.iter().map(|message| message.to_incarnation.0).collect()
+}
+
+#[test]
+fn m10_a_response_names_the_disk_that_has_asked() {
+    let mut cluster = cluster_of_three();
+    let pre_vote = Body::PreVote(PreVote { next_term: Term(2), last_log_index: LogIndex(99), last_log_term: Term(1) });
+    assert_eq!(receiving_disks(&mut cluster, 2, from_disk(31, message(3, 2, 1, pre_vote))), [31]);
+}
+
+#[test]
+fn m10_a_request_to_the_leader_names_its_disk_and_no_other() {
+    let mut cluster = cluster_of_three();
+    cluster.step(2, from_disk(30, message(3, 2, 1, vote(false))));
+    assert_eq!(receiving_disks(&mut cluster, 2, Event::Forward("x".into())), [10]);
+    // Only a faulty server sends a heartbeat in the term of another leader.
+    cluster.step(2, from_disk(30, message(3, 2, 1, heartbeat(0))));
+    assert_ne!(receiving_disks(&mut cluster, 2, Event::Forward("x".into())), [30]);
+}
+
+#[test]
+fn m10_a_follower_accepts_a_leader_whose_new_disk_it_has_not_recorded_yet() {
+    let mut cluster = cluster_of_three();
+    cluster.step(2, from_disk(31, message(3, 2, 2, heartbeat(0))));
+    assert_eq!(sent_to(&cluster.step(2, Event::Forward("x".into())), 3).len(), 1);
+    assert!(!cluster.notices.contains(&(2, OTHER_DISK)));
+}
+
+#[test]
+fn m10_a_follower_with_a_leader_does_not_report_the_greeting_of_an_empty_disk() {
+    let mut cluster = cluster_of_three();
+    cluster.wipe(3, 31);
+    cluster.run(9);
+    assert!(!cluster.notices.contains(&(2, OTHER_DISK)));
+}
+
+#[test]
+fn m12_a_second_leader_records_only_the_disks_of_voters_that_have_elected_it() {
+    let members = Configuration::joint([1, 2, 3].map(NodeId), [], [NodeId(4)]);
+    let hard_state = HardState { current_term: Term(1), ..HardState::default() };
+    let storage = MemStorage::new(members, Incarnation(10)).with_log(hard_state, noops(1..=1, 1)).unwrap();
+    let mut solo = SingleNode::new(Config::new(NodeId(1)), storage);
+    let settings = solo.node.settings_digest();
+    solo.step(Event::Campaign);
+    let responses = [(2, 1, pre_vote_response(2, true)), (3, 2, vote(false)), (4, 2, vote(true)), (2, 2, vote(true))];
+    for (from, term, body) in responses {
+        solo.step(Message { settings, ..from_disk(u64::from(from) * 10, message(from, 1, term, body)) });
+    }
+    assert_eq!([1, 2, 3, 4].map(|id| solo.node.configuration().incarnation(NodeId(id)).0), [10, 20, 0, 0]);
+}
+
+#[test]
+fn m10_a_leader_replaces_only_the_disk_of_a_learner_and_not_during_another_change() {
+    let replace = |id| Event::ReplaceDisk(NodeId(id), Incarnation(99));
+    let mut cluster = started(3, 4);
+    assert_eq!(cluster.step(1, replace(3)), [], "a voter");
+    assert_eq!(cluster.step(1, replace(4)), [], "no member");
+    cluster.step(1, change(&[1, 2, 3], &[4], true));
+    assert_eq!(cluster.step(1, replace(4)), [], "the addition is not committed");
+    cluster.run(9);
+    cluster.step(1, replace(4));
+    assert_eq!(recorded(&cluster, 1), [10, 20, 30, 99]);
+}
+
+/// A further entry would make the target of the transfer lag behind again.
+#[test]
+fn m10_a_leader_records_no_incarnation_during_a_leadership_transfer() {
+    let mut cluster = started(3, 4);
+    cluster.isolate(4);
+    cluster.step(1, change(&[1, 2, 3], &[4], true));
+    cluster.run(9);
+    cluster.step(1, Event::TransferLeadership(NodeId(2)));
+    cluster.step(1, from_disk(40, message(4, 1, 1, heartbeat_response(0))));
+    assert_eq!(recorded(&cluster, 1), [10, 20, 30, 0]);
 }

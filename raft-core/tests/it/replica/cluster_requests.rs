@@ -134,7 +134,7 @@ fn a_retry_does_not_undo_a_later_change() {
     let request = servers.request(2, add(4));
     // The origin receives the version, but not that the change has begun.
     for from in [2, 1] {
-        std::mem::take(servers[from].transport_mut()).into_iter().for_each(|sent| servers.deliver(sent));
+        servers[from].transport_mut().split_off(0).into_iter().for_each(|sent| servers.deliver(sent));
     }
     servers.deaf.push(2);
     servers.run(5);

@@ -1,10 +1,12 @@
 //! An operator creates a cluster of servers that all wait to join one.
 
+use raft_core::error::StorageError;
 use raft_core::internals::{EmptyServer, InitError};
 use raft_core::storage::{HardState, Incarnation, Write, WriteId, WriteOp};
-use raft_core::{Configuration, LogIndex, MemStorage, NodeId, Storage as _, Term};
+use raft_core::{Configuration, Event, LogIndex, MemStorage, Message, NodeId, Storage as _, Term};
 
 use crate::support::servers::Servers;
+use crate::support::single_node::{SingleNode, config, install, meta};
 use crate::support::sum::Sum;
 
 fn new_disk(number: u32) -> MemStorage {
@@ -88,4 +90,37 @@ fn m12_an_empty_server_that_has_found_a_cluster_prevents_an_init() {
     servers.run_until(|servers| servers[3].node().lineage().is_known());
     (1..=2).for_each(|id| servers.start(id, Some(new_disk(30 + id)), |_| ()));
     assert_eq!(init(&mut servers, 1), Err(InitError::OtherLineage(NodeId(3))));
+}
+
+#[test]
+fn m12_a_server_that_was_reset_prevents_an_init() {
+    let mut servers = Servers::new();
+    servers.reset(3, true);
+    assert_eq!(servers[3].node().report_empty(), Err(InitError::NotEmpty(NodeId(3))));
+}
+
+#[test]
+fn m12_a_server_that_receives_a_snapshot_prevents_an_init() {
+    let mut solo = SingleNode::new(config(1), new_disk(1));
+    let settings = solo.node.settings_digest();
+    solo.step(Message { settings, ..install(&meta(5, 2), 0, "stat", false) });
+    assert_eq!(solo.node.status().last_index, LogIndex(0));
+    assert_eq!(solo.node.report_empty(), Err(InitError::NotEmpty(NodeId(1))));
+}
+
+#[test]
+fn a_server_that_has_halted_or_has_no_incarnation_prevents_an_init() {
+    let mut halted = SingleNode::new(config(1), new_disk(1));
+    halted.step(Event::WriteFailed(StorageError::Io { what: "gone".into() }));
+    let without_incarnation = SingleNode::new(config(1), new_disk(0));
+    for solo in [halted, without_incarnation] {
+        assert_eq!(solo.node.report_empty(), Err(InitError::Unusable(NodeId(1))));
+    }
+}
+
+#[test]
+fn m12_a_node_checks_an_init_by_itself() {
+    let mut solo = SingleNode::new(config(1), new_disk(1));
+    solo.step(Event::Init(Vec::new()));
+    assert_eq!(solo.node.status().last_index, LogIndex(0));
 }

@@ -17,6 +17,7 @@ mod portions;
 mod preferred_leader;
 mod readiness;
 mod recovery;
+mod rejoin;
 mod requests;
 mod snapshot_creation;
 mod snapshots_under_load;

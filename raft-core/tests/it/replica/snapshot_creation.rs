@@ -513,7 +513,7 @@ fn s13_the_status_shows_the_progress_of_a_transfer_and_of_its_restore() {
 }
 
 /// A leader drops the messages of servers that are not members (fault N6).
-fn add_server_2(server: &mut raft_core::Replica<impl Storage, Vec<raft_core::Message>, impl StateMachine>) {
+fn add_server_2(server: &mut raft_core::Replica<impl Storage, impl raft_core::Transport, impl StateMachine>) {
     let request = raft_core::replica::RequestId(u64::MAX);
     server.request(
         request,

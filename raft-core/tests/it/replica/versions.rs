@@ -1,10 +1,11 @@
 //! Rolling upgrades of a state machine (faults V1 to V3).
 
 use raft_core::config::MembershipChange;
-use raft_core::error::{DecodeError, Fault, Refusal, RestoreError, StartError, UnsupportedVersion};
+use raft_core::error::{DecodeError, Fault, Refusal, RejoinDelay, RestoreError, StartError, UnsupportedVersion};
 use raft_core::internals::Body;
 use raft_core::machine::{CommandNeeds, FrozenState, Position, SnapshotReader, Versions};
 use raft_core::replica::{ClusterRequest, Outcome};
+use raft_core::status::Notice;
 use raft_core::{Bytes, Digest, LogIndex, MemStorage, NodeId, StateMachine};
 use raft_typed::{Application, Typed, decode, encode};
 use serde::{Deserialize, Serialize};
@@ -200,6 +201,18 @@ fn v2_a_server_that_is_too_old_cannot_join() {
     assert_eq!(servers.role(1, 4), None);
     servers.join(4);
     assert_eq!(servers.call(2, add(4)), Outcome::Done);
+}
+
+#[test]
+fn v2_a_server_that_is_too_old_cannot_rejoin() {
+    let mut servers = activated();
+    let members = servers[servers.leader()].node().configuration().clone();
+    let follower = servers.leader() % 3 + 1;
+    servers.machine = Box::new(|_| release(1, 1));
+    servers.reset(follower, true);
+    let refusal = Refusal::UnsupportedVersion { id: NodeId(follower), version: 2 };
+    servers.run_until(|servers| servers.count(follower, &Notice::RejoinDelayed(RejoinDelay::Refused(refusal))) == 1);
+    assert_eq!(*servers[servers.leader()].node().configuration(), members);
 }
 
 #[test]

@@ -7,6 +7,7 @@ pub mod controlled_storage;
 pub mod faulty_database;
 pub mod faulty_storage;
 pub mod messages;
+pub mod outbox;
 pub mod servers;
 pub mod single_node;
 pub mod sum;

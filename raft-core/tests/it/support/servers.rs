@@ -11,15 +11,16 @@ use raft_core::internals::{Body, Recovery};
 use raft_core::replica::{ClusterRequest, Limits, Outcome, RequestId};
 use raft_core::status::{MemberRole, Notice, RoleName};
 use raft_core::storage::{FormerMembership, Incarnation};
-use raft_core::{Bytes, Config, Configuration, MemStorage, Message, NodeId, Replica, StateMachine, Storage};
+use raft_core::{Bytes, Config, Configuration, MemStorage, Message, NodeId, Replica, StateMachine, Storage, Transport};
 
 use crate::support::cluster::storage;
 use crate::support::controlled_storage::ControlledStorage;
+use crate::support::outbox::Outbox;
 use crate::support::sum::Sum;
 
 pub const TICK: Duration = Duration::from_millis(10);
 
-pub type Server<M = Sum> = Replica<ControlledStorage, Vec<Message>, M>;
+pub type Server<M = Sum> = Replica<ControlledStorage, Outbox, M>;
 
 type Configure = dyn Fn(&mut Config, &mut Limits);
 
@@ -166,7 +167,7 @@ impl<M: StateMachine> Servers<M> {
         (self.configure)(&mut config, &mut limits);
         change(&mut config);
         let storage = storage.unwrap_or_else(|| empty_storage(self.counter));
-        let server = Replica::new(config, limits, ControlledStorage::new(storage), Vec::new(), machine)?;
+        let server = Replica::new(config, limits, ControlledStorage::new(storage), Outbox::default(), machine)?;
         let server = server.with_step_observer(ControlledStorage::record_event, ControlledStorage::record_actions);
         self.running.insert(id, server);
         Ok(())
@@ -318,7 +319,7 @@ impl<M: StateMachine> Servers<M> {
     /// Collects the messages, notices and replies of all servers.
     pub fn collect(&mut self) {
         for (id, server) in &mut self.running {
-            let mut sent = std::mem::take(server.transport_mut());
+            let mut sent = server.transport_mut().split_off(0);
             sent.retain(|sent| {
                 !self.has_addresses
                     || server.peers().get(&sent.to).is_some_and(|peer| peer.address == address(sent.to.0))
@@ -388,13 +389,13 @@ impl<M> IndexMut<u32> for Servers<M> {
 }
 
 /// Polls a server, and runs all its tasks.
-pub fn poll_and_run(server: &mut Replica<impl Storage, Vec<Message>, impl StateMachine>) {
+pub fn poll_and_run(server: &mut Replica<impl Storage, impl Transport, impl StateMachine>) {
     server.poll();
     server.run_tasks();
 }
 
 /// Polls a server, and runs the tasks of its state machine, but not those that write or verify a snapshot.
-pub fn poll_and_apply(server: &mut Replica<impl Storage, Vec<Message>, impl StateMachine>) {
+pub fn poll_and_apply(server: &mut Replica<impl Storage, impl Transport, impl StateMachine>) {
     server.poll();
     while let Some(task) = server.take_task() {
         let task = task.run(&mut |request| server.serve(request));
@@ -412,7 +413,7 @@ pub fn booted(mut config: Config) -> Config {
 
 /// A server outside a cluster.
 pub fn replica(config: Config, limits: Limits, storage: MemStorage) -> Result<Server, StartError> {
-    Replica::new(booted(config), limits, ControlledStorage::new(storage), Vec::new(), Sum::default())
+    Replica::new(booted(config), limits, ControlledStorage::new(storage), Outbox::default(), Sum::default())
 }
 
 pub fn empty_storage(incarnation: u64) -> MemStorage {
