@@ -127,6 +127,7 @@ impl<S: Storage> Node<S> {
     /// Followers exchange no messages, so a follower assumes that all members are running while it has a leader.
     pub(crate) fn may_be_running(&self, member: NodeId) -> bool {
         let Some(leader) = self.as_leader() else { return self.has_active_leader() };
+        // The progress exists, because `on_greeting` and `replace_disk` only ask about other members.
         let silence =
             leader.follower(member).map_or(u64::MAX, |progress| self.now.saturating_sub(progress.last_active));
         silence < self.config.election_timeout_ticks.into()
@@ -139,6 +140,7 @@ impl<S: Storage> Node<S> {
     /// cannot confirm a round that begins now. The regular heartbeats carry that round.
     pub(crate) fn challenge_follower(&mut self, follower: NodeId) {
         let Role::Leader(leader) = &mut self.role else { return };
+        // The progress exists, because `is_other_disk` in `on_cluster_message` only holds for a member.
         if leader.follower(follower).is_none_or(|progress| progress.unconfirmed_challenge().is_some()) {
             return;
         }
@@ -198,6 +200,8 @@ impl<S: Storage> Node<S> {
         // (`lineage.rs`), so it is enough that a quorum has it.
         let current = self.configurations.current();
         let quorum_has_noop = self.has_committed_in_term() || self.precedes_lineage(self.quorum_match_index());
+        // The check of the index also covers `is_joint`: the step that commits a joint configuration appends the final
+        // one (`next_membership_step`).
         if current.is_joint() || !quorum_has_noop || self.configurations.index() > self.log.commit_index() {
             return Ok(());
         }

@@ -61,6 +61,7 @@ impl<S: Storage> Node<S> {
         let all = || others.iter().chain([&own]);
         let voters = Configuration::new(all().map(|server| server.id));
         let members = all().fold(voters, |members, server| members.with_incarnation(server.id, server.disk));
+        // One known disk is enough for an id, and `report_empty` has already checked that of this server.
         let lineage = members.lineage().ok_or(InitError::Unusable(own.id))?;
 
         for server in all() {
