@@ -16,6 +16,7 @@
 //!   nothing is sent too early; order; settled; snapshots; the log matches the writes
 //! * `oracle/past.rs`: election safety; equal applies; equal states; log matching; one vote per term;
 //!   state machine safety
+//! * `oracle/reads.rs`: no stale reads
 //! * `oracle/recovery.rs`: acknowledged writes stay; lineages are not mixed; no second cluster
 //! * `oracle/states.rs`: servers with a different state stop; the past stays
 //! * `oracle/steps.rs`: applied is committed; applied never falls; commit by counting only in the own term;
@@ -91,6 +92,7 @@
 
 mod audit;
 mod past;
+mod reads;
 mod recovery;
 mod shadow;
 mod states;
@@ -110,7 +112,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use raft_core::internals::Body;
 use raft_core::machine::Position;
-use raft_core::replica::Outcome;
+use raft_core::replica::{Outcome, Reply, RequestId};
 use raft_core::status::RoleName;
 use raft_core::storage::Incarnation;
 use raft_core::{LogIndex, Message, Node, NodeId, Replica, StateMachine, Storage, Term, Transport};
@@ -176,6 +178,8 @@ struct ObservedServer {
     inputs: u64,
     /// The number of recoveries and the last committed entry when the process started.
     started_after: (usize, LogIndex),
+    /// The reads that have no reply yet, each with the last entry that was committed when it arrived.
+    reads: BTreeMap<RequestId, LogIndex>,
     disk_history: DiskHistory,
 }
 
@@ -270,6 +274,7 @@ impl Oracle {
     pub(crate) fn crashed(&mut self, server: NodeId) {
         if let Some(server) = self.servers.get_mut(&server) {
             server.view = None;
+            server.reads.clear();
             server.forget_messages();
             server.tap.borrow_mut().state = states::OwnState::default();
         }
@@ -331,6 +336,7 @@ impl ObservedServer {
             configuration: LogIndex(0),
             inputs: 0,
             started_after: (0, LogIndex(0)),
+            reads: BTreeMap::new(),
             disk_history: DiskHistory::default(),
         }
     }
@@ -390,8 +396,10 @@ impl Oracle {
     /// Checks a response to a client (invariants 11 and 12).
     ///
     /// # Errors
-    /// The response is wrong, or may be lost.
-    pub(crate) fn replied(&mut self, id: NodeId, outcome: &Outcome) -> Result<(), Failure> {
+    /// The response is wrong or stale, or may be lost.
+    pub(crate) fn replied(&mut self, id: NodeId, reply: &Reply) -> Result<(), Failure> {
+        self.check_read(id, reply)?;
+        let outcome = &reply.outcome;
         let Some(ObservedServer { view: Some(seen), tap, .. }) = self.servers.get(&id) else { return Ok(()) };
         let is_answer = matches!(outcome, Outcome::Applied { .. } | Outcome::Readable { .. });
         check(!(is_answer && tap.borrow().state.is_unverified()), "no unverified answers", || {

@@ -35,6 +35,7 @@ impl Oracle {
     pub(crate) fn excluded(&mut self, id: NodeId) {
         if let Some(server) = self.servers.get_mut(&id) {
             server.disk_history.is_outsider = true;
+            server.reads.clear();
             server.disk_history.lineage = if server.is_known { Some(self.recoveries.len() as u32) } else { None };
         }
     }

@@ -190,7 +190,7 @@ impl TestGroup {
             self.network.push(message);
         }
         while let Some(reply) = server.next_reply() {
-            self.oracle.replied(NodeId(id), &reply.outcome).unwrap_or_else(fail);
+            self.oracle.replied(NodeId(id), &reply).unwrap_or_else(fail);
         }
     }
 
@@ -214,6 +214,13 @@ impl TestGroup {
         let command = [u8::try_from(self.requests % 251).unwrap()];
         let request = RequestId(self.requests);
         self.input(id, |server| server.submit(request, &command));
+    }
+
+    pub(super) fn read(&mut self, id: u32) {
+        self.requests += 1;
+        let request = RequestId(self.requests);
+        self.oracle.read_arrived(NodeId(id), request);
+        self.input(id, |server| server.read(request));
     }
 
     /// Returns the leader with the highest term.
@@ -260,7 +267,8 @@ impl TestGroup {
                 }
             }
             700..850 => self.sync(id),
-            850..960 => {
+            850..870 => self.read(id),
+            870..960 => {
                 let to = self.leader().unwrap_or(id);
                 self.submit(to);
             }

@@ -1,15 +1,16 @@
 //! Violations that the oracle must report. The servers are correct, so the tests forge writes, messages and responses,
 //! or tamper with a disk or the oracle. The prefix of a test, such as `i7`, is the number of its invariant in
-//! `oracle.rs`.
+//! `oracle.rs`. Other prefixes are faults of docs/FAULTS.md.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use raft_core::internals::{
-    AppendEntriesResponse, Body, Heartbeat, RequestVoteResponse, StateDigest, StateReport, StateSource,
+    AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse, RequestVoteResponse, StateDigest, StateReport,
+    StateSource,
 };
 use raft_core::machine::Position;
-use raft_core::replica::Outcome;
+use raft_core::replica::{Outcome, Reply, RequestId};
 use raft_core::status::ReadKind;
 use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Configuration, Digest, Entry, Event, LogIndex, Message, NodeId, Payload, Storage, Term};
@@ -63,6 +64,12 @@ fn entry(group: &TestGroup, id: u32, payload: Payload) -> Entry {
 fn rule_broken_by(group: &mut TestGroup, from: u32, to: u32, term: Term, body: Body) -> &'static str {
     let message = Message::new(NodeId(from), NodeId(to), term, body);
     group.oracle.sent(&message).expect_err("no violation was reported").rule
+}
+
+/// Reports a forged reply as sent, and returns the rule that it breaks.
+fn rule_broken_by_reply(group: &mut TestGroup, id: u32, outcome: Outcome) -> &'static str {
+    let reply = Reply { request: RequestId(0), outcome };
+    group.oracle.replied(NodeId(id), &reply).expect_err("no violation was reported").rule
 }
 
 #[test]
@@ -139,7 +146,7 @@ fn i6_another_entry_is_committed() {
     let (mut group, leader, _) = settled();
     let position = Position { index: LogIndex(2), term: Term(1), number: 0, digest: Some(Digest([9; 32])) };
     let outcome = Outcome::Applied { position, reply: Bytes::new() };
-    assert_eq!(group.oracle.replied(NodeId(leader), &outcome).unwrap_err().rule, "state machine safety");
+    assert_eq!(rule_broken_by_reply(&mut group, leader, outcome), "state machine safety");
     let mut past = ClusterPast::default();
     let [one, other] = [1, 2].map(|byte| EntryMark { term: Term(1), digest: Some(Digest([byte; 32])) });
     assert!(past.record_commit(NodeId(1), Term(1), LogIndex(1), one).unwrap());
@@ -244,10 +251,10 @@ fn i11_a_response_from_an_entry_that_is_not_applied() {
     let (mut group, leader, _) = settled();
     let index = group.oracle.committed().next();
     let outcome = Outcome::Readable { index, kind: ReadKind::Quorum };
-    assert_eq!(group.oracle.replied(NodeId(leader), &outcome).unwrap_err().rule, "durable responses");
+    assert_eq!(rule_broken_by_reply(&mut group, leader, outcome), "durable responses");
     let position = Position { index, term: Term(1), number: 0, digest: None };
     let outcome = Outcome::Applied { position, reply: Bytes::new() };
-    assert_eq!(group.oracle.replied(NodeId(leader), &outcome).unwrap_err().rule, "state machine safety");
+    assert_eq!(rule_broken_by_reply(&mut group, leader, outcome), "state machine safety");
 }
 
 #[test]
@@ -367,4 +374,55 @@ fn i18_a_message_of_another_lineage_changes_a_server() {
     group.oracle.recovered(NodeId(leader), group.servers[&leader].node().storage()).unwrap();
     group.oracle.delivered(NodeId(leader), NodeId(follower));
     assert_eq!(broken_rule(|| group.input(follower, TestReplica::campaign)), "lineages are not mixed");
+}
+
+#[test]
+fn r2_a_read_misses_an_entry_that_was_committed_when_it_arrived() {
+    let (mut group, leader, follower) = settled();
+    let [early, late, of_outsider] = [1, 2, 3].map(|number| RequestId(1_000 + number));
+    let stale = group.servers[&follower].node().last_applied();
+    let readable = |request| Reply { request, outcome: Outcome::Readable { index: stale, kind: ReadKind::Quorum } };
+    group.oracle.read_arrived(NodeId(follower), early);
+
+    // Only the leader commits the next entry, and then crashes.
+    group.submit(leader);
+    while group.oracle.committed() == stale {
+        group.deliver(0);
+        (1..=3).for_each(|id| group.sync(id));
+    }
+    group.crash(leader, 0);
+    assert!(group.servers.values().all(|server| server.node().commit_index() == stale));
+
+    // A read may miss that entry only if it arrived before the commit.
+    group.oracle.read_arrived(NodeId(follower), late);
+    group.oracle.replied(NodeId(follower), &readable(early)).unwrap();
+    assert_eq!(group.oracle.replied(NodeId(follower), &readable(late)).unwrap_err().rule, "no stale reads");
+
+    group.oracle.excluded(NodeId(follower));
+    group.oracle.read_arrived(NodeId(follower), of_outsider);
+    group.oracle.replied(NodeId(follower), &readable(of_outsider)).unwrap();
+}
+
+#[test]
+fn r3_a_deposed_leader_serves_a_read() {
+    let (mut group, leader, follower) = settled();
+    let old_term = term(&group, leader);
+    // The others elect a new leader while the old one is paused.
+    let paused = group.servers.remove(&leader).unwrap();
+    group.settle();
+    group.servers.insert(leader, paused);
+
+    // The old leader receives a forged confirmation of its round.
+    group.read(leader);
+    let heartbeat = group.network.iter().find(|message| message.to == NodeId(follower)).unwrap().clone();
+    let Body::Heartbeat(Heartbeat { round, .. }) = heartbeat.body else { panic!("the read has begun no round") };
+    let body = Body::HeartbeatResponse(HeartbeatResponse { round, is_watched: false });
+    let from_incarnation = group.incarnations[&follower];
+    let forged = Message {
+        from_incarnation,
+        lineage: heartbeat.lineage,
+        settings: heartbeat.settings,
+        ..Message::new(NodeId(follower), NodeId(leader), old_term, body)
+    };
+    assert_eq!(broken_rule(|| group.input(leader, |server| server.receive(forged))), "no stale reads");
 }
