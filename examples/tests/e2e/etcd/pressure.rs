@@ -1,11 +1,11 @@
-//! Three servers with 1 GiB of memory each, under costly requests and hang-ups on all ports. A polite client must not suffer.
+//! Three servers with limited memory, under costly requests and hang-ups on all ports. A polite client must not suffer.
 //!
 //! ```text
-//! .ci/long pressure    # MINUTES=10, SEED=random
+//! .ci/long pressure    # MINUTES=10, MEMORY_MIB=1024, SEED=random
 //! ```
 //!
 //! A control group would need root. Instead, the kernel limits the address space to the size from which a server derives the same default
-//! quota, and the test fails once the peak of a server's resident memory exceeds 1 GiB.
+//! quota, and the test fails once the peak of a server's resident memory exceeds `MEMORY_MIB`.
 
 use std::time::Instant;
 
@@ -18,8 +18,6 @@ mod load;
 
 use load::{Load, Ports};
 
-const MEMORY_MIB: u64 = 1024;
-
 const LEASE_SECONDS: i64 = 10;
 
 #[tokio::test]
@@ -29,7 +27,7 @@ async fn p8_p9_the_store_keeps_its_promises_under_pressure() {
     println!("SEED={seed}");
     let mut cluster = EtcdCluster::new(3);
     cluster.servers.redis = true;
-    cluster.servers.server_prefix = |_| vec!["prlimit".into(), format!("--data={}", (MEMORY_MIB << 20) / 2 * 3)];
+    cluster.servers.server_prefix = |_| vec!["prlimit".into(), format!("--data={}", (memory_mib() << 20) / 2 * 3)];
     cluster.servers.start_all();
     let [leader, follower, _] = cluster.roles();
     let etcd = cluster.connect(follower).await;
@@ -122,6 +120,11 @@ async fn watch_memory(cluster: &EtcdCluster) -> String {
     }
 }
 
+/// The memory of each server. With more, its quota is larger, and so it accepts more writes at once.
+fn memory_mib() -> u64 {
+    std::env::var("MEMORY_MIB").map_or(1024, |mib| mib.parse().unwrap())
+}
+
 /// In MiB, per server.
 fn peak_memory(cluster: &EtcdCluster) -> Result<Vec<u64>, String> {
     let of_server = |id| {
@@ -129,7 +132,7 @@ fn peak_memory(cluster: &EtcdCluster) -> Result<Vec<u64>, String> {
             std::fs::read_to_string(format!("/proc/{}/status", cluster.servers.server(id).child.id())).unwrap();
         let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
         let mib = kib.ok_or(format!("server {id} has ended"))?.trim().parse::<u64>().unwrap() >> 10;
-        if mib <= MEMORY_MIB { Ok(mib) } else { Err(format!("server {id} has used {mib} MiB")) }
+        if mib <= memory_mib() { Ok(mib) } else { Err(format!("server {id} has used {mib} MiB")) }
     };
     (1..=3).map(of_server).collect()
 }
