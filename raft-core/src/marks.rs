@@ -111,6 +111,7 @@ marks! {
     ReadByLease "A read is served by lease."
     ReadForwarded "A follower's read index request waits for a heartbeat round."
     ReadIndexWithoutRound "A leader responds to a read index request at once."
+    UnacknowledgedCommitAnnounced "An append announces a commit that a follower awaits, before its acknowledgement."
     RoundPipelined "A leader begins a heartbeat round while another one is in flight."
     RequestPipelined "A follower begins a read index request while another one is in flight."
     ForwardedResent "A follower sends its read index request again."

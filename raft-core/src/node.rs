@@ -404,7 +404,7 @@ impl<S: Storage> Node<S> {
             Body::InstallSnapshot(chunk) => self.on_install_snapshot(from, chunk)?,
             Body::InstallSnapshotResponse(response) => self.on_install_snapshot_response(from, response)?,
             Body::TimeoutNow => self.on_timeout_now()?,
-            Body::ReadIndex(request) => self.on_read_index(from, request, self.lease_remaining().is_some()),
+            Body::ReadIndex(request) => self.on_read_index(from, request, self.lease_remaining().is_some())?,
             Body::ReadIndexResponse(response) => self.on_read_index_response(from, response),
             Body::StateDigest(report) => self.on_state_report(from, &report)?,
             Body::Receiving => self.on_peer_receiving(from),

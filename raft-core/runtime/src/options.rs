@@ -181,6 +181,7 @@ impl RaftOptions {
         config.tick = self.tick();
         config.election_timeout_ticks = ELECTION_TICKS;
         config.heartbeat_ticks = HEARTBEAT_TICKS;
+        config.max_inflight = APPENDS_IN_FLIGHT_MAX;
         config.seed = self.executor.random();
         config.boot_id = Some(self.executor.random());
         config.is_initial_member = !self.join;
@@ -225,6 +226,10 @@ pub(crate) const ELECTION_TICKS: u32 = 15;
 
 /// The ticks between two heartbeats. Five fit into an election timeout, so a few lost ones cause no election.
 pub(crate) const HEARTBEAT_TICKS: u32 = 3;
+
+/// A busy leader sends one append per sync of its disk. With fewer in flight, writes would wait for the round trip of
+/// earlier ones between regions: this covers 60 ms with syncs of a quarter of a millisecond.
+const APPENDS_IN_FLIGHT_MAX: usize = 256;
 
 /// On virtual time, a log keeps this number of entries before its snapshot. With the usual thousands, hardly any test
 /// would write enough for a server to receive a snapshot.

@@ -50,11 +50,12 @@ impl<S: Storage> Node<S> {
             self.advance_commit_index();
         }
         // 2. The follower gets the next entries, with the new commit index. Followers that need it sooner get a
-        //    heartbeat.
+        //    message of their own.
         if let Some(follower) = follower {
             self.replicate(follower, false, &mut None)?;
         }
         self.announce_commit_index();
+        self.announce_unacknowledged_commit()?;
         // 3. A committed configuration may have removed servers or have a successor, and an up-to-date server may be
         //    promoted.
         self.dismiss_departing()?;
@@ -72,7 +73,25 @@ impl<S: Storage> Node<S> {
         self.confirm_round(follower, round);
         // The response may have reported that clients of the follower now wait for each commit.
         self.announce_commit_index();
+        self.announce_unacknowledged_commit()?;
         self.advance_membership()
+    }
+
+    /// Sends an append to each follower whose clients wait for a committed entry that it has not acknowledged yet.
+    ///
+    /// A heartbeat can only commit acknowledged entries (fault L3). So it would cost a follower that is farther away
+    /// than the quorum another round trip. An append verifies the log itself, even if it has no entries.
+    pub(super) fn announce_unacknowledged_commit(&mut self) -> Result<(), Fault> {
+        for at in 0.. {
+            let Some((follower, progress)) = self.as_leader().and_then(|leader| leader.followers().get(at)) else {
+                break;
+            };
+            if progress.awaits_commit() && progress.lacks_commit_of_sent(self.log.commit_index()) {
+                mark!(UnacknowledgedCommitAnnounced);
+                self.replicate(*follower, true, &mut None)?;
+            }
+        }
+        Ok(())
     }
 
     /// Commits the entries that a quorum has.

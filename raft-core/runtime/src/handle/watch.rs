@@ -93,7 +93,7 @@ impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, 
             // Clear the signals before the read, so that a change during the read is not missed.
             self.applied.mark_unchanged();
             self.state.mark_unchanged();
-            match self.raft.read_local(&mut self.select).await {
+            match self.raft.read_own_state(&mut self.select).await {
                 Ok(value) if condition(&value) => return Ok(self.last.insert(value).clone()),
                 // These errors pass: the server is being repaired, or its state machine is busy.
                 Ok(_) | Err(Error::NotApplied(Rejection::Recovering | Rejection::Timeout)) => {}

@@ -10,6 +10,7 @@ mod groups;
 mod handle;
 mod hosts;
 mod imports;
+mod latency;
 mod random_faults;
 mod support;
 mod versions;

@@ -25,6 +25,7 @@ use crate::node::state::role::{Leader, Role};
 use crate::node::{IN_FLIGHT_MAX, Node};
 use crate::traits::storage::Storage;
 use crate::types::action::ReadKind;
+use crate::types::error::Fault;
 use crate::types::message::{Body, ReadIndex, ReadIndexResponse, ReadToken};
 use crate::types::{LogIndex, NodeId, ReadId};
 
@@ -46,13 +47,18 @@ impl<S: Storage> Node<S> {
 
     /// Handles a follower's request for a read index. The response leaves at once if no further server must confirm
     /// the leadership, and otherwise after the next round.
-    pub(in crate::node) fn on_read_index(&mut self, from: NodeId, request: ReadIndex, has_lease: bool) {
+    pub(in crate::node) fn on_read_index(
+        &mut self,
+        from: NodeId,
+        request: ReadIndex,
+        has_lease: bool,
+    ) -> Result<(), Fault> {
         let token = request.token;
         // A server that is no member is not kept up to date, so it could wait for the index forever.
         let is_from_follower = self.as_leader().is_some_and(|leader| leader.follower(from).is_some());
         if !is_from_follower {
             self.send(from, Body::ReadIndexResponse(request.refused()));
-            return;
+            return Ok(());
         }
 
         if has_lease || self.is_confirmed_by_request(from) {
@@ -65,6 +71,7 @@ impl<S: Storage> Node<S> {
             leader.fastest.add(from);
             self.start_read_round_if_idle();
         }
+        self.announce_unacknowledged_commit()
     }
 
     /// Whether a request of this follower fulfils steps 1 and 2 for its own reads.
@@ -170,7 +177,7 @@ impl<S: Storage> Node<S> {
     fn send_read_index(&mut self, to: NodeId, token: ReadToken, index: LogIndex, lease: bool) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.follower_mut(to) else { return };
-        // If the follower lacks the entry, the announcement follows its acknowledgement.
+        // If the follower has not acknowledged the entry, an append announces the commit (`settle.rs`).
         progress.awaited_commit = progress.awaited_commit.max(index);
         if progress.lacks_commit(index) {
             self.send_heartbeat(to);

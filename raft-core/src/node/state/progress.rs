@@ -290,6 +290,11 @@ impl Progress {
         self.announced_commit < commit_index.min(self.match_index)
     }
 
+    /// Like [`lacks_commit`](Self::lacks_commit), for an append that follows those in flight.
+    pub(crate) fn lacks_commit_of_sent(&self, commit_index: LogIndex) -> bool {
+        self.state == ProgressState::Replicate && self.announced_commit < commit_index.min(self.next_index.prev())
+    }
+
     /// Whether the follower waits for the commit of entries that its writes or reads need.
     pub(crate) fn awaits_commit(&self) -> bool {
         self.announced_commit < self.awaited_commit

@@ -1,8 +1,9 @@
 //! The leader announces a commit only to the followers whose clients wait for it.
 
 use raft_core::config::LeaderLease;
+use raft_core::internals::Body;
 use raft_core::message::{ForwardResponse, ReadId};
-use raft_core::{Config, Event, LogIndex, NodeId};
+use raft_core::{Config, Event, LogIndex, Message, NodeId};
 
 use crate::support::cluster::Cluster;
 
@@ -77,4 +78,30 @@ fn a_read_on_a_follower_waits_for_no_heartbeat() {
     cluster.step(3, Event::Read(ReadId(1)));
     cluster.settle();
     assert_eq!(commits(&cluster), [2, 1, 2]);
+}
+
+/// Delivers all messages, except the acknowledgements of server 3: it is far away, so they are still on their way.
+fn settle_without_acknowledgements_of_3(cluster: &mut Cluster) {
+    let is_late = |sent: &Message| sent.from == NodeId(3) && matches!(sent.body, Body::AppendEntriesResponse(_));
+    while let Some(at) = cluster.network.iter().position(|sent| !is_late(sent)) {
+        cluster.deliver(at);
+    }
+}
+
+#[test]
+fn the_clients_of_a_distant_follower_do_not_wait_for_its_acknowledgement() {
+    let mut cluster = unwatched(|_| {});
+    cluster.propose(1, "x");
+    settle_without_acknowledgements_of_3(&mut cluster);
+    assert_eq!(commits(&cluster), [2, 1, 1], "no client of server 3 waits");
+
+    cluster.step(3, Event::Read(ReadId(1)));
+    settle_without_acknowledgements_of_3(&mut cluster);
+    assert_eq!(commits(&cluster), [2, 1, 2]);
+
+    cluster.propose(1, "forwarded");
+    let response = ForwardResponse { boot_id: 1, since: LogIndex(0), number: 1 };
+    cluster.step(1, Event::ConfirmForward(NodeId(3), response));
+    settle_without_acknowledgements_of_3(&mut cluster);
+    assert_eq!(commits(&cluster), [3, 2, 3]);
 }
