@@ -51,3 +51,17 @@ impl FastestQuorum {
 /// Number of rounds per tick that go to all followers. So few rounds cost little, and a failed follower then delays no
 /// read.
 const ROUNDS_TO_ALL: u32 = 8;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The leader adds a follower for each of its requests.
+    #[test]
+    fn a_follower_is_stored_once() {
+        let mut fastest = FastestQuorum::default();
+        fastest.add(NodeId(2));
+        fastest.add(NodeId(2));
+        assert_eq!(fastest.followers, [NodeId(2)]);
+    }
+}

@@ -120,4 +120,16 @@ mod tests {
         assert_eq!(forwarded.take_all().collect::<Vec<_>>(), [ReadId(3), ReadId(4)]);
         assert!(forwarded.requests().is_empty() && !forwarded.has_waiting());
     }
+
+    #[test]
+    fn only_the_newest_response_to_a_sent_request_is_recorded() {
+        let mut forwarded = ForwardedReads::default();
+        for _ in 0..2 {
+            forwarded.start_request(9, NodeId(2), Term(3), 0);
+        }
+        forwarded.record_response(2, LogIndex(7));
+        forwarded.record_response(1, LogIndex(6));
+        forwarded.record_response(3, LogIndex(8));
+        assert_eq!([1, 2].map(|sequence| forwarded.index_after(sequence)), [Some(LogIndex(7)), None]);
+    }
 }

@@ -203,4 +203,14 @@ mod tests {
         assert_eq!([1, 2, 3].map(|round| times.of(round)), [None, Some(7), Some(8)]);
         assert_eq!(times.0.len(), 2);
     }
+
+    #[test]
+    fn a_send_time_is_recorded_once_per_tick_and_only_for_leases() {
+        for (lease_window, recorded) in [(None, 0), (Some(5), 1)] {
+            let mut rounds = ReadRounds::default();
+            rounds.start_round(3, lease_window);
+            rounds.start_round(3, lease_window);
+            assert_eq!(rounds.times.0.len(), recorded);
+        }
+    }
 }

@@ -105,3 +105,14 @@ fn the_clients_of_a_distant_follower_do_not_wait_for_its_acknowledgement() {
     settle_without_acknowledgements_of_3(&mut cluster);
     assert_eq!(commits(&cluster), [3, 2, 3]);
 }
+
+#[test]
+fn an_older_read_index_does_not_cancel_the_announcement_of_a_forwarded_proposal() {
+    let mut cluster = unwatched(|_| {});
+    cluster.step(3, Event::Read(ReadId(1)));
+    cluster.propose(1, "forwarded");
+    let response = ForwardResponse { boot_id: 1, since: LogIndex(0), number: 1 };
+    cluster.step(1, Event::ConfirmForward(NodeId(3), response));
+    cluster.settle();
+    assert_eq!(commits(&cluster), [2, 1, 2]);
+}

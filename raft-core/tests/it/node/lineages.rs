@@ -8,6 +8,8 @@ use raft_core::storage::{Incarnation, LineageId};
 use raft_core::{Action, Config, Configuration, Event, LogIndex, MemStorage, Node, NodeId, Storage, Term};
 use raft_suite::internals::{BufferedStorage, Cluster};
 
+use crate::support::cluster::change;
+
 const DISCOVERY_TICKS: u32 = 100;
 
 fn config(id: u32) -> Config {
@@ -420,4 +422,17 @@ fn n10_a_leader_gives_up_its_lease_when_a_voter_restarts_without_leases() {
     cluster.nodes[2] = Node::new(config(3), cluster.node(3).storage().clone().crash(0)).unwrap();
     cluster.run(3);
     assert_eq!((cluster.leaders(), cluster.node(1).status().lease), (vec![1], None));
+}
+
+#[test]
+fn n10_a_leader_keeps_its_lease_when_a_learner_restarts_without_leases() {
+    let mut cluster = new_cluster(|config| config.lease = Some(LeaderLease::new(1)));
+    cluster.run(1);
+    cluster.elect(1);
+    cluster.run(6);
+    cluster.step(1, change(&[1, 2], &[3], false));
+    cluster.run(6);
+    cluster.nodes[2] = Node::new(config(3), cluster.node(3).storage().clone().crash(0)).unwrap();
+    cluster.run(3);
+    assert!(cluster.node(1).status().lease.is_some());
 }

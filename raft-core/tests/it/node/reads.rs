@@ -118,6 +118,24 @@ fn a_busy_leader_asks_only_the_fastest_quorum_until_the_next_tick() {
 }
 
 #[test]
+fn only_the_last_round_to_all_followers_chooses_the_fastest() {
+    let mut cluster = idle();
+    for round in 1..=8 {
+        let fastest = if round < 8 { 2 } else { 3 };
+        cluster.step(1, read(round));
+        cluster.step(1, message(fastest, 1, 1, heartbeat_response(round)));
+    }
+    assert_eq!(cluster.step(1, read(9)), [round_to(3, 9)]);
+}
+
+#[test]
+fn a_tick_does_not_repeat_a_round_that_went_to_all_followers() {
+    let mut cluster = idle();
+    cluster.step(1, read(1));
+    assert_eq!(cluster.step(1, Event::Tick), []);
+}
+
+#[test]
 fn a_read_waits_for_one_tick_if_the_fastest_follower_fails() {
     let mut cluster = busy();
     cluster.step(1, read(9));
@@ -333,6 +351,16 @@ fn r2_a_response_from_before_a_restart_confirms_no_read() {
 }
 
 #[test]
+fn an_overtaken_response_does_not_undo_the_confirmation_of_a_round() {
+    let mut cluster = elected(5);
+    cluster.step(1, read(1));
+    for (from, round) in [(2, 1), (2, 0), (3, 1)] {
+        cluster.step(1, message(from, 1, 1, heartbeat_response(round)));
+    }
+    assert_eq!(finished_reads(&cluster), [(1, ready(1, 1, ReadKind::Quorum))]);
+}
+
+#[test]
 fn a_round_has_the_latest_request_of_each_follower() {
     let mut cluster = with_learners();
     assert_eq!(cluster.step(1, message(4, 1, 1, read_index(1, 5))).len(), 4, "a heartbeat round");
@@ -519,6 +547,16 @@ fn forwarded_reads_fail_when_the_leader_or_the_term_changes() {
     let silent = cluster.step(2, message(1, 2, 3, negative_response(1, 2)));
     assert!(silent.contains(&failed(3, Refusal::LeadershipLost)), "a higher term without a leader: {silent:?}");
     assert_eq!(cluster.step(2, read(4)), [failed(4, Refusal::NotLeader { leader: None })]);
+}
+
+#[test]
+fn forwarded_reads_fail_when_the_same_leader_has_a_new_term() {
+    for body in [heartbeat(0), read_index_response(1, 1, 1)] {
+        let mut cluster = idle();
+        cluster.step(2, read(1));
+        cluster.step(2, message(1, 2, 3, body));
+        assert_eq!(finished_reads(&cluster), [(2, failed(1, Refusal::LeadershipLost))]);
+    }
 }
 
 #[test]
@@ -767,6 +805,14 @@ fn a_leader_with_a_lease_responds_to_followers_immediately() {
     let response = Message { settings: cluster.node(1).settings_digest(), ..message(1, 2, 1, body) };
     assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 1))), [Action::Send(response.clone())]);
     assert_eq!(cluster.step(2, response), [ready(1, 1, ForwardedLease)]);
+}
+
+#[test]
+fn a_lease_also_replaces_the_round_if_the_follower_and_its_leader_are_no_quorum() {
+    let mut cluster = with_lease(5);
+    cluster.elect(1);
+    cluster.run(HEARTBEAT_INTERVAL);
+    assert_eq!(responses(&cluster.step(1, message(2, 1, 1, read_index(1, 1)))), [(2, 1, 1)]);
 }
 
 #[test]

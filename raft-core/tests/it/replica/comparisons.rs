@@ -1,7 +1,7 @@
 //! When the servers compare their states, and what follows from a changed replay (fault A1) and from a dispute (fault A2).
 
 use raft_core::error::{Fault, Refusal};
-use raft_core::internals::force_new_cluster;
+use raft_core::internals::{Body, force_new_cluster};
 use raft_core::replica::Outcome;
 use raft_core::status::Readiness;
 use raft_core::{LogIndex, NodeId, Payload};
@@ -168,6 +168,28 @@ fn a2_a_dispute_lasts_until_the_third_voter_returns() {
     servers.run_until(|servers| servers[2].is_halted());
     servers.restart(2);
     assert_all_serve(&mut servers, "1");
+}
+
+#[test]
+fn a2_a_dispute_refuses_waiting_reads_and_new_ones_without_a_confirmation() {
+    let mut servers = Servers::plain(2);
+    change_apply(&servers, 2);
+    servers.increment(1, 1);
+    servers.is_lost = |message| matches!(message.body, Body::ReadIndex(_));
+    let mut waiting = Vec::new();
+    for _ in 0..SOON {
+        waiting.push(servers.query(2));
+        servers.run(1);
+        if servers[2].dispute().is_some() {
+            break;
+        }
+    }
+    let refused = Outcome::Refused(servers[2].dispute().unwrap());
+
+    let new = servers.query(2);
+    servers.settle();
+    assert_eq!(servers.outcomes[&new], refused);
+    assert_eq!(servers.outcome(waiting.pop().unwrap()), refused);
 }
 
 #[test]

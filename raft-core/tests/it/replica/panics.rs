@@ -119,6 +119,15 @@ fn a5_only_the_named_commands_are_skipped_also_by_a_corrected_release() {
 }
 
 #[test]
+fn a5_a_blocked_server_refuses_reads() {
+    let mut servers = after("!", &[1, 2, 3]);
+    let step = panicked_step(&servers);
+    let read = servers.query(2);
+    servers.settle();
+    assert_eq!(servers.outcomes[&read], Outcome::Refused(Refusal::Panicked { step }));
+}
+
+#[test]
 fn a5_a_command_that_a_server_may_have_applied_is_not_skipped() {
     let mut servers = after("!", &[1, 2]);
     assert_eq!(servers.leader(), 3);

@@ -90,3 +90,12 @@ fn later_calls_get_their_own_messages_up_to_a_limit() {
         assert_eq!(servers[server].next_poll(), None, "only a response can help");
     }
 }
+
+#[test]
+fn a_poll_without_waiting_reads_causes_no_step() {
+    let mut servers = cluster();
+    servers.now += INTERVAL;
+    servers[1].storage_mut().steps.clear();
+    servers.settle();
+    assert_eq!(servers[1].storage_mut().steps.len(), 0);
+}

@@ -46,6 +46,19 @@ fn p4_a_leader_appends_a_backlog_in_several_polls() {
 }
 
 #[test]
+fn only_a_backlog_that_can_continue_needs_a_poll_at_once() {
+    let mut servers = cluster();
+    servers.submit(1, &[1]);
+    assert_eq!(servers[1].next_poll(), None, "no poll has left this command");
+
+    servers.submit_large(1, 5);
+    servers[1].poll();
+    assert_eq!(servers[1].next_poll(), Some(Duration::ZERO));
+    servers[1].storage_mut().is_full = true;
+    assert_eq!(servers[1].next_poll(), None, "the caller would poll in a busy loop");
+}
+
+#[test]
 fn only_a_backlog_does_not_wait_for_a_slow_disk() {
     let mut servers = cluster();
     servers[1].storage_mut().hangs = true;

@@ -1,10 +1,10 @@
 //! When a server is ready, and when it may be stopped (fault P7).
 
 use raft_core::error::Refusal;
-use raft_core::internals::Body;
+use raft_core::internals::{Body, ReadIndexResponse, ReadToken};
 use raft_core::replica::{ClusterRequest, Outcome, RequestId};
 use raft_core::status::{MemberRole, Notice, Readiness};
-use raft_core::{Message, NodeId};
+use raft_core::{LogIndex, Message, NodeId};
 
 use crate::support::servers::{Servers, address};
 
@@ -49,6 +49,24 @@ fn p7_a_restarted_server_is_ready_only_when_it_has_caught_up() {
     servers.is_lost = |_| false;
     servers.run_until(|servers| readiness(servers, 3) == Readiness::Ready);
     assert_eq!(servers[3].machine().unwrap().sum, 1);
+}
+
+#[test]
+fn p7_a_read_index_from_before_a_restart_does_not_make_a_server_ready() {
+    let mut servers = ready_servers();
+    servers.is_lost = |message| matches!(message.body, Body::ReadIndexResponse(_)) && message.to == NodeId(3);
+    servers.restart(3);
+    servers.run_until(|servers| !servers.undelivered.is_empty());
+    let response = servers.undelivered.pop_front().unwrap();
+    let Body::ReadIndexResponse(current) = response.body else { panic!("{response:?}") };
+    let token = ReadToken { boot_id: current.token.boot_id - 1, ..current.token };
+    let old = ReadIndexResponse { token, index: Some(LogIndex(1)), lease: false };
+
+    for (body, expected) in [(old, Readiness::CatchingUp), (current, Readiness::Ready)] {
+        servers.deliver(Message { body: Body::ReadIndexResponse(body), ..response.clone() });
+        servers.run(2);
+        assert_eq!(readiness(&servers, 3), expected);
+    }
 }
 
 #[test]

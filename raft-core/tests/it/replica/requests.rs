@@ -72,6 +72,16 @@ fn a_confirmed_read_is_refused_if_the_server_halts_before_the_reply_is_taken() {
 }
 
 #[test]
+fn a_halt_does_not_revoke_the_reply_to_a_write() {
+    let mut servers = Servers::plain(1);
+    let write = servers.submit(1, &[7]);
+    poll_and_run(&mut servers[1]);
+    servers[1].storage_mut().fail = true;
+    servers.write(1, &[1]);
+    assert_eq!((servers[1].is_halted(), servers.reply(write).as_str()), (true, "7"));
+}
+
+#[test]
 fn requests_above_a_limit_are_refused_with_a_reason() {
     let mut servers = Servers::plain(3);
     let large = servers.submit(1, &[0; 101]);

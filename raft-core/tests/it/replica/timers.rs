@@ -4,14 +4,16 @@ use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_core::Payload;
+use raft_core::error::Refusal;
+use raft_core::internals::Body;
 use raft_core::machine::LogTime;
-use raft_core::replica::{ClusterRequest, Outcome};
+use raft_core::replica::{ClusterRequest, Outcome, RequestId};
 use raft_core::status::Notice;
 use raft_typed::{Application, Typed, encode};
 use serde::{Deserialize, Serialize};
 
-use crate::support::cluster::all_entries;
-use crate::support::servers::{Servers, TICK};
+use crate::support::cluster::{ELECTION_TIMEOUT, all_entries};
+use crate::support::servers::{Servers, TICK, transfer};
 
 /// A command sets a timer. It counts each time that it finds the timer due.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -147,6 +149,46 @@ fn k4_the_first_read_after_downtime_sees_the_new_date() {
         assert!(matches!(servers.outcome(read), Outcome::Readable { .. }));
         assert!(servers[reader].machine().unwrap().application().unix >= restarted);
     }
+}
+
+/// Server 2 is the new leader, and holds the returned read: the entry with its time reaches no follower.
+fn with_held_read() -> (Alarms, RequestId) {
+    let mut servers = alarms();
+    set(&mut servers, 3600 * SECOND);
+    servers.is_lost = |message| {
+        let Body::AppendEntries(append) = &message.body else { return false };
+        append.entries.iter().any(|entry| matches!(entry.payload, Payload::Command(_)))
+    };
+    assert_eq!(servers.call(1, transfer(Some(2))), Outcome::Done);
+    let read = servers.query(2);
+    servers.settle();
+    assert_eq!(servers.outcomes.get(&read), None);
+    (servers, read)
+}
+
+#[test]
+fn k4_a_held_read_waits_for_at_most_four_election_timeouts() {
+    let (mut servers, read) = with_held_read();
+    servers.run(4 * ELECTION_TIMEOUT - 1);
+    assert_eq!(servers.outcomes.get(&read), None);
+    servers.run(1);
+    assert!(matches!(servers.outcomes[&read], Outcome::Readable { .. }));
+}
+
+#[test]
+fn k4_a_held_read_is_served_when_the_disk_is_full() {
+    let (mut servers, read) = with_held_read();
+    servers[2].storage_mut().is_full = true;
+    servers.settle();
+    assert!(matches!(servers.outcomes[&read], Outcome::Readable { .. }));
+}
+
+#[test]
+fn k4_a_held_read_is_refused_when_the_server_halts() {
+    let (mut servers, read) = with_held_read();
+    servers[2].storage_mut().poisoned = true;
+    servers.settle();
+    assert_eq!(servers.outcomes[&read], Outcome::Refused(Refusal::Halted));
 }
 
 #[test]
