@@ -96,7 +96,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Replies to a read with `outcome`, or with a refusal if a dispute has begun while the read was waiting.
     pub(super) fn end_read(&mut self, read: ReadId, outcome: Outcome) {
         if let Some(request) = self.reads.requests.remove(&read) {
-            self.reply(request, self.dispute().map_or(outcome, Outcome::Refused));
+            // A halted server reports the halt instead, as it does for a write.
+            let dispute = if self.is_halted() { None } else { self.dispute() };
+            self.reply(request, dispute.map_or(outcome, Outcome::Refused));
         }
     }
 

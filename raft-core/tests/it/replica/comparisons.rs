@@ -190,6 +190,12 @@ fn a2_a_dispute_refuses_waiting_reads_and_new_ones_without_a_confirmation() {
     servers.settle();
     assert_eq!(servers.outcomes[&new], refused);
     assert_eq!(servers.outcome(waiting.pop().unwrap()), refused);
+
+    // A halt takes precedence.
+    servers[2].storage_mut().poisoned = true;
+    servers.settle();
+    let last = servers.query(2);
+    assert_eq!(servers.outcome(last), Outcome::Refused(Refusal::Halted));
 }
 
 #[test]
