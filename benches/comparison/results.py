@@ -21,6 +21,8 @@ MEASURED = "measured"
 LEADER_CORES = "cores of the leader"
 # A unit that begins with this word is not measured, and goes into a second table.
 CALCULATED = "calculated"
+# The name of a system whose figures are a calculated lower bound. It is not a peer.
+LIMIT = "limit"
 
 
 class Results:
@@ -42,7 +44,8 @@ class Results:
         """Returns its name, and the factor by which it is better than `system`."""
         medians = self.medians(row, unit)
         ours = medians[system]
-        factors = {name: ratio(value, ours) if unit in RATES else ratio(ours, value) for name, value in medians.items() if not is_ours(name)}
+        peers = {name: value for name, value in medians.items() if not is_ours(name) and name != LIMIT}
+        factors = {name: ratio(value, ours) if unit in RATES else ratio(ours, value) for name, value in peers.items()}
         return max(factors.items(), key=lambda item: item[1], default=(None, 0))
 
     def loses(self, row, unit, system="ours"):

@@ -1,22 +1,42 @@
 """Clusters of our store and of etcd. Both get their loads through gRPC, and other requests through the JSON gateway."""
 
 import base64
+import functools
 import json
 import os
 import time
 
+from .imitation import slow_disk, slow_link
 from .processes import Servers, http_json, run, timed
 from .results import CPU, P99, RATE
 from .systems import find_program
 
 
-def store(system, servers=3):
+def store(system, servers=3, round_trip_ms=None, sync_ms=None):
     cluster = OurStore(system, f"--servers={servers}", *system.server_options) if system.build else Etcd(system)
     cluster.founders = range(1, servers + 1)
+    cluster.round_trip_ms = round_trip_ms
+    cluster.sync_ms = sync_ms
     return cluster
 
 
 class Store(Servers):
+    # The imitated times of the links between the founders, and of the disks. `None` leaves the real ones.
+    round_trip_ms = None
+    sync_ms = None
+
+    @functools.cached_property
+    def addresses(self):
+        """The addresses at which the founders reach each other. The first use starts the slow links."""
+        ports = {id: self.base_port + id for id in self.founders}
+        if self.round_trip_ms:
+            ports = {id: self.enter_context(slow_link(port, self.round_trip_ms)) for id, port in ports.items()}
+        return {id: f"127.0.0.1:{port}" for id, port in ports.items()}
+
+    def command(self, id):
+        disk = slow_disk(self.sync_ms) if self.sync_ms else []
+        return [*disk, *self.server_command(id)]
+
     def port(self, id):
         return self.base_port + 10 + id
 
@@ -31,8 +51,8 @@ class Store(Servers):
         return ",".join(str(process.pid) for process in self.running.values())
 
     def load(self, kind, wrapper=(), **options):
-        """Runs benches/load, as the last arguments of the command `wrapper`."""
-        options["leader"] = options.get("leader") or self.port(self.leader())
+        """Runs benches/load, as the last arguments of the command `wrapper`. The default of `port` is that of the leader."""
+        options["port"] = options.get("port") or self.port(self.leader())
         options["ports"] = ",".join(str(self.port(id)) for id in self.running)
         options["pids"] = self.pids()
         arguments = [f"--{name.replace('_', '-')}={value}" for name, value in options.items()]
@@ -85,10 +105,14 @@ class Store(Servers):
 class OurStore(Store):
     port_option = "--etcd-port"
 
-    def command(self, id):
+    def server_command(self, id):
         # Builds get the same history, whatever their defaults are.
         history = ["env", "RAFT_HISTORY_MIB=8"] if self.system.options.builds else []
-        return [*history, self.system.program("raftkv"), "server", id, "--base-port", self.base_port, self.port_option, self.port(id)]
+        command = [*history, self.system.program("raftkv"), "server", id, "--base-port", self.base_port, self.port_option, self.port(id)]
+        if self.round_trip_ms:
+            peers = ",".join(f"{founder}={address}" for founder, address in self.addresses.items())
+            command += [f"--listen=127.0.0.1:{self.base_port + id}", f"--peers={peers}"]
+        return command
 
     def client(self, *command):
         run(self.system.program("raftkv"), "client", "--base-port", self.base_port, "--timeout", 60, *command)
@@ -107,12 +131,12 @@ class OurStore(Store):
 
 
 class Etcd(Store):
-    def command(self, id):
-        peers = {founder: f"http://127.0.0.1:{self.base_port + founder}" for founder in self.founders}
+    def server_command(self, id):
+        peers = {founder: f"http://{address}" for founder, address in self.addresses.items()}
         clients = f"http://127.0.0.1:{self.port(id)}"
         members = ",".join(f"{name}={url}" for name, url in peers.items())
         return f"""etcd --name {id} --initial-cluster {members} --logger zap --log-level error --quota-backend-bytes {8 << 30}
-            --listen-peer-urls {peers[id]} --initial-advertise-peer-urls {peers[id]}
+            --listen-peer-urls http://127.0.0.1:{self.base_port + id} --initial-advertise-peer-urls {peers[id]}
             --listen-client-urls {clients} --advertise-client-urls {clients}""".split()
 
 

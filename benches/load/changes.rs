@@ -34,7 +34,7 @@ impl Changes {
     /// Writes while `continues` accepts the number of the next write. Fails if a write fails, because the keys are
     /// then unknown.
     pub(crate) async fn write_while(args: &LoadArgs, continues: impl Fn(&u32) -> bool) -> Result<Self> {
-        let client = &Client::connect(args.leader, args.user.as_deref()).await?;
+        let client = &Client::connect(args.port, args.user.as_deref()).await?;
         let value = &vec![b'x'; args.value_bytes];
         let keys = u64::from(args.keys);
         let start = Instant::now();

@@ -1,5 +1,6 @@
 //! The gRPC client of `benches/compare`. It drives both etcd and our servers, and prints its figures as one line of JSON.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
@@ -12,6 +13,7 @@ use crate::changes::Changes;
 use crate::client::Client;
 use crate::leases::LeaseHolder;
 
+mod arrivals;
 mod changes;
 mod client;
 mod leases;
@@ -22,9 +24,9 @@ mod watchers;
 #[derive(clap::Parser)]
 struct LoadArgs {
     load: Load,
-    /// Port of the leader, which gets all requests but watches
+    /// Port of the server that gets all requests but watches
     #[arg(long)]
-    leader: u16,
+    port: u16,
     /// Ports of the servers that get the watchers
     #[arg(long, value_delimiter = ',', required = true)]
     ports: Vec<u16>,
@@ -49,6 +51,12 @@ struct LoadArgs {
     /// Number of writes of the load `change`
     #[arg(long, default_value_t = 1)]
     changes: u32,
+    /// Average rate of the load `arrivals`
+    #[arg(long, default_value = "500")]
+    per_second: NonZeroU32,
+    /// Fraction of gets in the load `arrivals`; the other calls are puts
+    #[arg(long, default_value_t = 1.0)]
+    read_ratio: f64,
     /// Measured time, after a warm-up
     #[arg(long, default_value_t = 1.0)]
     seconds: f64,
@@ -68,6 +76,8 @@ enum Load {
     Put,
     /// Read random keys, linearizably
     Get,
+    /// Put and get at random times, without waiting for earlier calls
+    Arrivals,
     /// Measure the time from a put to its events
     Watch,
     /// Overwrite, delete and create keys, 1,000 times per second
@@ -89,6 +99,7 @@ async fn main() -> Result<()> {
         Load::Fill => fill(&args).await?,
         Load::Put => requests(&args, clients(&args).await?, 0.0).await?,
         Load::Get => requests(&args, clients(&args).await?, 1.0).await?,
+        Load::Arrivals => arrivals::measure(&args).await?,
         Load::Watch => watchers::measure(&args).await?,
         Load::Change => change(&args).await?,
         Load::List => ranges::lists(&args).await?,
@@ -144,7 +155,7 @@ async fn requests(args: &LoadArgs, targets: Vec<impl LoadTarget>, read_ratio: f6
 async fn clients(args: &LoadArgs) -> Result<Vec<Client>> {
     let mut clients = Vec::new();
     while clients.len() < args.clients {
-        let connection = Client::connect(args.leader, args.user.as_deref()).await?;
+        let connection = Client::connect(args.port, args.user.as_deref()).await?;
         clients.resize(args.clients.min(clients.len() + CLIENTS_PER_CONNECTION), connection);
     }
     Ok(clients)

@@ -14,7 +14,7 @@ use crate::client::Client;
 
 /// Reads the first page of the keys. All of them must exist at the revision.
 pub(crate) async fn pages(args: &LoadArgs) -> Result<Value> {
-    let client = Client::connect(args.leader, args.user.as_deref()).await?;
+    let client = Client::connect(args.port, args.user.as_deref()).await?;
     let request = first_page(args);
     let expected: Vec<Key> = (0..args.keys.into()).map(key_bytes).collect();
     let read = async || Page::new(&client.range(&request).await?, args)?.check(&expected);
@@ -23,7 +23,7 @@ pub(crate) async fn pages(args: &LoadArgs) -> Result<Value> {
 
 /// Counts the keys. All of them must exist at the revision.
 pub(crate) async fn counts(args: &LoadArgs) -> Result<Value> {
-    let client = Client::connect(args.leader, args.user.as_deref()).await?;
+    let client = Client::connect(args.port, args.user.as_deref()).await?;
     let request = RangeRequest { count_only: true, limit: 0, ..first_page(args) };
     let read = async || {
         let count = client.range(&request).await?.count;
@@ -35,7 +35,7 @@ pub(crate) async fn counts(args: &LoadArgs) -> Result<Value> {
 
 /// Lists the keys while another connection changes them. All of them must exist at the start.
 pub(crate) async fn lists(args: &LoadArgs) -> Result<Value> {
-    let client = Client::connect(args.leader, args.user.as_deref()).await?;
+    let client = Client::connect(args.port, args.user.as_deref()).await?;
     let mut lists = Vec::new();
     let is_reading = Cell::new(true);
     let read = async {

@@ -29,7 +29,7 @@ pub(crate) async fn measure(args: &LoadArgs) -> Result<Value> {
         }
         streams.spawn(receive(call, sender.clone()));
     }
-    let mut writer = Client::connect(args.leader, None).await?;
+    let mut writer = Client::connect(args.port, None).await?;
     let value = vec![b'x'; args.value_bytes];
     let mut delays = Vec::new();
     let start = Instant::now() + Duration::from_secs_f64(args.warm_up_seconds);

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Callable
 
-from . import groups, grpc, handle, protocol, ranges, redis, sqlite, threads
+from . import distances, groups, grpc, handle, protocol, ranges, redis, sqlite, threads
 
 
 @dataclass
@@ -36,6 +36,7 @@ PAGE_SECTIONS = by_name(
     Section("protocol", protocol.measure, 25, runs=5, peers=protocol.peers, packages="--manifest-path benches/peers/Cargo.toml", targets=""),
     Section("handle", handle.measure, 55, targets="--example handle"),
     Section("etcd", grpc.beside_etcd, 120, peers=grpc.peers),
+    Section("distances", distances.measure, 270, peers=distances.peers),
     Section("threads", threads.throughput, 140, runs=5, peers=grpc.peers, has_peers_beside_builds=True, variants=threads.variants),
     Section("thread-costs", threads.costs, 25, runs=5),
     Section("watches", grpc.watches, 25, peers=grpc.peers),
@@ -50,9 +51,9 @@ PAGE_SECTIONS = by_name(
     Section("group-failures", groups.failures, 70, runs=1, targets="--example groups"),
 )
 BUILD_SECTIONS = by_name(
-    Section("small", grpc.small, 105),
+    Section("small", grpc.small, 200),
     Section("many-keys", grpc.many_keys, 250),
-    Section("large-values", grpc.large_values, 250),
+    Section("large-values", grpc.large_values, 370),
     Section("long-link", grpc.long_link, 120),
 )
 SECTIONS = PAGE_SECTIONS | BUILD_SECTIONS

@@ -1,6 +1,6 @@
 """The store, through etcd's API."""
 
-from ..link import delayed
+from ..imitation import slow_link
 from ..processes import Failure, timed
 from ..results import JOIN, MEMORY, P50, P99, PUT_RATE, RATE, RESTART, counted
 from ..stores import OurStore, encoded, store
@@ -19,7 +19,10 @@ def peers(options):
 
 def small(system):
     with store(system) as cluster:
+        fill(cluster, SMALL_BYTES)
         yield from puts_and_gets(cluster)
+        for row, figures in puts_and_gets(cluster, port=cluster.port(cluster.follower())):
+            yield f"{row}, through a follower", figures
 
 
 def beside_etcd(system):
@@ -28,22 +31,22 @@ def beside_etcd(system):
         for clients in (1, 64):
             yield f"gets of 2 kB, {counted(clients, 'client')}", cluster.requests("get", clients, seconds=2)
     with store(system) as cluster:
+        fill(cluster, SMALL_BYTES)
         yield from puts_and_gets(cluster)
         leader = cluster.leader()
         enable_users(cluster, leader, "bench")
         for kind in ("put", "get"):
-            yield f"{kind}s, 64 clients, users on", cluster.requests(kind, 64, seconds=2, user="bench", leader=cluster.port(leader))
+            yield f"{kind}s, 64 clients, users on", cluster.requests(kind, 64, seconds=2, user="bench", port=cluster.port(leader))
 
 
 def fill(cluster, value_bytes):
     cluster.fill(10_000, value_bytes, clients=4, batch=100)
 
 
-def puts_and_gets(cluster):
-    fill(cluster, SMALL_BYTES)
+def puts_and_gets(cluster, **options):
     for kind in ("put", "get"):
         for clients in (1, 64):
-            yield f"{kind}s, {counted(clients, 'client')}", cluster.requests(kind, clients, seconds=2)
+            yield f"{kind}s, {counted(clients, 'client')}", cluster.requests(kind, clients, seconds=2, **options)
 
 
 def enable_users(cluster, id, user):
@@ -93,7 +96,11 @@ def many_keys(system):
 def large_values(system):
     with store(system) as cluster:
         cluster.fill(system.scaled(100_000), 10_000, clients=16, batch=16)
-        yield f"overwrites among {contents(cluster)}, 64 clients", cluster.requests("put", 64, seconds=10) | {MEMORY: cluster.memory_mib()}
+        row = f"overwrites among {contents(cluster)}, 64 clients"
+        yield row, cluster.requests("put", 64, seconds=10) | {MEMORY: cluster.memory_mib()}
+        cluster.settle()
+        follower = cluster.port(cluster.follower())
+        yield f"{row}, through a follower", cluster.requests("put", 64, seconds=10, port=follower) | {MEMORY: cluster.memory_mib()}
 
 
 def long_link(system):
@@ -104,7 +111,7 @@ def long_link(system):
         cluster.fill(keys, 10_000, clients=16)
         cluster.client("snapshot")
         cluster.settle()
-        seconds = cluster.join_seconds(route=lambda port: cluster.enter_context(delayed(port, seconds=0.05)))
+        seconds = cluster.join_seconds(route=lambda port: cluster.enter_context(slow_link(port, round_trip_ms=100)))
         if "received a snapshot" not in cluster.log(4):
             raise Failure(f"the new server has received no snapshot. The log of the leader:\n{cluster.log(cluster.leader())}")
         yield f"a snapshot of {megabytes:g} MB, with a round trip of 100 ms", {"MB per second": megabytes / seconds}
