@@ -7,6 +7,7 @@
 //! |---|---|---|---|---|
 //! | a new cluster of three, one term | `Empty` | 242,587 | 927,348 | 5 s |
 //! | a wiped disk, a command, one more election | `Established` | 667,077 | 2,472,263 | 8 s |
+//! | a read on a leader and on a follower, one more election | `Established` | 1,203,126 | 5,758,890 | 100 s |
 //! | `{1}` to `{2}`, three terms, a crash, late writes | `Established` | 453,995 | 1,597,012 | 11 s |
 //! | `{1,2,3}` to `{1}`, one term | `Restarted` | 510,961 | 2,428,980 | 9 s |
 //! | `{1,2}` to `{2,3}`, two terms | `Established` | 328,908 | 1,502,295 | 10 s |
@@ -19,7 +20,8 @@ use std::num::NonZero;
 use std::time::{Duration, Instant};
 
 use crate::{
-    Bounds, COMMIT_EVIDENCE, CONSECUTIVE_QUORUMS, ClusterModel, Defect, ELECTION_SAFETY, LEADER_COMPLETENESS, Start,
+    Bounds, COMMIT_EVIDENCE, CONSECUTIVE_QUORUMS, ClusterModel, Defect, ELECTION_SAFETY, LEADER_COMPLETENESS,
+    NO_STALE_READS, Start,
 };
 use stateright::{Checker, HasDiscoveries, Model};
 
@@ -27,6 +29,8 @@ const ONE_TERM: Bounds = Bounds {
     terms: 1,
     campaigns: 1,
     proposals: 0,
+    leader_reads: 0,
+    follower_reads: 0,
     changes: 0,
     crashes: 0,
     wipe: false,
@@ -61,6 +65,13 @@ const WIPE: ClusterModel = ClusterModel {
     bounds: Bounds { proposals: 1, wipe: true, leader_stickiness: false, ..ONE_TERM },
     ..SAME
 };
+
+/// A read on a leader, a read on a follower and an election, in any order.
+const READS: Bounds = Bounds { leader_reads: 1, follower_reads: 1, leader_stickiness: false, ..ONE_TERM };
+
+const LEADER_READ: Bounds = Bounds { follower_reads: 0, ..READS };
+
+const FOLLOWER_READ: Bounds = Bounds { leader_reads: 0, ..READS };
 
 const CHANGE: Bounds = Bounds { changes: 1, ..ONE_TERM };
 
@@ -148,6 +159,34 @@ fn delayed_writes_and_a_crash() {
 #[test]
 fn a_duplicated_message() {
     explore_all("a duplicated message", same(Bounds { repeats: 1, ..ONE_TERM }));
+}
+
+#[test]
+fn a_read_and_a_new_leader() {
+    explore_all("a read on a leader, one more election", established(LEADER_READ, SAME));
+    explore_all("a read on a follower, one more election", established(FOLLOWER_READ, SAME));
+}
+
+/// After a restart, the commit index of the new leader is too low until it commits an entry of its term.
+#[test]
+fn r1_a_read_before_the_first_commit_of_a_leader() {
+    explore_all("a restart, a read on the leader", same(LEADER_READ));
+    explore_all("a restart, a read on a follower", same(FOLLOWER_READ));
+}
+
+/// The command may be committed between the reads, so the response for the first read must not confirm the second.
+#[test]
+fn r2_two_reads_on_a_follower_and_a_command() {
+    let bounds = Bounds { follower_reads: 2, proposals: 1, ..FOLLOWER_READ };
+    let two_voters = ClusterModel { initial_voters: &[1, 2], ..SAME };
+    explore_all("two voters, two reads on a follower, a command", established(bounds, two_voters));
+}
+
+#[test]
+#[ignore = "takes a minute in release mode"]
+fn reads_on_a_leader_and_a_follower_and_an_election() {
+    explore_all("both reads, one more election", established(READS, SAME));
+    explore_all("a restart, both reads", same(READS));
 }
 
 #[test]
@@ -252,4 +291,14 @@ fn m10_a_new_disk_that_counts_as_the_old_one_is_found() {
 fn a_lost_configuration_is_found() {
     let bounds = Bounds { campaigns: 3, crashes: 1, ..CHANGE_AND_LEADER };
     finds(Defect::ForgetsConfigurations, ELECTION_SAFETY, ClusterModel { bounds, ..MOVE });
+}
+
+#[test]
+fn r3_a_read_without_a_round_is_found() {
+    finds(Defect::SkipsReadRound, NO_STALE_READS, established(LEADER_READ, SAME));
+}
+
+#[test]
+fn a_read_index_that_is_too_low_is_found() {
+    finds(Defect::LowersReadIndex, NO_STALE_READS, established(FOLLOWER_READ, SAME));
 }

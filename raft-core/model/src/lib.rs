@@ -27,6 +27,7 @@ mod explore;
 mod membership;
 mod past;
 mod properties;
+mod reads;
 mod start;
 mod state;
 mod steps;
@@ -37,8 +38,8 @@ use raft_core::status::RoleName;
 use stateright::{Model, Property};
 
 pub use crate::properties::{
-    COMMIT_EVIDENCE, CONSECUTIVE_QUORUMS, ELECTION_SAFETY, LEADER_COMPLETENESS, LOG_MATCHING, ONE_CHANGE, PROMISES,
-    STATE_MACHINE_SAFETY,
+    COMMIT_EVIDENCE, CONSECUTIVE_QUORUMS, ELECTION_SAFETY, LEADER_COMPLETENESS, LOG_MATCHING, NO_STALE_READS,
+    ONE_CHANGE, PROMISES, STATE_MACHINE_SAFETY,
 };
 pub use crate::start::Start;
 pub use crate::state::ClusterState;
@@ -55,6 +56,10 @@ pub struct Bounds {
     pub campaigns: u8,
     /// Commands for leaders.
     pub proposals: u8,
+    /// Reads on leaders, including deposed ones.
+    pub leader_reads: u8,
+    /// Reads on followers that have a leader.
+    pub follower_reads: u8,
     /// Membership changes that leaders accept.
     pub changes: u8,
     /// Crashes, each followed by a restart.
@@ -72,6 +77,13 @@ pub struct Bounds {
     /// `true`: servers that receive heartbeats reject candidates (§6). `false`: every election looks like a leadership
     /// transfer, which skips this rule.
     pub leader_stickiness: bool,
+}
+
+impl Bounds {
+    /// Returns the number of reads on all servers.
+    const fn reads(self) -> u8 {
+        self.leader_reads + self.follower_reads
+    }
 }
 
 /// A deliberate error outside the node.
@@ -93,6 +105,10 @@ pub enum Defect {
     AcceptsOneMore,
     /// A new disk has the incarnation of the lost one, so it counts as that disk.
     ReusesIncarnation,
+    /// A leader serves a read from its state at once, without a confirmation.
+    SkipsReadRound,
+    /// Followers receive a read index that is too low by one.
+    LowersReadIndex,
 }
 
 /// Three servers with the bounds of the exploration.
@@ -121,6 +137,10 @@ pub enum ModelStep {
     Campaign(usize),
     /// A leader receives a command.
     Propose(usize),
+    /// A leader receives a read.
+    LeaderRead(usize),
+    /// A follower receives a read.
+    FollowerRead(usize),
     /// A leader receives a membership change.
     Change(usize),
     /// The oldest write of a server becomes durable.
@@ -169,6 +189,12 @@ impl Model for ClusterModel {
             if left.proposals > 0 && leads {
                 steps.push(ModelStep::Propose(at));
             }
+            if left.leader_reads > 0 && leads {
+                steps.push(ModelStep::LeaderRead(at));
+            }
+            if left.follower_reads > 0 && !leads && server.node.leader().is_some() {
+                steps.push(ModelStep::FollowerRead(at));
+            }
             if left.changes > 0 && leads {
                 steps.push(ModelStep::Change(at));
             }
@@ -209,6 +235,14 @@ impl Model for ClusterModel {
             ModelStep::Propose(at) => {
                 state.remaining.proposals -= 1;
                 self.step(&mut state, at, Input::Propose(last.remaining.proposals));
+            }
+            ModelStep::LeaderRead(at) => {
+                state.remaining.leader_reads -= 1;
+                self.read(&mut state, at);
+            }
+            ModelStep::FollowerRead(at) => {
+                state.remaining.follower_reads -= 1;
+                self.read(&mut state, at);
             }
             ModelStep::Change(at) => {
                 state.remaining.changes -= 1;

@@ -9,6 +9,7 @@ use raft_core::{Entry, LogIndex, Message, NodeId, Storage, Term};
 use crate::disk::ModelDisk;
 use crate::membership::{configurations, is_quorum};
 use crate::properties::COMMIT_EVIDENCE;
+use crate::reads::PendingRead;
 use crate::state::{ClusterState, SentMessage};
 
 /// Identifies an entry at an index: term, kind of payload, and payload.
@@ -18,6 +19,9 @@ pub(crate) type EntryIdentity = (Term, u8, Bytes);
 pub(crate) struct ClusterPast {
     pub(crate) leaders: Vec<(Term, NodeId)>,
     pub(crate) committed: Vec<EntryIdentity>,
+    /// In the order of their ids.
+    pub(crate) pending_reads: Vec<PendingRead>,
+    pub(crate) served_reads: u8,
     pub(crate) entry_removed: bool,
     pub(crate) configuration_reverted: bool,
     pub(crate) broken: Option<&'static str>,

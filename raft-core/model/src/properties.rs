@@ -21,6 +21,8 @@ pub const STATE_MACHINE_SAFETY: &str = "State Machine Safety";
 pub const COMMIT_EVIDENCE: &str = "Commit evidence";
 /// Granted votes and acknowledgements are durable when they are sent, and responses from past terms have no effect.
 pub const PROMISES: &str = "Promises are durable";
+/// The state that serves a read has every entry that any server had committed when the read arrived.
+pub const NO_STALE_READS: &str = "No stale reads";
 
 /// Consecutive configurations of a log have overlapping quorums.
 pub const CONSECUTIVE_QUORUMS: &str = "Consecutive quorums overlap";
@@ -64,8 +66,9 @@ pub(crate) fn all(cluster: &ClusterModel) -> Vec<Property> {
     if has_two_leaders(cluster) {
         properties.push(Property::sometimes("two terms have leaders", |_, state| state.past.leaders.len() > 1));
     }
-    // With two voters, a leader needs both logs, so no entry is ever replaced.
-    if has_two_leaders(cluster) && initial_voters.len() > 2 {
+    // Only an uncommitted entry can be replaced. With two voters, a leader needs both logs, so no entry ever is.
+    let has_uncommitted_entry = bounds.terms > 1 || bounds.proposals > 0 || bounds.changes > 0;
+    if has_two_leaders(cluster) && initial_voters.len() > 2 && has_uncommitted_entry {
         properties.push(Property::sometimes("an entry is replaced", |_, state| state.past.entry_removed));
     }
     if bounds.proposals > 0 {
@@ -76,6 +79,27 @@ pub(crate) fn all(cluster: &ClusterModel) -> Vec<Property> {
     }
     if bounds.changes > 0 {
         properties.extend(of_a_change(cluster));
+    }
+    if bounds.reads() > 0 {
+        properties.extend(of_reads(cluster));
+    }
+    properties
+}
+
+fn of_reads(cluster: &ClusterModel) -> Vec<Property> {
+    let mut properties = vec![
+        Property::always(NO_STALE_READS, |_, state| state.past.broken != Some(NO_STALE_READS)),
+        Property::sometimes("all reads are served", |model, state| state.past.served_reads == model.bounds.reads()),
+    ];
+    if cluster.bounds.leader_reads > 0 {
+        properties.push(Property::sometimes("a read waits on a leader with a stale state", |_, state| {
+            state.has_read_on_stale(RoleName::Leader)
+        }));
+    }
+    if cluster.bounds.follower_reads > 0 {
+        properties.push(Property::sometimes("a read waits on a follower with a stale state", |_, state| {
+            state.has_read_on_stale(RoleName::Follower)
+        }));
     }
     properties
 }
@@ -127,6 +151,14 @@ impl ClusterState {
         let (final_term, left) = committed.next()?;
         let is_target = left.voters().iter().map(|id| &id.0).eq(model.target_voters);
         if is_target { Some((joint_term, final_term)) } else { None }
+    }
+
+    /// Whether a read waits on a server with this role, and would be stale if that server served it now.
+    fn has_read_on_stale(&self, role: RoleName) -> bool {
+        self.past.pending_reads.iter().any(|pending| {
+            let node = &self.servers[pending.at].node;
+            node.role() == role && node.last_applied() < pending.committed
+        })
     }
 
     fn one_lineage(&self) -> bool {

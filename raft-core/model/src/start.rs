@@ -102,6 +102,11 @@ impl ClusterModel {
         // Only leaders tick, so the discovery times out at once or never.
         config.discovery_ticks = 0;
         config.waits_for_all_members = self.start == Start::Discovering;
+        // A follower forwards reads only with a boot id.
+        if self.bounds.follower_reads > 0 {
+            assert!(self.bounds.crashes == 0 && !self.bounds.wipe, "each restart would need a new boot id");
+            config.boot_id = Some(1);
+        }
         config
     }
 }

@@ -8,11 +8,13 @@ use std::sync::Arc;
 
 use raft_core::config::MembershipChange;
 use raft_core::internals::{AppendEntriesResponse, Body, PreVoteResponse};
+use raft_core::message::ReadId;
 use raft_core::storage::Incarnation;
-use raft_core::{Action, Configuration, Entry, Event, Message, Node, NodeId, Payload, Storage};
+use raft_core::{Action, Configuration, Entry, Event, LogIndex, Message, Node, NodeId, Payload, Storage};
 
 use crate::disk::ModelDisk;
 use crate::past::{Commit, is_durable};
+use crate::reads::ReadEnd;
 use crate::state::{ClusterState, ModelServer, SentMessage};
 use crate::{ClusterModel, Defect, PROMISES, SERVERS};
 
@@ -23,6 +25,7 @@ pub(crate) enum Input<'a> {
     Campaign,
     /// The number distinguishes the commands.
     Propose(u8),
+    Read(ReadId),
     Change,
     Tick,
     Persist,
@@ -36,6 +39,7 @@ struct Outcome {
     server: Arc<ModelServer>,
     sent: Vec<SentMessage>,
     commits: Vec<Commit>,
+    read_ends: Vec<ReadEnd>,
     keeps_promises: bool,
 }
 
@@ -44,6 +48,9 @@ impl ClusterModel {
         let outcome = self.outcome(&state.servers[at], input);
         for commit in &outcome.commits {
             state.record_commit(at, commit);
+        }
+        for end in &outcome.read_ends {
+            state.record_read_end(end);
         }
         let disk = outcome.server.node.storage();
         state.past.entry_removed |= disk.has_truncated();
@@ -79,6 +86,7 @@ impl ClusterModel {
             Input::Message(sent) => Event::Message(self.with_defect(&sent.message)),
             Input::Campaign => Event::Campaign,
             Input::Propose(number) => Event::Propose(vec![format!("command {number}").into()]),
+            Input::Read(read) => Event::Read(read),
             Input::Change => {
                 let voters = self.target_voters.iter().copied().map(NodeId).collect();
                 let change = MembershipChange { voters, learners: Vec::new(), catch_up: false, addresses: Vec::new() };
@@ -105,6 +113,7 @@ impl ClusterModel {
     fn run(&self, mut node: Node<ModelDisk>, mut events: Vec<Event>) -> Outcome {
         let mut sent = Vec::new();
         let mut commits = Vec::new();
+        let mut read_ends = Vec::new();
         let mut keeps_promises = true;
         while let Some(event) = events.pop() {
             let last = node.storage().last_index();
@@ -127,6 +136,10 @@ impl ClusterModel {
                     }
                     Action::Persist(write) => node.storage_mut().write(write).unwrap(),
                     Action::Apply { last, .. } => events.push(Event::Applied(last)),
+                    Action::ReadReady { read, .. } => {
+                        read_ends.push(ReadEnd::Served { read, applied: node.last_applied() });
+                    }
+                    Action::ReadFailed { read, .. } => read_ends.push(ReadEnd::Refused { read }),
                     Action::Halt(fault) => panic!("server {} halts: {fault}", node.status().id),
                     _ => {}
                 }
@@ -140,7 +153,7 @@ impl ClusterModel {
                 }
             }
         }
-        Outcome { server: Arc::new(ModelServer::new(node)), sent, commits, keeps_promises }
+        Outcome { server: Arc::new(ModelServer::new(node)), sent, commits, read_ends, keeps_promises }
     }
 
     fn with_defect(&self, message: &Message) -> Message {
@@ -153,6 +166,9 @@ impl ClusterModel {
                 if self.defect == Defect::AcceptsOneMore =>
             {
                 *match_index = match_index.next();
+            }
+            Body::ReadIndexResponse(response) if self.defect == Defect::LowersReadIndex => {
+                response.index = response.index.map(LogIndex::prev);
             }
             Body::AppendEntries(request) if self.defect == Defect::SkipsJoint => {
                 request.entries = request.entries.iter().map(without_joint).collect();
