@@ -31,6 +31,7 @@ impl RunPlan {
         faults.scenarios.iter().for_each(|scenario| scenario.prepare(&mut shape.limits));
         let faults = faults.schedule(shape.duration, rng);
         let mut plan = Self { seed, shape, faults };
+        plan.strand_leaders(&mut stream("stranded leaders"));
         plan.alter_states(&mut stream("states"));
         plan.slow_down_disks(&mut stream("disks"));
         plan.refuse_resources(&mut stream("resources"));
@@ -46,6 +47,23 @@ impl RunPlan {
         plan.limit_bytes_in_flight(&mut stream("bytes in flight"));
         plan.faults.sort_by_key(|timed| timed.at);
         plan
+    }
+
+    /// Slows the clock of the leader during some partitions. In a minority, it then still leads after the others have
+    /// replaced it, and its side must serve no read (fault R3).
+    fn strand_leaders(&mut self, rng: &mut Rng) {
+        // Leader leases rely on correct clocks.
+        if self.shape.limits.lease_drift.is_some() {
+            return;
+        }
+        for ScheduledFault { at, fault } in self.faults.clone() {
+            if let InjectedFault::Partition { lasts, .. } = fault
+                && chance(rng, 300)
+            {
+                let fault = InjectedFault::Drift { target: FaultTarget::Leader, permille: 300, lasts };
+                self.faults.push(ScheduledFault { at, fault });
+            }
+        }
     }
 
     /// In some plans a few small batches are already a backlog, which a server sends in several polls (fault P4).

@@ -553,7 +553,9 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace(
                 "self.configurations.current().is_quorum(|voter| [",
                 "crate::Configuration::new(self.configurations.current().voters().iter().copied()).is_quorum(|voter| [",
-            ),
+            )
+            // The partition must separate the two halves just before the change. Random plans hardly ever do that.
+            .noticed_by("scenarios::reads::r3_the_new_voters_of_a_joint_configuration_do_not_confirm_a_deposed_leader"),
         SeededBug::new("ReadUnconfirmed", "R3")
             .effect("A leader serves reads without confirming its leadership: a deposed leader serves a stale read.")
             .in_file("raft-core/src/node/paper/read_index.rs")
