@@ -27,10 +27,11 @@ pub(super) struct Pipelining {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// The time after which [`poll`](Self::poll) has work, even if no input arrives. Ask for it after each poll.
+    /// How long the caller may wait before the next [`poll`](Self::poll), counted from the last
+    /// [`set_time`](Self::set_time). `None` if only an input or a tick needs a poll. Ask for it after each poll.
     ///
-    /// It is zero if a poll has left a part of many large commands to the next one, and at most a millisecond if calls
-    /// wait to share a message. A caller that ignores it delays these calls until the next input or tick.
+    /// It is zero if a poll has left large commands to the next one, and at most a millisecond if calls wait to share a
+    /// message. A caller that ignores it delays these calls until the next input or tick.
     #[must_use]
     pub fn next_poll(&self) -> Option<Duration> {
         if self.has_backlog && self.due_bytes() > 0 {
