@@ -46,7 +46,7 @@ async fn a_follower_with_local_readers_applies_each_commit_at_once() {
         let length = leader.write(Command::Push(number)).await.unwrap();
         sleep(SOON).await;
         in_time += u64::from(follower.read_local(|journal| journal.0.len()).await.unwrap() == length);
-        sleep(Duration::from_secs(2)).await;
+        sleep(Duration::from_millis(107)).await;
     }
     assert!(in_time > ATTEMPTS * 3 / 4, "{in_time}");
 }
