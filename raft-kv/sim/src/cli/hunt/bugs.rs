@@ -539,14 +539,18 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace(
                 "is_quorum && self.has_committed_in_term()",
                 "(is_quorum || self.configurations.current().is_voter(follower)) && self.has_committed_in_term()",
-            ),
+            )
+            // A client must read on that follower after the new leader has committed. None of 250 seeds has that.
+            .noticed_by("scenarios::reads::r3_one_voter_of_five_does_not_confirm_a_deposed_leader"),
         SeededBug::new("LearnerConfirmsLeader", "R3")
             .effect("The request of a learner confirms the leader: a deposed leader and its learner serve a stale read.")
             .in_file("raft-core/src/node/paper/read_index.rs")
             .replace(
                 "is_quorum && self.has_committed_in_term()",
                 "(is_quorum || !self.configurations.current().is_voter(follower)) && self.has_committed_in_term()",
-            ),
+            )
+            // A client must read on that learner after the new leader has committed. None of 250 seeds has that.
+            .noticed_by("scenarios::reads::r3_a_learner_does_not_confirm_a_deposed_leader"),
         SeededBug::new("HalfOfJointConfirmsLeader", "R3")
             .effect("In a joint configuration, a request needs only a majority of the new voters: the old ones elect another leader, and a read is stale.")
             .in_file("raft-core/src/node/paper/read_index.rs")
