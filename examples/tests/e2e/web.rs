@@ -121,8 +121,9 @@ fn the_page_shows_refused_pre_votes_and_paused_servers_as_such() {
 #[test]
 fn a_leader_that_the_page_cuts_off_keeps_a_diverged_log_until_its_links_are_restored() {
     let demo = Demo::start(3);
-    // The delay lengthens the election timeout, so that the leader gets the write on a busy machine too.
-    assert_eq!(demo.click(json!({"do": "delay", "ms": 200})), json!({}));
+    // The delay lengthens the election timeout, so that the leader gets the write on a busy machine too. With twice
+    // this delay, the failover may outlast the 15 s in which the page's server must respond.
+    assert_eq!(demo.click(json!({"do": "delay", "ms": 100})), json!({}));
     assert_eq!(demo.click(json!({"do": "cut_and_write"}))["error"], Value::Null);
     assert_eq!(demo.click(json!({"do": "get", "key": "'cut'"}))["value"], "'after'");
 
