@@ -14,9 +14,10 @@
 //! [`Replica`] is a complete server except for its network and its clock. You provide a [`Storage`], a [`Transport`]
 //! and a [`StateMachine`].
 //!
-//! [`Node`] is the protocol alone: [`Node::step`] takes an [`Event`] and returns [`Action`]s. The contract is one
-//! sentence: **perform each action as soon as you like, in the order given, and report each [`Write`](storage::Write)
-//! once it is durable.**
+//! [`Node`] is the protocol alone: [`Node::step`] takes an [`Event`] and returns [`Action`]s. The contract has two
+//! sentences. **At each start, [restore your state](Node::new) from the snapshot in the storage, if it has one. Then
+//! perform each action as soon as you like, in the order given, and report each [`Write`](storage::Write) once it is
+//! durable.**
 //!
 //! ```
 //! use raft_core::storage::Incarnation;
@@ -58,7 +59,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! `examples/three_nodes.rs` continues with three nodes, ticks and lost messages.
+//! `examples/three_nodes.rs` continues with three nodes, ticks, lost messages, a snapshot and a restart.
 //!
 //! # The rules of Figure 2
 //!

@@ -138,6 +138,11 @@ pub struct Node<S> {
 impl<S: Storage> Node<S> {
     /// Creates a node with the state of its storage. "When servers start up, they begin as followers" (§5.2).
     ///
+    /// **The caller restores the state machine**, to the state after the entry [`last_applied`](Self::last_applied). If
+    /// that is 0, this is the initial state. Otherwise it is the storage's snapshot, which [`Storage::snapshot_chunk`]
+    /// reads with that index. No action asks for this: [`Action::Restore`] is only for a received snapshot, and
+    /// [`Action::Apply`] begins with the next entry. A state that survives restarts must skip the entries that it has.
+    ///
     /// # Errors
     /// The configuration is invalid, or the storage cannot be read.
     pub fn new(config: Config, storage: S) -> Result<Self, StartError> {
