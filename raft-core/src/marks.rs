@@ -146,6 +146,7 @@ marks! {
     CopyConfirmed "A leader receives a copy of a batch in its log, and confirms it again."
     ReplyLost "A received snapshot covers a batch of this server (S7)."
     UnknownOutcome "A client receives an unknown outcome, because its command was cancelled after it was sent."
+    DryRunFailed "The dry run before an activation fails (V5)."
     Migrated "A state machine migrates its state to a new version."
     UpgradeDiffers "A leader refuses an activation, because the members have different states (V4)."
     VersionRefused "A command in the log is skipped, because its version is not active (V2)."

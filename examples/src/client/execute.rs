@@ -125,6 +125,7 @@ impl From<&KvError> for Exit {
                 ClientError::Refused(_)
                 | ClientError::Panicked { .. }
                 | ClientError::Denied { .. }
+                | ClientError::Activation(_)
                 | ClientError::ChangeInterrupted
                 | ClientError::NotTakenOver { .. }
                 | ClientError::WrongAddress { .. }

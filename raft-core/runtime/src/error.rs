@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use raft_core::error::{Fault, GroupError, Obstacle, Refusal, StartError};
-use raft_core::machine::ApplyStep;
+use raft_core::machine::{ApplyStep, MachineCall};
 use raft_core::{GroupId, NodeId};
 pub(crate) use raft_typed::Cause;
 
@@ -26,7 +26,7 @@ pub enum Error {
     )]
     OutcomeUnknown,
     /// A change of the members has begun, but a new server does not get its vote. Remove the obstacle and repeat the
-    /// call, or remove the server.
+    /// call, or remove the server. Or a version is active, but this server has not migrated to it.
     #[error("{0}")]
     Blocked(Box<Obstacle>),
     /// The write was applied. This server has received it as a part of a snapshot, or its reply cannot be encoded.
@@ -45,7 +45,8 @@ impl Error {
             Self::NotApplied(Rejection::Timeout | Rejection::Recovering) => true,
             Self::NotApplied(Rejection::Refused(refusal)) => refusal.is_retryable(),
             // A second call on this handle would fail in the same way.
-            Self::NotApplied(Rejection::Invalid { .. } | Rejection::Panicked { .. }) | Self::Stopped(_) => false,
+            Self::NotApplied(Rejection::Invalid { .. } | Rejection::Panicked { .. } | Rejection::DryRun { .. })
+            | Self::Stopped(_) => false,
             // The request has had an effect, or may have one.
             Self::OutcomeUnknown | Self::Blocked(_) | Self::ReplyLost => false,
         }
@@ -79,6 +80,14 @@ pub enum Rejection {
     Panicked {
         /// The message of the panic.
         message: String,
+    },
+    /// The dry run before an [activation](crate::Raft::activate) has not succeeded. The cluster keeps its version.
+    #[error("the dry run of version {version} has not passed, so nothing was changed: {reason}")]
+    DryRun {
+        /// The version that was to be activated.
+        version: u32,
+        /// The error or the panic of a migration.
+        reason: String,
     },
 }
 
@@ -213,6 +222,11 @@ impl ServerError {
     #[must_use]
     pub const fn panicked_step(&self) -> Option<ApplyStep> {
         if let Self::Halted(Fault::Panicked(panic)) = self { Some(panic.step) } else { None }
+    }
+
+    /// Whether a [skip](crate::Raft::skip) can end this halt. A migration cannot be skipped.
+    pub(crate) fn is_skippable(&self) -> bool {
+        self.panicked_step().is_some_and(|step| step.call != MachineCall::Migrate)
     }
 
     /// Wraps an error of a storage. A `GroupError` in it keeps its own variant, so that callers can match it.

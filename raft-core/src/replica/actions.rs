@@ -152,6 +152,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 // This also covers the reads that were just released: the state of a halted server may be wrong.
                 self.revoke_reads(Refusal::Halted);
                 self.abort_cluster_requests();
+                self.end_dry_runs(|_| true);
             }
             _ => {}
         }

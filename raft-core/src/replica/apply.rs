@@ -12,6 +12,7 @@
 //! | `comparison.rs` | decides when the servers compare the digests of their states |
 //! | `digests.rs` | checks this server's state against the results in the log |
 //! | `panics.rs` | lets an operator skip a step in which the state machine panics |
+//! | `dry_run.rs` | tries the migrations before a version is activated |
 //! | `replay.rs` | applies a log without a server |
 
 pub(crate) mod applier;
@@ -19,6 +20,7 @@ pub(crate) mod comparison;
 pub(crate) mod database;
 pub(crate) mod decoding;
 pub(crate) mod digests;
+pub(crate) mod dry_run;
 pub(crate) mod import;
 pub(crate) mod machine_task;
 pub(crate) mod panics;

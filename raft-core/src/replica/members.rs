@@ -146,17 +146,22 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Changes the members, the leader or the version, from any server. The request gets one [reply](Self::next_reply):
     ///
     /// * [`Outcome::Done`] when the change is committed, or the target leads. A member waits a few election timeouts
-    ///   longer if its own status does not show this yet.
+    ///   longer if its own status does not show this yet. An activation also waits until this server has migrated.
     /// * [`Outcome::Refused`] if the change is impossible or changes nothing.
     /// * [`Outcome::Blocked`] if the leader refuses a new voter, or if the request is cancelled while the leader knows
-    ///   another obstacle.
+    ///   another obstacle. After a committed activation, also if this server halts, or has not migrated by then.
     /// * [`Outcome::Unknown`] if the change may have begun, and cannot continue: another change has cancelled it, the
     ///   target of a transfer has not taken over in time, or this server has halted.
     ///
     /// The request waits while there is no leader, another change is in progress, a new voter catches up, or a member
     /// blocks an activation. It has no timeout: use [`cancel`](Self::cancel).
     pub fn request(&mut self, request: RequestId, change: ClusterRequest) {
-        if self.is_halted() {
+        if let ClusterRequest::Activate { version } = change
+            && self.has_failed_to_migrate()
+            && let Some(outcome) = self.outcome_of_activation(version, false)
+        {
+            self.reply(request, outcome);
+        } else if self.is_halted() {
             self.reply(request, Outcome::Refused(Refusal::Halted));
         } else if self.members.requests.len() >= REQUESTS_MAX {
             self.reply(request, Outcome::Refused(Refusal::Overloaded));
@@ -167,16 +172,23 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Ends the requests that their callers have cancelled. This does not undo a change that has begun.
     pub(super) fn cancel_cluster_requests(&mut self, is_cancelled: impl Fn(RequestId) -> bool) {
-        self.end_requests(|open| match open.owner {
-            Owner::Caller(id) if is_cancelled(id) => Some(open.cancelled(None)),
+        self.end_requests(|this, open| match open.owner {
+            Owner::Caller(id) if is_cancelled(id) => Some(this.outcome_so_far(open, None)),
             _ => None,
         });
     }
 
     /// Ends all requests and stop checks, because this server has halted.
     pub(super) fn abort_cluster_requests(&mut self) {
-        self.end_requests(|open| Some(open.cancelled(Some(Refusal::Halted))));
+        self.end_requests(|this, open| Some(this.outcome_so_far(open, Some(Refusal::Halted))));
         self.abort_stop_checks();
+    }
+
+    /// Returns the outcome of a request that ends now, for this reason or for the one that it was waiting for.
+    fn outcome_so_far(&self, open: &OpenRequest, reason: Option<Refusal>) -> Outcome {
+        let activated = open.activated_version();
+        let outcome = activated.and_then(|version| self.outcome_of_activation(version, open.is_confirmed()));
+        outcome.unwrap_or_else(|| open.cancelled(reason))
     }
 
     /// Advances the timers of all submodules, and repeats the attempts of the open requests.
@@ -341,7 +353,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Next::Wait => self.end_confirmed_requests(),
             Next::Send(attempt) => self.send_attempt(attempt),
             Next::End(outcome) => {
-                self.end_requests(|open| if open.awaits(response) { Some(outcome.clone()) } else { None });
+                self.end_requests(|_, open| if open.awaits(response) { Some(outcome.clone()) } else { None });
             }
         }
     }
@@ -359,21 +371,23 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let now = self.node.now();
         let commit_index = self.node.commit_index();
         let led_term = self.node.leader().map(|_| self.node.current_term());
-        let version = self.active_version();
-        self.end_requests(|open| {
+        let version = self.migrated_version();
+        self.end_requests(|_, open| {
             let is_done = open.is_done(led_term, commit_index, version, now);
             if is_done { Some(Outcome::Done) } else { None }
         });
     }
 
     /// Ends each request for which `outcome_of` returns an outcome, and passes that to its owner.
-    fn end_requests(&mut self, outcome_of: impl Fn(&OpenRequest) -> Option<Outcome>) {
+    fn end_requests(&mut self, outcome_of: impl Fn(&Self, &OpenRequest) -> Option<Outcome>) {
         let mut ended = Vec::new();
-        self.members.requests.retain(|open| {
-            let Some(outcome) = outcome_of(open) else { return true };
+        let mut requests = core::mem::take(&mut self.members.requests);
+        requests.retain(|open| {
+            let Some(outcome) = outcome_of(self, open) else { return true };
             ended.push((open.owner, outcome));
             false
         });
+        self.members.requests = requests;
 
         for (owner, outcome) in ended {
             match owner {

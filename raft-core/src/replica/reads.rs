@@ -40,6 +40,13 @@ struct HeldRead {
     until: u64,
 }
 
+impl WaitingReads {
+    /// Drops the read of a request, which then gets no reply.
+    pub(super) fn forget(&mut self, request: RequestId) {
+        self.requests.retain(|_, waiting| *waiting != request);
+    }
+}
+
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Begins a linearizable read, on any server. After the reply [`Outcome::Readable`], read the [state
     /// machine](Self::machine). One such request serves all queries that have arrived before it.
@@ -51,10 +58,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if !self.is_halted()
             && let Some(refusal) = self.check_not_blocked().err().or(self.dispute())
         {
-            return self.reply(request, Outcome::Refused(refusal));
+            return self.reply_to_read(request, Outcome::Refused(refusal));
         }
         if self.reads.requests.len() >= READS_MAX {
-            return self.reply(request, Outcome::Refused(Refusal::Overloaded));
+            return self.reply_to_read(request, Outcome::Refused(Refusal::Overloaded));
         }
 
         self.reads.last = ReadId(self.reads.last.0.saturating_add(1));
@@ -98,7 +105,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if let Some(request) = self.reads.requests.remove(&read) {
             // A halted server reports the halt instead, as it does for a write.
             let dispute = if self.is_halted() { None } else { self.dispute() };
-            self.reply(request, dispute.map_or(outcome, Outcome::Refused));
+            self.reply_to_read(request, dispute.map_or(outcome, Outcome::Refused));
         }
     }
 

@@ -77,10 +77,11 @@ pub enum Outcome {
     Unknown,
     /// The command was applied, but its reply is lost: this server received a snapshot in place of the entry.
     ReplyLost,
-    /// The [`ClusterRequest`](crate::replica::ClusterRequest) has taken effect.
+    /// The [`ClusterRequest`](crate::replica::ClusterRequest) has taken effect, or the dry run has succeeded.
     Done,
-    /// The [`ClusterRequest`](crate::replica::ClusterRequest) has begun, but a new voter does not get its vote. The
-    /// change continues once the obstacle is removed.
+    /// The [`ClusterRequest`](crate::replica::ClusterRequest) has begun, but a new voter does not get its vote, or this
+    /// server has not migrated. The change continues once the obstacle is removed. Also the failure of a
+    /// [dry run](crate::Replica::dry_run).
     Blocked(Box<Obstacle>),
 }
 

@@ -133,6 +133,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Takes back a task that has run. Call [`poll`](Self::poll) afterwards.
     pub fn finish_snapshot_task(&mut self, task: SnapshotTask) {
+        self.snapshot_tasks = self.snapshot_tasks.saturating_sub(1);
         // The task may belong to a snapshot that was cancelled while it ran.
         let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == task.snapshot) else { return };
         match task.step {
@@ -147,6 +148,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.write_chunk(Bytes::new(), true);
             }
         }
+    }
+
+    /// Whether a snapshot is being created, or a cancelled one may still hold its frozen state.
+    pub(super) const fn has_snapshot_work(&self) -> bool {
+        self.snapshot.is_some() || self.snapshot_tasks > 0 || !self.discard_tasks.is_empty()
     }
 
     /// Whether [`continue_snapshot`](Self::continue_snapshot) has work.

@@ -12,6 +12,7 @@
 //! A state machine returns [`DecodeError`], [`RestoreError`] and [`DatabaseError`] to the library. Operators read the
 //! texts of all errors, so a text names the next step where there is one.
 
+use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 
 use serde::{Deserialize, Serialize};
@@ -293,10 +294,13 @@ pub enum Mismatch {
     },
 }
 
-/// Why a server that is being added does not get its vote. It stays a learner, and continues once the cause is removed.
+/// Why a change of the cluster does not complete.
+///
+/// Most variants concern a server that is being added. It stays a learner, and continues once the cause is removed. The
+/// last three concern the activation of a version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
-#[allow(missing_docs, reason = "the messages describe the variants; `id` is the new server")]
+#[allow(missing_docs, reason = "the messages describe the variants; `id` is the server that they concern")]
 pub enum Obstacle {
     #[error("server {id} is refused: {mismatch}")]
     Refused { id: NodeId, mismatch: Mismatch },
@@ -313,6 +317,13 @@ pub enum Obstacle {
     /// The leader has begun the change, but would refuse it now.
     #[error(transparent)]
     Other(Refusal),
+    /// The result of a [dry run](crate::Replica::dry_run) that has not succeeded. The cluster is unchanged.
+    #[error("the dry run of version {version} has not passed, so nothing was changed: {reason}")]
+    DryRun { version: u32, reason: String },
+    #[error("version {version} is active, but server {id} is still migrating: repeat the call to wait for it")]
+    Migrating { id: NodeId, version: u32 },
+    #[error("the activation is committed, but server {id} has halted before it reached version {version}: {fault}")]
+    Halted { id: NodeId, version: u32, fault: Box<Fault> },
 }
 
 /// Why a member with a new disk is not back in its cluster yet (fault M10). The server keeps asking.

@@ -117,6 +117,9 @@ pub enum Event {
     RequestReadIndex,
     /// A state machine had applied the entry with this index and term before the restart. If the log has that entry,
     /// the node commits it.
+    ///
+    /// This neither restores a state nor skips an entry. [`Action::Apply`] still covers all entries after the snapshot:
+    /// see [`Node::new`](crate::Node::new).
     AppliedBeforeRestart(LogIndex, Term),
     /// Create a cluster of this server and the others with these [reports](crate::Node::report_empty). It has no effect
     /// where [`Replica::init`](crate::Replica::init) returns an error.
@@ -124,7 +127,6 @@ pub enum Event {
     Init(Vec<EmptyServer>),
     /// Confirm the waiting reads with a further heartbeat round or request, before those in flight have ended. A
     /// [`Replica`](crate::Replica) has the clock that decides when.
-    #[doc(hidden)]
     PipelineReads,
 }
 

@@ -92,7 +92,6 @@ impl Message {
 
     /// The size of the entries or the snapshot chunk that the receiver must store, in bytes.
     #[must_use]
-    #[doc(hidden)]
     pub fn stored_bytes(&self) -> usize {
         match &self.body {
             Body::AppendEntries(append) => append.entries.iter().map(|entry| entry.counted_bytes()).sum(),

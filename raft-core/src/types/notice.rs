@@ -204,6 +204,13 @@ pub enum Notice {
         /// The version.
         version: u32,
     },
+    /// A [dry run](crate::Replica::dry_run) has failed on this server.
+    DryRunFailed {
+        /// The version that was to be activated.
+        version: u32,
+        /// The failure.
+        reason: String,
+    },
 }
 
 /// Why a leader has become a follower.
@@ -253,6 +260,7 @@ impl Notice {
             | Self::AddressMissing { .. }
             | Self::TimerStaysDue
             | Self::Skipped(_)
+            | Self::DryRunFailed { .. }
             | Self::MemberAwaited { .. }
             | Self::PeerDiverged { .. }
             | Self::EntriesLost { .. }
@@ -361,6 +369,9 @@ impl fmt::Display for Notice {
             Self::Skipped(step) => write!(f, "skipped step {step}, as an operator has decided"),
             Self::Rejoined => f.write_str("member of the cluster again"),
             Self::Activating { version } => write!(f, "activating version {version}: older releases can no longer run"),
+            Self::DryRunFailed { version, reason } => {
+                write!(f, "refusing version {version} after its dry run: {reason}")
+            }
             Self::Halted(fault) => write!(f, "halted: {fault}"),
         }
     }

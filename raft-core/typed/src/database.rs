@@ -53,6 +53,7 @@ pub type MetadataRow = (u32, Vec<u8>);
 ///   for each transaction          begin; then migrate, advance and apply; then commit
 ///   before the log is compacted   flush
 ///   for a new or lagging server   snapshot on the leader, restore on that server
+///   before an activation          flush, begin and migrate; then it drops the database, and opens it again
 /// ```
 ///
 /// # Contract
@@ -69,9 +70,15 @@ pub type MetadataRow = (u32, Vec<u8>);
 /// unless there is a [`reader`](Self::reader).
 ///
 /// The server calls these methods, and answers remote queries, on threads that may block. So they can wait for an async
-/// driver with Tokio's `Handle::block_on`, except on virtual time. The closure of a read runs on its caller's thread.
+/// driver with Tokio's `Handle::block_on`, except on virtual time. The closure of a read runs on its caller's thread,
+/// and must not wait for such a driver: return the pool from it, and close the pool when the database is dropped.
 ///
 /// `raft_suite::database` checks this contract.
+///
+/// # Example
+///
+/// `examples/sqlite.rs` in the repository is a complete service. The section "Keep the state on disk" of `docs/GUIDE.md`
+/// explains each method, and has the code for an async driver such as sqlx.
 pub trait Database: Sized + Send + Sync + 'static {
     /// A change.
     type Command: Serialize + DeserializeOwned;
@@ -125,12 +132,13 @@ pub trait Database: Sized + Send + Sync + 'static {
     /// discarded its damaged log, and copies the state from the others. A host calls it to delete a group.
     fn clear(&mut self) -> Result<(), Cause>;
 
-    /// Opens a second instance on the same data, once per start. It gets all reads and queries, which then run beside
-    /// commands, so that a slow read delays no write. The library calls none of this trait's methods on it. Default:
+    /// Opens a second instance on the same data, after each `open`. It gets all reads and queries, which then run
+    /// beside commands, so that a slow read delays no write. The library calls none of this trait's methods on it. Default:
     /// there is none, so commands wait for reads.
     ///
     /// It must see each `commit` and `restore` as a whole, at the latest when that has returned. The data may change
-    /// during a read, so a read of several steps needs a read transaction.
+    /// during a read, so a read of several steps needs a read transaction. Give it connections of its own: it may be
+    /// dropped while the first instance has a transaction open.
     fn reader(&self) -> Result<Option<Self>, Cause> {
         Ok(None)
     }
@@ -153,7 +161,7 @@ pub trait Database: Sized + Send + Sync + 'static {
     }
 
     /// See [`Application::migrate`](super::Application::migrate). Change the schema here, not when the database is
-    /// opened.
+    /// opened, and only within the transaction: that of the dry run is rolled back.
     fn migrate(&mut self, version: u32) -> Result<(), Cause> {
         let _ = version;
         Ok(())
@@ -218,8 +226,8 @@ enum Connection<D> {
 impl<D: Database> OnDisk<D> {
     /// Creates the state machine without opening the database.
     ///
-    /// `open` opens or creates the database. The server calls it several times: to check the database, to start, and
-    /// after a repair of its log. It drops the previous instance first.
+    /// `open` opens or creates the database. The server calls it several times: to check the database, to start, after
+    /// a dry run, and after a repair of its log. It drops the previous instance first.
     pub fn new(open: impl Fn() -> Result<D, Cause> + Send + Sync + 'static) -> Self {
         Self::closed(Arc::new(open))
     }
@@ -424,6 +432,20 @@ impl<D: Database> StateMachine for OnDisk<D> {
 
     fn migrate(&mut self, version: u32) {
         drop(self.connection.change(|database| database.migrate(version)));
+    }
+
+    fn dry_run(&mut self, migrate: &mut dyn FnMut(&mut dyn StateMachine)) {
+        // Closing a database may lose the commits that are not durable. After an error, the server halts.
+        if self.flush().is_err() {
+            return;
+        }
+        migrate(self);
+
+        // Dropping the database rolls the transaction back. This also forgets an error of the migration.
+        self.connection = Connection::Closed;
+        if let Err(error) = DurableState::open(self) {
+            self.connection = Connection::Failed(error);
+        }
     }
 
     fn advance(&mut self, _index: LogIndex, time: LogTime) {

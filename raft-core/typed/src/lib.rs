@@ -119,6 +119,26 @@ use value::{encoder, receive, send};
 
 /// A replicated type.
 ///
+/// ```
+/// # use raft_typed::Application;
+/// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// struct Counter {
+///     count: i64,
+/// }
+///
+/// impl Application for Counter {
+///     type Command = i64;
+///     type Reply = i64;
+///
+///     fn apply(&mut self, amount: i64) -> i64 {
+///         self.count = self.count.saturating_add(amount);
+///         self.count
+///     }
+/// }
+/// ```
+///
+/// `raft_net_tcp::start` runs it on several servers. `docs/GUIDE.md` in the repository shows each optional method.
+///
 /// `apply` must be deterministic: it uses no clock, no random numbers, and no iteration order of a `HashMap`. If it
 /// panics, the servers name the entry, and wait until an operator skips the command or starts a corrected release.
 ///
@@ -154,6 +174,8 @@ pub trait Application: Clone + Serialize + DeserializeOwned + Send + 'static {
 
     /// Converts the state from the previous version to this one. Every server calls it at the same entry. A new cluster
     /// calls it for each version from 2 on, so write the initial state as for version 1. Default: does nothing.
+    ///
+    /// Before an activation, one server calls it on a clone. A panic in that *dry run* only refuses the activation.
     fn migrate(&mut self, version: u32) {
         let _ = version;
     }
@@ -414,6 +436,10 @@ impl<A: Application> StateMachine for Typed<A> {
         self.state_hash.take();
         self.version = version;
         self.application.migrate(version);
+    }
+
+    fn dry_run(&mut self, migrate: &mut dyn FnMut(&mut dyn StateMachine)) {
+        migrate(&mut self.clone());
     }
 
     fn advance(&mut self, _index: LogIndex, time: LogTime) {

@@ -6,11 +6,12 @@
 use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
+use raft_core::replica::ClusterRequest;
 
 use super::leader_search::LeaderSearch;
 use super::routes::Need;
 use super::{Client, ClientError, Token};
-use crate::wire::handshake::{HandshakeError, HandshakeRefusal, PROTOCOL_OF_RELEASE_0_1};
+use crate::wire::handshake::{HandshakeError, HandshakeRefusal, PROTOCOL_OF_RELEASE_0_1, PROTOCOL_OF_RELEASE_0_3_0};
 use crate::wire::protocol::{RequestBody, ResponseBody};
 
 /// Why an attempt has no response.
@@ -44,18 +45,18 @@ impl Client {
         }
         let now = self.connect(server, need, search, *deadline).await?;
 
+        let connection = self.connections.get_mut(&server).ok_or(AttemptError::NoResponse)?;
         let mut response_deadline;
-        let deadline = if let RequestBody::Change { timeout, .. } = &mut body {
+        let deadline = if let RequestBody::Change { request, timeout } = &mut body {
             // Only the server can tell why a change of the cluster is not complete. So the server gives up at the
             // deadline, and the client waits a little longer for the response with that reason.
-            *timeout = deadline.saturating_duration_since(now).min(*timeout);
+            *timeout = deadline.saturating_duration_since(now).min(wait_max(request, connection.info.version));
             response_deadline = deadline.checked_add(self.options.attempt_max / 2).unwrap_or(*deadline);
             &mut response_deadline
         } else {
             deadline
         };
 
-        let connection = self.connections.get_mut(&server).ok_or(AttemptError::NoResponse)?;
         let reached = connection.info.server;
         if connection.info.version == PROTOCOL_OF_RELEASE_0_1 && body.needs_release_0_2() {
             return Ok((reached, ResponseBody::Denied(format!("server {reached} runs release 0.1: upgrade it first"))));
@@ -162,3 +163,18 @@ impl AttemptError {
         }
     }
 }
+
+/// Returns the time for which a server with this protocol `version` may wait with a change.
+const fn wait_max(request: &ClusterRequest, version: u32) -> Duration {
+    match request {
+        // Such a server limits the wait for the reports by itself.
+        ClusterRequest::Activate { .. } if version > PROTOCOL_OF_RELEASE_0_3_0 => Duration::MAX,
+        ClusterRequest::Activate { .. } | ClusterRequest::Skip(_) => OLD_REPORT_TIME_MAX,
+        _ => Duration::MAX,
+    }
+}
+
+/// How long the leader may wait for new reports of the members before it refuses an activation or a skip. It asks for
+/// their versions once per election timeout, so a report may be from just before an upgrade.
+/// [`Raft::activate`](crate::Raft::activate) waits equally long.
+const OLD_REPORT_TIME_MAX: Duration = Duration::from_secs(3);

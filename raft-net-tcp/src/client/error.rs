@@ -53,6 +53,10 @@ pub enum ClientError {
         /// The obstacle that the leader has reported.
         obstacle: Box<Obstacle>,
     },
+    /// The dry run before an activation has not succeeded, and nothing was changed. With any other obstacle, the version
+    /// is active, but the server has not migrated to it.
+    #[error("{0}")]
+    Activation(Box<Obstacle>),
     /// The server does not respond at the address that it is to get.
     #[error("nothing was changed: server {id} does not respond at {address} ({reason}). Start it there first")]
     WrongAddress {
@@ -143,6 +147,9 @@ impl ClientError {
     /// Whether the request may have taken effect, or may still.
     #[must_use]
     pub const fn is_unknown(&self) -> bool {
+        if let Self::Activation(obstacle) = self {
+            return !matches!(**obstacle, Obstacle::DryRun { .. });
+        }
         matches!(
             self,
             Self::Timeout { unknown: true }

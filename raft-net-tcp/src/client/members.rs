@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use raft_core::NodeId;
-use raft_core::error::Refusal;
+use raft_core::error::{Obstacle, Refusal};
 use raft_core::machine::ApplyStep;
 use raft_core::replica::ClusterRequest;
 use raft_core::status::{MemberRole, MemberStatus, RoleName};
@@ -108,11 +108,13 @@ impl Client {
         self.request(ClusterRequest::TransferLeadership { target: Some(target) }).await.map(drop)
     }
 
-    /// Activates a version of the state machine after all members were upgraded, and waits until it is active. Requires
-    /// an [`operator`](Self::operator).
+    /// Activates a version of the state machine after all members were upgraded, as
+    /// [`Raft::activate`](crate::Raft::activate) does on the leader. The dry run and the migration count against the
+    /// [deadline](crate::ClientOptions::deadline). Requires an [`operator`](Self::operator).
     ///
     /// # Errors
-    /// A member does not support the version, does not respond, or has another state. The error names it.
+    /// A member does not support the version, does not respond, or has another state. The error names it. Or a
+    /// [migration](ClientError::Activation) fails, or is not complete.
     pub async fn activate(&mut self, version: u32) -> Result<(), ClientError> {
         self.decide(ClusterRequest::Activate { version }).await
     }
@@ -133,7 +135,7 @@ impl Client {
         let mut search = self.search(self.deadline());
         loop {
             match self.send_change(&request, Delivery::AtLeastOnce, &mut search).await {
-                // The change has begun, but its commit takes longer than `OLD_REPORT_TIME_MAX`. It is sent again, and
+                // The change has begun, but its commit takes longer than the server waits. It is sent again, and
                 // `outcome_unknown` makes the refusal `Unchanged` count as success.
                 Err(ClientError::Timeout { unknown: true }) if Instant::now() < search.deadline => {
                     search.outcome_unknown = true
@@ -201,15 +203,17 @@ impl Client {
         delivery: Delivery,
         search: &mut LeaderSearch,
     ) -> Result<Vec<MemberStatus>, ClientError> {
-        // `attempt` shortens this timeout to the time that remains until the deadline.
-        let needs_reports = matches!(request, ClusterRequest::Activate { .. } | ClusterRequest::Skip(_));
-        let timeout = if needs_reports { OLD_REPORT_TIME_MAX } else { Duration::MAX };
-        let body = RequestBody::Change { request: request.clone().into(), timeout };
+        // `attempt` sets the timeout, from the time that remains until the deadline.
+        let body = RequestBody::Change { request: request.clone().into(), timeout: Duration::MAX };
 
         match self.send_with_retries(body, delivery, search).await {
             Ok((_, ResponseBody::Changed(members))) => {
                 self.discover_servers(&members);
                 Ok(members)
+            }
+            // This says that nothing was done, which an earlier copy of the request may contradict.
+            Ok((_, ResponseBody::Blocked(obstacle))) if matches!(*obstacle, Obstacle::DryRun { .. }) => {
+                Err(search.unless_unknown(ClientError::Activation(obstacle)))
             }
             Ok((_, response)) => Err(unfinished_error(request, &response)),
             // An earlier copy of the request has made the change, and its response was lost.
@@ -303,6 +307,7 @@ fn unfinished_error(request: &ClusterRequest, response: &ResponseBody) -> Client
         (ResponseBody::Blocked(obstacle), ClusterRequest::AddVoter { id, .. }) => {
             ClientError::Blocked { id: *id, obstacle: obstacle.clone() }
         }
+        (ResponseBody::Blocked(obstacle), ClusterRequest::Activate { .. }) => ClientError::Activation(obstacle.clone()),
         (ResponseBody::ChangeInterrupted, ClusterRequest::TransferLeadership { target: Some(id) }) => {
             ClientError::NotTakenOver { id: *id }
         }
@@ -322,8 +327,3 @@ fn is_already_done(request: &ClusterRequest, error: &ClientError) -> bool {
         if let ClusterRequest::Remove { id } = *request { Refusal::NoMember { id } } else { Refusal::Unchanged };
     *error == ClientError::Refused(unchanged)
 }
-
-/// How long the leader may wait for new reports of the members before it refuses an activation or a skip. It asks for
-/// their versions once per election timeout, so a report may be from just before an upgrade.
-/// [`Raft::activate`](crate::Raft::activate) waits equally long.
-const OLD_REPORT_TIME_MAX: Duration = Duration::from_secs(3);

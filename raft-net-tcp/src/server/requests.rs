@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
-use raft_core::error::{Refusal, StorageError};
+use raft_core::error::{Obstacle, Refusal, StorageError};
 use raft_core::replica::ClusterRequest;
 use raft_core::status::Status;
 use raft_core::{LogIndex, NodeId, Term};
@@ -32,7 +32,7 @@ use super::{GroupEndpoint, TcpState};
 use crate::client::connection::{ClientConnection, Identity};
 use crate::link::Link;
 use crate::sync::lock;
-use crate::wire::handshake::{ClientIdentity, PROTOCOL_OF_RELEASE_0_1, Role};
+use crate::wire::handshake::{ClientIdentity, PROTOCOL_OF_RELEASE_0_1, PROTOCOL_OF_RELEASE_0_3_0, Role};
 use crate::wire::protocol::{CloseReason, RequestBody, Response, ResponseBody};
 use crate::wire::status::{ServerDetails, ServerStatus};
 
@@ -234,7 +234,7 @@ impl GroupEndpoint {
             matches!(request, ClusterRequest::Remove { id } | ClusterRequest::Promote { id } if id == this);
 
         let result = tokio::select! {
-            result = self.inbox.change(request, timeout) => result,
+            result = self.perform_change(request, timeout, client) => result,
             // A change keeps waiting during elections, and `timeout` may be long. This server may be cut off from a
             // majority that has a leader, so let the client try another one.
             () = self.leader_lost() => return Ok(ResponseBody::Unknown),
@@ -247,6 +247,10 @@ impl GroupEndpoint {
                 Err(_) => Ok(ResponseBody::Unknown),
             },
             Err(Error::OutcomeUnknown) => Ok(self.explain_unfinished_change(start, timeout).await),
+            Err(Error::NotApplied(Rejection::DryRun { version, reason })) => {
+                Ok(self.report_obstacle(Obstacle::DryRun { version, reason }, client).await)
+            }
+            Err(Error::Blocked(obstacle)) => Ok(self.report_obstacle(*obstacle, client).await),
             // The client could not decode the refusal, but it can show a text.
             Err(Error::NotApplied(Rejection::Refused(refusal)))
                 if client.version == PROTOCOL_OF_RELEASE_0_1 && refusal.needs_release_0_2() =>
@@ -261,6 +265,41 @@ impl GroupEndpoint {
                 Ok(ResponseBody::Refused(Refusal::NotLeader { leader: None }))
             }
             Err(error) => Err(error),
+        }
+    }
+
+    /// Passes a change to the inbox. An activation begins with its dry run.
+    async fn perform_change(
+        &self,
+        request: ClusterRequest,
+        timeout: Duration,
+        client: ClientIdentity,
+    ) -> Result<(), Error> {
+        let ClusterRequest::Activate { version } = request else { return self.inbox.change(request, timeout).await };
+        let remaining = if client.version > PROTOCOL_OF_RELEASE_0_3_0 {
+            let start = Instant::now();
+            self.inbox.dry_run(version, timeout).await?;
+            timeout.saturating_sub(start.elapsed())
+        } else {
+            // An older client does not send its deadline, but the 3 s for the reports of the members.
+            self.inbox.dry_run(version, Duration::MAX).await?;
+            timeout
+        };
+        // After these refusals, the client would send the request again, and so cause another dry run.
+        self.inbox.activate(version, remaining, Refusal::is_retryable).await
+    }
+
+    /// Returns the response for an obstacle, in a form that the client can decode.
+    async fn report_obstacle(&self, obstacle: Obstacle, client: ClientIdentity) -> ResponseBody {
+        let is_older = client.version <= PROTOCOL_OF_RELEASE_0_3_0;
+        match obstacle {
+            // After a timeout, the client repeats its request.
+            Obstacle::Migrating { .. } if is_older => {
+                self.explain_unfinished_change(Instant::now(), Duration::ZERO).await
+            }
+            // It shows this text as it is.
+            Obstacle::DryRun { .. } | Obstacle::Halted { .. } if is_older => ResponseBody::Denied(obstacle.to_string()),
+            obstacle => ResponseBody::Blocked(obstacle.into()),
         }
     }
 

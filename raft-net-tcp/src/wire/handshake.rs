@@ -30,13 +30,16 @@ use crate::tls::{self, PeerCertificate, Socket, Stream, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
-pub const PROTOCOL_VERSION: u32 = 27;
+pub const PROTOCOL_VERSION: u32 = 28;
 
 /// The oldest version that this program speaks too, so that a cluster can be upgraded server by server. A connection
 /// has the version of its dialer, which dials again with that of an older acceptor.
 pub const OLDEST_PROTOCOL_VERSION: u32 = PROTOCOL_OF_RELEASE_0_1;
 
-/// This version lacks the details of a status, and three reasons for a server to be not ready.
+/// This version lacks the obstacles of an activation.
+pub(crate) const PROTOCOL_OF_RELEASE_0_3_0: u32 = 27;
+
+/// This version also lacks the details of a status, and three reasons for a server to be not ready.
 pub(crate) const PROTOCOL_OF_RELEASE_0_2: u32 = 26;
 
 /// This version also lacks some messages and refusals. All others have the same bytes.

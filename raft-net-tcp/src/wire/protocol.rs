@@ -181,7 +181,7 @@ pub enum ResponseBody {
     ChangeInterrupted,
     /// The client may not send the request, for this reason.
     Denied(String),
-    /// The change has begun, but a new server does not get its vote.
+    /// A new server does not get its vote, or an activation is not complete.
     #[serde(serialize_with = "rare")]
     Blocked(Box<Obstacle>),
     /// The server has no data, and waits to join a cluster.

@@ -3,7 +3,7 @@
 //! The handle passes an `AnyApplication` to the supervisor, and each run gets a new state machine from it. The replica
 //! uses that as a `dyn StateMachine`. The few operations that need its type are in `TypedMachine`.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use raft_core::StateMachine;
 use raft_core::error::{DatabaseError, StartError};
@@ -11,7 +11,7 @@ use raft_core::machine::DatabaseContent;
 use raft_typed::Replicated;
 
 use crate::error::ServerError;
-use crate::inbox::machine::{ApplicationType, MachineLock, SharedMachine};
+use crate::inbox::machine::{ApplicationType, MachineLock, Migrate, SharedMachine};
 use crate::options::RaftOptions;
 use crate::threads::lock;
 
@@ -24,10 +24,10 @@ pub(crate) struct AnyApplication {
 }
 
 /// The operations of a run that need the type of its state machine.
-pub(crate) trait TypedMachine: Send {
+pub(crate) trait TypedMachine: Send + Sync {
     /// Returns the lock that callers read. A database may have a separate reader. That gets a lock of its own, so that
     /// reads and commands do not wait for each other. Otherwise callers use the lock of the replica.
-    fn open_for_reads(&mut self) -> Result<Arc<MachineLock>, DatabaseError>;
+    fn open_for_reads(&self) -> Result<Arc<MachineLock>, DatabaseError>;
 
     /// Whether the state machine still needs the initial command. `None` if the state cannot be read now.
     fn lacks_initial_state(&self) -> Option<bool>;
@@ -43,14 +43,15 @@ pub(crate) trait MachineFactory: Send + Sync {
 
     /// Puts a new state machine behind a lock. Both results refer to it: the first is for the replica, the second for
     /// its run.
-    fn machine_for_run(self: Arc<Self>, options: &RaftOptions) -> (SharedMachine, Box<dyn TypedMachine>);
+    fn machine_for_run(self: Arc<Self>, options: &RaftOptions) -> (SharedMachine, Arc<dyn TypedMachine>);
 }
 
 /// The locks of one run, with the type of their state machines.
 struct TypedLocks<A: Replicated> {
     initial: Arc<Mutex<A>>,
     machine: Arc<MachineLock<A::Machine>>,
-    reader: Option<Arc<MachineLock<A::Machine>>>,
+    /// Stays empty if there is no separate reader.
+    reader: OnceLock<Arc<MachineLock<A::Machine>>>,
 }
 
 impl AnyApplication {
@@ -79,16 +80,25 @@ impl<A: Replicated> MachineFactory for Mutex<A> {
         Box::new(lock(self).machine())
     }
 
-    fn machine_for_run(self: Arc<Self>, options: &RaftOptions) -> (SharedMachine, Box<dyn TypedMachine>) {
+    fn machine_for_run(self: Arc<Self>, options: &RaftOptions) -> (SharedMachine, Arc<dyn TypedMachine>) {
         let machine = MachineLock::new(lock(&self).machine(), options.executor.clone(), options.client_thread_count());
-        (SharedMachine::new(machine.clone()), Box::new(TypedLocks { initial: self, machine, reader: None }))
+        let locks = Arc::new(TypedLocks { initial: self, machine: machine.clone(), reader: OnceLock::new() });
+        let typed = locks.clone();
+        (SharedMachine::new(machine, move |migrate| typed.dry_run(migrate)), locks)
+    }
+}
+
+impl<A: Replicated> TypedLocks<A> {
+    fn dry_run(&self, migrate: Migrate<'_>) -> Result<(), DatabaseError> {
+        let unopened = || lock(&self.initial).machine();
+        self.machine.dry_run(migrate, self.reader.get().map(Arc::as_ref), unopened, A::reader)
     }
 }
 
 impl<A: Replicated> TypedMachine for TypedLocks<A> {
-    fn open_for_reads(&mut self) -> Result<Arc<MachineLock>, DatabaseError> {
-        self.reader = self.machine.open_reader(A::reader)?;
-        Ok(self.reader.as_ref().unwrap_or(&self.machine).clone())
+    fn open_for_reads(&self) -> Result<Arc<MachineLock>, DatabaseError> {
+        let reader = self.machine.open_reader(A::reader)?;
+        Ok(reader.map_or(&self.machine, |reader| self.reader.get_or_init(|| reader)).clone())
     }
 
     fn lacks_initial_state(&self) -> Option<bool> {
@@ -97,7 +107,7 @@ impl<A: Replicated> TypedMachine for TypedLocks<A> {
 
     fn close(&self) {
         let initial = lock(&self.initial);
-        if let Some(reader) = &self.reader {
+        if let Some(reader) = self.reader.get() {
             reader.close(initial.machine());
         }
         self.machine.close(initial.machine());

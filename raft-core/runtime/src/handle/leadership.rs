@@ -11,7 +11,6 @@ use raft_typed::Replicated;
 
 use crate::error::{Error, Rejection};
 use crate::handle::raft::Raft;
-use crate::inbox::ServerState;
 
 /// One term in which a server leads. From [`Raft::leadership`]; it keeps the server running.
 ///
@@ -27,7 +26,10 @@ pub struct Leadership<A> {
 }
 
 impl<A: Replicated> Raft<A> {
-    /// Waits until this server leads, and has applied the entries of all earlier leaders. There is no timeout.
+    /// Waits until this server leads, and has applied the entries of all earlier leaders. There is no timeout. It
+    /// also waits while the server is repaired, or waits for a [skip](Self::skip).
+    ///
+    /// A leader gets its result at once, so pause before you begin again after an error:
     ///
     /// ```
     /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -42,19 +44,18 @@ impl<A: Replicated> Raft<A> {
     ///         while leadership.write(1).await.is_ok() {
     ///             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     ///         }
+    ///         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     ///     }
     /// }
     /// ```
     ///
     /// # Errors
-    /// The server has halted or stopped.
+    /// The server has stopped, or has halted for another reason.
     pub async fn leadership(&self) -> Result<Leadership<A>, Error> {
         let mut status = self.status();
         let mut state = self.inbox.shared.state.subscribe();
         loop {
-            if let ServerState::Halted(error) | ServerState::Stopped(error) = &*state.borrow_and_update() {
-                return Err(error.clone().into());
-            }
+            state.borrow_and_update().check_not_ended()?;
 
             let led = led_term(status.borrow_and_update().as_ref());
             if let Some(term) = led {

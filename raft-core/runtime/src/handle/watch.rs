@@ -8,7 +8,7 @@ use std::fmt;
 use raft_typed::Replicated;
 use tokio::sync::watch::Receiver;
 
-use crate::error::{Error, Rejection};
+use crate::error::{Error, Rejection, ServerError};
 use crate::handle::raft::Raft;
 use crate::inbox::ServerState;
 
@@ -64,12 +64,13 @@ impl<A: Replicated> Raft<A> {
 
 impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, F> {
     /// Returns the current value at the first call, and then waits until it differs from the previous one. It also
-    /// waits while the server is repaired.
+    /// waits while the server is repaired, or waits for a [skip](Raft::skip).
     ///
     /// A value that differs from itself, such as NaN, is returned again whenever entries have been applied.
     ///
     /// # Errors
-    /// The closure panics, the states of the servers differ, or the server has halted or stopped.
+    /// The closure panics, the states of the servers differ, or the server has stopped, or has halted for another
+    /// reason.
     pub async fn next(&mut self) -> Result<T, Error> {
         // Such a value always counts as changed. Without this wait, a loop around `next` would spin.
         if self.last.as_ref().is_some_and(differs_from_itself) {
@@ -97,6 +98,10 @@ impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, 
                 Ok(value) if condition(&value) => return Ok(self.last.insert(value).clone()),
                 // These errors pass: the server is being repaired, or its state machine is busy.
                 Ok(_) | Err(Error::NotApplied(Rejection::Recovering | Rejection::Timeout)) => {}
+                // A skip can follow. Just after the panic, a read only finds a half changed state, and cannot tell that.
+                Err(Error::Stopped(error)) if error.is_skippable() || matches!(error, ServerError::Panicked) => {
+                    self.state.borrow().check_not_ended()?;
+                }
                 Err(error) => return Err(error),
             }
             self.server_changed().await;

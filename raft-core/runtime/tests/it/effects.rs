@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use raft_core::error::Refusal;
-use raft_runtime::{Application, Error, LogTime, Rejection, ServerError, TestCluster};
+use raft_runtime::{Application, Error, LogTime, Raft, Rejection, ServerError, TestCluster};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
@@ -150,3 +150,47 @@ async fn the_advanced_time_reaches_a_state_without_a_timer_and_outlasts_the_lead
 }
 
 const ENTRIES_BEYOND_THE_TAIL: u64 = crate::support::TAIL_ENTRIES + 10;
+
+#[tokio::test(start_paused = true)]
+async fn a5_watches_and_tasks_on_the_leader_wait_for_a_skip_but_end_with_their_server() {
+    let (cluster, raft, _) = three().await;
+    let servers = [1, 2, 3].map(|id| cluster.server(id));
+    let watch_until = |length| {
+        let watch =
+            |server: Raft<Journal>| async move { server.watch(|it| it.0.len()).wait_for(|it| *it == length).await };
+        servers.clone().map(|server| tokio::spawn(watch(server)))
+    };
+    let lead = || servers.clone().map(|server| tokio::spawn(async move { server.leadership().await.map(drop) }));
+    let halt = async || {
+        raft.write(Command::Panic).await.unwrap_err();
+        for server in &servers {
+            server.stopped().await;
+        }
+        raft.stopped().await.panicked_step().unwrap()
+    };
+
+    let watches = watch_until(1);
+    let step = halt().await;
+    let tasks = lead();
+    tokio::time::sleep(PATIENCE).await;
+    assert!(!tasks.iter().any(|task| task.is_finished()));
+    raft.skip(step).await.unwrap();
+    wait_until("a write succeeds", async || raft.write(Command::Push(1)).await.is_ok()).await;
+    for watch in watches {
+        assert_eq!(watch.await.unwrap().unwrap(), 1);
+    }
+    wait_until("a task leads", async || tasks.iter().any(|task| task.is_finished())).await;
+
+    let watches = watch_until(2);
+    halt().await;
+    let tasks = lead();
+    for id in 1..=3 {
+        cluster.stop(id).await;
+    }
+    for (watch, task) in watches.into_iter().zip(tasks) {
+        assert!(matches!(
+            (watch.await.unwrap(), task.await.unwrap()),
+            (Err(Error::Stopped(_)), Err(Error::Stopped(_)))
+        ));
+    }
+}

@@ -11,6 +11,7 @@ mod handle;
 mod hosts;
 mod imports;
 mod latency;
+mod migrations;
 mod random_faults;
 mod support;
 mod versions;

@@ -37,6 +37,9 @@ impl RunPlan {
             self.faults.extend(times.into_iter().zip(faults).map(|(at, fault)| ScheduledFault { at, fault }));
         }
         self.add_some(rng, |target, _| InjectedFault::Request { target, change: ClusterRequest::Activate { version } });
+        if chance(mistakes, 500) {
+            self.add_some(mistakes, |target, _| InjectedFault::FailedDryRun { target });
+        }
     }
 
     /// In some plans, a release changes `apply` without a new version (fault A1).

@@ -159,6 +159,8 @@ pub enum InjectedFault {
     PlannedRestart { target: FaultTarget, down: Time },
     /// The operator copies the snapshot of the server, one chunk per tick.
     Backup { target: FaultTarget },
+    /// The migration fails in the next dry run of the server, after it has changed the state.
+    FailedDryRun { target: FaultTarget },
 }
 
 /// The part of the world that a fault affects.
@@ -186,6 +188,7 @@ impl InjectedFault {
             Self::ChangedApply { .. } => "changed apply",
             Self::Upgrade { .. } => "upgrade",
             Self::FaultyUpgrade { .. } => "faulty upgrade",
+            Self::FailedDryRun { .. } => "failed dry run",
             Self::Rollback { .. } => "rollback",
             Self::FailedDatabase { .. } => "failed database",
             Self::Disconnect { .. } => "disconnect",
@@ -259,6 +262,7 @@ impl InjectedFault {
             | Self::LackingResources { lasts, .. }
             | Self::FullDisk { lasts, .. } => Some(lasts),
             Self::Jump { .. }
+            | Self::FailedDryRun { .. }
             | Self::FailedDatabase { .. }
             | Self::AlteredState { .. }
             | Self::Membership { .. }
@@ -283,6 +287,7 @@ impl InjectedFault {
             | Self::Jump { .. }
             | Self::Upgrade { .. }
             | Self::FaultyUpgrade { .. }
+            | Self::FailedDryRun { .. }
             | Self::Rollback { .. }
             | Self::FailedDatabase { .. }
             | Self::AlteredState { .. }
@@ -326,6 +331,7 @@ impl InjectedFault {
             | Self::AlteredState { target }
             | Self::Upgrade { target, .. }
             | Self::FaultyUpgrade { target, .. }
+            | Self::FailedDryRun { target }
             | Self::Rollback { target, .. }
             | Self::FailedDatabase { target, .. }
             | Self::Isolate { target, .. }

@@ -31,6 +31,7 @@ impl fmt::Display for InjectedFault {
             Self::AlteredState { target } => write!(f, "a bit flips in the state of {target}"),
             Self::Upgrade { target, .. } => write!(f, "{target} is upgraded"),
             Self::FaultyUpgrade { target, .. } => write!(f, "{target} is upgraded, and fills a new field early"),
+            Self::FailedDryRun { target } => write!(f, "the next dry run of {target} fails"),
             Self::Rollback { target, .. } => write!(f, "{target} is rolled back"),
             Self::FailedDatabase { target, calls } => write!(f, "the database of {target} fails after {calls} calls"),
             Self::Partition { sides, .. } => {

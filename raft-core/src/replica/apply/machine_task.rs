@@ -12,7 +12,7 @@
 //!
 //! 1. *freezes* the state for a snapshot, if one is due: it takes a view that later commands do not change. This comes
 //!    first, because the replica has already recorded which entry the snapshot covers;
-//! 2. applies committed entries, restores a received snapshot, or computes a digest for a comparison.
+//! 2. applies committed entries, restores a received snapshot, computes a digest for a comparison, or makes a dry run.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -22,6 +22,7 @@ use bytes::Bytes;
 
 use super::applier::{Applier, Commit, CommittedEntry};
 use super::digests::OwnDigests;
+use super::dry_run::DryRunReport;
 use super::panics::catch_inspection;
 use crate::replica::Replica;
 use crate::replica::request::{Outcome, Reply};
@@ -72,6 +73,10 @@ enum TaskWork {
     Digest(LogIndex),
     /// The report with the comparable part of the digest, and the whole digest.
     Digested(StateReport, Digest),
+    /// The migrations up to this version to try. The current state is that after this entry.
+    DryRun(u32, LogIndex),
+    /// That version, and the result.
+    DryRunEnded(u32, DryRunReport),
 }
 
 /// Work that the node has ordered, and that no task has taken yet.
@@ -98,7 +103,14 @@ impl<M: StateMachine> MachineTask<M> {
 
         let work = core::mem::replace(&mut self.work, TaskWork::None);
         match work {
-            TaskWork::None | TaskWork::Applied(_) | TaskWork::Restored(_) | TaskWork::Digested(..) => {}
+            TaskWork::None
+            | TaskWork::Applied(_)
+            | TaskWork::Restored(_)
+            | TaskWork::Digested(..)
+            | TaskWork::DryRunEnded(..) => {}
+            TaskWork::DryRun(version, index) => {
+                self.work = TaskWork::DryRunEnded(version, self.applier.dry_run(index, version));
+            }
             TaskWork::Digest(index) => self.work = self.digest(index),
             TaskWork::Apply(entries, commit) => self.work = TaskWork::Applied(self.apply(entries, commit)),
             TaskWork::Restore(meta, position) => {
@@ -127,7 +139,8 @@ impl<M: StateMachine> MachineTask<M> {
                 matches!(**fault, Fault::ReplayDiffers { .. } | Fault::StateDiverged { .. })
             }
             TaskWork::Apply(..) => self.applier.digests.as_ref().is_some_and(OwnDigests::is_replaying),
-            TaskWork::Restore(..) => true,
+            TaskWork::Restore(..) | TaskWork::DryRun(..) => true,
+            TaskWork::DryRunEnded(_, report) => report.fault.is_some(),
             // An unsupported version is detected before the restore changes the state. Any other fault may leave a
             // wrong one.
             TaskWork::Restored(Event::MachineFailed(fault)) => !matches!(**fault, Fault::Version(_)),
@@ -175,8 +188,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let next_digest = self.next_digest();
         let due_digest = next_digest.filter(|index| *index <= self.node.last_applied());
         // A due digest goes first, because further entries would replace the state that it must describe.
-        let work = if due_digest.is_none() { self.next_work() } else { None };
-        if snapshot.is_none() && due_digest.is_none() && work.is_none() {
+        let dry_run = if due_digest.is_none() { self.begin_dry_run() } else { None };
+        let applies_nothing = due_digest.is_some() || dry_run.is_some();
+        let work = if applies_nothing { None } else { self.next_work() };
+        if snapshot.is_none() && !applies_nothing && work.is_none() {
             return None;
         }
 
@@ -192,6 +207,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if let Some(index) = due_digest {
             self.begin_digest();
             task.work = TaskWork::Digest(index);
+        }
+        if let Some(version) = dry_run {
+            task.work = TaskWork::DryRun(version, self.node.last_applied());
         }
         let skipped_before = self.apply_state.skipped.steps.len();
         match work {
@@ -241,8 +259,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             TaskWork::Applied(fault) => self.events.push_front(fault),
             TaskWork::Restored(event) => self.events.push_back(event),
             TaskWork::Digested(report, whole) => self.finish_digest(report, whole),
+            TaskWork::DryRunEnded(version, report) => self.finish_dry_run(version, report),
             // There was no such work, or the task has not run.
-            TaskWork::None | TaskWork::Apply(..) | TaskWork::Restore(..) | TaskWork::Digest(_) => {}
+            TaskWork::None
+            | TaskWork::Apply(..)
+            | TaskWork::Restore(..)
+            | TaskWork::Digest(_)
+            | TaskWork::DryRun(..) => {}
         }
 
         if let Some((id, (state, frozen))) = snapshot.zip(frozen) {

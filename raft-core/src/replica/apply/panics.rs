@@ -200,9 +200,10 @@ pub(super) fn catch_panic<R>(index: LogIndex, call: MachineCall, run: impl FnOnc
     catch(run).map_err(|message| Fault::Panicked(MachinePanic { step: ApplyStep { index, call }, message }))
 }
 
+/// Runs a call of the state machine, and returns the message of its panic.
 #[cfg(feature = "std")]
 #[inline]
-fn catch<R>(run: impl FnOnce() -> R) -> Result<R, String> {
+pub(super) fn catch<R>(run: impl FnOnce() -> R) -> Result<R, String> {
     /// The message is a part of each status, so a long one is cut.
     const CHARS_MAX: usize = 1000;
     std::panic::catch_unwind(core::panic::AssertUnwindSafe(run)).map_err(|panic| {
@@ -214,6 +215,6 @@ fn catch<R>(run: impl FnOnce() -> R) -> Result<R, String> {
 /// Only `std` can catch a panic.
 #[cfg(not(feature = "std"))]
 #[allow(clippy::unnecessary_wraps, reason = "the same signature as with `std`")]
-fn catch<R>(run: impl FnOnce() -> R) -> Result<R, String> {
+pub(super) fn catch<R>(run: impl FnOnce() -> R) -> Result<R, String> {
     Ok(run())
 }

@@ -5,7 +5,8 @@
 //!
 //! 1. Its attempt has no version, and only asks whether the change is possible. A refusal proves that nothing was done.
 //! 2. Its attempt names the leader's version, so a leader may have begun the change. A refusal no longer proves that.
-//! 3. A response has *confirmed* the change. The reply waits until the origin's own status shows it.
+//! 3. A response has *confirmed* the change. The reply waits until the origin's own status shows it. An activation
+//!    waits until the origin has migrated, however long that takes, because the migration may still fail.
 
 use alloc::boxed::Box;
 
@@ -59,6 +60,8 @@ struct Confirmed {
     index: LogIndex,
     /// The tick at which it stops waiting.
     deadline: u64,
+    /// The version to which the origin must have migrated, even after the deadline. Otherwise 0.
+    version: u32,
 }
 
 impl OpenRequest {
@@ -70,6 +73,15 @@ impl OpenRequest {
     /// Returns the attempt to repeat; `None` once the change is complete.
     pub(super) fn attempt(&self) -> Option<Attempt> {
         if self.confirmed.is_some() { None } else { Some(self.attempt.clone()) }
+    }
+
+    /// Returns the version of the state machine, if this request is an activation.
+    pub(super) const fn activated_version(&self) -> Option<u32> {
+        if let ClusterRequest::Activate { version } = self.attempt.change { Some(version) } else { None }
+    }
+
+    pub(super) const fn is_confirmed(&self) -> bool {
+        self.confirmed.is_some()
     }
 
     /// Whether this is a response to the current attempt. Responses to earlier attempts and from earlier leaders are
@@ -92,7 +104,8 @@ impl OpenRequest {
             let deadline = if response.is_member { deadline } else { 0 };
             // The decision to skip is no configuration, but the leader's commit index covers it.
             let index = if let ClusterRequest::Skip(_) = self.attempt.change { response.commit_index } else { index };
-            self.confirmed = Some(Confirmed { term, index: index.min(response.commit_index), deadline });
+            let version = if response.is_member { self.activated_version().unwrap_or(0) } else { 0 };
+            self.confirmed = Some(Confirmed { term, index: index.min(response.commit_index), deadline, version });
             return Next::Wait;
         }
 
@@ -129,13 +142,11 @@ impl OpenRequest {
 
     /// Whether the change is confirmed, and the origin's own status shows it or the deadline has passed.
     ///
-    /// `led_term` is the origin's term, if that term has a known leader. `active` is the origin's active version of the
-    /// state machine.
-    pub(super) fn is_done(&self, led_term: Option<Term>, commit_index: LogIndex, active: u32, now: u64) -> bool {
-        let is_active = !matches!(self.attempt.change, ClusterRequest::Activate { version } if version > active);
-        self.confirmed.is_some_and(|Confirmed { term, index, deadline }| {
-            let is_visible = led_term >= Some(term) && commit_index >= index && is_active;
-            is_visible || now >= deadline
+    /// `led_term` is the origin's term, if that term has a known leader. `migrated` is the version of its state.
+    pub(super) fn is_done(&self, led_term: Option<Term>, commit_index: LogIndex, migrated: u32, now: u64) -> bool {
+        self.confirmed.is_some_and(|Confirmed { term, index, deadline, version }| {
+            let is_visible = led_term >= Some(term) && commit_index >= index;
+            (is_visible || now >= deadline) && migrated >= version
         })
     }
 
@@ -188,6 +199,8 @@ impl OpenRequest {
             Refusal::UnknownVersions { .. } | Refusal::UnknownState { .. } | Refusal::NotPanicked { .. } => true,
             // The report of a member may be from just before its upgrade.
             Refusal::UnsupportedVersion { .. } => matches!(self.attempt.change, ClusterRequest::Activate { .. }),
+            // The caller would repeat the activation at once, and with it the dry run.
+            Refusal::DiskFull | Refusal::Overloaded => matches!(self.attempt.change, ClusterRequest::Activate { .. }),
             // A new leader may not have received responses from all voters yet.
             Refusal::VoterUnreachable { .. } => self.attempt.version.is_some(),
             _ => false,

@@ -12,16 +12,19 @@
 //! A report cannot prevent an operator from starting an old release a moment later. That server then stops, and keeps
 //! its files.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Range;
 
 use crate::replica::Replica;
+use crate::replica::request::Outcome;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::entry::batch::{Batch, Stamp};
-use crate::types::error::Refusal;
+use crate::types::entry::skip::MachineCall;
+use crate::types::error::{Obstacle, Refusal};
 use crate::types::message::cluster_request::{ClusterRequest, Contact, Content};
 use crate::types::notice::Notice;
 use crate::types::version::{PendingUpgrade, Versions};
@@ -44,6 +47,39 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Returns the active version. It is at least 1, also before the first batch has set one.
     pub(in crate::replica) fn active_version(&self) -> u32 {
         self.apply_state.version().max(1)
+    }
+
+    /// Returns the version of this server's state. It is behind the active one while a task migrates.
+    pub(super) fn migrated_version(&self) -> u32 {
+        self.facts.version.max(1)
+    }
+
+    /// Whether this server has halted in a migration, or is blocked by its panic. So an activation is committed.
+    pub(in crate::replica) fn has_failed_to_migrate(&self) -> bool {
+        let has_halted = self.is_halted() && self.migrated_version() < self.active_version();
+        has_halted || self.blocked_at().is_some_and(|step| step.call == MachineCall::Migrate)
+    }
+
+    /// Returns the outcome of an activation that ends now, if this server has the entry that activates `version`, or a
+    /// leader has confirmed it. It must not suggest that nothing was done.
+    pub(super) fn outcome_of_activation(&self, version: u32, is_confirmed: bool) -> Option<Outcome> {
+        if version <= self.migrated_version() {
+            return Some(Outcome::Done);
+        }
+        let version = if is_confirmed || version <= self.active_version() {
+            version
+        } else if self.has_failed_to_migrate() && self.facts.versions.contains(version) {
+            // An activation is committed, but perhaps of a lower version than the requested one.
+            self.migrated_version() + 1
+        } else {
+            return None;
+        };
+        let id = self.node.id();
+        let obstacle = match self.status().fault {
+            Some(fault) => Obstacle::Halted { id, version, fault: Box::new(fault) },
+            None => Obstacle::Migrating { id, version },
+        };
+        Some(Outcome::Blocked(Box::new(obstacle)))
     }
 
     /// Returns the version that the leader puts on a batch: the active one.

@@ -139,6 +139,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(crate) fn is_snapshot_urgent(&self) -> bool {
         self.needs_compaction()
             || self.is_snapshot_awaited()
+            || self.is_dry_run_ready()
             || self.compaction.discards_tail
             || self.snapshot_excess() > 0
     }
@@ -196,7 +197,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn may_begin_snapshot(&self) -> bool {
         // The state machine is *away* while a task on another thread has it. Its state may be changing then.
-        self.has_new_state() && !self.is_halted() && self.snapshot.is_none() && !self.is_machine_away()
+        let is_machine_free = !self.is_machine_away() && !self.is_dry_run_ready();
+        self.has_new_state() && !self.is_halted() && self.snapshot.is_none() && is_machine_free
     }
 
     /// Whether the state is newer than the installed snapshot, and may replace it.

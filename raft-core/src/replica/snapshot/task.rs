@@ -150,7 +150,9 @@ fn verify_state(
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Takes the next work on a snapshot, if there is any. Call it after [`poll`](Self::poll).
     pub fn take_snapshot_task(&mut self) -> Option<SnapshotTask> {
-        self.discard_tasks.pop().or_else(|| self.snapshot.as_mut()?.task.take())
+        let task = self.discard_tasks.pop().or_else(|| self.snapshot.as_mut()?.task.take())?;
+        self.snapshot_tasks += 1;
+        Some(task)
     }
 
     /// Whether a request should be served now. Otherwise let its task wait, and ask again after the next

@@ -59,7 +59,7 @@ pub enum ClusterRequest {
         target: Option<NodeId>,
     },
     /// Activates a [version](crate::StateMachine::versions) of the state machine, once all members support it and
-    /// have the same state. This cannot be undone.
+    /// have the same state. This cannot be undone, so make a [dry run](crate::Replica::dry_run) first.
     Activate {
         /// The version.
         version: u32,

@@ -127,6 +127,10 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         self.machine.migrate(version);
     }
 
+    fn dry_run(&mut self, migrate: &mut dyn FnMut(&mut dyn StateMachine)) {
+        self.machine.dry_run(migrate);
+    }
+
     fn advance(&mut self, index: LogIndex, time: LogTime) {
         self.machine.advance(index, time);
     }

@@ -56,6 +56,31 @@ fn v4_an_activation_under_writes_is_refused_until_the_faulty_release_is_replaced
 }
 
 #[test]
+fn v5_a_failed_dry_run_halts_nothing_and_allows_a_rollback() {
+    let upgrade = |id| InjectedFault::Upgrade { target: server(id), down: DOWN };
+    let activate = InjectedFault::Request { target: server(2), change: ClusterRequest::Activate { version: 2 } };
+    let faults = [
+        upgrade(1),
+        upgrade(2),
+        upgrade(3),
+        InjectedFault::FailedDryRun { target: server(2) },
+        activate.clone(),
+        InjectedFault::Rollback { target: server(2), down: DOWN },
+        upgrade(2),
+        activate,
+    ];
+    let plan = faults.into_iter().zip(1..).fold(world(3), |plan, (fault, at)| plan.with(Time::secs(at), fault));
+    for application in ["jobs in memory", "jobs on disk"] {
+        let observed = run_application(application, plan.clone());
+        assert_eq!(observed.report.faults.values().sum::<u64>(), 8, "{:?}", observed.report.faults);
+        let refusals = observed.notices(NodeId(2), "dry run: Blocked");
+        assert!(matches!(refusals[..], [(_, words)] if words.contains("injected failure")), "{refusals:?}");
+        let activations: Vec<_> = (1..=3).flat_map(|id| observed.notices(NodeId(id), "activates version 2")).collect();
+        assert!(matches!(activations[..], [(at, _)] if at > Time::secs(7)), "{activations:?}");
+    }
+}
+
+#[test]
 fn s12_an_io_error_halts_one_server_which_then_continues_from_its_database() {
     let plan = compacting(world(3)).with(Time::secs(3), InjectedFault::FailedDatabase { target: server(2), calls: 1 });
     let observed = run_application("jobs on disk", plan);

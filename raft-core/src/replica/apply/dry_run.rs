@@ -1,0 +1,215 @@
+//! Tries the migrations to a version on one server, before an operator activates it (fault V5).
+//!
+//! A migration cannot be skipped, and an activation cannot be undone. So a migration that fails on the real data would
+//! halt all servers, and lock the previous release out. A *dry run* finds that while the cluster can still go back:
+//!
+//! 1. The server catches up, as for a linearizable read.
+//! 2. It waits for its running snapshot, which may keep the database open, or hold a second copy of the state.
+//! 3. A task migrates a state that the state machine then [discards](StateMachine::dry_run). Commands wait meanwhile.
+//!
+//! A later write can still make the real migration fail. So the activation also waits for that (`members/origin.rs`).
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::applier::Applier;
+use super::panics::{catch, catch_inspection};
+use crate::replica::Replica;
+use crate::replica::request::{Outcome, RequestId};
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::LogIndex;
+use crate::types::error::{DatabaseError, Fault, Obstacle, Refusal};
+use crate::types::notice::Notice;
+
+/// A dry run that has no reply yet.
+#[derive(Debug)]
+pub(crate) struct DryRun {
+    request: RequestId,
+    version: u32,
+    stage: Stage,
+    /// The tick from which a read that fails is not repeated.
+    last_read: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// A read with the same request id is in progress.
+    CatchingUp,
+    /// That read was refused for this reason. The next tick repeats it.
+    Refused(Refusal),
+    /// It waits for the state machine.
+    Ready,
+    /// The current task performs it.
+    Running,
+}
+
+/// The result of the task.
+#[derive(Debug)]
+pub(super) struct DryRunReport {
+    /// Why the version must not be activated.
+    failure: Option<String>,
+    /// Why this server cannot continue with its state.
+    pub(super) fault: Option<Fault>,
+}
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Tries the migrations up to `version` on this server's current state, and leaves that unchanged. Call it before
+    /// you request the [activation](crate::replica::ClusterRequest::Activate). The request gets one
+    /// [reply](Self::next_reply):
+    ///
+    /// * [`Outcome::Done`] if they succeed. Nothing is tried if the version is active, or if this release lacks it.
+    /// * [`Outcome::Blocked`] with [`Obstacle::DryRun`] if one fails or panics.
+    /// * [`Outcome::Refused`] if this server cannot catch up, as for a [read](Self::read).
+    ///
+    /// The migrations have no timeout: use [`cancel`](Self::cancel).
+    pub fn dry_run(&mut self, request: RequestId, version: u32) {
+        // The activation itself has the answer in these cases.
+        if version <= self.active_version() || !self.facts.versions.contains(version) || self.has_failed_to_migrate() {
+            return self.reply(request, Outcome::Done);
+        }
+        let last_read = self.node.now().saturating_add(self.election_timeouts(CATCH_UP_TIMEOUTS));
+        self.dry_runs.push(DryRun { request, version, stage: Stage::CatchingUp, last_read });
+        self.read(request);
+    }
+
+    /// Replies to a read, unless it is that of a dry run, which then continues.
+    pub(crate) fn reply_to_read(&mut self, request: RequestId, outcome: Outcome) {
+        let active = self.active_version();
+        let Some(run) = self.dry_runs.iter_mut().find(|run| run.request == request) else {
+            return self.reply(request, outcome);
+        };
+        // A server that was behind may have found the activation in its log.
+        let outcome = if run.version <= active { Outcome::Done } else { outcome };
+        match outcome {
+            Outcome::Readable { .. } => run.stage = Stage::Ready,
+            // An operator often activates just after the last restart, and so during an election.
+            Outcome::Refused(refusal) if self.node.now() < run.last_read && may_pass(refusal) => {
+                run.stage = Stage::Refused(refusal);
+            }
+            outcome => {
+                self.dry_runs.retain(|run| run.request != request);
+                self.reply(request, outcome);
+            }
+        }
+    }
+
+    /// Repeats the reads that were refused.
+    pub(crate) fn tick_dry_runs(&mut self) {
+        let mut requests = Vec::new();
+        for run in self.dry_runs.iter_mut().filter(|run| matches!(run.stage, Stage::Refused(_))) {
+            run.stage = Stage::CatchingUp;
+            requests.push(run.request);
+        }
+        requests.into_iter().for_each(|request| self.read(request));
+    }
+
+    /// Ends the dry runs that their callers have cancelled, or all of them after a halt. A running task continues.
+    pub(crate) fn end_dry_runs(&mut self, is_cancelled: impl Fn(RequestId) -> bool) {
+        let ended: Vec<DryRun> = self.dry_runs.extract_if(.., |run| is_cancelled(run.request)).collect();
+        for DryRun { request, version, stage, .. } in ended {
+            // The caller may use the id again, so its read must not reply later.
+            self.reads.forget(request);
+            let outcome = match stage {
+                _ if self.is_halted() => Outcome::Refused(Refusal::Halted),
+                Stage::CatchingUp => Outcome::Refused(Refusal::Cancelled),
+                Stage::Refused(refusal) => Outcome::Refused(refusal),
+                Stage::Ready | Stage::Running => blocked(version, "it has not ended in time: raise the timeout".into()),
+            };
+            self.reply(request, outcome);
+        }
+    }
+
+    /// Whether a dry run waits for the state machine. No snapshot becomes due meanwhile, or it could wait forever.
+    pub(crate) fn is_dry_run_ready(&self) -> bool {
+        self.dry_runs.iter().any(|run| run.stage == Stage::Ready)
+    }
+
+    /// Returns the version of the dry run that the next task performs, if one can begin.
+    pub(super) fn begin_dry_run(&mut self) -> Option<u32> {
+        let position = self.dry_runs.iter().position(|run| run.stage == Stage::Ready)?;
+        if self.has_snapshot_work() {
+            return None;
+        }
+        let run = self.dry_runs.get_mut(position)?;
+        run.stage = Stage::Running;
+        Some(run.version)
+    }
+
+    /// Replies to the running dry run, unless it was cancelled.
+    pub(super) fn finish_dry_run(&mut self, version: u32, report: DryRunReport) {
+        let outcome = match (report.failure, &report.fault) {
+            (Some(reason), _) => {
+                mark!(DryRunFailed);
+                self.notice(Notice::DryRunFailed { version, reason: reason.clone() });
+                blocked(version, reason)
+            }
+            (None, Some(_)) => Outcome::Refused(Refusal::Halted),
+            (None, None) => Outcome::Done,
+        };
+        let running = self.dry_runs.extract_if(.., |run| run.stage == Stage::Running).next();
+        if let Some(run) = running {
+            self.reply(run.request, outcome);
+        }
+        if let Some(fault) = report.fault {
+            self.events.push_front(fault.into());
+        }
+    }
+}
+
+impl<M: StateMachine> Applier<M> {
+    /// Tries the migrations up to `version` on the state after the entry `applied`, and checks that this has left no
+    /// trace.
+    pub(super) fn dry_run(&mut self, applied: LogIndex, version: u32) -> DryRunReport {
+        let active = self.version.max(1);
+        let mut failure = None;
+        let is_unchanged = self.digest(applied).and_then(|before| {
+            let mut migrate = |machine: &mut dyn StateMachine| failure = migrate(machine, active, version).err();
+            catch_inspection(applied, "the dry run", || self.machine.dry_run(&mut migrate))?;
+            Ok(self.digest(applied)? == before)
+        });
+
+        let (cause, fault) = match is_unchanged {
+            Ok(true) => return DryRunReport { failure, fault: None },
+            // For example, the database cannot be opened again.
+            Err(fault) => return DryRunReport { failure, fault: Some(fault) },
+            Ok(false) if self.facts.is_durable => {
+                let cause = "the database has kept changes of the migration: dropping it must roll them back";
+                (cause, Fault::Database(DatabaseError::new(cause)))
+            }
+            // The files are unchanged, so the server can rebuild its state.
+            Ok(false) => (
+                "the migration of a clone has changed the original: let the state own its data, or let `clone` copy them",
+                Fault::StateCorrupted { index: applied },
+            ),
+        };
+        DryRunReport { failure: Some(cause.into()), fault: Some(fault) }
+    }
+}
+
+/// Migrates `machine` from the `active` version to `version`. The error names the migration that has failed.
+fn migrate(machine: &mut dyn StateMachine, active: u32, version: u32) -> Result<(), String> {
+    for previous in active..version {
+        let next = previous + 1;
+        catch(|| machine.migrate(next)).map_err(|message| format!("`migrate({next})` has panicked: {message}"))?;
+        if let Some(error) = machine.durable().and_then(|database| database.failure()) {
+            return Err(format!("`migrate({next})` has failed: {}", error.what));
+        }
+    }
+    Ok(())
+}
+
+fn blocked(version: u32, reason: String) -> Outcome {
+    Outcome::Blocked(Box::new(Obstacle::DryRun { version, reason }))
+}
+
+/// Whether a later read may succeed. A read is tied to no term, so it may also follow a change of the leader.
+fn may_pass(refusal: Refusal) -> bool {
+    refusal.is_retryable() || refusal == Refusal::LeadershipLost
+}
+
+/// A dry run waits for a leader for this number of election timeouts: 3 s by default, like the activation.
+const CATCH_UP_TIMEOUTS: u64 = 10;
