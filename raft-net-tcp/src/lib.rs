@@ -1,8 +1,48 @@
 //! A Raft server with a durable log and TCP, and clients that find the leader of its cluster.
 //!
-//! * [`start`] replicates a Rust type, an [`Application`], within your program. Start there.
+//! This is a complete server. Start it three times, with the arguments 1, 2 and 3, and type a number to add:
+//!
+//! ```no_run
+//! use raft_net_tcp::{Application, Cause, Options};
+//!
+//! #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+//! struct Counter {
+//!     count: i64,
+//! }
+//!
+//! impl Application for Counter {
+//!     type Command = i64;
+//!     type Reply = i64;
+//!
+//!     fn apply(&mut self, amount: i64) -> i64 {
+//!         self.count = self.count.saturating_add(amount);
+//!         self.count
+//!     }
+//! }
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Cause> {
+//!     let id: u32 = std::env::args().nth(1).ok_or("which server? 1, 2 or 3")?.parse()?;
+//!     let members = [(1, "127.0.0.1:7101"), (2, "127.0.0.1:7102"), (3, "127.0.0.1:7103")];
+//!     let options = Options::new(id, members, format!("data/counter-{id}"));
+//!     let raft = raft_net_tcp::start(options, Counter::default()).await?;
+//!     for line in std::io::stdin().lines() {
+//!         match raft.write(line?.trim().parse().unwrap_or(0)).await {
+//!             Ok(count) => println!("the counter is {count}"),
+//!             Err(error) => println!("{error}"),
+//!         }
+//!     }
+//!     Ok(raft.shutdown().await?)
+//! }
+//! ```
+//!
+//! **The guide**, `docs/GUIDE.md` in the repository, continues with reads, timers, upgrades, backups and tests.
+//! `examples/job_queue.rs` is a service to copy and deploy.
+//!
+//! * [`start`] replicates a Rust type within your program: an [`Application`] in memory, or a [`Database`] on disk.
 //! * [`host`] runs many such groups with one port and one directory.
 //! * [`Tcp`] and [`BlockFiles`] are their two parts. [`Raft::builder`] combines each of them with a part of your own.
+//! * [`Monitor`] answers health probes and serves the metrics, within your HTTP server.
 //! * [`RaftClient`] writes and reads from another process. [`Client`] sends encoded requests, and administers a
 //!   cluster.
 //!
@@ -40,6 +80,7 @@ mod identity;
 #[doc(hidden)]
 pub mod internals;
 mod link;
+mod monitor;
 mod options;
 mod server;
 mod sync;
@@ -52,7 +93,8 @@ pub use client::{Client, ClientError, ClientOptions, ClientResponse, RaftClient}
 pub use error::TcpError;
 pub use files::BlockFiles;
 pub use link::Link;
-pub use options::{Options, host, start};
+pub use monitor::Monitor;
+pub use options::{Options, host, spawn, start};
 pub use raft_core;
 pub use raft_core::machine::ApplyStep;
 pub use raft_core::status::{Readiness, Status};

@@ -65,7 +65,7 @@ use cluster::ClusterView;
 use connection::Reservation;
 
 use crate::local::LocalStore;
-use crate::monitor::{Monitor, calls};
+use crate::monitor::{StoreMonitor, calls};
 
 /// The state that all connections of the port share, on all threads.
 struct EtcdServer {
@@ -73,7 +73,7 @@ struct EtcdServer {
     store: LocalStore,
     cluster: ClusterView,
     /// Answers the probes and the requests for metrics.
-    monitor: Monitor,
+    monitor: StoreMonitor,
     limits: ConnectionLimits,
     /// Limits the number of connections.
     open: OpenConnections,
@@ -100,7 +100,7 @@ struct Handler {
 pub(crate) fn serve_etcd(
     tcp: &Tcp,
     store: &LocalStore,
-    monitor: Monitor,
+    monitor: StoreMonitor,
     address: SocketAddr,
     urls: Vec<String>,
     peers: ClientOptions,

@@ -9,7 +9,7 @@ mod wire;
 #[cfg(feature = "internals")]
 pub use wire::*;
 
-pub use crate::monitor::{Monitor, MonitorResponse};
+pub use crate::monitor::StoreMonitor;
 pub use crate::native::extension::serve_logins_and_watches;
 #[cfg(feature = "redis")]
 pub use crate::resp::serve_redis;

@@ -13,7 +13,7 @@ use raft_typed::session::Sessions;
 use crate::etcd::serve_etcd;
 use crate::local::history_limit::{limit_history, requested_limits};
 use crate::local::{LocalStore, StoreMachine};
-use crate::monitor::{Monitor, RecordedMetrics};
+use crate::monitor::{RecordedMetrics, StoreMonitor};
 use crate::native::extension;
 #[cfg(feature = "redis")]
 use crate::resp::listen_for_redis;
@@ -76,7 +76,7 @@ pub fn spawn(options: Options, front_ends: FrontEnds) -> Result<(Raft<Raw<Sessio
             listen_for_redis(&opened, &store, address)?;
         }
         if let Some(address) = address_of(etcd_port) {
-            let monitor = Monitor::new(inbox.clone(), opened.clone(), recorded_metrics);
+            let monitor = StoreMonitor::new(inbox.clone(), opened.clone(), recorded_metrics);
             let mut client_options = ClientOptions::default();
             client_options.cluster = cluster;
             client_options.tls = tls;
@@ -121,7 +121,7 @@ fn listen_for_redis(_: &Tcp, _: &LocalStore, _: SocketAddr) -> Result<(), &'stat
 fn serve_etcd(
     _: &Tcp,
     _: &LocalStore,
-    _: Monitor,
+    _: StoreMonitor,
     _: SocketAddr,
     _: Vec<String>,
     _: ClientOptions,

@@ -32,7 +32,7 @@ use super::connection::{Connection, HEAD_BYTES_MAX, Payload, Reservation, Shared
 use super::error;
 use super::grpc::MESSAGE_BYTES_MAX;
 use super::routes::Route;
-use crate::monitor::MonitorResponse;
+use crate::monitor::json_response;
 
 /// The requests of a call: a sequence of JSON values.
 pub(super) struct JsonInput {
@@ -79,14 +79,14 @@ pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket, sto
 /// Answers a probe, or starts the task of a call. Returns as soon as the HTTP status is known, and the body follows.
 async fn respond(connection: Rc<Connection>, request: Request<Incoming>) -> Result<Response<Lines>, Infallible> {
     let (lines, mut rest) = mpsc::channel(1);
-    let mut content_type = "application/json";
+    let mut content_type = HeaderValue::from_static("application/json");
     let first = if matches!(*request.method(), Method::GET | Method::HEAD)
         && let Some(probed) = probe(&connection, request.uri()).await
     {
-        let status = if probed.is_ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-        content_type = probed.content_type;
-        match Payload::new(&connection, probed.body.into()) {
-            Ok(body) => Some((status, body)),
+        let (mut head, body) = probed.into_parts();
+        content_type = head.headers.remove(CONTENT_TYPE).unwrap_or(content_type);
+        match Payload::new(&connection, body.into()) {
+            Ok(body) => Some((head.status, body)),
             // The answer does not fit into the memory budget.
             Err(error) => Some((http_status(error.code()), Payload::uncounted(&connection, error.message().into()))),
         }
@@ -99,18 +99,22 @@ async fn respond(connection: Rc<Connection>, request: Request<Incoming>) -> Resu
     let (status, first) = first.unzip();
     let mut response = Response::new(Lines { first, rest });
     *response.status_mut() = status.unwrap_or(StatusCode::OK);
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
     Ok(response)
 }
 
 /// Answers `/version`, a health probe or `/metrics`. Returns `None` for any other path.
-async fn probe(connection: &Connection, uri: &Uri) -> Option<MonitorResponse> {
-    if uri.path() == "/version" {
-        let body = json!({"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION}).to_string();
-        return Some(MonitorResponse { is_ok: true, content_type: "application/json", body });
+async fn probe(connection: &Connection, uri: &Uri) -> Option<Response<String>> {
+    match uri.path() {
+        "/version" => {
+            Some(json_response(json!({"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION}).to_string()))
+        }
+        // Without the box, each request would have room for this state.
+        path @ ("/livez" | "/readyz" | "/health" | "/metrics") => {
+            Some(Box::pin(connection.server.monitor.respond(path, uri.query().unwrap_or_default())).await)
+        }
+        _ => None,
     }
-    // Without the box, each request would have room for this state.
-    Box::pin(connection.server.monitor.respond(uri.path(), uri.query().unwrap_or_default())).await
 }
 
 /// The task of one call: finds its route, reads its body, and runs it.

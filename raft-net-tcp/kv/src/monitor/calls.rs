@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use tonic::Code;
 
-use super::Monitor;
 use crate::etcd::routes::ROUTES;
+use raft_net_tcp::Monitor;
 
 /// The counters of one gRPC method.
 #[derive(Default)]

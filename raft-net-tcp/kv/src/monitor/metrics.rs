@@ -3,7 +3,7 @@
 //! The runtime records most metrics itself, with the crate `metrics`. This file adds those that come from the status of
 //! the server and of the store. It also repeats some under etcd's names, so that alerts for etcd work unchanged.
 
-use metrics::{counter, gauge, histogram};
+use metrics::{describe_gauge, gauge};
 use raft_core::NodeId;
 use raft_kv::store::StoreStatus;
 use raft_net_tcp::ServerStatus;
@@ -43,16 +43,13 @@ pub(super) fn of_status(status: &ServerStatus, store: Option<(StoreStatus, usize
     text
 }
 
-/// Registers the metrics of rare events. A recorder would omit them until their first event, and an alert on their rate
-/// would miss that event.
-pub(super) fn register_rare_events() {
-    counter!("raft_server_leader_changes_seen_total").increment(0);
-    counter!("raft_server_proposals_failed_total").increment(0);
-    counter!("raft_disk_repairs_total").increment(0);
-    counter!("raft_disk_resets_total").increment(0);
+/// Gives the help texts of the store's gauges to the recorder that is installed.
+pub(super) fn describe_recorded_metrics() {
+    describe_gauge!("raft_network_etcd_connections", "Open connections to the etcd port.");
+    describe_gauge!("raft_network_redis_connections", "Open connections to the Redis port.");
+    describe_gauge!("raft_store_watches", "The open watches on this server, including those of waiting locks.");
+    // A recorder would omit it until the first watch.
     gauge!("raft_store_watches").increment(0);
-    drop(histogram!("raft_disk_wal_fsync_duration_seconds"));
-    drop(histogram!("raft_disk_snapshot_fsync_duration_seconds"));
 }
 
 /// Returns `text`, followed by copies of some metrics under the names and labels that the alerts for etcd use.

@@ -1,6 +1,6 @@
-//! The help texts of the metrics that the server, its storage and its ports record with the crate `metrics`.
+//! The help texts of the metrics that the server, its storage and its port record with the crate `metrics`.
 
-use metrics::{describe_counter, describe_gauge, describe_histogram};
+use metrics::{counter, describe_counter, describe_gauge, describe_histogram, histogram};
 
 /// Gives the help texts to the recorder that is installed.
 pub(super) fn describe_recorded_metrics() {
@@ -13,6 +13,17 @@ pub(super) fn describe_recorded_metrics() {
     for &(name, help) in HISTOGRAMS {
         describe_histogram!(name, help);
     }
+}
+
+/// Registers the metrics of rare events. A recorder would omit them until their first event, and an alert on their rate
+/// would miss that event.
+pub(super) fn register_rare_events() {
+    counter!("raft_server_leader_changes_seen_total").increment(0);
+    counter!("raft_server_proposals_failed_total").increment(0);
+    counter!("raft_disk_repairs_total").increment(0);
+    counter!("raft_disk_resets_total").increment(0);
+    drop(histogram!("raft_disk_wal_fsync_duration_seconds"));
+    drop(histogram!("raft_disk_snapshot_fsync_duration_seconds"));
 }
 
 const COUNTERS: &[(&str, &str)] = &[
@@ -35,9 +46,7 @@ const GAUGES: &[(&str, &str)] = &[
     ("raft_log_durable_index", "The index of the last entry that is durable on this disk."),
     ("raft_log_last_index", "The index of the last entry in the log."),
     ("raft_network_client_connections", "Open connections of clients to the port of the servers."),
-    ("raft_network_etcd_connections", "Open connections to the etcd port."),
     ("raft_network_peer_clock_offset_seconds", "The difference between the clock of a server and this one."),
-    ("raft_network_redis_connections", "Open connections to the Redis port."),
     ("raft_server_has_leader", "1 if this server has a leader."),
     ("raft_server_is_halted", "1 if this server has halted after a fault."),
     ("raft_server_is_leader", "1 if this server is the leader."),
@@ -49,7 +58,6 @@ const GAUGES: &[(&str, &str)] = &[
     ("raft_snapshot_index", "The index of the last entry that the snapshot covers."),
     ("raft_state_bytes", "The size of the state, as the quota counts it."),
     ("raft_state_quota_bytes", "The size of the state from which writes that add data are refused."),
-    ("raft_store_watches", "The open watches on this server, including those of waiting locks."),
     ("raft_tls_expiry_timestamp_seconds", "The Unix time at which a certificate or its authority expires."),
     ("raft_voters", "The members that vote."),
 ];
