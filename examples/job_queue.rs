@@ -1,4 +1,5 @@
-//! Job queues behind an HTTP API, with a timer, long polling and a task on the leader. Start it in three terminals:
+//! A service to copy and deploy: job queues behind an HTTP API, with a timer, long polling and a task on the leader.
+//! Start it in three terminals:
 //!
 //! ```sh
 //! cargo run --example job_queue 1     # 2 and 3 in the others
@@ -12,18 +13,30 @@
 //! curl localhost:7303/jobs/video/take -X POST          # waits up to 20 s for a job
 //! curl localhost:7301/taken/1 -X DELETE                # finishes it; otherwise it returns to its queue after 30 s
 //! curl localhost:7302/jobs/mail -d 'the newsletter'    # the leader takes the jobs of this queue, and prints them
+//! curl localhost:7301/readyz                           # also /livez, /stoppable and /metrics
 //! ```
+//!
+//! `--help` lists the settings, which may come from the environment. `raftkv client` operates the service: see "Deploy
+//! a service" in `docs/GUIDE.md`.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
 use axum::routing::{delete, get, post};
-use axum::{Json, Router};
-use raft_net_tcp::{Application, Cause, Error, Leadership, LogTime, Options, Raft};
+use axum::{Extension, Json, Router};
+use clap::Parser;
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use raft_net_tcp::{Application, Cause, Error, Leadership, LogTime, Monitor, Options, Raft, Tls};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, timeout_at};
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout_at};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Job {
@@ -91,23 +104,120 @@ impl Application for Jobs {
     }
 }
 
+/// One server of the job queues. The defaults give three servers on this machine.
+#[derive(Parser)]
+struct Settings {
+    /// The id of this server
+    #[arg(env = "RAFT_ID")]
+    id: u32,
+    /// All servers, each as ID=HOST:PORT
+    #[arg(long, env = "RAFT_PEERS", value_delimiter = ',', value_parser = parse_peer, default_value = LOCAL_PEERS)]
+    peers: Vec<(u32, String)>,
+    /// Listen for the other servers here [default: the address in --peers]
+    #[arg(long, env = "RAFT_LISTEN")]
+    listen: Option<SocketAddr>,
+    /// Listen for HTTP requests here [default: 127.0.0.1:7300 + ID]
+    #[arg(long, env = "RAFT_HTTP")]
+    http: Option<String>,
+    /// The directory of this server [default: data/jobs-ID]
+    #[arg(long, env = "RAFT_DATA")]
+    data: Option<PathBuf>,
+    /// The certificate of this server, from `raftkv server certs`. Servers on several machines need one
+    #[arg(long, env = "RAFT_TLS")]
+    tls: Option<PathBuf>,
+    /// Never create a cluster: without data, wait for `init` or `add` in `raftkv client`
+    #[arg(long, env = "RAFT_JOIN")]
+    join: bool,
+    /// Create the directory from this backup, and exit
+    #[arg(long, value_name = "FILE")]
+    restore: Option<PathBuf>,
+}
+
+const LOCAL_PEERS: &str = "1=127.0.0.1:7201,2=127.0.0.1:7202,3=127.0.0.1:7203";
+
+fn parse_peer(text: &str) -> Result<(u32, String), Cause> {
+    let (id, address) = text.split_once('=').ok_or("expected ID=HOST:PORT")?;
+    Ok((id.parse()?, address.into()))
+}
+
 #[tokio::main]
-async fn main() -> Result<(), Cause> {
-    let id: u32 = std::env::args().nth(1).ok_or("which server? 1, 2 or 3")?.parse()?;
-    let members = [(1, "127.0.0.1:7201"), (2, "127.0.0.1:7202"), (3, "127.0.0.1:7203")];
+async fn main() -> ExitCode {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    let Err(error) = run(Settings::parse()).await else { return ExitCode::SUCCESS };
+    eprintln!("error: {error}");
+    ExitCode::FAILURE
+}
+
+async fn run(Settings { id, peers, listen, http, data, tls, join, restore }: Settings) -> Result<(), Cause> {
+    let mut options = Options::new(id, peers, data.unwrap_or_else(|| format!("data/jobs-{id}").into()));
+    options.raft.join = join;
+    options.tcp.listen = listen;
+    options.tcp.tls = tls.as_deref().map(Tls::from_files).transpose()?;
     let jobs = Jobs { visibility_timeout: Duration::from_secs(30), ..Jobs::default() };
-    let raft = raft_net_tcp::start(Options::new(id, members, format!("data/jobs-{id}")), jobs).await?;
+    if let Some(backup) = restore {
+        options.restore(&backup, jobs, &[]).await?;
+        println!("restored: start this server, start the others with --join, and add them");
+        return Ok(());
+    }
+
+    let recorder = record_metrics()?;
+    // Unlike `start`, this does not wait for the log. So the probes get an answer during a long start or a repair.
+    let raft = raft_net_tcp::spawn(options, jobs)?;
     tokio::spawn(dispatch_while_leader(raft.clone(), |term, job| println!("term {term}: sending {}", job.task)));
     let routes = Router::new()
         .route("/jobs/{queue}", get(list).post(push))
         .route("/jobs/{queue}/take", post(take))
         .route("/taken/{id}", delete(finish))
-        .with_state(raft.clone());
-    let listener = tokio::net::TcpListener::bind(format!("127.0.0.1:730{id}")).await?;
+        .layer(Extension(Arc::new(Semaphore::new(TAKES_MAX))))
+        .with_state(raft.clone())
+        .merge(probes(&raft, recorder));
+    let address = http.unwrap_or_else(|| format!("127.0.0.1:{}", 7300 + id));
+    let listener = TcpListener::bind(&address).await.map_err(|error| format!("cannot listen on {address}: {error}"))?;
     println!("http://{}/jobs/video", listener.local_addr()?);
-    let stop = async { drop(tokio::signal::ctrl_c().await) };
-    axum::serve(listener, routes).with_graceful_shutdown(stop).await?;
+    axum::serve(listener, routes).with_graceful_shutdown(run_until_signal(raft.clone())).await?;
+    // This returns the cause if the server has stopped by itself.
     Ok(raft.shutdown().await?)
+}
+
+/// Returns once the server has stopped: after a signal, or by itself. A halted one keeps running, for its probes and a skip.
+async fn run_until_signal(raft: Raft<Jobs>) {
+    tokio::select! {
+        // This transfers the leadership. It also ends the long polls, for which the HTTP server would wait.
+        Ok(()) = signal() => drop(raft.shutdown().await),
+        _ = raft.closed() => {}
+    }
+}
+
+/// Waits for Ctrl-C, or for the SIGTERM of a service manager.
+async fn signal() -> std::io::Result<()> {
+    #[cfg(unix)]
+    let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    #[cfg(windows)]
+    let mut terminate = tokio::signal::windows::ctrl_shutdown()?;
+    tokio::select! {
+        _ = terminate.recv() => Ok(()),
+        result = tokio::signal::ctrl_c() => result,
+    }
+}
+
+/// Call this before the server starts.
+fn record_metrics() -> Result<PrometheusHandle, Cause> {
+    let recorder = PrometheusBuilder::new().set_buckets(&Monitor::DURATION_BUCKETS)?.install_recorder()?;
+    let upkeep = recorder.clone();
+    // Each value of a histogram needs memory until the next scrape or upkeep.
+    tokio::spawn(async move {
+        loop {
+            sleep(Duration::from_secs(5)).await;
+            upkeep.run_upkeep();
+        }
+    });
+    Ok(recorder)
+}
+
+/// Serves `/livez`, `/readyz`, `/stoppable` and `/metrics`.
+fn probes(raft: &Raft<Jobs>, recorder: PrometheusHandle) -> Router {
+    let monitor = Monitor::new(raft).with_metrics(move || recorder.render());
+    Router::new().route("/{probe}", get(async move |uri: Uri| monitor.respond(uri.path()).await))
 }
 
 /// Runs on every server until it stops. A job is sent again if its leader fails between `send` and `Finish`. The receiver
@@ -116,7 +226,11 @@ async fn dispatch_while_leader(raft: Raft<Jobs>, send: impl Fn(u64, &Job)) {
     while let Ok(leadership) = raft.leadership().await {
         tokio::select! {
             () = leadership.lost() => {}
-            Err(error) = dispatch(&raft, &leadership, &send) => eprintln!("the dispatcher was interrupted: {error}"),
+            Err(error) = dispatch(&raft, &leadership, &send) => {
+                eprintln!("the dispatcher was interrupted: {error}");
+                // The cause may last, such as a full disk, and a leader gets its `leadership` again at once.
+                sleep(Duration::from_secs(1)).await;
+            }
         }
     }
 }
@@ -143,12 +257,18 @@ async fn push(raft: State<Raft<Jobs>>, Path(queue): Path<String>, task: String) 
     raft.write(JobCommand::Push { queue, task }).await.map(Json).map_err(failure)
 }
 
+/// One job wakes all waiting workers. Only this number of them ask for it at once, or each would write a command.
+const TAKES_MAX: usize = 16;
+
 /// Long polling. Another worker may take the job first, so this can take several attempts.
-async fn take(raft: State<Raft<Jobs>>, Path(queue): Path<String>) -> JobResponse {
+async fn take(raft: State<Raft<Jobs>>, takes: Extension<Arc<Semaphore>>, Path(queue): Path<String>) -> JobResponse {
     let deadline = Instant::now() + Duration::from_secs(20);
     while let Ok(waited) = timeout_at(deadline, wait_for_job(&raft, &queue)).await {
         waited.map_err(failure)?;
-        if let Some(job) = raft.write(JobCommand::Take { queue: queue.clone() }).await.map_err(failure)? {
+        let Ok(_permit) = timeout_at(deadline, takes.acquire()).await else { break };
+        if raft.read_local(|jobs| jobs.waiting.contains_key(&queue)).await.map_err(failure)?
+            && let Some(job) = raft.write(JobCommand::Take { queue: queue.clone() }).await.map_err(failure)?
+        {
             return Ok(Json(Some(job)));
         }
     }

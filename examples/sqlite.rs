@@ -36,6 +36,7 @@ use rusqlite::types::{Value as Sql, ValueRef};
 use rusqlite::{Connection, ErrorCode, OpenFlags, Row};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
 use tokio::task::block_in_place;
 use twox_hash::XxHash3_128;
 
@@ -118,8 +119,13 @@ async fn execute(raft: Server, Json(statement): Json<Statement>) -> Result<Json<
 
 /// Runs a query on this server. It sees all statements that any server has acknowledged.
 async fn query(raft: Server, Json(statement): Json<Statement>) -> Result<Json<Rows>, HttpError> {
+    /// There is one connection for queries. The others wait here, where they occupy no thread.
+    static READER: Semaphore = Semaphore::const_new(1);
+    // The server catches up first, so that concurrent queries share that round trip.
+    raft.read(|_| ()).await.map_err(failure)?;
+    let _permit = READER.acquire().await;
     let read = |sqlite: &Sqlite| block_in_place(|| run(&lock(&sqlite.reader), &statement));
-    let result = raft.read(read).await.map_err(failure)?;
+    let result = raft.read_local(read).await.map_err(failure)?;
     let reply = result.map_err(bad_request)?;
     reply.map(Json).map_err(bad_request)
 }

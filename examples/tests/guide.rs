@@ -430,6 +430,7 @@ fn all_code_in_the_guide_is_compiled() {
         include_str!("../job_queue.rs"),
         include_str!("../sqlite.rs"),
         include_str!("applications/sqlite.rs"),
+        include_str!("../../raft-net-tcp/tests/it/async_database.rs"),
         include_str!("../../raft-core/examples/three_nodes.rs"),
         include_str!("../../raft-core/sim/examples/simulated_counter.rs"),
     ];

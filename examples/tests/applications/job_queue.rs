@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use axum::Extension;
 use axum::extract::{Path, State};
 use raft_core::error::Refusal;
 use raft_net_tcp::{Application, Error, LogTime, Raft, Rejection, TestCluster};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 use crate::{Job, JobCommand, Jobs};
@@ -20,7 +21,7 @@ async fn an_unfinished_job_returns_to_a_waiting_worker_after_a_failover() {
     let cluster = TestCluster::start(3, move || jobs(timeout)).await;
     let leader = cluster.leader().await;
     let follower = cluster.server(leader.id().0 % 3 + 1).with_timeout(PATIENCE);
-    let take = || crate::take(State(follower.clone()), Path("video".into()));
+    let take = || crate::take(State(follower.clone()), takes(), Path("video".into()));
     let mut waiting = Box::pin(take());
     assert!(waiting.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
 
@@ -70,6 +71,45 @@ async fn the_dispatcher_moves_with_the_leadership() {
     assert!(new_id != old_id && new_term > old_term);
     let mut is_done = cluster.server(new_id).watch(|jobs| jobs.waiting.is_empty() && jobs.taken.is_empty());
     tokio::time::timeout(PATIENCE, is_done.wait_for(|is_done| *is_done)).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_job_causes_few_commands_however_many_workers_wait() {
+    let cluster = TestCluster::start(3, || jobs(PATIENCE)).await;
+    let raft = cluster.server(1);
+    raft.read(|_| ()).await.unwrap();
+    let takes = takes();
+    let take = |_| tokio::spawn(crate::take(State(raft.clone()), takes.clone(), Path("video".into())));
+    let workers = Vec::from_iter((0..1000).map(take));
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    raft.write(push("video", "encode")).await.unwrap();
+
+    let answers = futures_util::future::try_join_all(workers).await.unwrap();
+    assert_eq!(answers.into_iter().filter_map(|answer| answer.unwrap().0).count(), 1);
+    let commands = raft.inbox().inspect(|server| server.applied_commands()).await.unwrap();
+    assert!(commands < 2 * crate::TAKES_MAX as u64, "{commands} commands");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_dispatcher_pauses_after_an_error_and_continues_after_a_skip() {
+    let cluster = TestCluster::start(1, || jobs(Duration::MAX)).await;
+    let raft = cluster.server(1);
+    let (sender, mut sent) = mpsc::unbounded_channel();
+    let dispatcher =
+        tokio::spawn(crate::dispatch_while_leader(raft.clone(), move |_, job| sender.send(job.id).unwrap()));
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    // The deadline of a taken job overflows, so each `Take` panics.
+    raft.write(push("mail", "first")).await.unwrap();
+    let first = raft.stopped().await.panicked_step().unwrap();
+    let halted_at = Instant::now();
+    raft.skip(first).await.unwrap();
+    let mut status = raft.status();
+    let next_panic =
+        status.wait_for(|status| status.as_ref().is_some_and(|it| it.last_applied > first.index && it.fault.is_some()));
+    drop(tokio::time::timeout(PATIENCE, next_panic).await.unwrap());
+    assert!(halted_at.elapsed() >= Duration::from_millis(500), "it has begun again at once");
+    assert!(!dispatcher.is_finished() && sent.try_recv().is_err());
 }
 
 #[tokio::test(start_paused = true)]
@@ -176,6 +216,10 @@ impl Application for NextJobs {
 
 fn jobs(visibility_timeout: Duration) -> Jobs {
     Jobs { visibility_timeout, ..Jobs::default() }
+}
+
+fn takes() -> Extension<Arc<Semaphore>> {
+    Extension(Semaphore::new(crate::TAKES_MAX).into())
 }
 
 fn push(queue: &str, task: &str) -> JobCommand {

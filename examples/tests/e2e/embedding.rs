@@ -4,9 +4,10 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::{Process, http, random_below, run_program, wait_for, wait_until};
+use crate::support::{Process, http, random_below, run_program, wait_until};
 
 mod accounts;
+mod job_queue;
 mod sqlite;
 
 /// Cargo builds the examples next to the programs. `cargo test` leaves out those that have tests of their own.
@@ -56,28 +57,6 @@ fn request(port: u16, request: &str, body: &str) -> Option<String> {
     let response = http(port, request, "", body).and_then(std::io::read_to_string).ok()?;
     let (head, body) = response.split_once("\r\n\r\n")?;
     head.starts_with("HTTP/1.1 200").then(|| body.into())
-}
-
-#[test]
-#[ignore = "needs cargo build --features all-tests --examples"]
-fn the_job_queue_survives_the_loss_of_a_server() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut servers = start_three(&example("job_queue"), &dir);
-    let jobs = |port| wait_for("the job queue", || request(port, "GET /jobs/video", ""));
-    let [cut, encode] = [r#"{"id":1,"queue":"video","task":"cut"}"#, r#"{"id":2,"queue":"video","task":"encode"}"#];
-    for port in 7301..=7303 {
-        assert_eq!(jobs(port), "[]");
-    }
-    assert_eq!(request(7301, "POST /jobs/video", "cut").unwrap(), cut);
-    assert_eq!(request(7302, "POST /jobs/video", "encode").unwrap(), encode);
-    servers[0].child.kill().unwrap();
-    assert_eq!(jobs(7303), format!("[{cut},{encode}]"));
-    assert_eq!(request(7302, "POST /jobs/video/take", "").unwrap(), cut);
-    assert_eq!(jobs(7303), format!("[{encode}]"));
-    assert_eq!(request(7303, "DELETE /taken/1", "").unwrap(), cut);
-    request(7302, "POST /jobs/mail", "the newsletter").unwrap();
-    let has_sent = |server: &Process| server.output().iter().any(|line| line.ends_with("sending the newsletter"));
-    wait_until("the dispatcher", || servers.iter().any(has_sent));
 }
 
 #[test]
