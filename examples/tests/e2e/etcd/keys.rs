@@ -44,6 +44,37 @@ async fn p6_a_transaction_that_only_reads_does_not_enter_the_log() {
 }
 
 #[tokio::test]
+async fn p9_a_transaction_has_thousands_of_single_keys_but_only_128_scans() {
+    const LARGEST: usize = 4000;
+    const SCANS_MAX: usize = 128;
+    const TOO_MANY: &str = "InvalidArgument: etcdserver: too many operations in txn request";
+    let cluster = EtcdCluster::start(1, &[]);
+    let etcd = cluster.connect(1).await;
+    let txn = async |compare, success| {
+        etcd.0.call::<TxnResponse>(TXN, &TxnRequest { compare, success, failure: Vec::new() }).await
+    };
+    let write = |n: usize| RequestOp { request_put: Some(put(&format!("k{n}"), "v")), ..Default::default() };
+    let read = |range| RequestOp { request_range: Some(range), ..Default::default() };
+    let get = |n: usize| read(RangeRequest { key: format!("k{n}").into(), ..Default::default() });
+
+    for operations in [Vec::from_iter((0..LARGEST).map(write)), Vec::from_iter((0..LARGEST).map(get))] {
+        assert_eq!(txn(Vec::new(), operations).await.unwrap().responses.len(), LARGEST);
+    }
+    let exists = |n| Compare { key: format!("k{n}").into(), version: 1, ..Default::default() };
+    assert!(txn((0..1000).map(exists).collect(), (0..1000).map(write).collect()).await.unwrap().succeeded);
+    assert_eq!(failure(txn(Vec::new(), (0..4096).map(write).collect()).await), TOO_MANY);
+
+    let scans = |count| vec![read(prefix("none")); count];
+    assert_eq!(txn(Vec::new(), scans(SCANS_MAX)).await.unwrap().responses.len(), SCANS_MAX);
+    assert_eq!(failure(txn(Vec::new(), scans(SCANS_MAX + 1)).await), TOO_MANY);
+    let compared_range = Compare { key: "a".into(), range_end: "z".into(), ..Default::default() };
+    assert_eq!(failure(txn(vec![compared_range; SCANS_MAX + 1], Vec::new()).await), TOO_MANY);
+    let nested = TxnRequest { success: scans(SCANS_MAX), ..Default::default() };
+    let nested = RequestOp { request_txn: Some(nested), ..Default::default() };
+    assert_eq!(failure(txn(Vec::new(), vec![nested; 2]).await), TOO_MANY);
+}
+
+#[tokio::test]
 async fn p9_a_large_range_can_be_read_and_deleted_at_once() {
     // The keys must exceed the work limit of a command, 8 MiB, and each counts as its length plus 256 bytes. With short keys,
     // a debug build on a busy machine would need more than the server's timeout to delete them.

@@ -206,7 +206,7 @@ impl Buf for LimitedInput {
     }
 }
 
-/// The most fields in a request. The largest valid transaction has fewer.
+/// The most fields in a request. That is enough for a transaction with the most plain puts that the store accepts.
 pub(super) const FIELDS_MAX: usize = 16 << 10;
 
 /// The most memory of a decoded field, without its bytes. An operation of a transaction is the largest element of a

@@ -11,7 +11,7 @@ use raft_kv::store::{KeyRange, KvQuery, Operation, OperationOutcome, QueryReply,
 use tokio::task::coop::consume_budget;
 use tonic::Status;
 
-use super::txn::OPERATIONS_MAX;
+use super::txn::SCANS_MAX;
 use super::{Handler, error};
 use crate::local::{Consistency, unexpected_reply};
 
@@ -37,9 +37,9 @@ impl Handler {
             // Each call of `defer` may scan all operations, so other tasks get a chance to run.
             consume_budget().await;
         }
-        // Without a deferred read, the command would fail again. And only nesting allows more reads than two full
-        // branches: a small request could then scan the store thousands of times (fault P9).
-        if reads.is_empty() || reads.len() > 2 * OPERATIONS_MAX {
+        // Without a deferred read, the command would fail again. And `prev_kv` and nesting allow more reads than two
+        // full branches of scans: a small request could then scan the store thousands of times (fault P9).
+        if reads.is_empty() || reads.len() > 2 * SCANS_MAX {
             return Err(error::of_store(StoreError::TooMuchWork));
         }
 

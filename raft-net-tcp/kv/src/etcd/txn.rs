@@ -11,7 +11,7 @@
 //!   enter the log, where every server would repeat its work (fault P6).
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::vec::IntoIter;
 
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use raft_kv::store::{
 use tokio::task::yield_now;
 use tonic::Status;
 
-use super::kv::{check_size, checked_range, key_value, lease_id, range_response, signed, unsigned};
+use super::kv::{check_size, checked_range, key_range, key_value, lease_id, range_response, signed, unsigned};
 use super::messages::{
     Compare, CompareResult, CompareTarget, DeleteRangeResponse, KeyValue, PutResponse, RequestOp, ResponseHeader,
     ResponseOp, TxnRequest, TxnResponse,
@@ -34,7 +34,8 @@ use crate::local::{Consistency, LocalError, unexpected_reply};
 impl Handler {
     /// Checks a transaction, and runs it.
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        let mut operations = translate(&request, OPERATIONS_MAX)?;
+        check_scans(&request, SCANS_MAX)?;
+        let mut operations = translate(&request)?;
         // The command needs room for one more operation, which reads the status.
         if operations.len() >= TRANSACTION_OPERATIONS_MAX {
             return Err(error::too_many_operations());
@@ -54,9 +55,7 @@ impl Handler {
         operations.push(Operation::read(KvQuery::Status));
         let mut outcomes = match self.write(operations.into()).await {
             // The store has undone the command. It may fit without its reads (`large_results.rs`).
-            Err(LocalError::Store(StoreError::TooMuchWork)) => {
-                self.write_then_read(translate(&request, OPERATIONS_MAX)?).await?
-            }
+            Err(LocalError::Store(StoreError::TooMuchWork)) => self.write_then_read(translate(&request)?).await?,
             outcomes => Vec::from(outcomes?),
         };
 
@@ -267,30 +266,45 @@ fn order(pair: &KeyValue, field: &Field) -> Ordering {
     }
 }
 
-/// Translates a transaction to a flat list of operations of the store.
+/// Limits the *scans*: the reads and comparisons of several keys, each of which may visit the whole store.
 ///
-/// As in etcd, the comparisons and each branch may have `count_max` elements. The longest of the three lists reduces
-/// this number for nested transactions.
-fn translate(request: &TxnRequest, count_max: usize) -> Result<Vec<Operation>, Status> {
-    let count = request.compare.len().max(request.success.len()).max(request.failure.len());
-    let nested_count_max = count_max.checked_sub(count).ok_or_else(error::too_many_operations)?;
-    let conditions = request.compare.iter().map(Compare::condition).collect::<Result<_, _>>()?;
-    let then = translate_branch(&request.success, nested_count_max)?;
-    let otherwise = translate_branch(&request.failure, nested_count_max)?;
-    Ok(Operation::branch(conditions, then, otherwise))
+/// This is etcd's rule for all operations. The comparisons and each branch may have `count_max` elements with a scan.
+/// The longest of the three lists reduces this number for nested transactions.
+fn check_scans(request: &TxnRequest, count_max: usize) -> Result<(), Status> {
+    let nested_count_max = count_max.checked_sub(scan_count(request)).ok_or_else(error::too_many_operations)?;
+    let mut nested = request.success.iter().chain(&request.failure).filter_map(|it| it.request_txn.as_ref());
+    nested.try_for_each(|nested| check_scans(nested, nested_count_max))
 }
 
-fn translate_branch(requests: &[RequestOp], count_max: usize) -> Result<Vec<Operation>, Status> {
+/// Returns the number of elements with a scan, in that list of the transaction which has the most.
+fn scan_count(request: &TxnRequest) -> usize {
+    let is_scan = |key: &[u8], range_end: &[u8]| !range_end.is_empty() && key_range(key, range_end).single().is_none();
+    let has_scan = |operation: &&RequestOp| {
+        operation.request_range.as_ref().is_some_and(|range| is_scan(&range.key, &range.range_end))
+            || operation.request_txn.as_ref().is_some_and(|nested| scan_count(nested) > 0)
+    };
+    let comparisons = request.compare.iter().filter(|compare| is_scan(&compare.key, &compare.range_end)).count();
+    let [success, failure] = [&request.success, &request.failure].map(|branch| branch.iter().filter(has_scan).count());
+    comparisons.max(success).max(failure)
+}
+
+/// Translates a transaction to a flat list of operations of the store.
+fn translate(request: &TxnRequest) -> Result<Vec<Operation>, Status> {
+    let conditions = request.compare.iter().map(Compare::condition).collect::<Result<_, _>>()?;
+    Ok(Operation::branch(conditions, translate_branch(&request.success)?, translate_branch(&request.failure)?))
+}
+
+fn translate_branch(requests: &[RequestOp]) -> Result<Vec<Operation>, Status> {
     let mut operations = Vec::with_capacity(requests.len());
     for request in requests {
-        append(request, count_max, &mut operations)?;
+        append(request, &mut operations)?;
     }
     Ok(operations)
 }
 
 /// Appends the operations of the store for one operation of etcd. The option `prev_kv` becomes a read before the write.
 /// `Handler::response` depends on this order.
-fn append(request: &RequestOp, count_max: usize, operations: &mut Vec<Operation>) -> Result<(), Status> {
+fn append(request: &RequestOp, operations: &mut Vec<Operation>) -> Result<(), Status> {
     let read = |query: RangeQuery| Operation::read(KvQuery::Range(query.into()));
     let previous = |keys: &KeyRange| read(RangeQuery::new(keys.clone()));
     if let Some(range) = &request.request_range {
@@ -315,7 +329,7 @@ fn append(request: &RequestOp, count_max: usize, operations: &mut Vec<Operation>
         }
         operations.push(Operation::DeleteRange { keys });
     } else if let Some(nested) = &request.request_txn {
-        operations.extend(translate(nested, count_max)?);
+        operations.extend(translate(nested)?);
     } else {
         // This is the error of etcd for an empty operation.
         return Err(error::of_store(StoreError::KeyNotFound));
@@ -323,10 +337,14 @@ fn append(request: &RequestOp, count_max: usize, operations: &mut Vec<Operation>
     Ok(())
 }
 
-/// The keys that a branch may put, and the bounds of the ranges that it may delete.
+/// The keys that a branch may put or delete. All are sorted, because a list would need millions of comparisons for the
+/// largest transaction.
+#[derive(Default)]
 struct WrittenKeys<'a> {
     puts: BTreeSet<&'a Bytes>,
-    deletes: Vec<(&'a Bytes, &'a Bytes)>,
+    deleted_keys: BTreeSet<&'a Bytes>,
+    /// The end of each deleted range, by its start. No two of them overlap.
+    deleted_ranges: BTreeMap<&'a Bytes, &'a Bytes>,
 }
 
 /// Returns the keys that a branch may write. Fails if a key is put twice, or put and deleted.
@@ -334,8 +352,14 @@ struct WrittenKeys<'a> {
 /// This has the gaps of etcd's check: it misses a range without an end, and a nested delete after a nested put.
 fn written_keys(branch: &[RequestOp]) -> Result<WrittenKeys<'_>, Status> {
     // The deletes come first, because only a put is checked against the keys so far.
-    let deletes = branch.iter().filter_map(|it| it.request_delete_range.as_ref()).map(|it| (&it.key, &it.range_end));
-    let mut written = WrittenKeys { puts: BTreeSet::new(), deletes: deletes.collect() };
+    let mut written = WrittenKeys::default();
+    for delete in branch.iter().filter_map(|it| it.request_delete_range.as_ref()) {
+        if delete.range_end.is_empty() {
+            written.deleted_keys.insert(&delete.key);
+        } else {
+            written.delete_range(&delete.key, &delete.range_end);
+        }
+    }
 
     for nested in branch.iter().filter_map(|it| it.request_txn.as_ref()) {
         let then = written_keys(&nested.success)?;
@@ -344,7 +368,10 @@ fn written_keys(branch: &[RequestOp]) -> Result<WrittenKeys<'_>, Status> {
         for &key in then.puts.union(&otherwise.puts) {
             written.put(key)?;
         }
-        written.deletes.extend(then.deletes.into_iter().chain(otherwise.deletes));
+        for nested in [then, otherwise] {
+            written.deleted_keys.extend(nested.deleted_keys);
+            nested.deleted_ranges.into_iter().for_each(|(start, end)| written.delete_range(start, end));
+        }
     }
 
     for put in branch.iter().filter_map(|it| it.request_put.as_ref()) {
@@ -356,12 +383,25 @@ fn written_keys(branch: &[RequestOp]) -> Result<WrittenKeys<'_>, Status> {
 impl<'a> WrittenKeys<'a> {
     /// Adds a put. Fails if its key is put or deleted already.
     fn put(&mut self, key: &'a Bytes) -> Result<(), Status> {
-        let is_deleted = self
-            .deletes
-            .iter()
-            .any(|(start, end)| if end.is_empty() { key == *start } else { (*start..*end).contains(&key) });
+        let is_in_range = self.deleted_ranges.range::<&Bytes, _>(..=key).next_back().is_some_and(|(_, end)| key < *end);
+        let is_deleted = is_in_range || self.deleted_keys.contains(key);
         let is_new = self.puts.insert(key);
         if is_new && !is_deleted { Ok(()) } else { Err(error::invalid("duplicate key given in txn request")) }
+    }
+
+    /// Adds a deleted range, and merges it with those that it overlaps.
+    fn delete_range(&mut self, mut start: &'a Bytes, mut end: &'a Bytes) {
+        if start >= end {
+            return;
+        }
+        while let Some((&other_start, &other_end)) = self.deleted_ranges.range::<&Bytes, _>(..=end).next_back()
+            && other_end >= start
+        {
+            self.deleted_ranges.remove(other_start);
+            start = start.min(other_start);
+            end = end.max(other_end);
+        }
+        self.deleted_ranges.insert(start, end);
     }
 }
 
@@ -379,5 +419,5 @@ fn next_page(outcomes: &mut IntoIter<OperationOutcome>) -> Option<RangePage> {
     }
 }
 
-/// The most comparisons in a transaction, and the most operations per branch. This is the default of etcd.
-pub(super) const OPERATIONS_MAX: usize = 128;
+/// The most scans among the comparisons of a transaction, and per branch. This is etcd's default for all operations.
+pub(super) const SCANS_MAX: usize = 128;
