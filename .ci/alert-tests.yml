@@ -183,3 +183,17 @@ tests:
         expr: *firing
         exp_samples:
           - {labels: '{alertname="CertificateExpires"}', value: 1}
+
+  - name: an election per minute is frequent, but a rolling restart and the groups of a host are not
+    interval: 1m
+    input_series:
+      - {series: 'raft_server_has_leader', values: 1x90}
+      - {series: 'raft_server_leader_changes_seen_total{instance="1"}', values: 1x20 2 1 2 3x20 4+1x20}
+      - {series: 'raft_server_leader_changes_seen_total{instance="2"}', values: 0+16x60}
+      - {series: 'raft_host_open_groups{instance="2"}', values: 100x60}
+    promql_expr_test:
+      - {eval_time: 30m, expr: *firing, exp_samples: []}
+      - eval_time: 55m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="FrequentElections"}', value: 1}

@@ -23,6 +23,11 @@ groups:
         for: 10s
         labels: {severity: critical}
         annotations: {summary: The cluster serves no requests. Start the missing servers.}
+      - alert: FrequentElections
+        # A rolling restart of three servers stays below this. A host counts the elections of all its groups.
+        expr: increase(raft_server_leader_changes_seen_total[15m]) > 6 unless on (job, instance) raft_host_open_groups
+        labels: {severity: warning}
+        annotations: {summary: Each election interrupts the clients. Search the logs for pauses and slow disks.}
       - alert: SeveralLeaders
         expr: count by (job, group) (raft_server_is_leader == 1) > 1
         for: 2m

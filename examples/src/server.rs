@@ -1,7 +1,7 @@
 //! `raftkv server <id>`: runs one server of a cluster. Commands on its standard input show its state and make it fail.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -201,9 +201,23 @@ pub fn main(args: &ServerArgs) -> ExitCode {
     match run(args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            info_span!("server", message = args.id).in_scope(|| error!("{error}"));
+            info_span!("server", message = args.id).in_scope(|| error!("{}", with_user(error)));
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Adds the cure to an error about permissions. In a container, the server has another user than the owner of a volume.
+/// The directory, the certificates and a backup have different errors, which only share the text of the system.
+fn with_user(error: String) -> String {
+    match system::user_id() {
+        // The system has the same text for a port below 1024.
+        Some(user) if error.contains("Permission denied") && !error.contains("listen") => {
+            format!(
+                "{error}. The server runs as user {user}: give it this path, for example with `chown -R {user} PATH`"
+            )
+        }
+        _ => error,
     }
 }
 
@@ -243,6 +257,9 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     let stop = stop_signal();
     let span = info_span!("server", message = args.id);
     span.in_scope(|| info!("starting raftkv {}", env!("CARGO_PKG_VERSION")));
+    if let Some(hint) = loopback_url_hint(args, &options) {
+        span.in_scope(|| warn!("{hint}"));
+    }
     let cluster = args.shared.cluster.clone();
     let tls = options.tcp.tls.clone();
     let recorded = (args.http.is_some() || args.etcd_port.is_some()).then(monitoring::record_metrics).transpose()?;
@@ -368,6 +385,26 @@ fn long_list_hint(shared: &SharedArgs, status: &Status) -> Option<String> {
     };
     let surplus = listed.into_iter().find(|id| !status.configuration.is_member(*id))?;
     Some(format!("server {surplus} is listed, but is not a member: `add` it, or correct {option}"))
+}
+
+/// Reports that other machines can reach the etcd port, but that the list of members sends them to their own loopback
+/// address. That is no error, because it is right for a port that a container publishes on its host.
+fn loopback_url_hint(args: &ServerArgs, options: &Options) -> Option<String> {
+    let port = args.etcd_port?;
+    let ports = &args.client_ports;
+    let is_open = !ports.client_listen.or(options.tcp.listen.map(|address| address.ip()))?.is_loopback();
+    let has_own_url = !ports.etcd_advertise.is_empty() || ports.client_listen.is_some_and(|ip| !ip.is_unspecified());
+    let (host, _) = options.raft.own_address()?.rsplit_once(':')?;
+    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    let is_local = host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified());
+    if !is_open || has_own_url || !is_local {
+        return None;
+    }
+    let scheme = if options.tcp.ports_use_tls() { "https" } else { "http" };
+    Some(format!(
+        "the list of members sends etcd clients to {host}:{port}, which fails in other containers and on other machines: \
+         for those, add --etcd-advertise {scheme}://HOST:{port}"
+    ))
 }
 
 /// Adds the names of the options that help.

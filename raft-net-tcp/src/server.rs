@@ -201,6 +201,9 @@ impl Tcp {
         let address = *self.0.address.get_or_init(|| listener.address);
         let cluster = ClusterId::from_name(&options.cluster).0;
         let policy = HandshakePolicy { cluster, this: options.id, process: rand::random() };
+        if let Some(tls) = self.0.options.tls.clone() {
+            host.set_restart_check(move || if tls.has_expired() { Err(EXPIRED.into()) } else { Ok(()) });
+        }
         let endpoint = Endpoint { tcp: self.0.clone(), host, policy };
 
         spawn_local(endpoint.clone().maintain_peers());
@@ -587,3 +590,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The metric that counts the connections of clients and operators together.
 const CLIENTS_GAUGE: &str = "raft_network_client_connections";
+
+/// Why a server must not be stopped, although the cluster would continue without it.
+const EXPIRED: &str = "its certificate has expired, so it could not return: replace its files first";

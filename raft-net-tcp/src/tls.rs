@@ -24,6 +24,7 @@
 //! much longer.
 
 use std::any::Any;
+use std::time::{Duration, UNIX_EPOCH};
 use std::{fmt, io};
 
 use raft_core::NodeId;
@@ -35,6 +36,8 @@ use crate::system;
 
 #[cfg(feature = "tls")]
 mod certificate;
+#[cfg(feature = "tls")]
+mod expiry;
 #[cfg(feature = "tls")]
 mod files;
 #[cfg(feature = "tls")]
@@ -91,6 +94,50 @@ pub(crate) struct PeerCertificate {
     /// Tells two certificates of the same owner apart. It is a prefix of the certificate's SHA-256, and may be short,
     /// because each attempt at a collision needs a signature of the authority.
     pub(crate) fingerprint: u32,
+}
+
+/// The expired certificate because of which a handshake has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(not(feature = "tls"), allow(dead_code, reason = "only TLS has certificates"))]
+pub(crate) enum Expired {
+    #[error("the certificate of this side has expired: replace its files")]
+    Own,
+    /// The time is in seconds since 1970.
+    #[error(
+        "its certificate has expired at {}: replace its files. A server needs no restart for that, and could not return \
+         from one with the old files",
+        date(*.0)
+    )]
+    OtherSide(u64),
+}
+
+/// Finds an expired certificate in the error of a connection.
+pub(crate) fn expiry_in(error: &io::Error) -> Option<Expired> {
+    #[cfg(feature = "tls")]
+    match error.get_ref()?.downcast_ref()? {
+        rustls::Error::AlertReceived(rustls::AlertDescription::CertificateExpired) => return Some(Expired::Own),
+        rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { not_after, .. }) => {
+            return Some(Expired::OtherSide(not_after.as_secs()));
+        }
+        _ => {}
+    }
+    // Without the feature, nothing uses the argument.
+    let _ = error;
+    None
+}
+
+/// Returns a line for each certificate of a server that expires soon, or has expired.
+pub(crate) fn expiry_warnings(own: Option<&Tls>, ports: &PortSecurity) -> Vec<String> {
+    let mut warnings = own.map(Tls::expiry_warnings).unwrap_or_default();
+    if let PortSecurity::Separate(tls) = ports {
+        warnings.extend(tls.expiry_warnings());
+    }
+    warnings
+}
+
+/// Formats seconds since 1970. The dates of certificates end with the year 9999, as does this format.
+fn date(seconds: u64) -> impl fmt::Display {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds))
 }
 
 /// Runs the server's side of TLS on a connection to its own port, if `tls` is set. With TLS, also returns the other
@@ -165,6 +212,10 @@ impl PortTls {
         match *self {}
     }
 
+    const fn expiry_warnings(&self) -> Vec<String> {
+        match *self {}
+    }
+
     async fn accept(&self, _: TcpStream, _: &[&str]) -> io::Result<NamedSocket> {
         match *self {}
     }
@@ -173,6 +224,14 @@ impl PortTls {
 #[cfg(not(feature = "tls"))]
 impl Tls {
     pub(crate) const fn owner(&self) -> CertificateOwner {
+        match *self {}
+    }
+
+    pub(crate) const fn has_expired(&self) -> bool {
+        match *self {}
+    }
+
+    const fn expiry_warnings(&self) -> Vec<String> {
         match *self {}
     }
 

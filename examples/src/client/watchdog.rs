@@ -5,7 +5,8 @@
 //!
 //! The client may fail at any moment, so the command must not run before the watchdog knows its group. That group has
 //! no id until its process exists. The process therefore begins as a *launcher*, which suspends itself. The client tells
-//! the watchdog, and resumes the launcher, which then replaces itself with the command.
+//! the watchdog, and resumes the launcher, which then replaces itself with the command. The client does not resume it once
+//! the lease has run out, and the launcher gives up if the client has ended.
 
 use std::io::{self, Read as _, Write as _};
 use std::process::{Child, Command, ExitCode, Stdio};
@@ -29,7 +30,7 @@ pub(crate) struct Watchdog(Child);
 
 impl Watchdog {
     pub(crate) fn start() -> io::Result<Self> {
-        let mut command = Command::new(std::env::current_exe()?);
+        let mut command = system::this_program()?;
         // In a group of its own, it receives neither Ctrl-C nor Ctrl-Z.
         let mut watchdog =
             Self(system::spawn_group(command.arg(ARGUMENT).stdin(Stdio::piped()).stdout(Stdio::piped()))?);
@@ -71,10 +72,12 @@ pub fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Runs the launcher for a program and its arguments. Returns only if that program cannot start.
+/// Runs the launcher. The words are the process id of the client, a program, and its arguments. Returns only if that
+/// program cannot start.
 pub(crate) fn launch(mut words: impl Iterator<Item = String>) -> ExitCode {
+    let client = words.next().and_then(|id| id.parse().ok()).unwrap_or_default();
     let program = words.next().unwrap_or_default();
-    let error = system::exec_when_resumed(Command::new(&program).args(words));
+    let error = system::exec_when_resumed(Command::new(&program).args(words), client);
     print_error(&format!("lock: cannot start {program}: {error}"));
     ExitCode::from(NOT_STARTED)
 }

@@ -13,8 +13,8 @@ mod usage;
 pub use os::raise_open_files_max;
 pub(crate) use os::{
     address_space_max, check_signals, ending_signal, exec_when_resumed, fail_background_reads, is_in_foreground,
-    kill_this_process, on_hangup, private_file, resume_when_suspended, resume_without_parent, set_suspended,
-    signal_group, spawn_group, stdout_file, stop_signals,
+    kill_this_process, on_hangup, private_file, resume_without_parent, set_suspended, signal_group, spawn_group,
+    stdout_file, stop_signals, user_id, wait_until_suspended,
 };
 pub(crate) use usage::{cpu_time, memory_bytes, resident_bytes};
 
@@ -26,6 +26,15 @@ pub(crate) enum Signal {
     Kill = 9,
     /// On Windows, Ctrl-Break.
     Terminate = 15,
+}
+
+/// Returns a command that runs this program again, also if an upgrade has replaced its file meanwhile.
+pub(crate) fn this_program() -> std::io::Result<std::process::Command> {
+    let path = std::env::current_exe()?;
+    // Linux then reports a path that does not exist, but keeps the old file under this name. It is only the second
+    // choice, because the process is then listed as `exe`.
+    let is_replaced = cfg!(target_os = "linux") && !path.exists();
+    Ok(std::process::Command::new(if is_replaced { "/proc/self/exe".into() } else { path }))
 }
 
 /// Whether a listener sets `SO_REUSEADDR`. On Windows, that would let it take a port that is in use.

@@ -10,7 +10,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Child, ExitCode, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
@@ -252,7 +252,7 @@ impl ServerProcesses {
     fn spawn(&self, id: u16) -> std::io::Result<Child> {
         std::fs::create_dir_all(&self.data_dir)?;
         let log: File = OpenOptions::new().create(true).append(true).open(self.log(id))?;
-        let mut command = Command::new(std::env::current_exe()?);
+        let mut command = system::this_program()?;
         command
             .args([SERVE, &id.to_string()])
             .args(["--servers", &self.shared.servers.to_string()])

@@ -4,6 +4,7 @@ use std::fs;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, UNIX_EPOCH};
 
 use raft_net_tcp::{Client, ClientOptions, Tls};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd};
@@ -14,6 +15,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::server::ParsedCertificate;
 
 use crate::support::{Cluster, Process, free_ports, http, program, run_program, wait_until};
+use crate::verdict::DEGRADED;
 
 /// A root and an intermediate authority.
 struct Authority([CertifiedIssuer<'static, KeyPair>; 2]);
@@ -32,14 +34,18 @@ impl Authority {
         Self([root, intermediate])
     }
 
-    /// Replaces the files in `dir` as Kubernetes does: they are symbolic links through a directory that is swapped.
     fn issue(&self, dir: &Path, owner: &str, last_year: i32, accepted: &[&Self]) {
-        let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new([owner.into()]).unwrap();
         params.not_after = date_time_ymd(last_year, 1, 1);
+        self.install(dir, &params, accepted);
+    }
+
+    /// Replaces the files in `dir` as Kubernetes does: they are symbolic links through a directory that is swapped.
+    fn install(&self, dir: &Path, params: &CertificateParams, accepted: &[&Self]) {
+        let key = KeyPair::generate().unwrap();
         let chain = params.signed_by(&key, &self.0[1]).unwrap().pem() + &self.0[1].pem();
         let roots = accepted.iter().map(|authority| authority.0[0].pem()).collect();
-        let version = dir.join(format!("..{last_year}"));
+        let version = dir.join(format!("..{}", params.not_after.unix_timestamp()));
         fs::create_dir_all(&version).unwrap();
         std::os::unix::fs::symlink(&version, dir.join("..next")).unwrap();
         for (name, text) in FILES.into_iter().zip([chain, key.serialize_pem(), roots]) {
@@ -111,6 +117,43 @@ fn n15_a_running_server_and_a_running_client_use_renewed_files() {
     server.signal(Signal::HUP);
     server.wait_for_log("SIGHUP: the previous certificate files stay in use");
     put();
+}
+
+#[test]
+fn n15_a_server_whose_certificate_expires_gets_new_files_instead_of_a_restart() {
+    let cluster = Cluster::new(3);
+    let http_base_port = free_ports(3);
+    let authority = Authority::new("ours");
+    let dir = |owner: &str| cluster.dir.path().join(owner);
+    let issue = |owner: &str, last_year| authority.issue(&dir(owner), owner, last_year, &[&authority]);
+    let servers = [1, 2, 3].map(|id| {
+        let owner = format!("server-{id}");
+        issue(&owner, 2100);
+        let http = format!("--http=127.0.0.1:{}", http_base_port + id);
+        Process::start(with_files(cluster.server_command(id), &dir(&owner)).arg(http))
+    });
+    issue("operator", 2100);
+    let client = |words: &[&str]| run_program(with_files(cluster.client_command(1), &dir("operator")).args(words), "");
+    let status = || client(&["-o", "repr", "status"]);
+    wait_until("a healthy cluster", || status().status.success());
+
+    // Before the end, there are only warnings.
+    let mut expiring = CertificateParams::new(["server-3".into()]).unwrap();
+    expiring.not_after = date_time_ymd(1970, 1, 1) + UNIX_EPOCH.elapsed().unwrap() + Duration::from_secs(10);
+    authority.install(&dir("server-3"), &expiring, &[&authority]);
+    servers[2].wait_for_line(&["WARN", "the certificate of server 3 expires at 2"]);
+    status().code(0).prints("the certificate of server 3 expires at 2");
+
+    servers[2].wait_for_line(&["WARN", "the certificate of server 3 has expired at 2"]);
+    let degraded = status().code(DEGRADED).prints("server 3: its certificate has expired at 2");
+    assert!(!degraded.stdout.contains("start or resume"), "{degraded:?}");
+    assert!(client(&["stoppable", "3"]).error().contains("has expired"));
+    let probe = std::io::read_to_string(http(http_base_port + 3, "GET /stoppable", "", "").unwrap()).unwrap();
+    assert!(probe.starts_with("HTTP/1.1 503") && probe.contains("has expired"), "{probe}");
+
+    issue("server-3", 2101);
+    wait_until("a healthy cluster", || status().status.success());
+    wait_until("a stoppable server", || client(&["stoppable", "3"]).status.success());
 }
 
 #[test]

@@ -100,6 +100,33 @@ fn the_command_of_a_killed_or_suspended_client_ends_before_the_next_one_starts()
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_standby_takes_over_although_its_program_was_replaced() {
+    let cluster = Cluster::start(1);
+    let holder = start_lock(&cluster, "10", "echo held; sleep 600");
+    first_line(&holder);
+    // A link avoids a copy, which a concurrent fork could keep open for writing.
+    let client = cluster.client_command(3);
+    let dir = tempfile::tempdir_in(crate::support::built_programs()).unwrap();
+    let installed = dir.path().join("raftkv");
+    std::fs::hard_link(client.get_program(), &installed).unwrap();
+    let standby =
+        Process::start(Command::new(&installed).args(client.get_args()).args(["lock", "job", "--", "echo", "ran"]));
+    wait_for_contenders(&cluster, 2);
+
+    std::fs::remove_file(installed).unwrap();
+    holder.signal(Signal::TERM);
+    assert_eq!(first_line(&standby), "ran");
+}
+
+#[test]
+fn the_launcher_starts_no_command_without_its_client() {
+    const NOT_THE_PARENT: &str = "1";
+    let ran = run_program(crate::support::program("--lock-launcher").args([NOT_THE_PARENT, "echo", "ran"]), "");
+    assert_eq!(ran.logs("the client has ended").stdout, "");
+}
+
+#[test]
 #[ignore = "needs strace"]
 fn the_command_ends_if_the_client_is_killed_while_it_starts_the_command() {
     let cluster = Cluster::start(1);

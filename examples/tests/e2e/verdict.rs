@@ -21,6 +21,8 @@ fn the_verdict_counts_missing_links_and_dead_members() {
     let mut cluster = Cluster::start(3);
     let healthy = status_with(&cluster, &["\nhealthy: 1 more server may fail\n"]).code(0);
     assert!(!healthy.stdout.contains("problem"), "{healthy:?}");
+    let sync_times = healthy.stdout.lines().filter(|row| row.ends_with(" ms"));
+    assert_eq!(sync_times.count(), 3, "{healthy:?}");
 
     let cut = format!("failLink {}", cluster.base_port + 3);
     cluster.server(2).console(&cut, |line| line.contains("is cut"));
@@ -65,7 +67,8 @@ fn a_nearly_full_store_is_healthy_and_gets_a_remark() {
 
     let status = status_with(&cluster, &["server 1: nearly full: the data use 85 % of the quota", "\nhealthy"]).code(0);
     let row: Vec<&str> = status.stdout.lines().nth(1).unwrap().split_whitespace().collect();
-    let ["1", address, "leader" | "follower", release, _lag, _size, "KiB", "of", "1.00", "MiB"] = row[..] else {
+    let ["1", address, "leader" | "follower", release, _lag, _size, "KiB", "of", "1.00", "MiB", _sync, "ms"] = row[..]
+    else {
         panic!("{status:?}")
     };
     assert_eq!([address, release], [&format!("127.0.0.1:{}", cluster.base_port + 1), env!("CARGO_PKG_VERSION")]);

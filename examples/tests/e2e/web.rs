@@ -169,6 +169,8 @@ fn a_server_reports_its_health_and_metrics() {
     let words = expressions.flat_map(|line| line.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
     for name in words
         .filter(|word| word.starts_with("raft_") || word.starts_with("process_"))
+        // One alert recognizes a host of many groups by such a metric.
+        .filter(|name| !name.starts_with("raft_host_"))
         .map(|name| name.trim_end_matches("_bucket"))
     {
         assert!(metrics.contains(&format!("# TYPE {name} ")), "{name} is documented but does not exist");

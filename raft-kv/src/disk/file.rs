@@ -98,6 +98,12 @@ impl FileDisk {
         &self.dir
     }
 
+    /// The median time of the last nine appends to the log, each with its sync. `None` before the first one.
+    #[must_use]
+    pub fn sync_time(&self) -> Option<Duration> {
+        self.queue.sync_time()
+    }
+
     /// Checks that the directory still has this file, and not another one or one of less than `len` bytes under its
     /// name. Writes to an open file succeed even after somebody has deleted it, so they would not reveal that (fault
     /// D12).

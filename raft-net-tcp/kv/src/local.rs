@@ -22,7 +22,7 @@ use raft_typed::session::{DIRECT_PREFIX, Sessions};
 
 use dispatch::DispatchTask;
 use login::HashQueue;
-use request_log::RequestLog;
+use request_log::{PendingDeletes, RequestLog};
 use unauthenticated::UnauthenticatedFilter;
 
 mod dispatch;
@@ -135,6 +135,7 @@ impl LocalStore {
         self.caller.write_prefix(&mut command);
         codec::encode_into(&operations, &mut command);
 
+        let deletes = PendingDeletes::of(self, &operations);
         let write_filter = self.write_filter.clone();
         let submission = if write_filter.admits(&self.caller) {
             Submission::Admitted(self.inbox.write_for(client, command))
@@ -143,11 +144,15 @@ impl LocalStore {
             Submission::AfterCheck(Box::pin(self.clone().write_if_user(client, command)))
         };
         async move {
-            let (_, reply) = match submission {
-                Submission::Admitted(write) => write.await?,
-                Submission::AfterCheck(write) => write.await?,
+            let written = match submission {
+                Submission::Admitted(write) => write.await.map_err(LocalError::from),
+                Submission::AfterCheck(write) => write.await,
             };
-            let outcomes: Outcomes = codec::decode(&reply).map_err(|_| Error::ReplyLost)?;
+            let result = written.and_then(|(_, reply)| Ok(codec::decode(&reply).map_err(|_| Error::ReplyLost)?));
+            if let Some(deletes) = deletes {
+                deletes.log(&result);
+            }
+            let outcomes: Outcomes = result?;
 
             // A command ends at the operation that fails, so only the last outcome can be an error.
             match outcomes.last() {

@@ -23,6 +23,8 @@ use raft_core::error::{Obstacle, Refusal, StorageError};
 use raft_core::replica::ClusterRequest;
 use raft_core::status::Status;
 use raft_core::{LogIndex, NodeId, Term};
+use raft_kv::BlockLog;
+use raft_kv::log::FileDisk;
 use raft_runtime::internals::ServerView;
 use raft_runtime::{Error, Inbox, Rejection};
 
@@ -32,7 +34,10 @@ use super::{GroupEndpoint, TcpState};
 use crate::client::connection::{ClientConnection, Identity};
 use crate::link::Link;
 use crate::sync::lock;
-use crate::wire::handshake::{ClientIdentity, PROTOCOL_OF_RELEASE_0_1, PROTOCOL_OF_RELEASE_0_3_0, Role};
+use crate::tls::{self, Expired};
+use crate::wire::handshake::{
+    ClientIdentity, HandshakeError, PROTOCOL_OF_RELEASE_0_1, PROTOCOL_OF_RELEASE_0_3_0, Role,
+};
 use crate::wire::protocol::{CloseReason, RequestBody, Response, ResponseBody};
 use crate::wire::status::{ServerDetails, ServerStatus};
 
@@ -158,7 +163,7 @@ impl GroupEndpoint {
                 None => pending(number, self.clone().change(*request, timeout, from.client)),
             },
             RequestBody::CheckAddress { id, address } => pending(number, self.check_address(id, address.into())),
-            RequestBody::CheckStoppable { id } => pending(number, check_stoppable(self.inbox.clone(), id)),
+            RequestBody::CheckStoppable { id } => pending(number, self.clone().check_stoppable(id)),
         };
         Ok(response)
     }
@@ -329,15 +334,48 @@ impl GroupEndpoint {
     /// Checks that server `id` responds at `address`, by connecting to it as an operator. A client asks for this before
     /// it adds a server, because it may be unable to reach that address itself.
     fn check_address(&self, id: NodeId, address: String) -> impl Future<Output = Result<ResponseBody, Error>> + use<> {
-        let client = self.policy.this.0.into();
-        let tls = self.tcp.options.tls.clone();
-        let group = self.inbox.options().group;
-        let identity = Identity { cluster: self.policy.cluster, group, client, role: Role::Admin, tls };
+        let identity = self.own_identity();
         async move {
             // No overall deadline: the TCP connection and each step of the handshake have limits of their own.
             let connected = ClientConnection::connect(&address, Some(id), &identity, Duration::MAX).await;
             Ok(if connected.is_ok() { ResponseBody::Done } else { ResponseBody::Unknown })
         }
+    }
+
+    /// Checks that the cluster continues without server `id`, and that this server could return.
+    async fn check_stoppable(self, id: NodeId) -> Result<ResponseBody, Error> {
+        let (checked, expired) = tokio::join!(self.inbox.check_stoppable(id), self.expired_certificate_of(id));
+        match (checked, expired) {
+            (_, Some(Expired::Own)) => {
+                let this = self.policy.this;
+                let reason = format!("it could not connect again to server {this}, whose certificate has expired");
+                Ok(ResponseBody::Denied(format!("server {id} must not be stopped: {reason}")))
+            }
+            (_, Some(expired)) => Ok(ResponseBody::Denied(format!("server {id} must not be stopped: {expired}"))),
+            // This server's own certificate has expired. `error_response` would drop that reason.
+            (Err(Error::NotApplied(Rejection::Invalid { what })), _) => Ok(ResponseBody::Denied(what)),
+            (checked, None) => checked.map(|()| ResponseBody::Done),
+        }
+    }
+
+    /// Finds out whether an expired certificate separates this server from another one. That takes a new connection, because the open
+    /// ones outlast their certificates.
+    async fn expired_certificate_of(&self, id: NodeId) -> Option<Expired> {
+        if self.tcp.options.tls.is_none() || id == self.policy.this {
+            return None;
+        }
+        let address = self.status.borrow().as_ref()?.members.iter().find(|member| member.id == id)?.address.clone()?;
+        match ClientConnection::connect(&address, Some(id), &self.own_identity(), CERTIFICATE_CHECK_TIME).await {
+            Err(HandshakeError::Io(error)) => tls::expiry_in(&error),
+            _ => None,
+        }
+    }
+
+    /// The identity with which this server connects to another one as an operator.
+    fn own_identity(&self) -> Identity {
+        let client = self.policy.this.0.into();
+        let tls = self.tcp.options.tls.clone();
+        Identity { cluster: self.policy.cluster, group: self.inbox.options().group, client, role: Role::Admin, tls }
     }
 
     /// Responds with the result of `look`, which runs on the event loop and so must be fast.
@@ -358,9 +396,12 @@ impl TcpState {
         let look = move |server: &mut dyn ServerView| {
             let status = server.status();
             let last_terms = last_terms(server, status.first_index, status.last_index);
-            (status, last_terms, server.election(timeout), server.applied_commands())
+            let sync_time =
+                server.storage_mut().downcast_ref::<BlockLog<FileDisk>>().and_then(|log| log.disk().sync_time());
+            (status, last_terms, server.election(timeout), server.applied_commands(), sync_time)
         };
-        let (status, last_terms, (silence, election_timeout, votes), applied_commands) = inbox.inspect(look).await?;
+        let (status, last_terms, (silence, election_timeout, votes), applied_commands, sync_time) =
+            inbox.inspect(look).await?;
 
         let members = &status.configuration;
         let details = ServerDetails {
@@ -370,8 +411,10 @@ impl TcpState {
             quota_bytes: inbox.options().limits.max_state_bytes,
             disk: status.incarnation,
             recorded_disks: members.members().into_iter().map(|id| (id, members.incarnation(id))).collect(),
+            sync_time,
         };
-        let remarks = remarks(&status, details.quota_bytes);
+        let mut remarks = remarks(&status, details.quota_bytes);
+        remarks.extend(tls::expiry_warnings(self.options.tls.as_ref(), &self.options.port_security));
         let peers = lock(&self.peers);
         Ok(ServerStatus {
             id: status.id,
@@ -484,11 +527,6 @@ async fn report_status(tcp: Arc<TcpState>, inbox: Inbox, version: u32) -> Result
     Ok(ResponseBody::of_status(status, version))
 }
 
-async fn check_stoppable(inbox: Inbox, id: NodeId) -> Result<ResponseBody, Error> {
-    inbox.check_stoppable(id).await?;
-    Ok(ResponseBody::Done)
-}
-
 /// Begins a check of this server's files, without waiting for its result.
 async fn scrub(inbox: Inbox) -> Result<ResponseBody, Error> {
     match inbox.check_storage().await {
@@ -530,6 +568,10 @@ fn read_snapshot(server: &mut dyn ServerView, offset: u64) -> ResponseBody {
 
 /// A disk gets a remark from this latency on. A healthy one needs milliseconds, and rarely 100 ms for a large batch.
 const SLOW_DISK: Duration = Duration::from_millis(300);
+
+/// Enough for a handshake between continents, and within the second for which a client waits. A server that takes longer
+/// is probably down, and may be stopped.
+const CERTIFICATE_CHECK_TIME: Duration = Duration::from_millis(700);
 
 /// The share of the quota from which a store gets a remark, as in the alert `QuotaNearlyReached`.
 const NEARLY_FULL_PERCENT: u64 = 80;

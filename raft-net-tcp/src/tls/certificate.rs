@@ -77,6 +77,15 @@ impl Tls {
         self.0.reload()
     }
 
+    /// Whether the certificate that is in use has expired.
+    pub(crate) fn has_expired(&self) -> bool {
+        self.0.has_expired()
+    }
+
+    pub(super) fn expiry_warnings(&self) -> Vec<String> {
+        self.0.expiry_warnings()
+    }
+
     /// Returns the authorities that this side accepts.
     pub(super) fn roots(&self) -> Arc<RootCertStore> {
         self.0.credentials().port.roots.clone()

@@ -14,9 +14,11 @@ use std::{fmt, thread};
 
 use metrics::gauge;
 use raft_runtime::Cause;
+use rustls::pki_types::UnixTime;
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, dispatcher, info, warn};
 
+use super::expiry::Validity;
 use super::pem::{KeyMaterial, PemFiles, invalid};
 use crate::error::TcpError;
 use crate::sync::lock;
@@ -27,6 +29,8 @@ pub(super) struct WatchedFiles<C> {
     /// it reads the files, and must not block new connections.
     contents: Mutex<(PemFiles, KeyMaterial)>,
     credentials: Mutex<Arc<C>>,
+    /// A copy of the validity of the certificate and of its authority, which needs no wait for a reload.
+    validities: Mutex<[Option<Validity>; 2]>,
 }
 
 /// The configuration of TLS for one version of the files.
@@ -56,7 +60,11 @@ impl<C: Credentials> WatchedFiles<C> {
         if let Some(rejection) = credentials.rejection() {
             warn!("{}: {rejection}", certificate.display());
         }
-        let files = Arc::new(Self { contents: (contents, material).into(), credentials: credentials.into() });
+        let validities = [material.validity, material.authority_validity].into();
+        let files =
+            Arc::new(Self { contents: (contents, material).into(), credentials: credentials.into(), validities });
+        // A short-lived client may end before the thread has run.
+        let warnings = files.log_new_warnings(&[]);
 
         // The thread has only a weak reference, so it ends after the last user of the files.
         let watched = Arc::downgrade(&files);
@@ -66,7 +74,7 @@ impl<C: Credentials> WatchedFiles<C> {
             // global subscriber that is installed later.
             let _subscriber =
                 if subscriber.is::<NoSubscriber>() { None } else { Some(dispatcher::set_default(&subscriber)) };
-            Self::watch(&watched);
+            Self::watch(&watched, warnings);
         });
         watching.map(|_| files).map_err(invalid(certificate))
     }
@@ -80,14 +88,34 @@ impl<C: Credentials> WatchedFiles<C> {
     /// even after an error: they show the files that are in use.
     pub(super) fn reload(&self) -> Result<(), TcpError> {
         let result = self.replace_if_changed();
-        let (_, material) = &*lock(&self.contents);
-        for (file, expiry) in [("certificate", material.expiry), ("authority", material.authority_expiry)] {
-            if let Some(seconds) = expiry {
+        for (file, validity) in ["certificate", "authority"].into_iter().zip(*lock(&self.validities)) {
+            if let Some(validity) = validity {
                 gauge!("raft_tls_expiry_timestamp_seconds", "owner" => self.credentials().owner(), "file" => file)
-                    .set(Duration::from_secs(seconds));
+                    .set(Duration::from_secs(validity.end));
             }
         }
         result
+    }
+
+    /// Whether the certificate that is in use has expired.
+    pub(super) fn has_expired(&self) -> bool {
+        let [certificate, _] = *lock(&self.validities);
+        certificate.is_some_and(|validity| validity.has_ended(UnixTime::now().as_secs()))
+    }
+
+    /// Returns a line each if the certificate or its authority expires soon, or has expired.
+    pub(super) fn expiry_warnings(&self) -> Vec<String> {
+        let owner = self.credentials().owner();
+        let now = UnixTime::now().as_secs();
+        let validities = ["certificate", "authority"].into_iter().zip(*lock(&self.validities));
+        validities.filter_map(|(file, validity)| validity?.warning(&format!("the {file} of {owner}"), now)).collect()
+    }
+
+    /// Logs the current warnings, except for those that are `logged` already, and returns all of them.
+    fn log_new_warnings(&self, logged: &[String]) -> Vec<String> {
+        let warnings = self.expiry_warnings();
+        warnings.iter().filter(|warning| !logged.contains(warning)).for_each(|warning| warn!("{warning}"));
+        warnings
     }
 
     /// Replaces the credentials if the files have changed. After an error nothing has changed, so the next call tries
@@ -114,15 +142,20 @@ impl<C: Credentials> WatchedFiles<C> {
         }
 
         *lock(&self.credentials) = new.into();
+        *lock(&self.validities) = [material.validity, material.authority_validity];
         info!("{}: loaded the new certificate files", path.display());
         *current = (contents, material);
         Ok(())
     }
 
     /// The thread: reloads the files regularly, until they are dropped.
-    fn watch(files: &Weak<Self>) {
+    fn watch(files: &Weak<Self>, mut warnings: Vec<String>) {
         let mut failures = 0_u32;
-        while let Some(result) = files.upgrade().map(|files| files.reload()) {
+        while let Some(files) = files.upgrade() {
+            let result = files.reload();
+            warnings = files.log_new_warnings(&warnings);
+            // The sleep below must not keep the files alive.
+            drop(files);
             failures = if result.is_ok() { 0 } else { failures.saturating_add(1) };
             // Only the second failure in a row is logged. The first may have read the files in the middle of a renewal,
             // and later ones would repeat the warning twice per second.

@@ -6,7 +6,6 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use raft_runtime::Cause;
 use rustls::crypto::{CryptoProvider, ring};
@@ -17,6 +16,7 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig, SupportedProtocolVersion};
 use webpki::{EndEntityCert, KeyUsage};
 
+use super::expiry::Validity;
 use super::version_one::VersionOneVerifier;
 use crate::error::TcpError;
 
@@ -43,11 +43,11 @@ pub(super) struct KeyMaterial {
     pub(super) roots: Arc<RootCertStore>,
     /// Verifies the certificate of the side that connects. Without an authority, it asks for no certificate.
     pub(super) clients: Arc<dyn ClientCertVerifier>,
-    /// The earliest expiry in the chain, in seconds since 1970.
-    pub(super) expiry: Option<u64>,
-    /// The latest expiry among the authorities, in seconds since 1970. An earlier one does not count, because the file
-    /// may still contain a replaced authority.
-    pub(super) authority_expiry: Option<u64>,
+    /// The validity of that certificate in the chain which expires first.
+    pub(super) validity: Option<Validity>,
+    /// That of the authority which expires last. An earlier one does not count, because the file may still contain a
+    /// replaced authority.
+    pub(super) authority_validity: Option<Validity>,
 }
 
 impl PemFiles {
@@ -71,12 +71,12 @@ impl PemFiles {
     pub(super) fn parse(&self) -> Result<KeyMaterial, TcpError> {
         let chain = self.certificate.certificates()?;
         let mut material = KeyMaterial {
-            expiry: chain.iter().filter_map(expiry).min(),
+            validity: chain.iter().filter_map(Validity::of).min(),
             chain,
             key: PrivateKeyDer::from_pem_slice(&self.key.bytes).map_err(invalid(&self.key.path))?,
             roots: RootCertStore::empty().into(),
             clients: WebPkiClientVerifier::no_client_auth(),
-            authority_expiry: None,
+            authority_validity: None,
         };
         if let Some(file) = &self.authority {
             material.add_authorities(file.certificates()?).map_err(invalid(&file.path))?;
@@ -114,7 +114,7 @@ impl KeyMaterial {
 
     /// Makes every client need a certificate of one of these authorities.
     fn add_authorities(&mut self, authorities: Vec<CertificateDer<'static>>) -> Result<(), Cause> {
-        self.authority_expiry = authorities.iter().filter_map(expiry).max();
+        self.authority_validity = authorities.iter().filter_map(Validity::of).max();
         authorities.into_iter().try_for_each(|root| Arc::make_mut(&mut self.roots).add(root))?;
         self.clients = Arc::new(VersionOneVerifier {
             others: WebPkiClientVerifier::builder_with_provider(self.roots.clone(), provider()).build()?,
@@ -142,17 +142,6 @@ pub(super) fn validity_error(certificate: &CertificateDer<'_>, time: UnixTime) -
     // Without an authority, this always fails. But `webpki` checks the dates first, so the kind of the error tells.
     let error = certificate.verify_for_usage(&[], &[], &[], time, KeyUsage::client_auth(), None, None).err();
     error.filter(|error| matches!(error, webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. }))
-}
-
-/// Returns the end of the certificate's validity, in seconds since 1970.
-///
-/// `webpki` reveals this time only in an error, so the certificate is verified for the last possible time. That saves a
-/// second parser of certificates.
-fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
-    match validity_error(certificate, UnixTime::since_unix_epoch(Duration::MAX))? {
-        webpki::Error::CertExpired { not_after, .. } => Some(not_after.as_secs()),
-        _ => None,
-    }
 }
 
 /// The limit for encrypted data that `rustls` buffers while the socket accepts no more. The budgets of connections do

@@ -48,6 +48,10 @@ impl PortTls {
         self.0.reload()
     }
 
+    pub(super) fn expiry_warnings(&self) -> Vec<String> {
+        self.0.expiry_warnings()
+    }
+
     /// Returns whether clients must present a certificate.
     pub(crate) fn needs_certificates(&self) -> bool {
         !self.0.credentials().roots.is_empty()

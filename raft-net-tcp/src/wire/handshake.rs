@@ -36,7 +36,7 @@ pub const PROTOCOL_VERSION: u32 = 28;
 /// has the version of its dialer, which dials again with that of an older acceptor.
 pub const OLDEST_PROTOCOL_VERSION: u32 = PROTOCOL_OF_RELEASE_0_1;
 
-/// This version lacks the obstacles of an activation.
+/// This version lacks the obstacles of an activation, and the sync time in a status.
 pub(crate) const PROTOCOL_OF_RELEASE_0_3_0: u32 = 27;
 
 /// This version also lacks the details of a status, and three reasons for a server to be not ready.
@@ -181,6 +181,9 @@ impl HandshakeError {
 
 /// Describes an I/O error during a handshake by its likely cause.
 fn io_message(error: &io::Error) -> String {
+    if let Some(expiry) = tls::expiry_in(error) {
+        return expiry.to_string();
+    }
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "connection refused: is the server running?".into(),
         io::ErrorKind::TimedOut => HandshakeError::Deadline.to_string(),

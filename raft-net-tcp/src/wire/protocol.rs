@@ -14,7 +14,7 @@ use raft_core::storage::SnapshotChunk;
 use raft_core::{Digest, Entry, LogIndex, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
-use super::handshake::PROTOCOL_OF_RELEASE_0_2;
+use super::handshake::{PROTOCOL_OF_RELEASE_0_2, PROTOCOL_OF_RELEASE_0_3_0};
 use super::status::{ServerDetails, ServerStatus};
 
 /// A client's request.
@@ -187,9 +187,12 @@ pub enum ResponseBody {
     /// The server has no data, and waits to join a cluster.
     #[serde(serialize_with = "rare")]
     Empty(Box<EmptyServer>),
-    /// The current status, and its details.
+    /// The current status and its details, if the server or the client has release 0.3.0.
     #[serde(serialize_with = "rare")]
     DetailedStatus(Box<(ServerStatus, Option<ServerDetails>)>),
+    /// The current status, its details, and their [sync time](ServerDetails::sync_time).
+    #[serde(serialize_with = "rare")]
+    TimedStatus(Box<(ServerStatus, Option<ServerDetails>, Option<Duration>)>),
 }
 
 impl ResponseBody {
@@ -199,7 +202,11 @@ impl ResponseBody {
             return Self::Status(status.for_release_0_2().into());
         }
         let details = status.details.take();
-        Self::DetailedStatus((status, details).into())
+        if version == PROTOCOL_OF_RELEASE_0_3_0 {
+            return Self::DetailedStatus((status, details).into());
+        }
+        let sync_time = details.as_ref().and_then(|details| details.sync_time);
+        Self::TimedStatus((status, details, sync_time).into())
     }
 
     /// Returns the status in a response to [`RequestBody::Status`], or `None` for any other response.
@@ -209,6 +216,10 @@ impl ResponseBody {
             Self::DetailedStatus(parts) => {
                 let (status, details) = *parts;
                 Some(ServerStatus { details, ..status })
+            }
+            Self::TimedStatus(parts) => {
+                let (status, details, sync_time) = *parts;
+                Some(ServerStatus { details: details.map(|details| ServerDetails { sync_time, ..details }), ..status })
             }
             _ => None,
         }

@@ -61,7 +61,7 @@ pub struct ServerStatus {
     /// Whether the server is ready for requests, or why not.
     pub readiness: Readiness,
     /// Lines for operators: the results of repairs and of the checks of the files, a rejoin, the skipped steps, a slow
-    /// disk, a nearly full store, and wrong clocks.
+    /// disk, a nearly full store, certificates that expire, and wrong clocks.
     pub remarks: Vec<String>,
     /// The lineage of its log.
     pub lineage: LineageId,
@@ -111,6 +111,11 @@ pub struct ServerDetails {
     pub disk: Incarnation,
     /// The disk of each member, as its configuration records it.
     pub recorded_disks: BTreeMap<NodeId, Incarnation>,
+    /// The median time that its disk has needed for the last writes of the log, each with its sync. `None` before the
+    /// first one, for another storage than the block log, and if the server runs release 0.3.0. It is not serialized
+    /// with the other fields, because the clients of that release must be able to decode them.
+    #[serde(skip)]
+    pub sync_time: Option<Duration>,
 }
 
 impl ServerStatus {

@@ -73,6 +73,11 @@ pub(super) fn unavailability(servers: &[(NodeId, Result<ServerStatus, ClientErro
     if !errors.iter().all(|error| matches!(error, ClientError::Unreachable { .. } | ClientError::Timeout { .. })) {
         return None;
     }
+    // These servers run, and a restart would take them out of the cluster.
+    let expired = with_expired_certificate(servers);
+    if let Some(reason) = errors.iter().find(|error| is_expiry(error)) {
+        return Some(format!("no new connection to {}: {}", self::servers(&expired), unreachable(reason)));
+    }
     let statuses: Vec<&ServerStatus> = servers.iter().flat_map(|(_, status)| status).collect();
     // The list of this client may be wrong or outdated, so the members come from a server.
     let rank = |status: &ServerStatus| (status.configuration_index, status.members.len(), status.details.is_some());
@@ -87,6 +92,16 @@ pub(super) fn unavailability(servers: &[(NodeId, Result<ServerStatus, ClientErro
         (None, Some(old)) => Some(format!("there is no leader: {old}")),
         (None, None) => missing_leader(&statuses).or_else(|| stalled_leader(&statuses)),
     }
+}
+
+/// Returns the servers that give no status because their certificate, or that of this client, has expired.
+pub(super) fn with_expired_certificate(servers: &[(NodeId, Result<ServerStatus, ClientError>)]) -> Vec<NodeId> {
+    servers.iter().filter(|(_, status)| status.as_ref().is_err_and(is_expiry)).map(|(id, _)| *id).collect()
+}
+
+/// The library reports this cause only as a text, because such a server is unreachable like any other.
+pub(crate) fn is_expiry(error: &ClientError) -> bool {
+    matches!(error, ClientError::Unreachable { reason } if reason.contains("has expired"))
 }
 
 fn missing_majority(newest: &ServerStatus, statuses: &[&ServerStatus]) -> Option<String> {

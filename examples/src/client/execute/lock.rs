@@ -10,7 +10,7 @@
 
 use std::io::{self, IsTerminal as _};
 use std::pin::pin;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use raft_net_kv::{KvClient, KvError, Lock};
@@ -113,9 +113,9 @@ impl Program {
         let mut watchdog = Watchdog::start()?;
         // The input may have further commands. A read from the terminal would suspend a process outside of its group.
         let has_input = source == CommandSource::Arguments && !io::stdin().is_terminal();
-        let mut launcher = Command::new(std::env::current_exe()?);
+        let mut launcher = system::this_program()?;
         launcher
-            .args([LAUNCH, &command.program])
+            .args([LAUNCH, &std::process::id().to_string(), &command.program])
             .args(&command.arguments)
             .env("RAFT_LOCK_TOKEN", lock.token().to_string())
             .env("RAFT_LOCK_KEY", lock.key().to_string())
@@ -123,7 +123,13 @@ impl Program {
         let child = system::spawn_group(&mut launcher)?;
         let group = child.id();
         watchdog.kill_at(group, lock.lease().valid_until());
-        system::resume_when_suspended(&child);
+        system::wait_until_suspended(&child);
+        // This client may have been suspended, or the launcher slow. `supervise` then reports the lost lease.
+        if Instant::now() < lock.lease().valid_until() {
+            system::set_suspended(&child, false);
+        } else {
+            system::signal_group(group, Signal::Kill);
+        }
         Ok((Self { group, watchdog, forwarded: None }, child))
     }
 

@@ -110,6 +110,10 @@ fn release(status: &ServerStatus) -> &str {
     status.details.as_ref().map_or("0.2.0 or older", |details| &details.release)
 }
 
+fn sync_ms(status: &ServerStatus) -> Option<f64> {
+    Some(status.details.as_ref()?.sync_time?.as_micros() as f64 / 1000.0)
+}
+
 /// The other reasons for a server to be not ready, or to refuse growth, have their own place in the output.
 fn remarks(status: &ServerStatus) -> Vec<String> {
     let mut remarks = status.remarks.clone();
@@ -160,5 +164,6 @@ pub(crate) fn status_json(status: &ServerStatus) -> Json {
         "release": release(status),
         "state_bytes": details.and_then(|details| details.state_bytes),
         "quota_bytes": details.and_then(|details| details.quota_bytes),
+        "sync_ms": sync_ms(status),
     })
 }

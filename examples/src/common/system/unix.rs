@@ -78,27 +78,47 @@ pub(crate) fn set_suspended(child: &Child, is_suspended: bool) {
     let _ = kill_process(Pid::from_child(child), signal);
 }
 
-/// Suspends this process, and replaces it with a program once it is resumed. Returns only if that fails.
-pub(crate) fn exec_when_resumed(command: &mut Command) -> io::Error {
-    match kill_process(getpid(), process::Signal::STOP) {
-        Ok(()) => command.exec(),
-        Err(error) => error.into(),
+/// Suspends this process, and replaces it with a program once it is resumed. Returns only if that fails, or if the
+/// process `parent` has ended.
+pub(crate) fn exec_when_resumed(command: &mut Command, parent: u32) -> io::Error {
+    // The end of the parent could resume this process, which must not be taken for its order.
+    signal_at_end_of_parent(Some(process::Signal::KILL));
+    let has_parent = || std::os::unix::process::parent_id() == parent;
+    if has_parent()
+        && let Err(error) = kill_process(getpid(), process::Signal::STOP)
+    {
+        return error.into();
     }
+    // The setting would outlast `exec`. From here on, the watchdog ends the program.
+    signal_at_end_of_parent(None);
+    if has_parent() { command.exec() } else { io::Error::other("the client has ended") }
 }
 
-/// Waits until a process has suspended itself, and resumes it. Also returns if the process ends.
-pub(crate) fn resume_when_suspended(child: &Child) {
+/// Waits until a process has suspended itself, or has ended.
+pub(crate) fn wait_until_suspended(child: &Child) {
     // NOWAIT leaves the exit status for `Child::wait`.
     let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
     let _ = retry_on_intr(|| waitid(WaitId::Pid(Pid::from_child(child)), options));
-    set_suspended(child, false);
 }
 
 /// Resumes this process if it is suspended when its parent ends. POSIX does that by itself, unless a process of the same
 /// session adopts this one, as in a container.
 pub(crate) fn resume_without_parent() {
-    #[cfg(target_os = "linux")]
-    let _ = process::set_parent_process_death_signal(Some(process::Signal::CONT));
+    signal_at_end_of_parent(Some(process::Signal::CONT));
+}
+
+/// Asks for a signal when the thread that has started this process ends. Only Linux offers that.
+fn signal_at_end_of_parent(signal: Option<process::Signal>) {
+    cfg_select! {
+        target_os = "linux" => { let _ = process::set_parent_process_death_signal(signal); }
+        _ => { let _ = signal; }
+    }
+}
+
+/// Returns the number of the user with whose permissions this process runs, if the system has such numbers.
+#[allow(clippy::unnecessary_wraps, reason = "the same signature as on Windows")]
+pub(crate) fn user_id() -> Option<u32> {
+    Some(process::geteuid().as_raw())
 }
 
 /// Returns the number of the signal that has ended a process.

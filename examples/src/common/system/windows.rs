@@ -42,11 +42,15 @@ pub(crate) const fn signal_group(_: u32, _: Signal) {}
 
 pub(crate) const fn set_suspended(_: &Child, _: bool) {}
 
-pub(crate) fn exec_when_resumed(_: &mut Command) -> io::Error {
+pub(crate) fn exec_when_resumed(_: &mut Command, _: u32) -> io::Error {
     io::ErrorKind::Unsupported.into()
 }
 
-pub(crate) const fn resume_when_suspended(_: &Child) {}
+pub(crate) const fn wait_until_suspended(_: &Child) {}
+
+pub(crate) const fn user_id() -> Option<u32> {
+    None
+}
 
 pub(crate) const fn resume_without_parent() {}
 

@@ -17,7 +17,7 @@ use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
 
 use super::{SharedProcesses, blocks};
-use crate::client::execute::Overview;
+use crate::client::execute::{Overview, is_expiry, unreachable};
 use crate::server::Server;
 
 pub(super) struct Observer {
@@ -26,12 +26,14 @@ pub(super) struct Observer {
     /// The address of each polled server, and its client unless a poll has it.
     clients: BTreeMap<NodeId, (String, Option<Client>)>,
     /// A server that does not respond must not delay the others, so a poll may take several intervals.
-    polls: FuturesUnordered<BoxFuture<'static, (NodeId, Client, Option<ServerStatus>)>>,
+    polls: FuturesUnordered<BoxFuture<'static, FinishedPoll>>,
     /// The servers to show.
     servers: BTreeMap<NodeId, ObservedServer>,
     /// Sent since the last state.
     messages: Vec<Value>,
 }
+
+type FinishedPoll = (NodeId, Client, Result<ServerStatus, ClientError>);
 
 /// The program that serves the page.
 pub(super) enum Source {
@@ -50,6 +52,8 @@ pub(super) struct Demo {
 struct ObservedServer {
     /// Why the server takes no part in the protocol, as far as the observer can tell. `None` if it does.
     trouble: Option<&'static str>,
+    /// Why its last poll has failed, if a restart would be the wrong remedy.
+    cause: Option<String>,
     /// Its last response, and the time at which that arrived.
     status: Option<ServerStatus>,
     responded: Option<Instant>,
@@ -109,7 +113,7 @@ impl Observer {
         }
         let response = |server: &ObservedServer| match &server.status {
             Some(status) if server.trouble != Some(NO_RESPONSE) => Ok(status.clone()),
-            _ => Err(ClientError::Unreachable { reason: NO_RESPONSE.into() }),
+            _ => Err(ClientError::Unreachable { reason: server.cause.clone().unwrap_or(NO_RESPONSE.into()) }),
         };
         Some(Overview::new(self.servers.iter().map(|(id, server)| (*id, response(server))).collect()))
     }
@@ -134,7 +138,7 @@ impl Observer {
         // A request would wait while the server opens or repairs its files.
         let has_started = server.raft.status().borrow().is_some();
         let status = if has_started { server.status().await.ok() } else { None };
-        self.update(server.raft.id(), status);
+        self.update(server.raft.id(), status.ok_or(None));
     }
 
     /// Updates the list of servers, and polls each one whose last poll has ended.
@@ -152,7 +156,7 @@ impl Observer {
             let Some(mut client) = self.clients.entry(id).or_insert_with(new).1.take() else { continue };
             self.polls.push(Box::pin(async move {
                 // The page needs no authentication, so its polls must not fill the log (fault N14).
-                let status = client.status(id).with_subscriber(NoSubscriber::new()).await.ok();
+                let status = client.status(id).with_subscriber(NoSubscriber::new()).await;
                 (id, client, status)
             }));
         }
@@ -173,14 +177,16 @@ impl Observer {
     async fn finish_polls(&mut self, until: Instant) {
         while let Ok(Some((id, client, status))) = timeout_at(until, self.polls.next()).await {
             self.clients.entry(id).and_modify(|(_, idle)| *idle = Some(client));
-            self.update(id, status);
+            // The page needs no authentication, so it shows only the cause that calls for another remedy.
+            self.update(id, status.map_err(|error| if is_expiry(&error) { Some(unreachable(&error)) } else { None }));
         }
     }
 
-    /// Records the result of a poll.
-    fn update(&mut self, id: NodeId, status: Option<ServerStatus>) {
+    /// Records the result of a poll. An error may have a [cause](ObservedServer::cause).
+    fn update(&mut self, id: NodeId, status: Result<ServerStatus, Option<String>>) {
         let server = self.servers.entry(id).or_insert(ObservedServer::UNKNOWN);
-        let Some(status) = status else {
+        server.cause = status.as_ref().err().cloned().flatten();
+        let Ok(status) = status else {
             server.trouble = Some(NO_RESPONSE);
             return;
         };
@@ -236,7 +242,7 @@ impl Observer {
 }
 
 impl ObservedServer {
-    const UNKNOWN: Self = Self { trouble: Some("unknown"), status: None, responded: None };
+    const UNKNOWN: Self = Self { trouble: Some("unknown"), cause: None, status: None, responded: None };
 
     fn current_status(&self) -> Option<&ServerStatus> {
         if self.trouble.is_none() { self.status.as_ref() } else { None }

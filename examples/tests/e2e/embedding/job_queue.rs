@@ -71,8 +71,9 @@ fn it_is_initialized_restarted_by_its_probes_and_restored() {
 
 /// Checks that some server has each metric that the alerts use.
 fn assert_has_metrics_of_alerts(service: &Service) {
-    // These need the store, or a state with a size and a quota.
-    const ABSENT: [&str; 3] = ["raft_store_history_lost_early_total", "raft_state_bytes", "raft_state_quota_bytes"];
+    // These need the store, a state with a size and a quota, or a host of many groups.
+    const ABSENT: [&str; 4] =
+        ["raft_store_history_lost_early_total", "raft_state_bytes", "raft_state_quota_bytes", "raft_host_open_groups"];
     let words = include_str!("../../../../docs/deploy/alerts.yml").split(|c: char| !c.is_alphanumeric() && c != '_');
     for name in words.filter(|word| word.starts_with("raft_") || word.starts_with("process_")) {
         let has_metric = |id| service.get(id, "/metrics").unwrap().lines().any(|line| line.starts_with(name));

@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::net::TcpStream;
 
 use raft_kv::users::Access;
+use rustix::process::Signal;
 
 use super::*;
 use crate::support::{PASSWORD, Process, http, token, wait_until};
@@ -110,6 +111,72 @@ async fn each_port_logs_large_lists_and_backups() {
 }
 
 #[tokio::test]
+async fn each_port_logs_a_delete_of_many_keys() {
+    let cluster = start(1, &[]);
+    let server = cluster.servers.server(1);
+    let etcd = cluster.connect(1).await;
+    let keys = |prefix: &'static str, count| (0..count).map(move |n| format!("{prefix}{n}"));
+    for (prefix, count) in [("few/", 999), ("etcd/", 1000), ("native/", 1001), ("redis/", 1002)] {
+        let success =
+            keys(prefix, count).map(|key| RequestOp { request_put: Some(put(&key, "")), ..Default::default() });
+        etcd.0.call::<()>(TXN, &TxnRequest { success: success.collect(), ..Default::default() }).await.unwrap();
+    }
+
+    for RangeRequest { key, range_end, .. } in [prefix("few/"), prefix("etcd/")] {
+        etcd.0.call::<()>(DELETE, &DeleteRangeRequest { key, range_end, prev_kv: false }).await.unwrap();
+    }
+    cluster.servers.client(1, &["del", "b'native/'", "--prefix"]).code(0);
+    redis(&cluster, &format!("del {}", Vec::from_iter(keys("redis/", 1002)).join(" ")));
+    for request in
+        ["(etcd): 1000 keys, range b'etcd/'", "(client 1): 1001 keys, range b'native/'", "(Redis): 1002 keys"]
+    {
+        server.wait_for_line(&["large delete from 127.0.0.1:", request]);
+    }
+    assert_eq!(server.log_line_count("large delete"), 3);
+
+    let lease = etcd.grant(600).await;
+    let leased =
+        |key: String| RequestOp { request_put: Some(PutRequest { lease, ..put(&key, "") }), ..Default::default() };
+    let success = keys("leased/", 1003).map(leased).collect();
+    etcd.0.call::<()>(TXN, &TxnRequest { success, ..Default::default() }).await.unwrap();
+    etcd.0.call::<()>("/etcdserverpb.Lease/LeaseRevoke", &LeaseRef { id: lease }).await.unwrap();
+    server.wait_for_line(&["large delete", "(etcd): 1003 keys, lease of b'leased/0'"]);
+}
+
+// Another thread cancels the call while this one waits for the line.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_delete_is_logged_although_its_client_gives_up() {
+    // With this delay of each message, the commit takes longer than the client waits.
+    let cluster = start(2, &["--delay-ms=500", "--election-timeout-ms=3000"]);
+    let etcd = cluster.connect(1).await;
+    etcd.put("jobs/1", "v").await;
+    let RangeRequest { key, range_end, .. } = prefix("jobs/");
+    let request = DeleteRangeRequest { key, range_end, prev_kv: false };
+    timeout(Duration::from_millis(900), etcd.0.call::<()>(DELETE, &request)).await.unwrap_err();
+    cluster.servers.server(1).wait_for_line(&["delete with an unknown outcome", "(etcd): range b'jobs/'"]);
+}
+
+#[test]
+fn p1_a_server_logs_its_pause() {
+    let cluster = Cluster::start(1);
+    let server = cluster.server(1);
+    server.signal(Signal::STOP);
+    std::thread::sleep(Duration::from_millis(500));
+    server.signal(Signal::CONT);
+    server.wait_for_line(&["this server was paused for ", " ms of processor time"]);
+}
+
+#[test]
+fn a_server_warns_if_it_advertises_loopback_on_an_open_port() {
+    const ADVICE: &str = "add --etcd-advertise http://HOST:";
+    const OPEN: [&str; 2] = ["--client-listen=0.0.0.0", "--insecure"];
+    let warnings = |options: &[&'static str]| start(1, options).servers.server(1).log_line_count(ADVICE);
+    assert_eq!(warnings(&OPEN), 1);
+    assert_eq!(warnings(&[OPEN[0], OPEN[1], "--etcd-advertise=http://etcd:2379"]), 0);
+    assert_eq!(warnings(&[]), 0);
+}
+
+#[tokio::test]
 async fn the_receiving_server_logs_a_slow_write_but_no_lock_or_watch() {
     // With this delay of each message, every commit is slow.
     let cluster = start(2, &["--delay-ms=260", "--election-timeout-ms=2000"]);
@@ -141,12 +208,13 @@ fn a_line_names_the_server_that_relays_a_client() {
 
 #[test]
 #[ignore = "needs strace"]
-fn a_slow_sync_is_logged() {
+fn a_slow_sync_is_logged_and_shown_in_the_status() {
     const SLOW_DISK: &str = "strace -D -f -qq -o /dev/null -e trace=fdatasync -e inject=fdatasync:delay_enter=300000";
     let mut cluster = Cluster::new(1);
     cluster.server_prefix = |_| SLOW_DISK.split(' ').map(String::from).collect();
     cluster.start_server(1);
     cluster.server(1).wait_for_line(&["server 1: slow disk", &cluster.server_dir(1).display().to_string()]);
+    wait_until("the sync time", || cluster.statuses()[0]["sync_ms"].as_f64() >= Some(300.0));
 }
 
 fn start(count: u16, options: &[&'static str]) -> EtcdCluster {

@@ -33,6 +33,8 @@ pub(crate) struct HostShared {
     pub(crate) kind: HostKind,
     /// The address of this server, once its transport has started.
     pub(crate) address: OnceLock<String>,
+    /// See [`HostInbox::set_restart_check`].
+    pub(crate) restart_check: OnceLock<RestartCheck>,
     /// Take this lock before that of a group, and before `work`.
     groups: Mutex<Groups<Arc<Shared>>>,
     /// The number of open groups, which can be read without a lock. It changes only under the lock of `groups`.
@@ -52,6 +54,8 @@ pub(crate) struct HostShared {
     /// The reason for which the host has stopped. Set once the storage and the transport are closed.
     end: SetOnce<ServerError>,
 }
+
+type RestartCheck = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
 
 /// How a host was started.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -122,6 +126,13 @@ impl HostInbox {
         &self.0.options
     }
 
+    /// Lets the transport report that this server could not connect again after a restart, for example because its
+    /// certificate has expired. While `check` fails, so does [`check_stoppable`](crate::Raft::check_stoppable), with its
+    /// reason. Only the first call has an effect.
+    pub fn set_restart_check(&self, check: impl Fn() -> Result<(), String> + Send + Sync + 'static) {
+        self.0.restart_check.get_or_init(|| Box::new(check));
+    }
+
     /// See [`Inbox::spawn`].
     #[doc(hidden)]
     pub fn spawn<F: Future<Output = ()> + 'static>(&self, task: impl FnOnce() -> F + Send + 'static) {
@@ -171,6 +182,7 @@ impl HostShared {
             options,
             kind,
             address: OnceLock::new(),
+            restart_check: OnceLock::new(),
             groups: Mutex::new(Groups::new([], [])),
             open_groups: 0.into(),
             is_stopping: false.into(),

@@ -11,7 +11,7 @@
 //! The bytes of both kinds of work are *claimed* from the free space until the file system has counted them
 //! (`device.rs`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::mem::take;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -98,6 +98,8 @@ struct QueueState {
     spare_buffer: Vec<u8>,
     /// Moving average of the bytes that a group commit appends to the log.
     group_commit_bytes: usize,
+    /// The durations of the last group commits with appends to the log, oldest first.
+    sync_times: VecDeque<Duration>,
 }
 
 /// A file of `len` zeros that is created in the background, and later renamed from `temporary_name` to `name`.
@@ -248,19 +250,27 @@ impl WriteQueue {
             }
         };
         let bytes = operations.iter().map(|operation| operation.bytes() as u64).sum();
-        self.log_if_slow(bytes, start.elapsed());
+        let duration = start.elapsed();
+        self.log_if_slow(bytes, duration);
         self.device.release(bytes);
         self.writers.end_job();
 
         // Operations that have arrived meanwhile get a new job, which waits behind the other groups. A loop would let
         // a busy group keep its writer for ever.
-        let has_more = self.finish_group_commit(operations, ticket, result);
+        let has_more = self.finish_group_commit(operations, ticket, duration, result);
         if has_more {
             self.writers.schedule_job(self);
         }
         if let Err(error) = catch_panic(&self.notify) {
             self.fail(error);
         }
+    }
+
+    /// See [`FileDisk::sync_time`](super::FileDisk::sync_time).
+    pub(super) fn sync_time(&self) -> Option<Duration> {
+        let mut times = Vec::from(self.lock().sync_times.clone());
+        times.sort_unstable();
+        times.get(times.len() / 2).copied()
     }
 
     /// Logs a slow group commit. Its writes count too, because a throttled disk may delay them instead of the sync.
@@ -278,6 +288,7 @@ impl WriteQueue {
         &self,
         operations: Vec<QueuedOperation>,
         ticket: u64,
+        duration: Duration,
         result: Result<(), DiskError>,
     ) -> bool {
         let mut queue = self.lock();
@@ -295,6 +306,10 @@ impl WriteQueue {
         let log_bytes: usize = operations.iter().map(QueuedOperation::log_bytes).sum();
         if log_bytes > 0 {
             queue.group_commit_bytes = queue.group_commit_bytes.saturating_mul(15).saturating_add(log_bytes) / 16;
+            if queue.sync_times.len() == SYNC_TIMES_MAX {
+                queue.sync_times.pop_front();
+            }
+            queue.sync_times.push_back(duration);
         }
 
         // The next write reuses the buffer of the last one.
@@ -464,3 +479,6 @@ fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, DiskError> {
     catch_unwind(AssertUnwindSafe(work))
         .map_err(|_| DiskError::Io { what: String::from("a writer thread has panicked") })
 }
+
+/// The number of group commits whose median is the sync time. One slow sync does not show, and five do.
+const SYNC_TIMES_MAX: usize = 9;

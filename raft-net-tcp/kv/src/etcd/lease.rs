@@ -37,7 +37,14 @@ impl Handler {
 
     /// Deletes a lease and its keys.
     pub(super) async fn revoke(&self, request: LeaseRef) -> Result<HeaderResponse, Status> {
+        // The outcome does not count the keys. Only the log needs them, so an error of this read does not matter.
+        let lease = self.read_lease(&LeaseTimeToLiveRequest { id: request.id, keys: true }).await;
         let revision = self.apply(Operation::RevokeLease { id: lease_id(request.id) }).await?;
+        if let Ok(Some((_, keys))) = lease
+            && let Some(first) = keys.first()
+        {
+            self.store.log_delete("lease of", &key_prefix(first).start, keys.len() as u64);
+        }
         Ok(HeaderResponse { header: self.header(revision) })
     }
 

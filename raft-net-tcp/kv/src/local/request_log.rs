@@ -1,4 +1,5 @@
-//! Logs the requests that an operator looks for: slow, very large and denied ones, failed logins, and backups.
+//! Logs the requests that an operator looks for: slow, very large and denied ones, large deletes, failed logins, and
+//! backups.
 //!
 //! Each port describes its finished requests as a [`Request`], because only the port has their start and their end.
 //! This file decides which ones get a line, and formats it. An ordinary request costs only a few comparisons.
@@ -10,8 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_kv::internals::LogLimit;
-use raft_kv::store::{Key, KvQuery, Operation, StoreError};
+use raft_kv::store::{Key, KvQuery, Operation, OperationOutcome, Outcomes, StoreError};
 use raft_kv::users::UserError;
+use raft_net_tcp::Error;
 
 use super::{LocalError, LocalStore};
 
@@ -28,6 +30,7 @@ pub(super) struct RequestLog {
 struct Limits {
     slow: LogLimit,
     large: LogLimit,
+    deletes: LogLimit,
     denied: LogLimit,
     logins: LogLimit,
     backups: LogLimit,
@@ -73,6 +76,18 @@ impl LocalStore {
         limits.backups.info(format_args!("request from {client}: {request}, sent by {}", self.caller));
     }
 
+    /// Logs a write that has deleted `count` keys, if these are many.
+    pub(crate) fn log_delete(&self, name: &'static str, key: &[u8], count: u64) {
+        if count < MANY_KEYS {
+            return;
+        }
+        let RequestLog { client, limits } = &*self.log;
+        let request = Request { name, key, ..Request::default() };
+        limits
+            .deletes
+            .warn(format_args!("large delete from {client}: {count} keys, {request}, sent by {}", self.caller));
+    }
+
     #[cold]
     fn log_unusual(&self, request: Request<'_>) {
         let RequestLog { client, limits } = &*self.log;
@@ -89,12 +104,78 @@ impl LocalStore {
     }
 }
 
+/// The deletes of a write that may turn out to be large. Its operations are gone by the time of its outcomes.
+pub(super) struct PendingDeletes {
+    store: LocalStore,
+    /// The position of each delete among the operations, and the start of its key.
+    keys: Vec<(usize, Vec<u8>)>,
+}
+
+impl PendingDeletes {
+    /// Returns `None` if these operations cannot delete many keys.
+    pub(super) fn of(store: &LocalStore, operations: &[&Operation]) -> Option<Box<Self>> {
+        let is_range = |it: &&Operation| matches!(it, Operation::DeleteRange { keys } if keys.single().is_none());
+        if (operations.len() as u64) < MANY_KEYS && !operations.iter().any(is_range) {
+            return None;
+        }
+        let keys = operations.iter().enumerate().filter_map(|(position, operation)| {
+            let key = match operation {
+                Operation::Delete { key } => &key.canonical,
+                Operation::DeleteRange { keys } => &keys.start,
+                _ => return None,
+            };
+            // One byte more than a line shows reveals that it is shortened.
+            Some((position, key.get(..=SHOWN_KEY_BYTES).unwrap_or(key).to_vec()))
+        });
+        Some(Box::new(Self { store: store.clone(), keys: keys.collect() }))
+    }
+
+    /// Logs the write if it has deleted many keys, with the key of the first of its largest deletes.
+    pub(super) fn log(mut self, result: &Result<Outcomes, LocalError>) {
+        // The write may still be applied, so `drop` logs it.
+        if matches!(result, Err(LocalError::Server(Error::OutcomeUnknown | Error::ReplyLost))) {
+            return;
+        }
+        let keys = std::mem::take(&mut self.keys);
+        let Ok(outcomes) = result else { return };
+        if let Some((_, key)) = keys.iter().rev().max_by_key(|(position, _)| outcomes.get(*position).map(deleted_by)) {
+            self.store.log_delete("range", key, deleted_count(outcomes));
+        }
+    }
+}
+
+/// Logs a write without a result. The largest deletes take longest, so their clients are the first to give up.
+impl Drop for PendingDeletes {
+    fn drop(&mut self) {
+        let Some((_, key)) = self.keys.first() else { return };
+        let RequestLog { client, limits } = &*self.store.log;
+        let request = Request { name: "range", key, ..Request::default() };
+        let caller = &self.store.caller;
+        limits.deletes.warn(format_args!("delete with an unknown outcome from {client}: {request}, sent by {caller}"));
+    }
+}
+
+/// Returns the number of keys that a write has deleted.
+pub(crate) fn deleted_count(outcomes: &[OperationOutcome]) -> u64 {
+    // A command that fails is undone.
+    if outcomes.last().is_some_and(OperationOutcome::aborts) { 0 } else { outcomes.iter().map(deleted_by).sum() }
+}
+
+const fn deleted_by(outcome: &OperationOutcome) -> u64 {
+    match outcome {
+        OperationOutcome::Deleted { existed: true } => 1,
+        OperationOutcome::DeletedRange { count, .. } => *count,
+        _ => 0,
+    }
+}
+
 impl RequestLog {
     /// Creates the limits of a server.
     pub(super) fn new() -> Self {
         let limits = Limits {
             slow: LogLimit::new("slow requests"),
             large: LogLimit::new("large requests"),
+            deletes: LogLimit::new("large deletes"),
             denied: LogLimit::new("denied requests"),
             logins: LogLimit::new("failed logins"),
             backups: LogLimit::new("backups"),
@@ -205,6 +286,9 @@ fn shorten(key: &[u8]) -> &[u8] {
 
 /// The start of a key is enough to find its application.
 pub(crate) const SHOWN_KEY_BYTES: usize = 64;
+
+/// Applications delete a few keys all the time. This many are usually a whole prefix, and may be a mistake.
+pub(crate) const MANY_KEYS: u64 = 1000;
 
 /// This is above a commit between continents. etcd's 100 ms would log each write of such a cluster.
 const SLOW: Duration = Duration::from_millis(500);

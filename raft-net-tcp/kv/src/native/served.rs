@@ -1,7 +1,7 @@
 //! Describes the finished requests of our own port for the log (`local/request_log.rs`).
 //!
 //! This port passes commands and queries on as bytes. So it decodes a request only after its size, its duration or its
-//! reply has shown that it may get a line.
+//! reply has shown that it may get a line. It decodes the reply of each write, for the number of deleted keys.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -12,11 +12,12 @@ use raft_kv::users::UserError;
 use raft_net_tcp::internals::ServedRequest;
 use raft_typed::codec;
 use raft_typed::internals::SessionCommand;
+use raft_typed::session::DIRECT_PREFIX;
 use serde::de::DeserializeOwned;
 
 use crate::local::LocalStore;
 use crate::local::download_log::DownloadLog;
-use crate::local::request_log::Request;
+use crate::local::request_log::{MANY_KEYS, Request, deleted_count};
 
 /// Logs a request unless it is ordinary, and adds it to the download of its connection if it is a part of one.
 pub(super) fn log_served(store: &LocalStore, downloads: &DownloadLog, served: ServedRequest<'_>, duration: Duration) {
@@ -24,19 +25,22 @@ pub(super) fn log_served(store: &LocalStore, downloads: &DownloadLog, served: Se
     match served {
         ServedRequest::Command { head, length, reply } => {
             let request = measured(length + reply.len(), command_denial(reply));
-            if request.is_ordinary() {
+            let deleted = outcomes_of(head, reply).map_or(0, |outcomes| deleted_count(&outcomes));
+            if request.is_ordinary() && deleted < MANY_KEYS {
                 return;
             }
-            match decode_head::<SessionCommand<FirstOf<Operation>>>(head, length) {
+            let command = decode_head::<SessionCommand<FirstOf<Operation>>>(head, length);
+            let request = match &command {
                 Some(
                     SessionCommand::Write { operation: (_, first), .. }
                     | SessionCommand::Direct { operation: (_, first) },
-                ) => store.log_request(request.with_operations(&[first])),
-                Some(SessionCommand::OpenSession { .. }) => {
-                    store.log_request(Request { name: "new session", ..request })
-                }
-                None => store.log_request(request),
-            }
+                ) => request.with_operations(std::slice::from_ref(first)),
+                Some(SessionCommand::OpenSession { .. }) => Request { name: "new session", ..request },
+                None => request,
+            };
+            store.log_request(request);
+            // Only the first operation is left. In a transaction, its key need not be among the deleted ones.
+            store.log_delete(if request.name == "delete" { "range" } else { "transaction" }, request.key, deleted);
         }
         ServedRequest::Query { head, length, reply } => {
             let request = measured(length + reply.len(), query_denial(reply));
@@ -67,6 +71,15 @@ fn decode_head<T: DeserializeOwned>(head: &[u8], length: usize) -> Option<T> {
     let mut request = head.to_vec();
     request.resize(length, 0);
     codec::decode_next(&mut &request[..]).ok()
+}
+
+/// Decodes the reply to the command that begins with `head`. `None` unless that is a write, and was applied.
+fn outcomes_of(head: &[u8], reply: &[u8]) -> Option<Outcomes> {
+    if head.starts_with(DIRECT_PREFIX) {
+        return codec::decode(reply).ok();
+    }
+    let KvReply::Done { outcome, .. } = KvReply::decode(reply).ok()? else { return None };
+    Some(outcome)
 }
 
 /// Returns the denial in the reply to a query. It compares bytes, because decoding would copy the value of each get.

@@ -8,8 +8,8 @@ use raft_net_tcp::{ClientError, ServerStatus};
 use serde_json::{Value as Json, json};
 
 use super::verdict::Verdict;
-use super::{findings, release, status_json, text_with_role};
-use crate::client::execute::failure::unavailability;
+use super::{findings, release, status_json, sync_ms, text_with_role};
+use crate::client::execute::failure::{unavailability, with_expired_certificate};
 use crate::client::execute::{merged, unreachable};
 
 /// The responses of all servers to a request for their status.
@@ -81,7 +81,7 @@ impl Overview {
     pub(super) fn verdict(&self) -> Verdict {
         let statuses: Vec<&ServerStatus> = self.statuses().collect();
         match &self.leader {
-            Some(leader) => Verdict::new(leader, &statuses),
+            Some(leader) => Verdict::new(leader, &statuses, &with_expired_certificate(&self.servers)),
             None => Verdict::without_leader(unavailability(&self.servers), &statuses),
         }
     }
@@ -98,6 +98,7 @@ impl Overview {
                 status.map(|status| release(status).into()),
                 status.and_then(|status| self.lag(status)).map(|lag| lag.to_string()),
                 status.and_then(size),
+                status.and_then(sync_time),
             ];
             rows.push(cells.map(|cell| cell.unwrap_or_else(|| "-".into())));
         }
@@ -140,4 +141,10 @@ fn size(status: &ServerStatus) -> Option<String> {
     Some(details.quota_bytes.map_or_else(|| size.to_string(), |quota| format!("{size} of {}", HumanBytes(quota))))
 }
 
-const COLUMNS: [&str; 6] = ["server", "address", "role", "release", "lag", "size and quota"];
+/// Returns the time that a write to the disk of the server takes.
+fn sync_time(status: &ServerStatus) -> Option<String> {
+    let ms = sync_ms(status)?;
+    Some(if ms < 10.0 { format!("{ms:.1} ms") } else { format!("{ms:.0} ms") })
+}
+
+const COLUMNS: [&str; 7] = ["server", "address", "role", "release", "lag", "size and quota", "sync"];
