@@ -1,4 +1,4 @@
-# Attaches raftkv to the release of a tag. The release stays a draft until a maintainer publishes it.
+# Attaches raftkv and its image to the release of a tag. The release stays a draft until a maintainer publishes it.
 name: Release
 
 on:
@@ -44,8 +44,33 @@ jobs:
           path: raftkv-*.tar.gz
           if-no-files-found: error
 
-  attach:
+  image:
     needs: build
+    strategy:
+      matrix:
+        runner: [ubuntu-latest, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          name: ${{ matrix.runner }}
+      - name: Build the image, with the program of the archive in the place of the stage that compiles it
+        run: |
+          mkdir -p built/raft/target/release
+          tar xzf raftkv-*.tar.gz --strip-components=1 -C built/raft/target/release
+          podman build --build-context build=built -t localhost/raft -f docs/deploy/Containerfile .
+          podman run --rm --entrypoint raftkv localhost/raft --version
+          podman save localhost/raft | gzip > "raftkv-$GITHUB_REF_NAME-$(uname -m)-image.tar.gz"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: image-${{ matrix.runner }}
+          path: raftkv-*-image.tar.gz
+          if-no-files-found: error
+
+  attach:
+    needs: image
     runs-on: ubuntu-latest
     timeout-minutes: 10
     permissions:

@@ -67,11 +67,17 @@ spec:
             - {name: RAFT_LISTEN, value: "0.0.0.0:8001"}
             - {name: RAFT_HTTP, value: "0.0.0.0:9001"}
             - {name: RAFT_ETCD_PORT, value: "2379"}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            # Some etcd clients switch to the URLs of the members, so these must resolve in all namespaces.
+            - {name: RAFT_ETCD_ADVERTISE, value: "https://raft.$(NAMESPACE).svc:2379"}
             - {name: RAFT_TLS, value: "/tls/server-$(RAFT_ID).pem"}
           readinessProbe: {httpGet: {path: /readyz, port: 9001}, periodSeconds: 2}
           livenessProbe: {httpGet: {path: /livez, port: 9001}}
-          # The quota of the store is 40 % of this limit.
-          resources: {limits: {memory: 1Gi}}
+          resources:
+            # Without a request, a busy node starves the server. A limit on the CPU would pause it.
+            requests: {cpu: 500m}
+            # The quota of the store is 40 % of this limit.
+            limits: {memory: 1Gi}
           securityContext: {readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           volumeMounts: [{name: data, mountPath: /data}, {name: tls, mountPath: /tls}]
       volumes: [{name: tls, secret: {secretName: raft-tls}}]

@@ -50,6 +50,28 @@ fn m10_servers_that_lose_their_volumes_in_turn_return_as_voters_with_all_writes(
     }
 }
 
+#[test]
+fn the_pod_for_a_restore_prepares_the_volume_of_the_first_server() {
+    let pods = Pods::new();
+    let servers = IDS.map(|id| pods.start(id));
+    let client = |words: &[&str]| run_program(pods.command(1, "client").arg("--timeout=60s").args(words), "").code(0);
+    let backup = pods.cluster.dir.path().join("backup").display().to_string();
+    client(&["init"]);
+    client(&["put", "1", "1"]);
+    client(&["backup", &backup]);
+    drop(servers);
+    IDS.into_iter().for_each(|id| pods.cluster.delete_files(id));
+
+    let mut restore = pods.command_in(RESTORE, 1, "server");
+    run_program(restore.args(["1", "--restore", &backup, "--assume-stopped", "2,3"]), "").code(0);
+    let _servers = IDS.map(|id| pods.start(id));
+    for id in [2, 3] {
+        client(&["add", &id.to_string(), &pods.on_this_machine(id, &format!("raft-{id}.raft-peers:8001"))]);
+    }
+    IDS.into_iter().for_each(|id| pods.wait_until_ready(id, || ()));
+    pods.cluster.assert_stored("--timeout=30s", [(1, 1)].into_iter());
+}
+
 /// Runs programs as the pods of the manifest would.
 struct Pods {
     /// Provides the directories, the certificates and the clients.
@@ -90,10 +112,14 @@ impl Pods {
 
     /// Returns `raftkv` with a subcommand, in the environment of a pod.
     fn command(&self, id: u16, subcommand: &str) -> Command {
+        self.command_in(MANIFEST, id, subcommand)
+    }
+
+    fn command_in(&self, manifest: &str, id: u16, subcommand: &str) -> Command {
         let mut command = program(subcommand);
         // These come from the ordinal of the pod, and from the image.
         command.env("RAFT_ID", id.to_string()).env("RAFT_DATA_DIR", self.cluster.data_dir());
-        let entries = MANIFEST.lines().filter_map(|line| line.trim().strip_prefix("- {name: ")?.strip_suffix("\"}"));
+        let entries = manifest.lines().filter_map(|line| line.trim().strip_prefix("- {name: ")?.strip_suffix("\"}"));
         for (name, value) in entries.filter_map(|entry| entry.split_once(", value: \"")) {
             command.env(name, self.on_this_machine(id, value));
         }
@@ -108,7 +134,7 @@ impl Pods {
             "0.0.0.0:9001" => format!("127.0.0.1:{}", self.http_base_port + id),
             "2379" => (self.etcd_base_port + id).to_string(),
             _ => {
-                let mut value = value.replace("$(RAFT_ID)", &id.to_string());
+                let mut value = value.replace("$(RAFT_ID)", &id.to_string()).replace("$(NAMESPACE)", "default");
                 for peer in IDS {
                     let address = format!("localhost:{}", base_port + peer);
                     value = value.replace(&format!("raft-{peer}.raft-peers:8001"), &address);
@@ -120,5 +146,6 @@ impl Pods {
 }
 
 const MANIFEST: &str = include_str!("../../../docs/deploy/kubernetes.yaml");
+const RESTORE: &str = include_str!("../../../docs/deploy/kubernetes-restore.yaml");
 const IDS: [u16; 3] = [1, 2, 3];
 const WRITES_BETWEEN_LOSSES: usize = 20;

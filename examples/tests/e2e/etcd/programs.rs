@@ -130,7 +130,11 @@ fn kubernetes_accepts_the_manifest_under_the_restricted_policy() {
     };
     create("/api/v1/namespaces", "metadata: {name: raft, labels: {pod-security.kubernetes.io/warn: restricted}}");
 
-    for object in include_str!("../../../../docs/deploy/kubernetes.yaml").split("---\n") {
+    let restore = include_str!("../../../../docs/deploy/kubernetes-restore.yaml");
+    let manifests = [include_str!("../../../../docs/deploy/kubernetes.yaml"), restore];
+    // A pod needs this account, which a controller would create.
+    create("/api/v1/namespaces/raft/serviceaccounts", "metadata: {name: default}");
+    for object in manifests.iter().flat_map(|manifest| manifest.split("---\n")) {
         let field = |name: &str| object.lines().find_map(|line| line.strip_prefix(name)).unwrap();
         let version = field("apiVersion: ");
         let root = if version == "v1" { "api" } else { "apis" };
