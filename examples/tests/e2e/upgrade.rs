@@ -115,11 +115,11 @@ fn the_status_of_each_release_shows_the_servers_of_the_other() {
     (1..=2).for_each(|id| drop(restart(&mut cluster, id, &new)));
     for leader in ["1", "3"] {
         cluster.client(1, &["transfer", leader]).ok();
-        healthy_status(&mut cluster, &new).prints("the releases differ: 0.2.0 or older on server 3; ");
+        healthy_status(&mut cluster, &new).prints("the releases differ: ").prints("-old on server 3; ");
         healthy_status(&mut cluster, &old);
     }
 
-    // The old client cannot decode the readiness of a server that rejoins. The delay prolongs that state.
+    // The old client also explains a new server that rejoins. The delay prolongs that state.
     cluster.kill(1);
     cluster.delete_files(1);
     cluster.own_options.insert(1, vec!["--delay-ms=100".into()]);
