@@ -12,6 +12,10 @@ impl Operation<&[u8]> {
     /// Returns the most bytes that this operation adds, besides those that it contains. See
     /// [`CommandNeeds::growth`](raft_core::machine::CommandNeeds::growth).
     pub(super) fn growth(&self) -> usize {
+        if !self.may_grow() {
+            return 0;
+        }
+
         // The bytes of the new value that are not in the command.
         let created = match self {
             // The source may have any size.
@@ -21,10 +25,22 @@ impl Operation<&[u8]> {
                 usize::try_from(*offset).unwrap_or(usize::MAX).min(VALUE_BYTES_MAX)
             }
             // The sum of an `AddFloat` can have more digits than its argument.
-            Self::Edit { .. } => ITEM_BYTES,
+            Self::Edit { edit: Edit::Append(_) | Edit::AddFloat(_), .. } => ITEM_BYTES,
             // Other writes contain their data, and add only the overhead below.
-            _ if self.may_grow() => 0,
-            _ => return 0,
+            Self::Write { .. }
+            | Self::CompareAndSwap { .. }
+            | Self::Add { .. }
+            | Self::GrantLease { .. }
+            | Self::ChangeUsers(_) => 0,
+            // These never grow the store.
+            Self::Delete { .. }
+            | Self::Read { .. }
+            | Self::If { .. }
+            | Self::DeleteRange { .. }
+            | Self::RenewLease { .. }
+            | Self::RevokeLease { .. }
+            | Self::Compact { .. }
+            | Self::LimitHistory { .. } => 0,
         };
         // A timer has a copy of the key.
         self.key().map_or(0, |key| key.canonical.len()).saturating_add(created + ITEM_BYTES)

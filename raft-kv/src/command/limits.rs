@@ -84,32 +84,49 @@ impl<B: AsRef<[u8]>> Operation<B> {
     /// The size of its keys and values.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let Some((key, values)) = self.parts() else {
-            return match self {
-                Self::Read { query, expected } => {
-                    query.bytes().saturating_add(expected.as_deref().map_or(0, QueryReply::bytes))
-                }
-                Self::If { conditions, .. } => conditions.iter().map(Condition::bytes).sum(),
-                Self::DeleteRange { keys } => keys.bytes(),
-                _ => 0,
-            };
-        };
-        let values = values.into_iter().map(<[u8]>::len);
-        values.fold(key.canonical.as_ref().len().saturating_add(literal_len(key)), usize::saturating_add)
+        match self {
+            Self::Write { .. }
+            | Self::Delete { .. }
+            | Self::CompareAndSwap { .. }
+            | Self::Add { .. }
+            | Self::Edit { .. }
+            | Self::Copy { .. } => self.parts().map_or(0, |(key, values)| {
+                let key_bytes = key.canonical.as_ref().len().saturating_add(literal_len(key));
+                values.into_iter().map(<[u8]>::len).fold(key_bytes, usize::saturating_add)
+            }),
+            Self::Read { query, expected } => {
+                query.bytes().saturating_add(expected.as_deref().map_or(0, QueryReply::bytes))
+            }
+            Self::If { conditions, .. } => conditions.iter().map(Condition::bytes).sum(),
+            Self::DeleteRange { keys } => keys.bytes(),
+            Self::GrantLease { .. }
+            | Self::RenewLease { .. }
+            | Self::RevokeLease { .. }
+            | Self::Compact { .. }
+            | Self::LimitHistory { .. }
+            | Self::ChangeUsers(_) => 0,
+        }
     }
 
     /// Returns whether a rollback can undo this operation. It uses the history, which has only the changes of keys.
     const fn can_be_undone(&self) -> bool {
-        use Operation::{ChangeUsers, Compact, GrantLease, LimitHistory, RenewLease, RevokeLease};
-        !matches!(
-            self,
-            GrantLease { .. }
-                | RenewLease { .. }
-                | RevokeLease { .. }
-                | Compact { .. }
-                | LimitHistory { .. }
-                | ChangeUsers(_)
-        )
+        match self {
+            Self::Write { .. }
+            | Self::Delete { .. }
+            | Self::CompareAndSwap { .. }
+            | Self::Add { .. }
+            | Self::Edit { .. }
+            | Self::Copy { .. }
+            | Self::Read { .. }
+            | Self::If { .. }
+            | Self::DeleteRange { .. } => true,
+            Self::GrantLease { .. }
+            | Self::RenewLease { .. }
+            | Self::RevokeLease { .. }
+            | Self::Compact { .. }
+            | Self::LimitHistory { .. }
+            | Self::ChangeUsers(_) => false,
+        }
     }
 
     /// Returns the key that is written, and the other byte strings, of which unused ones are empty. Returns `None`
@@ -123,7 +140,15 @@ impl<B: AsRef<[u8]>> Operation<B> {
             Self::CompareAndSwap { key, expected, new } => Some((key, [expected.as_ref(), new.as_ref()])),
             Self::Edit { key, edit } => Some((key, [edit.bytes(), &[]])),
             Self::Copy { key, source } => Some((key, [source, &[]])),
-            _ => None,
+            Self::Read { .. }
+            | Self::If { .. }
+            | Self::DeleteRange { .. }
+            | Self::GrantLease { .. }
+            | Self::RenewLease { .. }
+            | Self::RevokeLease { .. }
+            | Self::Compact { .. }
+            | Self::LimitHistory { .. }
+            | Self::ChangeUsers(_) => None,
         }
     }
 }
@@ -151,7 +176,15 @@ impl QueryReply {
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Value { value } => value.as_ref().map_or(0, |value| value.0.len()),
-            _ => 0,
+            Self::Written { .. }
+            | Self::Malformed { .. }
+            | Self::Range(_)
+            | Self::Events(_)
+            | Self::Lease(_)
+            | Self::Leases(_)
+            | Self::Status(_)
+            | Self::Failed(_)
+            | Self::Users(_) => 0,
         }
     }
 }

@@ -54,8 +54,8 @@ impl Operations<&[u8]> {
         let growth = self.iter().map(Operation::growth).fold(0, usize::saturating_add);
         // A renewal overtakes waiting writes, so that overload does not make leases expire.
         let is_urgent = matches!(self[..], [Operation::RenewLease { .. }]);
-        // All operations exist since the first version of the state machine.
-        let mut needs = CommandNeeds::of_version(1);
+        let version = self.iter().map(Operation::version).max().unwrap_or(1);
+        let mut needs = CommandNeeds::of_version(version);
         needs.work = work;
         needs.may_grow = may_grow;
         needs.growth = growth;
@@ -69,16 +69,45 @@ impl<B> Operation<B> {
     /// because it has a limit of its own.
     #[must_use]
     pub fn may_grow(&self) -> bool {
-        use Operation::{Add, CompareAndSwap, Copy, Edit, GrantLease, Write};
-        matches!(
-            self,
-            Write { value: Some(_), .. }
-                | CompareAndSwap { .. }
-                | Add { .. }
-                | Edit { .. }
-                | Copy { .. }
-                | GrantLease { .. }
-        ) || matches!(self, Self::ChangeUsers(change) if change.growth() > 0)
+        match self {
+            Self::Write { value, .. } => value.is_some(),
+            Self::CompareAndSwap { .. }
+            | Self::Add { .. }
+            | Self::Edit { .. }
+            | Self::Copy { .. }
+            | Self::GrantLease { .. } => true,
+            Self::ChangeUsers(change) => change.growth() > 0,
+            Self::Delete { .. }
+            | Self::Read { .. }
+            | Self::If { .. }
+            | Self::DeleteRange { .. }
+            | Self::RenewLease { .. }
+            | Self::RevokeLease { .. }
+            | Self::Compact { .. }
+            | Self::LimitHistory { .. } => false,
+        }
+    }
+
+    /// Returns the first version of the state machine that has this operation. A new operation needs a new version, so
+    /// that it enters the log only once all servers can apply it.
+    const fn version(&self) -> u32 {
+        match self {
+            Self::Write { .. }
+            | Self::Delete { .. }
+            | Self::CompareAndSwap { .. }
+            | Self::Add { .. }
+            | Self::Edit { .. }
+            | Self::Copy { .. }
+            | Self::Read { .. }
+            | Self::If { .. }
+            | Self::DeleteRange { .. }
+            | Self::GrantLease { .. }
+            | Self::RenewLease { .. }
+            | Self::RevokeLease { .. }
+            | Self::Compact { .. }
+            | Self::LimitHistory { .. }
+            | Self::ChangeUsers(_) => 1,
+        }
     }
 }
 

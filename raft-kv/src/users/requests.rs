@@ -117,7 +117,13 @@ impl UserChange {
                 name.len() + ITEM_BYTES
             }
             Self::GrantPermission { permission, .. } => permission.keys.bytes() + ITEM_BYTES,
-            _ => 0,
+            Self::Enable
+            | Self::Disable
+            | Self::DeleteUser { .. }
+            | Self::SetPassword { .. }
+            | Self::RevokeRole { .. }
+            | Self::DeleteRole { .. }
+            | Self::RevokePermission { .. } => 0,
         }
     }
 
