@@ -1,42 +1,29 @@
 //! The TCP side of a server: a [`HostTransport`] to the other servers, and the service for remote clients.
 //!
-//! A *host* runs the Raft groups of one server, and all of them share one port. This file opens that port, decides
-//! after each handshake who serves the connection, and implements the transport that the host's event loop calls.
-//!
-//! The client threads run the handshakes of all connections, so that clients do not delay heartbeats. The
-//! connections of servers then move to the thread of the event loop, which also dials:
+//! A *host* runs the Raft groups of one server, and all of them share one port. This file opens that port, and has the
+//! state that all connections share. `listener.rs` accepts a connection, and `incoming.rs` decides who serves it. The
+//! host's event loop calls `transport.rs`.
 //!
 //! ```text
-//!   listener.rs ── handshake ──┬── a server ──> peers.rs:   one task reads ──> HostInbox::receive
-//!   dialing.rs ─── handshake ──┘                            the event loop sends and flushes
-//!   listener.rs ── handshake ───── a client ──> clients.rs: one task per connection ──> requests.rs ──> Inbox
-//!   listener.rs ── handshake ───── a client ──> tunnel.rs:  one task per connection ──> another server
+//!   incoming.rs ── handshake ──┬── a server ──> dialing.rs: one task reads ──> HostInbox::receive
+//!   dialing.rs ─── handshake ──┘                peers.rs:   the event loop sends and flushes
+//!   incoming.rs ── handshake ───── a client ──> clients.rs: one task per connection ──> requests.rs ──> Inbox
+//!   incoming.rs ── handshake ───── a client ──> tunnel.rs:  one task per connection ──> another server
 //! ```
 //!
 //! Every wait has a deadline, and every queue has a budget: see [`ConnectionLimits`].
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant};
 
-use raft_core::config::PeerAddress;
-use raft_core::storage::Incarnation;
-use raft_core::{GroupId, Message, NodeId, Transport};
+use raft_core::{GroupId, Transport};
 use raft_kv::internals::LogLimit;
 use raft_kv::log::ClusterId;
 use raft_runtime::internals::OneGroup;
 use raft_runtime::{Cause, Error, HostInbox, HostTransport, Inbox, StatusWatch};
-use tokio::io::AsyncReadExt as _;
-use tokio::net::TcpStream;
-use tokio::sync::{mpsc, oneshot};
-use tokio::task::{JoinHandle, spawn_local};
-use tokio::time::{sleep, timeout};
+use tokio::task::spawn_local;
 use tracing::{info, warn};
 
 use crate::buffer_budget::BufferBudget;
@@ -46,10 +33,7 @@ use crate::link::Link;
 use crate::sync::lock;
 use crate::system;
 use crate::tls;
-use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
-use crate::wire::handshake::{
-    self, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, Lane, PeerIdentity, Role, ServerConnection,
-};
+use crate::wire::handshake::HandshakePolicy;
 use crate::wire::protocol::CloseReason;
 use crate::wire::status::ServerStatus;
 
@@ -57,9 +41,11 @@ mod accepted_socket;
 mod address_checks;
 mod anonymous;
 mod backlog;
+mod changes;
 mod clients;
 mod connection;
 mod dialing;
+mod incoming;
 mod init;
 mod listener;
 mod open_connections;
@@ -70,7 +56,9 @@ mod peers;
 mod pending_request;
 mod requests;
 mod service;
+mod status;
 mod thread_choice;
+mod transport;
 mod tunnel;
 
 pub use accepted_socket::AcceptedSocket;
@@ -78,10 +66,11 @@ pub use anonymous::AnonymousConnections;
 use listener::{Listener, discard};
 pub use open_connections::{ConnectionPlace, OpenConnections};
 pub use options::{ConnectionLimits, TcpOptions};
-use peers::{Loss, Peers, ProcessId};
+use peers::Peers;
 use service::Extension;
 pub use service::{ClientService, ServedRequest, ServiceError, ServiceFuture};
-use thread_choice::{ThreadCounts, ThreadPlace};
+use thread_choice::ThreadCounts;
+use transport::TcpTransport;
 
 /// The TCP side of one server. Clones refer to the same one.
 ///
@@ -140,30 +129,6 @@ struct GroupEndpoint {
     policy: HandshakePolicy,
 }
 
-/// A connection of another server on its way to the event loop. Its hello is valid, and has no response yet.
-struct IncomingPeer {
-    lane: Lane,
-    connection: ServerConnection,
-    response: Hello,
-    /// Returns the result to the listener, which logs failures.
-    done: oneshot::Sender<Result<(), HandshakeError>>,
-}
-
-/// The transport that the event loop owns. Dropping it closes the port and all connections.
-struct TcpTransport {
-    endpoint: Endpoint,
-    accepting: JoinHandle<()>,
-    /// The dialing tasks by server and address. Groups may have different addresses for one server.
-    dialing: BTreeMap<(NodeId, String), Dialing>,
-}
-
-/// The tasks that dial one address, as long as a group uses it.
-struct Dialing {
-    groups: BTreeSet<GroupId>,
-    /// One for the main connection, and one for the control connection.
-    tasks: [JoinHandle<()>; 2],
-}
-
 impl Tcp {
     /// Creates the TCP side of a server, but opens no port yet.
     #[must_use]
@@ -206,10 +171,10 @@ impl Tcp {
         }
         let endpoint = Endpoint { tcp: self.0.clone(), host, policy };
 
-        spawn_local(endpoint.clone().maintain_peers());
-        let accepting = spawn_local(endpoint.clone().accept(listener));
-        spawn_local(log_address(address, endpoint.host.groups()));
-        Ok(TcpTransport { accepting, endpoint, dialing: BTreeMap::new() })
+        let groups = endpoint.host.groups();
+        let transport = TcpTransport::start(endpoint, listener);
+        spawn_local(log_address(address, groups));
+        Ok(transport)
     }
 
     /// Returns the address on which the server listens, once it is [open](Self::open).
@@ -331,245 +296,6 @@ impl TcpState {
     }
 }
 
-impl Endpoint {
-    /// Runs the listener on a client thread, and takes over the connections of servers. Aborting this task closes the
-    /// port.
-    async fn accept(self, listener: Listener) {
-        // Further connections wait in the tasks of their handshakes, whose number is limited.
-        let (event_loop, mut incoming) = mpsc::channel(1);
-        let endpoint = self.clone();
-        self.host.spawn(async move || {
-            let sender = event_loop.clone();
-            let Self { tcp, host, .. } = endpoint.clone();
-            let identify = move |socket, thread| endpoint.clone().identify(socket, thread, sender.clone());
-            tokio::select! {
-                () = listener.accept(&host, tcp.thread_counts(&host), identify) => {}
-                () = event_loop.closed() => {}
-            }
-        });
-        while let Some(IncomingPeer { lane, connection, response, done }) = incoming.recv().await {
-            drop(done.send(self.accept_peer(lane, connection, response).await));
-        }
-    }
-
-    /// Receives the hello of a new connection, and passes the connection to the task that serves it.
-    async fn identify(
-        self,
-        socket: TcpStream,
-        thread: ThreadPlace,
-        event_loop: mpsc::Sender<IncomingPeer>,
-    ) -> Result<(), HandshakeError> {
-        let address = socket.peer_addr()?;
-        let (mut socket, certificate) = tls::accept(self.tcp.options.tls.as_ref(), socket).await?;
-        let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
-        let hello = handshake::receive_hello(&mut socket, &mut frames).await?;
-        let response = hello.response(self.policy.this, self.policy.process);
-
-        match self.policy.admit(&hello, certificate) {
-            Ok(PeerIdentity::Server(server, lane)) => {
-                // Only the dialer measures the round trip.
-                let round_trip = Duration::ZERO;
-                let Hello { process, version, .. } = hello;
-                let connection = ServerConnection { socket, frames, server, process, version, round_trip };
-                let (done, result) = oneshot::channel();
-                // Both channels fail only while this server stops.
-                drop(event_loop.send(IncomingPeer { lane, connection, response, done }).await);
-                return result.await.unwrap_or(Ok(()));
-            }
-            // Our hello names this process, which is all that a probe asks for.
-            Ok(PeerIdentity::Probe) => handshake::send(&mut socket, FrameKind::Hello, &response).await?,
-            Ok(PeerIdentity::Client(client)) => {
-                // A cut link delays the response until it is restored, so that the client tries its other routes.
-                while self.tcp.is_cut(client.link) {
-                    let has_client_left = timeout(CHECK_INTERVAL, socket.read_u8()).await.is_ok();
-                    if has_client_left {
-                        return Ok(());
-                    }
-                }
-                let group = match self.group(hello.group) {
-                    Ok(group) => group,
-                    Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
-                };
-                // The client cannot reach `server` itself, and asks this one to relay its bytes.
-                if let Role::Tunnel(server) = hello.role {
-                    return group.open_tunnel(client, server, socket, thread, hello).await;
-                }
-                let place = match self.tcp.admit_client(client) {
-                    Ok(place) => place,
-                    Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
-                };
-                handshake::send(&mut socket, FrameKind::Hello, &response).await?;
-                group.serve_client(client, address, place, thread, socket, frames);
-            }
-            Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
-        }
-        Ok(())
-    }
-
-    /// Completes the handshake of a server on the event loop, if there is room for it. This does not wait for the other
-    /// side, because the response fits into the buffer of a new socket.
-    async fn accept_peer(
-        &self,
-        lane: Lane,
-        mut connection: ServerConnection,
-        response: Hello,
-    ) -> Result<(), HandshakeError> {
-        tls::move_to_this_thread(&mut connection.socket);
-        let process = ProcessId { server: connection.server, number: connection.process };
-        let has_room = lock(&self.tcp.peers).has_room_for(process, lane);
-        // The main connection has just ended, which is no fault of this one. The other server dials both again.
-        if !has_room && lane == Lane::Control {
-            return Ok(());
-        }
-        if !has_room {
-            return handshake::refuse(&mut connection.socket, HandshakeRefusal::TooManyConnections).await;
-        }
-        handshake::send(&mut connection.socket, FrameKind::Hello, &response).await?;
-        // Dropping the handle lets the reading task run on its own.
-        drop(self.serve_peer(lane, connection));
-        Ok(())
-    }
-
-    /// Returns the endpoint of the group that a client has named, if that group can serve clients now.
-    fn group(&self, group: GroupId) -> Result<GroupEndpoint, HandshakeRefusal> {
-        let Some(inbox) = self.host.group(group) else {
-            // A stored group may be opened soon, so the client should retry. An unknown one may be a wrong id.
-            return Err(if self.host.is_stored(group) {
-                HandshakeRefusal::ClosedGroup { group }
-            } else {
-                HandshakeRefusal::UnknownGroup { group }
-            });
-        };
-
-        // A group has no status while it opens or repairs its storage.
-        let status = inbox.status();
-        if status.borrow().is_none() {
-            return Err(HandshakeRefusal::Repairing);
-        }
-        Ok(GroupEndpoint { tcp: self.tcp.clone(), inbox, status, policy: self.policy })
-    }
-
-    /// Does the work on the connections to servers that the event loop does not trigger. It continues to send when a
-    /// full socket accepts more bytes or a delayed message is due, and it sends pings and checks the timeouts. It also
-    /// starts the checks of addresses.
-    async fn maintain_peers(self) {
-        let mut timer = pin!(sleep(Duration::ZERO));
-        let mut next_check = Instant::now();
-        poll_fn(|context| {
-            loop {
-                let mut peers = lock(&self.tcp.peers);
-                let now = Instant::now();
-                peers.waker.clone_from(context.waker());
-                while let Some((peer, address)) = peers.checks.next_unstarted() {
-                    spawn_local(self.clone().check_address(peer, address));
-                }
-                if now >= next_check {
-                    peers.keep_alive(now);
-                    next_check = now + CHECK_INTERVAL;
-                }
-
-                let due = self.flush_peers(&mut peers, now);
-                let wake_at = due.map_or(next_check, |due| due.min(next_check));
-                timer.as_mut().reset(wake_at.into());
-                // A timer that has expired already will not wake this task, so the loop continues in that case.
-                if timer.as_mut().poll(context).is_pending() {
-                    return Poll::Pending;
-                }
-            }
-        })
-        .await
-    }
-
-    /// Writes to the sockets of all servers, and reports lost messages to their groups. Returns the time at which a
-    /// delayed message is due.
-    fn flush_peers(&self, peers: &mut Peers, now: Instant) -> Option<Instant> {
-        // A full socket must wake `maintain_peers`, not the task that calls this. Its waker is moved out meanwhile,
-        // because `flush` borrows all of `peers`.
-        let waker = std::mem::replace(&mut peers.waker, Waker::noop().clone());
-        let due = peers.flush(&mut Context::from_waker(&waker), now);
-        peers.waker = waker;
-
-        while let Some((peer, loss)) = peers.next_lost() {
-            match loss {
-                Loss::Group(group) => self.host.unreachable(group, peer),
-                Loss::AllGroups => self.host.groups().iter().for_each(|inbox| inbox.unreachable(peer)),
-            }
-        }
-        due
-    }
-}
-
-impl HostTransport for TcpTransport {
-    fn send(&mut self, group: GroupId, message: Message) {
-        lock(&self.endpoint.tcp.peers).send(group, message);
-    }
-
-    fn flush(&mut self) {
-        let mut peers = lock(&self.endpoint.tcp.peers);
-        let due = self.endpoint.flush_peers(&mut peers, Instant::now());
-        // `maintain_peers` must set its timer for the delayed message.
-        if due.is_some() {
-            peers.waker.wake_by_ref();
-        }
-    }
-
-    fn discard_data(&mut self, group: GroupId) {
-        lock(&self.endpoint.tcp.peers).discard_data(group);
-    }
-
-    fn set_peers(&mut self, group: GroupId, peers: &BTreeMap<NodeId, PeerAddress>) {
-        // Move the group from its old addresses to the new ones. The tasks for an address that stays keep running.
-        for dialing in self.dialing.values_mut() {
-            dialing.groups.remove(&group);
-        }
-        for (peer, address) in peers {
-            let dial = |lane| spawn_local(self.endpoint.clone().dial(*peer, lane, address.clone()));
-            let begin = || Dialing { groups: BTreeSet::new(), tasks: [Lane::Main, Lane::Control].map(dial) };
-            let dialing = self.dialing.entry((*peer, address.address.clone())).or_insert_with(begin);
-            dialing.groups.insert(group);
-        }
-        // Dropping an entry aborts its tasks.
-        self.dialing.retain(|_, dialing| !dialing.groups.is_empty());
-
-        let mut connections = lock(&self.endpoint.tcp.peers);
-        connections.set_addresses(group, peers);
-        connections.set_wanted(self.dialing.keys().map(|(peer, _)| *peer).collect());
-    }
-
-    fn confirm_address(&mut self, group: GroupId, peer: NodeId, disk: Incarnation) -> bool {
-        lock(&self.endpoint.tcp.peers).confirm_address(group, peer, disk)
-    }
-
-    /// Returns the address of this server if the configuration does not have it: the configured one with port 0
-    /// replaced by the actual port, or the bound one if none is configured.
-    fn address(&self) -> Option<String> {
-        let bound = self.endpoint.tcp.address.get()?;
-        match self.endpoint.host.options().own_address() {
-            Some(own) => own.strip_suffix(":0").map(|host| format!("{host}:{}", bound.port())),
-            None => Some(bound.to_string()),
-        }
-    }
-}
-
-impl Drop for TcpTransport {
-    fn drop(&mut self) {
-        self.accepting.abort();
-        self.dialing.clear();
-
-        let stop = self.endpoint.host.stop_guard();
-        self.endpoint.tcp.clients.close_all(&stop);
-        self.endpoint.tcp.admins.close_all(&stop);
-        lock(&self.endpoint.tcp.peers).close(&CloseReason::ShuttingDown);
-        self.flush();
-    }
-}
-
-impl Drop for Dialing {
-    fn drop(&mut self) {
-        self.tasks.iter().for_each(JoinHandle::abort);
-    }
-}
-
 /// Logs the address once the groups that start with the host are running. A start that fails thus logs only its error.
 async fn log_address(address: SocketAddr, groups: Vec<Inbox>) {
     for group in groups {
@@ -583,10 +309,6 @@ async fn log_address(address: SocketAddr, groups: Vec<Inbox>) {
 fn malformed(error: impl std::fmt::Display) -> CloseReason {
     CloseReason::Malformed { what: error.to_string() }
 }
-
-/// The time between two calls of `Peers::keep_alive`, and so the precision of the timeouts between servers.
-/// `BUSY_CHECKS` in `peers.rs` counts these intervals. A handshake on a cut link polls at this interval too.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The metric that counts the connections of clients and operators together.
 const CLIENTS_GAUGE: &str = "raft_network_client_connections";

@@ -1,7 +1,7 @@
 //! Opens the connections to the other servers, and reads the messages that arrive on them. `peers.rs` does the sending.
 //!
 //! Two servers share two connections, called *lanes*: a main one, and a control one on which small messages overtake
-//! data. The transport (`server.rs`) runs one `dial` task per address and lane. Each connection, dialed or accepted,
+//! data. The transport (`transport.rs`) runs one `dial` task per address and lane. Each connection, dialed or accepted,
 //! then gets a `read` task.
 //!
 //! Both servers may dial, but one connection per lane is enough. So the server with the higher id dials first. The

@@ -15,16 +15,12 @@ use std::future::ready;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
-use raft_core::error::{Obstacle, Refusal, StorageError};
-use raft_core::replica::ClusterRequest;
-use raft_core::status::Status;
-use raft_core::{LogIndex, NodeId, Term};
-use raft_kv::BlockLog;
-use raft_kv::log::FileDisk;
+use raft_core::error::{Refusal, StorageError};
+use raft_core::{LogIndex, NodeId};
 use raft_runtime::internals::ServerView;
 use raft_runtime::{Error, Inbox, Rejection};
 
@@ -33,13 +29,9 @@ use super::service::{ClientService, PlainService, ServiceError};
 use super::{GroupEndpoint, TcpState};
 use crate::client::connection::{ClientConnection, Identity};
 use crate::link::Link;
-use crate::sync::lock;
 use crate::tls::{self, Expired};
-use crate::wire::handshake::{
-    ClientIdentity, HandshakeError, PROTOCOL_OF_RELEASE_0_1, PROTOCOL_OF_RELEASE_0_3_0, Role,
-};
+use crate::wire::handshake::{ClientIdentity, HandshakeError, Role};
 use crate::wire::protocol::{CloseReason, RequestBody, Response, ResponseBody};
-use crate::wire::status::{ServerDetails, ServerStatus};
 
 /// The response to a request that has been started.
 pub(super) type PendingResponse = LocalBoxFuture<'static, Response>;
@@ -226,111 +218,6 @@ impl GroupEndpoint {
         })
     }
 
-    /// Changes the members, the leader or the version, and waits for at most `timeout` until that is complete.
-    async fn change(
-        self,
-        request: ClusterRequest,
-        timeout: Duration,
-        client: ClientIdentity,
-    ) -> Result<ResponseBody, Error> {
-        let start = Instant::now();
-        let this = self.policy.this;
-        let is_about_this_server =
-            matches!(request, ClusterRequest::Remove { id } | ClusterRequest::Promote { id } if id == this);
-
-        let result = tokio::select! {
-            result = self.perform_change(request, timeout, client) => result,
-            // A change keeps waiting during elections, and `timeout` may be long. This server may be cut off from a
-            // majority that has a leader, so let the client try another one.
-            () = self.leader_lost() => return Ok(ResponseBody::Unknown),
-        };
-
-        match result {
-            Ok(()) => match self.tcp.status(&self.inbox).await {
-                Ok(status) => Ok(ResponseBody::Changed(status.members)),
-                // This server has stopped, so the client must get the new members from another one.
-                Err(_) => Ok(ResponseBody::Unknown),
-            },
-            Err(Error::OutcomeUnknown) => Ok(self.explain_unfinished_change(start, timeout).await),
-            Err(Error::NotApplied(Rejection::DryRun { version, reason })) => {
-                Ok(self.report_obstacle(Obstacle::DryRun { version, reason }, client).await)
-            }
-            Err(Error::Blocked(obstacle)) => Ok(self.report_obstacle(*obstacle, client).await),
-            // The client could not decode the refusal, but it can show a text.
-            Err(Error::NotApplied(Rejection::Refused(refusal)))
-                if client.version == PROTOCOL_OF_RELEASE_0_1 && refusal.needs_release_0_2() =>
-            {
-                Ok(ResponseBody::Denied(refusal.to_string()))
-            }
-            // This server was removed while the request waited, so the client continues with another one. If the
-            // request is about this server, "not a member" is its real result.
-            Err(Error::NotApplied(Rejection::Refused(Refusal::NoMember { id })))
-                if id == this && !is_about_this_server =>
-            {
-                Ok(ResponseBody::Refused(Refusal::NotLeader { leader: None }))
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Passes a change to the inbox. An activation begins with its dry run.
-    async fn perform_change(
-        &self,
-        request: ClusterRequest,
-        timeout: Duration,
-        client: ClientIdentity,
-    ) -> Result<(), Error> {
-        let ClusterRequest::Activate { version } = request else { return self.inbox.change(request, timeout).await };
-        let remaining = if client.version > PROTOCOL_OF_RELEASE_0_3_0 {
-            let start = Instant::now();
-            self.inbox.dry_run(version, timeout).await?;
-            timeout.saturating_sub(start.elapsed())
-        } else {
-            // An older client does not send its deadline, but the 3 s for the reports of the members.
-            self.inbox.dry_run(version, Duration::MAX).await?;
-            timeout
-        };
-        // After these refusals, the client would send the request again, and so cause another dry run.
-        self.inbox.activate(version, remaining, Refusal::is_retryable).await
-    }
-
-    /// Returns the response for an obstacle, in a form that the client can decode.
-    async fn report_obstacle(&self, obstacle: Obstacle, client: ClientIdentity) -> ResponseBody {
-        let is_older = client.version <= PROTOCOL_OF_RELEASE_0_3_0;
-        match obstacle {
-            // After a timeout, the client repeats its request.
-            Obstacle::Migrating { .. } if is_older => {
-                self.explain_unfinished_change(Instant::now(), Duration::ZERO).await
-            }
-            // It shows this text as it is.
-            Obstacle::DryRun { .. } | Obstacle::Halted { .. } if is_older => ResponseBody::Denied(obstacle.to_string()),
-            obstacle => ResponseBody::Blocked(obstacle.into()),
-        }
-    }
-
-    /// Returns the response to a change that may have begun, but is not complete. The inbox reports only that the
-    /// outcome is unknown, so the cause is derived from the time and the status.
-    async fn explain_unfinished_change(&self, start: Instant, timeout: Duration) -> ResponseBody {
-        match self.tcp.status(&self.inbox).await {
-            // The status shows the client what the change still waits for. The oldest form is enough for that.
-            Ok(status) if start.elapsed() >= timeout => ResponseBody::ChangeTimedOut(status.for_release_0_2().into()),
-            // It has ended early on a healthy server: another change or an election has interrupted it.
-            Ok(status) if status.fault.is_none() => ResponseBody::ChangeInterrupted,
-            // This server has halted or stopped, so the client continues with another one.
-            _ => ResponseBody::Unknown,
-        }
-    }
-
-    /// Completes once this server has had no leader for longer than an election takes.
-    async fn leader_lost(&self) {
-        let mut leaderless_timeouts = 0;
-        while leaderless_timeouts < LEADERLESS_TIMEOUTS_MAX {
-            tokio::time::sleep(self.inbox.options().election_timeout).await;
-            let has_leader = self.inbox.status().borrow().as_ref().is_some_and(|status| status.leader.is_some());
-            leaderless_timeouts = if has_leader { 0 } else { leaderless_timeouts + 1 };
-        }
-    }
-
     /// Checks that server `id` responds at `address`, by connecting to it as an operator. A client asks for this before
     /// it adds a server, because it may be unable to reach that address itself.
     fn check_address(&self, id: NodeId, address: String) -> impl Future<Output = Result<ResponseBody, Error>> + use<> {
@@ -358,8 +245,8 @@ impl GroupEndpoint {
         }
     }
 
-    /// Finds out whether an expired certificate separates this server from another one. That takes a new connection, because the open
-    /// ones outlast their certificates.
+    /// Finds out whether an expired certificate separates this server from another one. That takes a new connection,
+    /// because the open ones outlast their certificates.
     async fn expired_certificate_of(&self, id: NodeId) -> Option<Expired> {
         if self.tcp.options.tls.is_none() || id == self.policy.this {
             return None;
@@ -387,97 +274,6 @@ impl GroupEndpoint {
         let inbox = self.inbox.clone();
         pending(number, async move { inbox.inspect(look).await })
     }
-}
-
-impl TcpState {
-    /// Collects the status of a group on this server, from the event loop and from the connections.
-    pub(super) async fn status(&self, inbox: &Inbox) -> Result<ServerStatus, Error> {
-        let timeout = inbox.options().election_timeout;
-        let look = move |server: &mut dyn ServerView| {
-            let status = server.status();
-            let last_terms = last_terms(server, status.first_index, status.last_index);
-            let sync_time =
-                server.storage_mut().downcast_ref::<BlockLog<FileDisk>>().and_then(|log| log.disk().sync_time());
-            (status, last_terms, server.election(timeout), server.applied_commands(), sync_time)
-        };
-        let (status, last_terms, (silence, election_timeout, votes), applied_commands, sync_time) =
-            inbox.inspect(look).await?;
-
-        let members = &status.configuration;
-        let details = ServerDetails {
-            release: env!("CARGO_PKG_VERSION").into(),
-            address: inbox.options().own_address().map(String::from),
-            state_bytes: status.state_bytes,
-            quota_bytes: inbox.options().limits.max_state_bytes,
-            disk: status.incarnation,
-            recorded_disks: members.members().into_iter().map(|id| (id, members.incarnation(id))).collect(),
-            sync_time,
-        };
-        let mut remarks = remarks(&status, details.quota_bytes);
-        remarks.extend(tls::expiry_warnings(self.options.tls.as_ref(), &self.options.port_security));
-        let peers = lock(&self.peers);
-        Ok(ServerStatus {
-            id: status.id,
-            role: status.role,
-            term: status.term,
-            leader: status.leader,
-            members: status.members,
-            is_changing: status.is_changing,
-            configuration_index: status.configuration_index,
-            first_index: status.first_index,
-            last_index: status.last_index,
-            last_terms,
-            persisted_index: status.persisted_index,
-            commit_index: status.commit_index,
-            last_applied: status.last_applied,
-            head: status.head,
-            followers: status.followers.iter().map(|(id, progress)| (*id, progress.known_match_index())).collect(),
-            connected: peers.connected().collect(),
-            cut: peers.cut_links.iter().copied().collect(),
-            has_free_space: status.has_free_space,
-            growth_refusal: status.growth_refusal,
-            readiness: status.readiness,
-            remarks: inbox.remarks().into_iter().chain(remarks).chain(peers.clock_remarks()).collect(),
-            lineage: status.lineage,
-            refused: status.refused,
-            snapshot_progress: status.snapshot_progress,
-            version: status.version,
-            upgrade: status.upgrade,
-            fault: status.fault,
-            silence,
-            election_timeout,
-            votes,
-            applied_commands,
-            sent: peers.sent().collect(),
-            details: Some(details),
-        })
-    }
-}
-
-/// Returns the lines for operators that follow from the status of a replica.
-fn remarks(status: &Status, quota_bytes: Option<u64>) -> Vec<String> {
-    let mut remarks = Vec::new();
-    if !status.skipped.steps.is_empty() {
-        remarks.push(status.skipped.to_string());
-    }
-    if status.disk_latency >= SLOW_DISK {
-        remarks.push(format!("slow disk: its last writes took {:.1} s each", status.disk_latency.as_secs_f64()));
-    }
-    // A full store refuses writes, which the status reports by itself.
-    if let (Some(size), Some(quota)) = (status.state_bytes, quota_bytes)
-        && let Some(percent @ NEARLY_FULL_PERCENT..100) = size.saturating_mul(100).checked_div(quota)
-    {
-        remarks.push(format!("nearly full: the data use {percent} % of the quota. Delete data, or raise the quota"));
-    }
-    remarks
-}
-
-/// Returns the terms at the end of the log, oldest first, as far back as the storage can provide them.
-fn last_terms(server: &dyn ServerView, first: LogIndex, last: LogIndex) -> Vec<Term> {
-    let newest_first = (first.0..=last.0).rev().take(LAST_TERMS_MAX).map(LogIndex);
-    let mut terms: Vec<Term> = newest_first.map_while(|index| server.storage().term(index).ok()).collect();
-    terms.reverse();
-    terms
 }
 
 /// Wraps the future result of request `number` as its response. An error becomes a response too.
@@ -566,22 +362,9 @@ fn read_snapshot(server: &mut dyn ServerView, offset: u64) -> ResponseBody {
     }
 }
 
-/// A disk gets a remark from this latency on. A healthy one needs milliseconds, and rarely 100 ms for a large batch.
-const SLOW_DISK: Duration = Duration::from_millis(300);
-
 /// Enough for a handshake between continents, and within the second for which a client waits. A server that takes longer
 /// is probably down, and may be stopped.
 const CERTIFICATE_CHECK_TIME: Duration = Duration::from_millis(700);
 
-/// The share of the quota from which a store gets a remark, as in the alert `QuotaNearlyReached`.
-const NEARLY_FULL_PERCENT: u64 = 80;
-
-/// The number of terms in a status: enough to show where the logs of two servers differ, in one row of a page.
-const LAST_TERMS_MAX: usize = 16;
-
 /// The size of the entries in one response. The last entry may exceed it, but the response still fits into a frame.
 const RESPONSE_BYTES: usize = 512 << 10;
-
-/// A change waits for a leader on one server for this number of election timeouts. An election begins after one to two
-/// of them, so this leaves time for a second one.
-const LEADERLESS_TIMEOUTS_MAX: u32 = 4;

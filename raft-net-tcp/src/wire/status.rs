@@ -1,6 +1,6 @@
 //! The status that a server reports to remote clients.
 //!
-//! It combines the state of one group's replica with that of the server's connections. `server/requests.rs` collects
+//! It combines the state of one group's replica with that of the server's connections. `server/status.rs` collects
 //! it.
 
 use std::collections::BTreeMap;

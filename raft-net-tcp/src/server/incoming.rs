@@ -1,0 +1,151 @@
+//! Decides after each handshake on the server's port who serves the connection.
+//!
+//! The client threads run the handshakes of all connections, so that clients do not delay heartbeats. A client stays on
+//! its thread. The connection of a server moves to the thread of the event loop.
+
+use std::time::Duration;
+
+use raft_core::GroupId;
+use tokio::io::AsyncReadExt as _;
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+use super::listener::Listener;
+use super::peers::{CHECK_INTERVAL, ProcessId};
+use super::thread_choice::ThreadPlace;
+use super::{Endpoint, GroupEndpoint};
+use crate::sync::lock;
+use crate::tls;
+use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
+use crate::wire::handshake::{
+    self, HandshakeError, HandshakeRefusal, Hello, Lane, PeerIdentity, Role, ServerConnection,
+};
+
+/// A connection of another server on its way to the event loop. Its hello is valid, and has no response yet.
+struct IncomingPeer {
+    lane: Lane,
+    connection: ServerConnection,
+    response: Hello,
+    /// Returns the result to the listener, which logs failures.
+    done: oneshot::Sender<Result<(), HandshakeError>>,
+}
+
+impl Endpoint {
+    /// Runs the listener on a client thread, and takes over the connections of servers. Aborting this task closes the
+    /// port.
+    pub(super) async fn accept(self, listener: Listener) {
+        // Further connections wait in the tasks of their handshakes, whose number is limited.
+        let (event_loop, mut incoming) = mpsc::channel(1);
+        let endpoint = self.clone();
+        self.host.spawn(async move || {
+            let sender = event_loop.clone();
+            let Self { tcp, host, .. } = endpoint.clone();
+            let identify = move |socket, thread| endpoint.clone().identify(socket, thread, sender.clone());
+            tokio::select! {
+                () = listener.accept(&host, tcp.thread_counts(&host), identify) => {}
+                () = event_loop.closed() => {}
+            }
+        });
+        while let Some(IncomingPeer { lane, connection, response, done }) = incoming.recv().await {
+            drop(done.send(self.accept_peer(lane, connection, response).await));
+        }
+    }
+
+    /// Receives the hello of a new connection, and passes the connection to the task that serves it.
+    async fn identify(
+        self,
+        socket: TcpStream,
+        thread: ThreadPlace,
+        event_loop: mpsc::Sender<IncomingPeer>,
+    ) -> Result<(), HandshakeError> {
+        let address = socket.peer_addr()?;
+        let (mut socket, certificate) = tls::accept(self.tcp.options.tls.as_ref(), socket).await?;
+        let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
+        let hello = handshake::receive_hello(&mut socket, &mut frames).await?;
+        let response = hello.response(self.policy.this, self.policy.process);
+
+        match self.policy.admit(&hello, certificate) {
+            Ok(PeerIdentity::Server(server, lane)) => {
+                // Only the dialer measures the round trip.
+                let round_trip = Duration::ZERO;
+                let Hello { process, version, .. } = hello;
+                let connection = ServerConnection { socket, frames, server, process, version, round_trip };
+                let (done, result) = oneshot::channel();
+                // Both channels fail only while this server stops.
+                drop(event_loop.send(IncomingPeer { lane, connection, response, done }).await);
+                return result.await.unwrap_or(Ok(()));
+            }
+            // Our hello names this process, which is all that a probe asks for.
+            Ok(PeerIdentity::Probe) => handshake::send(&mut socket, FrameKind::Hello, &response).await?,
+            Ok(PeerIdentity::Client(client)) => {
+                // A cut link delays the response until it is restored, so that the client tries its other routes.
+                while self.tcp.is_cut(client.link) {
+                    let has_client_left = timeout(CHECK_INTERVAL, socket.read_u8()).await.is_ok();
+                    if has_client_left {
+                        return Ok(());
+                    }
+                }
+                let group = match self.group(hello.group) {
+                    Ok(group) => group,
+                    Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
+                };
+                // The client cannot reach `server` itself, and asks this one to relay its bytes.
+                if let Role::Tunnel(server) = hello.role {
+                    return group.open_tunnel(client, server, socket, thread, hello).await;
+                }
+                let place = match self.tcp.admit_client(client) {
+                    Ok(place) => place,
+                    Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
+                };
+                handshake::send(&mut socket, FrameKind::Hello, &response).await?;
+                group.serve_client(client, address, place, thread, socket, frames);
+            }
+            Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
+        }
+        Ok(())
+    }
+
+    /// Completes the handshake of a server on the event loop, if there is room for it. This does not wait for the other
+    /// side, because the response fits into the buffer of a new socket.
+    async fn accept_peer(
+        &self,
+        lane: Lane,
+        mut connection: ServerConnection,
+        response: Hello,
+    ) -> Result<(), HandshakeError> {
+        tls::move_to_this_thread(&mut connection.socket);
+        let process = ProcessId { server: connection.server, number: connection.process };
+        let has_room = lock(&self.tcp.peers).has_room_for(process, lane);
+        // The main connection has just ended, which is no fault of this one. The other server dials both again.
+        if !has_room && lane == Lane::Control {
+            return Ok(());
+        }
+        if !has_room {
+            return handshake::refuse(&mut connection.socket, HandshakeRefusal::TooManyConnections).await;
+        }
+        handshake::send(&mut connection.socket, FrameKind::Hello, &response).await?;
+        // Dropping the handle lets the reading task run on its own.
+        drop(self.serve_peer(lane, connection));
+        Ok(())
+    }
+
+    /// Returns the endpoint of the group that a client has named, if that group can serve clients now.
+    fn group(&self, group: GroupId) -> Result<GroupEndpoint, HandshakeRefusal> {
+        let Some(inbox) = self.host.group(group) else {
+            // A stored group may be opened soon, so the client should retry. An unknown one may be a wrong id.
+            return Err(if self.host.is_stored(group) {
+                HandshakeRefusal::ClosedGroup { group }
+            } else {
+                HandshakeRefusal::UnknownGroup { group }
+            });
+        };
+
+        // A group has no status while it opens or repairs its storage.
+        let status = inbox.status();
+        if status.borrow().is_none() {
+            return Err(HandshakeRefusal::Repairing);
+        }
+        Ok(GroupEndpoint { tcp: self.tcp.clone(), inbox, status, policy: self.policy })
+    }
+}
