@@ -26,6 +26,7 @@ mod query;
 mod range;
 mod record;
 mod summary;
+mod version;
 mod work;
 
 use std::borrow::Cow;

@@ -59,7 +59,10 @@ impl Edit {
 
     /// The work besides copying the value.
     pub(crate) const fn work(&self) -> usize {
-        if matches!(self, Self::AddFloat(_)) { float::WORK } else { 0 }
+        match self {
+            Self::Append(_) | Self::Overwrite { .. } => 0,
+            Self::AddFloat(_) => float::WORK,
+        }
     }
 
     /// Returns the argument, for the limits on sizes.

@@ -87,28 +87,6 @@ impl<B> Operation<B> {
             | Self::LimitHistory { .. } => false,
         }
     }
-
-    /// Returns the first version of the state machine that has this operation. A new operation needs a new version, so
-    /// that it enters the log only once all servers can apply it.
-    const fn version(&self) -> u32 {
-        match self {
-            Self::Write { .. }
-            | Self::Delete { .. }
-            | Self::CompareAndSwap { .. }
-            | Self::Add { .. }
-            | Self::Edit { .. }
-            | Self::Copy { .. }
-            | Self::Read { .. }
-            | Self::If { .. }
-            | Self::DeleteRange { .. }
-            | Self::GrantLease { .. }
-            | Self::RenewLease { .. }
-            | Self::RevokeLease { .. }
-            | Self::Compact { .. }
-            | Self::LimitHistory { .. }
-            | Self::ChangeUsers(_) => 1,
-        }
-    }
 }
 
 impl Estimate {

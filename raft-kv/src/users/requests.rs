@@ -132,7 +132,14 @@ impl UserChange {
         match self {
             Self::DeleteUser { user: name } | Self::DeleteRole { role: name } => name == ROOT,
             Self::RevokeRole { user, role } => user == ROOT && role == ROOT,
-            _ => false,
+            Self::Enable
+            | Self::Disable
+            | Self::AddUser { .. }
+            | Self::SetPassword { .. }
+            | Self::GrantRole { .. }
+            | Self::AddRole { .. }
+            | Self::GrantPermission { .. }
+            | Self::RevokePermission { .. } => false,
         }
     }
 }

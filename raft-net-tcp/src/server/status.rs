@@ -11,7 +11,7 @@ use raft_runtime::{Error, Inbox};
 
 use super::TcpState;
 use crate::sync::lock;
-use crate::tls::{self};
+use crate::tls;
 use crate::wire::status::{ServerDetails, ServerStatus};
 
 impl TcpState {

@@ -97,9 +97,8 @@ fn defer(operations: &mut [Operation], index: usize) -> Option<DeferredRead> {
 /// Whether one of the operations, in any branch, puts or deletes a key in the range `read`.
 fn may_write(operations: &[Operation], read: &KeyRange) -> bool {
     operations.iter().any(|operation| match operation {
-        Operation::Write { key, .. } => read.contains(&key.canonical),
         // Two ranges overlap if one contains the start of the other.
         Operation::DeleteRange { keys, .. } => read.contains(&keys.start) || keys.contains(&read.start),
-        _ => false,
+        other => other.key().is_some_and(|key| read.contains(&key.canonical)),
     })
 }
