@@ -9,7 +9,9 @@ use std::sync::{Arc, Mutex, OnceLock};
 use bytes::Bytes;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendResult, VoteRequest, VoteResponse,
+};
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{BasicNode, Config, Raft, ServerState, SnapshotPolicy};
 use serde::de::DeserializeOwned;
@@ -149,8 +151,11 @@ impl RaftNetworkV2<Types> for OpenraftConnection {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        Ok(self.sent(self.target().append_entries(self.sent(request)).await.unwrap()))
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        let result = self.target().append_entries(self.sent(request)).await.unwrap();
+        // Only this form of the result has an encoding.
+        let response: StreamAppendResult<Types> = result.map_err(Into::into);
+        Ok(self.sent(response).map_err(Into::into))
     }
 
     async fn vote(&mut self, vote: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
