@@ -1,6 +1,6 @@
 //! Allocations of [`Node::step_into`] in a running cluster, for each kind of step.
 //!
-//! `cargo test -p raft-core-tests --test allocations -- --nocapture` prints the table.
+//! `cargo test --test allocations -- --nocapture` prints the table.
 #![allow(clippy::expect_used, clippy::indexing_slicing, clippy::panic, clippy::unwrap_used, reason = "these are tests")]
 
 use std::alloc::System;

@@ -13,7 +13,7 @@ mod sqlite;
 /// Cargo builds the examples next to the programs. `cargo test` leaves out those that have tests of their own.
 fn example(name: &str) -> PathBuf {
     let path = PathBuf::from(env!("CARGO_BIN_EXE_server")).with_file_name("examples").join(name);
-    assert!(path.exists(), "{} is missing: run cargo build --features all-tests --examples", path.display());
+    assert!(path.exists(), "{} is missing: run cargo build-examples", path.display());
     path
 }
 
@@ -60,7 +60,7 @@ fn request(port: u16, request: &str, body: &str) -> Option<String> {
 }
 
 #[test]
-#[ignore = "needs cargo build --features all-tests --examples"]
+#[ignore = "needs cargo build-examples"]
 fn the_examples_with_their_own_storage_and_transport_count() {
     let dir = tempfile::tempdir().unwrap();
     for (name, count) in [("http_transport", 3), ("redb_storage", 3), ("redb_storage", 6)] {

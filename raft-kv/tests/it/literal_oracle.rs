@@ -16,7 +16,7 @@ fn seed() -> u64 {
 }
 
 fn replay(seed: u64) -> String {
-    format!("LITERAL_SEED={seed} cargo test -p raft-kv --test it literal")
+    format!("LITERAL_SEED={seed} cargo test --test it literal")
 }
 
 type PythonResult = Result<Value, String>;

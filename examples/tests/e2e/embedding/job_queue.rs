@@ -8,7 +8,7 @@ use super::{example, request, start_three};
 use crate::support::{Cluster, Process, ProgramOutput, http, run_program, wait_for, wait_until};
 
 #[test]
-#[ignore = "needs cargo build --features all-tests --examples"]
+#[ignore = "needs cargo build-examples"]
 fn it_survives_the_loss_of_a_server() {
     let dir = tempfile::tempdir().unwrap();
     let mut servers = start_three(&example("job_queue"), &dir);
@@ -30,7 +30,7 @@ fn it_survives_the_loss_of_a_server() {
 }
 
 #[test]
-#[ignore = "needs cargo build --features all-tests --examples"]
+#[ignore = "needs cargo build-examples"]
 fn it_is_initialized_restarted_by_its_probes_and_restored() {
     let service = Service::new();
     let mut servers = [1, 2, 3].map(|id| service.start(id));

@@ -1,7 +1,7 @@
 //! Kills the servers of `sqlite.rs` at random moments, while clients insert rows that have no unique key (fault S12).
 //!
 //! ```text
-//! cargo build --features all-tests --example sqlite
+//! cargo build-examples
 //! KILLS=200 cargo test-all --test e2e sqlite -- --ignored --nocapture
 //! ```
 
@@ -18,7 +18,7 @@ use super::{example, request};
 use crate::support::{Process, random_below, run_program, wait_for, wait_until};
 
 #[test]
-#[ignore = "needs cargo build --features all-tests --examples"]
+#[ignore = "needs cargo build-examples"]
 fn s12_each_acknowledged_row_exists_once_after_kills() {
     let kills: u64 = std::env::var("KILLS").map_or(15, |kills| kills.parse().unwrap());
     let dir = tempfile::tempdir().unwrap();

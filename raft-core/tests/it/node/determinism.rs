@@ -2,7 +2,7 @@
 //! builds. A golden file contains the digests of some runs.
 //!
 //! If a change of the protocol changes the runs, update the file with
-//! `UPDATE=1 cargo test -p raft-core-tests --test it determinism`.
+//! `UPDATE=1 cargo test --test it determinism`.
 
 use std::fmt::Write as _;
 use std::process::Command;

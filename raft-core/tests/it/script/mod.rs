@@ -36,7 +36,7 @@ fn run(name: &str) {
     let difference = diffy::create_patch(&expected, &actual);
     panic!(
         "{name}.script: the trace has changed (- file, + actual):\n{difference}\n\
-         To accept it: UPDATE=1 cargo test -p raft-core-tests --test it script::cases::{name}"
+         To accept it: UPDATE=1 cargo test --test it script::cases::{name}"
     );
 }
 

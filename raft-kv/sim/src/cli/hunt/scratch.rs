@@ -47,6 +47,8 @@ impl ScratchCopy {
     fn run_test(&self, bug: &SeededBug, NoticingTest { package, name }: NoticingTest) -> Result<Search, String> {
         let mut run = self.cargo("test", package);
         run.args(["--test", "it", "--", "--exact", name]);
+        // The sample of a plain `cargo test` has too few seeds to notice a rare bug.
+        run.env("PROPTEST_CASES", "128");
         // The test must pass without the bug.
         if !output(run.env_remove(switches::VARIABLE))?.contains("running 1 test") {
             return Err(format!("{package} has no test {name}"));
