@@ -69,6 +69,15 @@ class Servers(contextlib.ExitStack):
         process.kill()
         process.wait()
 
+    def stop(self):
+        """Shuts all servers down, and waits for their end."""
+        for process in self.running.values():
+            process.terminate()
+        while self.running:
+            id, process = self.running.popitem()
+            if process.wait(DEADLINE_SECONDS):
+                raise Failure(f"server {id} of {self.system.name} has failed:\n{self.log(id)[-1000:]}")
+
     def leader(self):
         return self.wait_for("a leader", lambda: next(filter(self.is_leader, self.running), None))
 

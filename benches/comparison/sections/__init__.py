@@ -3,7 +3,11 @@
 from dataclasses import dataclass
 from typing import Callable
 
-from . import distances, groups, grpc, handle, protocol, ranges, redis, sqlite, threads
+from . import distances, groups, grpc, handle, profile, protocol, ranges, redis, sqlite, threads, training
+
+# The server has a build of its own, like that of `cargo install`. Beside an example, it would get features for tests.
+SERVER = "-p raftkv --features etcd --bin raftkv"
+LOAD_GENERATORS = "-p raft-benches --example load --example light_load"
 
 
 @dataclass
@@ -19,13 +23,8 @@ class Section:
     has_peers_beside_builds: bool = False
     # Returns the configurations in which one of our builds is measured.
     variants: Callable = lambda system: [system]
-    # Arguments of `cargo build`. Both packages are always selected, so that the sections share their dependencies.
-    targets: str = "--bin raftkv --example load --example light_load"
-    packages: str = "-p raftkv -p raft-benches --features raftkv/etcd"
-
-    @property
-    def build(self):
-        return f"{self.packages} {self.targets}"
+    # The arguments of each `cargo build`.
+    builds: tuple = (SERVER, LOAD_GENERATORS)
 
 
 def by_name(*sections):
@@ -33,8 +32,8 @@ def by_name(*sections):
 
 
 PAGE_SECTIONS = by_name(
-    Section("protocol", protocol.measure, 25, runs=5, peers=protocol.peers, packages="--manifest-path benches/peers/Cargo.toml", targets=""),
-    Section("handle", handle.measure, 55, targets="--example handle"),
+    Section("protocol", protocol.measure, 25, runs=5, peers=protocol.peers, builds=("--manifest-path benches/peers/Cargo.toml",)),
+    Section("handle", handle.measure, 55, builds=("-p raft-benches --example handle",)),
     Section("etcd", grpc.beside_etcd, 120, peers=grpc.peers),
     Section("distances", distances.measure, 270, peers=distances.peers),
     Section("threads", threads.throughput, 140, runs=5, peers=grpc.peers, has_peers_beside_builds=True, variants=threads.variants),
@@ -44,16 +43,19 @@ PAGE_SECTIONS = by_name(
     Section("pages", ranges.pages, 60, runs=1, peers=grpc.peers),
     Section("renewals", grpc.renewals, 30, peers=grpc.peers),
     Section("redis", redis.measure, 70, runs=5, peers=redis.peers),
+    Section("profile", profile.measure, 200, runs=5, peers=profile.peers),
     Section("sizes", grpc.sizes, 720, runs=1, peers=grpc.peers),
     Section("failover", grpc.failover, 25),
-    Section("sqlite", sqlite.measure, 90, runs=1, targets="--features raftkv/sqlite --example sqlite"),
-    Section("group-costs", groups.costs, 70, runs=1, targets="--example groups"),
-    Section("group-failures", groups.failures, 70, runs=1, targets="--example groups"),
+    Section("sqlite", sqlite.measure, 90, runs=1, builds=("-p raft-benches --features sqlite --example sqlite_server",)),
+    Section("group-costs", groups.costs, 70, runs=1, builds=("-p raft-benches --example groups",)),
+    Section("group-failures", groups.failures, 70, runs=1, builds=("-p raft-benches --example groups",)),
 )
+# `profile` needs the long build of .ci/pgo first.
+DEFAULT_SECTIONS = [name for name in PAGE_SECTIONS if name != "profile"]
 BUILD_SECTIONS = by_name(
     Section("small", grpc.small, 200),
     Section("many-keys", grpc.many_keys, 250),
     Section("large-values", grpc.large_values, 370),
     Section("long-link", grpc.long_link, 120),
 )
-SECTIONS = PAGE_SECTIONS | BUILD_SECTIONS
+SECTIONS = PAGE_SECTIONS | BUILD_SECTIONS | by_name(Section("training", training.measure, 150, runs=1))

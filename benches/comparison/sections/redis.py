@@ -52,12 +52,18 @@ def measure(system):
     with RedisPort(system) if system.build else Redis(system) as cluster:
         for command, clients, pipeline, requests in LOADS:
             requests = system.scaled(requests)
-            options = f"--csv -d 256 -r 10000 -p {cluster.port(cluster.leader())} -t {command} -c {clients} -P {pipeline} -n {requests}"
+            port = cluster.port(cluster.leader())
             cpu_before = sum(cluster.cpu_seconds())
-            [figures] = csv.DictReader(run("redis-benchmark", *options.split()).splitlines())
+            figures = benchmark(port, command, clients, pipeline, requests)
             cpu_us = (sum(cluster.cpu_seconds()) - cpu_before) * 1e6 / requests
             row = f"{command}, {counted(clients, 'client')}" + (f", pipelines of {pipeline}" if pipeline > 1 else "")
             yield row, {RATE: float(figures["rps"]), P99: float(figures["p99_latency_ms"]), CPU: cpu_us}
+
+
+def benchmark(port, command, clients, pipeline, requests):
+    options = f"--csv -d 256 -r 10000 -p {port} -t {command} -c {clients} -P {pipeline} -n {requests}"
+    [figures] = csv.DictReader(run("redis-benchmark", *options.split()).splitlines())
+    return figures
 
 
 def info(port):

@@ -15,7 +15,7 @@ HTTP_BASE_PORT = 7510
 
 class Databases(Servers):
     def command(self, id):
-        return [self.system.program("sqlite"), id]
+        return [self.system.program("sqlite_server"), id]
 
     def is_leader(self, id):
         return re.findall(r"(\w+) (?:in|of) term", self.log(id))[-1:] == ["leader"]
