@@ -25,9 +25,12 @@ use tokio::time::{sleep, timeout};
 use super::system;
 
 /// Serves HTTP from a thread of its own, which also runs `background`, until the program ends.
+///
+/// `response_time_max` limits the time for the body of a request and the head of its response.
 pub(crate) fn serve_http(
     address: SocketAddr,
     router: Router,
+    response_time_max: Duration,
     background: impl AsyncFnOnce() + Send + 'static,
 ) -> io::Result<()> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -37,12 +40,12 @@ pub(crate) fn serve_http(
         socket.bind(address)?;
         socket.listen(BACKLOG)
     })?;
-    runtime.spawn(accept(listener, router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX))));
+    runtime.spawn(accept(listener, router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX)), response_time_max));
     std::thread::spawn(move || runtime.block_on(background()));
     Ok(())
 }
 
-async fn accept(listener: TcpListener, router: Router) {
+async fn accept(listener: TcpListener, router: Router, response_time_max: Duration) {
     // A server leaves open files for twice this number.
     let max = Tcp::new(TcpOptions::default()).limits().handshakes_max;
     let mut waiting = AnonymousConnections::new(max);
@@ -56,7 +59,7 @@ async fn accept(listener: TcpListener, router: Router) {
         let active = active.clone();
         let task = tokio::spawn(async move {
             let has_request = Arc::new(Notify::new());
-            let mut connection = Box::pin(serve(socket, router, has_request.clone()));
+            let mut connection = Box::pin(serve(socket, router, response_time_max, has_request.clone()));
             tokio::select! {
                 () = &mut connection => {}
                 () = has_request.notified() => {
@@ -72,17 +75,17 @@ async fn accept(listener: TcpListener, router: Router) {
 }
 
 /// Errors are not logged, because everybody can cause them.
-async fn serve(socket: TcpStream, router: Router, has_request: Arc<Notify>) {
+async fn serve(socket: TcpStream, router: Router, response_time_max: Duration, has_request: Arc<Notify>) {
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |request| {
         has_request.notify_one();
-        let response = timeout(RESPONSE_TIME_MAX, router.call(request));
+        let response = timeout(response_time_max, router.call(request));
         async { response.await.map(|Ok(response)| response) }
     });
     let mut builder = http1::Builder::new();
     builder.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(HEAD_TIME_MAX).max_buf_size(HEAD_BYTES_MAX);
     // The client may never read the response.
-    drop(timeout(HEAD_TIME_MAX + RESPONSE_TIME_MAX, builder.serve_connection(TokioIo::new(socket), service)).await);
+    drop(timeout(HEAD_TIME_MAX + response_time_max, builder.serve_connection(TokioIo::new(socket), service)).await);
 }
 
 const HEAD_TIME_MAX: Duration = Duration::from_secs(5);
@@ -91,9 +94,6 @@ const HEAD_TIME_MAX: Duration = Duration::from_secs(5);
 const HEAD_BYTES_MAX: usize = 32 << 10;
 
 const BODY_BYTES_MAX: usize = 64 << 10;
-
-/// For the body of the request and the head of the response. A write from the demo's page may take ten seconds.
-const RESPONSE_TIME_MAX: Duration = Duration::from_secs(15);
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 

@@ -103,7 +103,9 @@ pub fn start(port: u16, shared: &SharedArgs, processes: &SharedProcesses) -> Res
     let observe = async move || loop {
         sender.send_replace(observer.observe().await.to_string());
     };
-    crate::serve_http((Ipv4Addr::LOCALHOST, port).into(), router(page), observe)
+    // The longest action, `cut_and_write`, makes two requests. The time of a third is the margin.
+    let response_time_max = 3 * request_deadline(DELAY_MS_MAX);
+    crate::serve_http((Ipv4Addr::LOCALHOST, port).into(), router(page), response_time_max, observe)
         .map_err(|error| format!("the page cannot use port {port}: {error}"))
 }
 
@@ -213,8 +215,8 @@ impl WebPage {
         let idle = lock(&self.idle_clients).pop();
         let new = || self.shared.client(CLIENT_MAX, ClientOptions::default()).map(KvClient::new);
         let mut client = idle.map_or_else(new, Ok)?;
-        let delay = Duration::from_millis(self.processes.lock().delay_ms.into());
-        client.cluster().set_timeouts(REQUEST_DEADLINE + delay * DELAYS_PER_REQUEST, super::ATTEMPT_MAX);
+        let deadline = request_deadline(self.processes.lock().delay_ms.into());
+        client.cluster().set_timeouts(deadline, super::ATTEMPT_MAX);
         Ok(client)
     }
 
@@ -240,6 +242,11 @@ async fn request(client: &mut KvClient, line: &str) -> Result<CommandOutput, Str
         Some(error) if output.exit != Exit::Ok => Err(error),
         _ => Ok(output),
     }
+}
+
+/// The time after which a put or a get fails, at this message delay.
+fn request_deadline(delay_ms: u64) -> Duration {
+    REQUEST_DEADLINE + Duration::from_millis(delay_ms) * DELAYS_PER_REQUEST
 }
 
 /// Checks that a field of the form has exactly one literal.

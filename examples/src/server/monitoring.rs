@@ -68,7 +68,8 @@ pub(crate) fn start(
         tokio::spawn(observe);
         std::future::pending().await
     };
-    crate::serve_http(address, router, background).map_err(|error| format!("--http cannot use {address}: {error}"))
+    crate::serve_http(address, router, RESPONSE_TIME_MAX, background)
+        .map_err(|error| format!("--http cannot use {address}: {error}"))
 }
 
 async fn status(server: State<Server>) -> Result<ServerStatus, (StatusCode, String)> {
@@ -85,3 +86,6 @@ fn unavailable(reason: impl std::fmt::Display) -> (StatusCode, String) {
 
 /// Interval at which recorded values are added to the histograms. Until then, each value needs memory.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Longer than the 10 s for which Prometheus waits by default.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(15);
