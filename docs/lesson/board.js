@@ -1,4 +1,4 @@
-// The map of the lesson, the list of its messages, and the menu that a click on a server, a link or a message opens.
+// The map of the playground, the list of its messages, and the moves in the menu of a server, a link or a message.
 'use strict';
 
 class Board {
@@ -11,11 +11,16 @@ class Board {
 
   #map = null;
   #picture = null;
-  #onMove;
+  #menu;
 
   /** `onMove` receives the word of the move that the reader has chosen. */
   constructor(onMove) {
-    this.#onMove = onMove;
+    this.#menu = new Menu('in the demo, a real cluster. See “What to try next”', (word, anchor) => {
+      const list = anchor.closest('#messages') ?? this.#map.messages;
+      onMove(word);
+      // A message is gone after its move, so the focus passes to the oldest one.
+      if (!anchor.isConnected) (list.querySelector('[aria-haspopup]') ?? $('step')).focus({ preventScroll: true });
+    });
   }
 
   /** Draws a picture. `word` is the move that has led from the previous picture to it, if there is one. */
@@ -25,9 +30,6 @@ class Board {
     const previous = word ? this.#picture.messages : [];
     this.#picture = picture;
     this.#map.draw(picture.servers, picture.cut);
-    for (const { a, b, element } of this.#map.links) {
-      element.setAttribute('aria-label', `Link ${a}–${b}${isCut(picture.cut, a, b) ? ', cut' : ''}`);
-    }
     this.#drawMessages(previous, word);
     this.#listMessages();
     this.#drawClient();
@@ -35,13 +37,7 @@ class Board {
 
   #build(ids) {
     this.#map = new ClusterMap(ids);
-    for (const [id, element] of this.#map.servers) {
-      element.prepend(add(element, 'circle', { class: 'target', r: ClusterMap.SERVER_RADIUS + 5 }));
-      this.#makeButton(element, () => this.#serverMenu(id));
-    }
-    for (const { a, b, element } of this.#map.links) this.#makeButton(element, () => this.#linkMenu(a, b));
-    // This is the order of the Tab key: servers, links, messages.
-    $('map').prepend(...this.#map.servers.values());
+    this.#menu.attachToMap(this.#map, id => this.#serverMenu(id), (a, b) => this.#linkMenu(a, b));
     this.#map.messages.removeAttribute('aria-hidden');
   }
 
@@ -65,7 +61,7 @@ class Board {
       if (at < waiting || reducedMotion.matches) animation.finish();
       element.prepend(add(element, 'circle', { class: 'target', r: 10 }));
       element.setAttribute('aria-label', messageTitle(message));
-      this.#makeButton(element, () => this.#messageMenu(at));
+      this.#menu.attach(element, () => this.#messageMenu(at));
     });
   }
 
@@ -83,10 +79,10 @@ class Board {
     $('messages').replaceChildren();
     if (this.#picture.messages.length === 0) add($('messages'), 'li', { class: 'soft' }, 'None.');
     this.#picture.messages.forEach((message, at) => {
-      const button = add(add($('messages'), 'li'), 'button', { 'aria-haspopup': 'dialog' });
+      const button = add(add($('messages'), 'li'), 'button');
       addSymbol(button, message.kind);
       add(add(button, 'span', {}, `${messageTitle(message)} `), 'span', { class: 'soft' }, message.details);
-      button.onclick = () => this.#open(button, this.#messageMenu(at));
+      this.#menu.attach(button, () => this.#messageMenu(at));
     });
   }
 
@@ -108,66 +104,21 @@ class Board {
     $('map').prepend(group);
   }
 
-  // A choice in a menu has a label, the word of its move, and possibly the command that does the same in the demo.
-
   #serverMenu(id) {
     const server = this.#picture.servers.find(server => server.id === id);
-    const title = `Server ${id}`;
-    if (server.trouble) return { title, details: `crashed in term ${server.term}`, choices: [['Restart it', `r${id}`, `start ${id}`]] };
-    const choices = [['Crash it', `c${id}`, `failProcess ${id}`], ['Write to it', `w${id}`]];
+    if (server.trouble) return serverMenu(server, [restartChoice(id, `r${id}`)]);
+    const choices = [crashChoice(id, `c${id}`), ['Write to it', `w${id}`]];
     if (server.voter && server.role !== 'leader') choices.push(['Let its timer expire', `e${id}`]);
-    return { title, details: `${roleName(server)} in term ${server.term}`, choices };
+    return serverMenu(server, choices);
   }
 
   #linkMenu(a, b) {
-    const choice = isCut(this.#picture.cut, a, b)
-      ? ['Repair it', `f${a}-${b}`, `fixLink ${a} ${b}`]
-      : ['Cut it', `x${a}-${b}`, `failLink ${a} ${b}`];
-    return { title: `Link ${a}–${b}`, details: '', choices: [choice] };
+    return linkMenu(this.#picture.cut, a, b, `x${a}-${b}`, `f${a}-${b}`);
   }
 
   #messageMenu(at) {
     const message = this.#picture.messages[at];
     return { title: messageTitle(message), details: message.details, choices: [['Deliver it', `d${at}`], ['Drop it', `l${at}`]] };
-  }
-
-  /** Lets a click, Enter and Space on a part of the map open the menu that `menu` returns. */
-  #makeButton(element, menu) {
-    element.removeAttribute('aria-hidden');
-    element.setAttribute('role', 'button');
-    element.setAttribute('aria-haspopup', 'dialog');
-    element.tabIndex = 0;
-    element.onclick = () => this.#open(element, menu());
-    element.onkeydown = event => {
-      if (event.key !== 'Enter' && event.key !== ' ') return;
-      event.preventDefault();
-      element.onclick();
-    };
-  }
-
-  #open(anchor, { title, details, choices }) {
-    write($('menu-title'), title);
-    write($('menu-details'), details);
-    $('choices').replaceChildren();
-    for (const [label, word, command] of choices) {
-      const button = add($('choices'), 'button', { type: 'button' }, `${label} `);
-      if (command) add(button, 'code', { class: 'mono soft' }, command);
-      button.onclick = () => this.#choose(anchor, word);
-    }
-    $('menu-command').hidden = !$('choices').querySelector('code');
-    anchor.classList.add('chosen');
-    $('menu').addEventListener('close', () => anchor.classList.remove('chosen'), { once: true });
-    $('menu').showModal();
-    placeBeside($('menu'), anchor);
-  }
-
-  #choose(anchor, word) {
-    const list = anchor.closest('#messages') ?? this.#map.messages;
-    $('menu').close();
-    this.#onMove(word);
-    // A message is gone after its move, so the focus passes to the oldest one.
-    const focused = anchor.isConnected ? anchor : list.querySelector('[aria-haspopup]') ?? $('step');
-    focused.focus({ preventScroll: true });
   }
 }
 
@@ -178,16 +129,4 @@ function shareOf(messages, at) {
   const onLink = messages.filter(({ from, to }) => from === messages[at].from && to === messages[at].to);
   const behind = onLink.length - 1 - onLink.indexOf(messages[at]);
   return .22 + behind * Math.min(.28, .7 / onLink.length);
-}
-
-/** Moves a dialog below the centre of an element, or above it if the window has no room there. */
-function placeBeside(dialog, anchor) {
-  const MARGIN = 8;
-  const GAP = 28;
-  const { x, y, width, height } = anchor.getBoundingClientRect();
-  const left = Math.min(x + (width - dialog.offsetWidth) / 2, innerWidth - dialog.offsetWidth - MARGIN);
-  const below = y + height / 2 + GAP;
-  const top = below + dialog.offsetHeight + MARGIN <= innerHeight ? below : below - 2 * GAP - dialog.offsetHeight;
-  dialog.style.left = `${Math.max(MARGIN, left)}px`;
-  dialog.style.top = `${Math.max(MARGIN, top)}px`;
 }

@@ -1,8 +1,8 @@
-// Draws servers, messages and logs, for the live page and the lesson. The elements are `#map` and `#logs`.
+// Draws servers, messages and logs, for the live page and the playground. The elements are `#map` and `#logs`.
 //
 //   server = {
 //     "id": 1,
-//     "trouble": null,                 or why it takes no part, such as "stopped". The other fields are then old, or missing
+//     "trouble": null,                 or why it takes no part, such as "crashed". The other fields are then old, or missing
 //     "role": "follower", "term": 5,   follower, pre-candidate, candidate or leader
 //     "member": true, "voter": true,   according to its own configuration
 //     "lost_disk": false,              optional: it is listed as a voter, but has another disk, and does not count
@@ -84,7 +84,10 @@ class ClusterMap {
   }
 
   draw(servers, cut) {
-    for (const { a, b, element } of this.links) element.classList.toggle('cut', isCut(cut, a, b));
+    for (const { a, b, element } of this.links) {
+      element.classList.toggle('cut', isCut(cut, a, b));
+      element.setAttribute('aria-label', `Link ${a}–${b}${isCut(cut, a, b) ? ', cut' : ''}`);
+    }
     for (const server of servers) {
       const element = this.servers.get(server.id);
       const texts = { role: roleName(server), term: server.trouble ? '' : `term ${server.term}`, votes: voteText(server) };

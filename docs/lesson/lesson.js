@@ -48,8 +48,7 @@ function connectControls() {
   $('undo').onclick = () => { pause(); game.undo(); show(); };
   $('copy-link').onclick = () => copy(new URL(address(), location).href, 'link');
   $('copy-script').onclick = () => copy(game.script(), 'script');
-  // The form fills a dialog, so only a click beside it has this target.
-  for (const dialog of document.querySelectorAll('dialog')) dialog.onclick = ({ target }) => target === dialog && dialog.close();
+  closeOnClickBeside($('copy'));
   onkeydown = pressKey;
   onhashchange = goToAddress;
   onresize = () => showLogs(game.picture());

@@ -1,4 +1,4 @@
-//! The live page of the demo (`web/live.html`), and the lesson. The page shows the servers, and its buttons make them fail.
+//! The live page of the demo (`web/live.html`), and the playground. The page shows the servers, and makes them fail.
 //!
 //! ```text
 //!   servers ── status, blocks ──> Observer ── a JSON message every 100 ms ──> each browser (GET /state)
@@ -129,6 +129,7 @@ fn files<S: Clone + Send + Sync + 'static>() -> Router<S> {
         .route("/lesson/engine.js", file("javascript", include_str!("../../../docs/lesson/engine.js")))
         .route("/lesson/lesson.css", file("css", include_str!("../../../docs/lesson/lesson.css")))
         .route("/lesson/lesson.js", file("javascript", include_str!("../../../docs/lesson/lesson.js")))
+        .route("/lesson/menu.js", file("javascript", include_str!("../../../docs/lesson/menu.js")))
         .route("/lesson/module.js", file("javascript", include_str!("../../../docs/lesson/module.js")))
 }
 

@@ -55,6 +55,7 @@ const subject = (servers, singular, plural) =>
 
 function troubleText(servers) {
   const { trouble } = servers[0];
+  if (trouble === 'crashed') return `${subject(servers, 'has', 'have')} crashed.`;
   if (trouble === 'unknown') return `${subject(servers, 'has', 'have')} not responded yet.`;
   if (trouble === 'no response') return `${subject(servers, 'does', 'do')} not respond to this page.`;
   return `${subject(servers, 'is', 'are')} ${trouble}.`;
@@ -76,7 +77,7 @@ function situation() {
   const [leader, oldLeader] = up.filter(server => server.role === 'leader');
   if (oldLeader) {
     return [`${serverText(leader)} Server ${oldLeader.id} last reported that it leads in term ${oldLeader.term}.`,
-      'A majority has moved on to a later term, so the old leader cannot commit a new block.'];
+      'A majority has moved on to a later term, so the old leader cannot commit a new entry.'];
   }
   return leader ? withLeader(leader, up) : withoutLeader(up);
 }
@@ -86,7 +87,7 @@ const majority = () => state.voters ? `${quorum()} of ${count(state.voters.lengt
 
 /** Whether stopped servers and cut links certainly keep a server from a majority. One that is merely silent may be running. */
 function lacksMajority({ id }) {
-  const mayRun = voter => !state.servers.some(server => server.id === voter && ['not running', 'paused', 'halted'].includes(server.trouble));
+  const mayRun = voter => !state.servers.some(server => server.id === voter && ['crashed', 'not running', 'paused', 'halted'].includes(server.trouble));
   const mayReach = voter => mayRun(voter) && (voter === id || !isCut(state.cut, id, voter));
   return state.voters !== null && state.voters.filter(mayReach).length < quorum();
 }
@@ -103,7 +104,7 @@ function withoutLeader(up) {
       'An election and a commit each need a majority of all voters, including those that have failed.'];
   }
   if (state.servers.every(lacksMajority)) {
-    return ['No server can reach a majority.', `A leader needs the votes of ${majority()}, including its own. Restore a link.`];
+    return ['No server can reach a majority.', `A leader needs the votes of ${majority()}, including its own. Repair a link.`];
   }
   const candidates = up.filter(server => server.role === 'candidate' && server.term === up[0].term);
   if (candidates.length > 0) {
@@ -121,13 +122,13 @@ function withoutLeader(up) {
 function withLeader(leader, up) {
   const leads = serverText(leader);
   if (lacksMajority(leader)) {
-    return [`${leads} It cannot reach a majority.`, 'It can append new blocks, but cannot commit them. If that lasts, it steps down.'];
+    return [`${leads} It cannot reach a majority.`, 'It can append new entries, but cannot commit them. If that lasts, it steps down.'];
   }
   if (up[0].term > leader.term) {
     return [`${leads} Server ${up[0].id} is already in term ${up[0].term}.`, 'A leader steps down when it receives a response with a higher term.'];
   }
-  const commitRule = `The leader commits a block of its own term once ${majority()} ${state.voters && quorum() > 1 ? 'have' : 'has'} confirmed it on disk.`;
-  const earlierTermRule = 'A leader commits blocks of earlier terms only together with a block of its own term.';
+  const commitRule = `The leader commits an entry of its own term once ${majority()} ${state.voters && quorum() > 1 ? 'have' : 'has'} confirmed it on disk.`;
+  const earlierTermRule = 'A leader commits entries of earlier terms only together with an entry of its own term.';
   const preVoteRule = 'A voter without heartbeats asks for pre-votes. Its requests are lost on cut links, and refused by servers that still receive heartbeats.';
   const removed = state.servers.filter(isRemoved);
   const members = state.servers.filter(server => !isRemoved(server));
@@ -142,7 +143,7 @@ function withLeader(leader, up) {
   const diverged = cutOff.find(server => firstConflict(server, leader));
   if (diverged) {
     const index = firstConflict(diverged, leader);
-    return [headline, `The logs have diverged: block ${index} has term ${termAt(diverged, index)} on server `
+    return [headline, `The logs have diverged: entry ${index} has term ${termAt(diverged, index)} on server `
       + `${diverged.id}, which has not committed it, and term ${termAt(leader, index)} on the leader.`];
   }
   if (cutOff.length > 0) return [headline, preVoteRule];
@@ -161,31 +162,30 @@ function firstConflict(a, b) {
 // ==== Servers and links =====================================================================================================
 
 /** The action that brings a server back, by its trouble. */
-const remedies = { 'not running': 'start', paused: 'resume' };
+const remedies = { crashed: 'start', 'not running': 'start', paused: 'resume' };
 
 const needsRepair = server => remedies[server.trouble] && !isRemoved(server);
 const areCut = links => links.every(link => isCut(state.cut, ...link));
 const toggleLinks = links => act({ do: areCut(links) ? 'restore' : 'cut', links });
+const remedy = server => ({ do: remedies[server.trouble], server: server.id });
+const menu = new Menu("at the demo's prompt", act);
 
-function toggleServer(id) {
-  const { trouble } = state.servers.find(server => server.id === id);
-  act({ do: remedies[trouble] ?? 'stop', server: id });
+function menuOfServer(id) {
+  const server = state.servers.find(server => server.id === id);
+  if (remedies[server.trouble] === 'start') return serverMenu(server, [restartChoice(id, remedy(server))]);
+  const choices = [crashChoice(id, { do: 'stop', server: id })];
+  if (server.trouble === 'paused') choices.unshift(['Resume it', remedy(server), `resume ${id}`]);
+  return serverMenu(server, choices);
+}
+
+function menuOfLink(a, b) {
+  const links = [[a, b]];
+  return linkMenu(state.cut, a, b, { do: 'cut', links }, { do: 'restore', links });
 }
 
 function buildMap() {
   map = new ClusterMap(idsOf(state.servers));
-  if (state.read_only) return;
-  for (const { a, b, element } of map.links) element.onclick = () => toggleLinks([[a, b]]);
-  for (const [id, element] of map.servers) {
-    element.setAttribute('role', 'button');
-    element.setAttribute('tabindex', 0);
-    element.onclick = () => toggleServer(id);
-    element.onkeydown = event => {
-      if (event.key !== 'Enter' && event.key !== ' ') return;
-      event.preventDefault();
-      toggleServer(id);
-    };
-  }
+  if (!state.read_only) menu.attachToMap(map, menuOfServer, menuOfLink);
 }
 
 /** The directions and kinds of the symbols that are moving. */
@@ -209,7 +209,7 @@ function animate(message) {
 /** The buttons of the table of links, each with the links that it cuts. */
 let linkButtons = [];
 
-/** Builds a triangle with one button per link. Unlike the lines of the map, it works by keyboard. */
+/** Builds a triangle with one button per link. It can also cut all links of a server at once. */
 function buildLinks() {
   const ids = idsOf(state.servers);
   const addButton = (cell, links, label, text) => {
@@ -295,7 +295,7 @@ function recordChanges(before) {
   if (before && before.delay_ms !== state.delay_ms) addEvent(`The servers restart with a message delay of ${state.delay_ms} ms.`);
   for (const { a, b } of before ? map.links : []) {
     const isCutNow = isCut(state.cut, a, b);
-    if (isCutNow !== isCut(before.cut, a, b)) addEvent(`The link between servers ${a} and ${b} is ${isCutNow ? 'cut' : 'restored'}.`);
+    if (isCutNow !== isCut(before.cut, a, b)) addEvent(`The link between servers ${a} and ${b} is ${isCutNow ? 'cut' : 'repaired'}.`);
   }
   for (const server of state.servers) {
     const own = periods.get(server.id) ?? [];
@@ -363,9 +363,9 @@ function drawControls() {
 function nextStep(leader, up) {
   if (isCutting) return 'Watch the logs: one write before the cut, and one after it.';
   const hasDiverged = leader && up.some(server => firstConflict(server, leader));
-  if (hasDiverged && state.cut.length > 0) return 'Press Repair: the leader replaces the blocks that differ.';
+  if (hasDiverged && state.cut.length > 0) return 'Press Repair: the leader replaces the entries that differ.';
   if ($('diverge').disabled && !$('repair').disabled) return 'To cut off the leader and write, repair the cluster first.';
-  return 'Click a server to stop or start it, a link to cut or restore it.';
+  return 'Click a server to crash or restart it, a link to cut or repair it.';
 }
 
 // ==== The page ==============================================================================================================
@@ -373,6 +373,10 @@ function nextStep(leader, up) {
 function show(next) {
   const before = state;
   state = next;
+  // The demo stops a member only by a crash. A removed server may have ended by itself.
+  for (const server of state?.servers ?? []) {
+    if (server.trouble === 'not running' && !isRemoved(server)) server.trouble = 'crashed';
+  }
   const [headline, reason] = state ? situation() : ['The state of the cluster is unknown.', 'The program that serves this page does not respond.'];
   write($('headline'), headline);
   write($('reason'), reason);
@@ -448,13 +452,13 @@ for (const [kind, { name }] of Object.entries(messageKinds)) {
 for (const look of ['leader', 'candidate', 'pre-candidate', 'follower', 'trouble']) {
   const key = add($('legend'), 'span');
   add(add(key, 'svg', { class: 'symbol', 'aria-hidden': true }), 'line', { x2: 16, y1: 8, y2: 8, class: `lane ${look}` });
-  key.append(look === 'trouble' ? 'stopped or unknown' : look);
+  key.append(look === 'trouble' ? 'failed or unknown' : look);
 }
 $('client').onsubmit = putOrGet;
 $('diverge').onclick = cutAndWrite;
 $('delay').onchange = () => act({ do: 'delay', ms: Number($('delay').value) });
 $('repair').onclick = () => {
   act({ do: 'restore', links: state.cut });
-  for (const server of state.servers.filter(needsRepair)) toggleServer(server.id);
+  for (const server of state.servers.filter(needsRepair)) act(remedy(server));
 };
 poll();

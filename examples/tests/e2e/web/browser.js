@@ -15,6 +15,12 @@ const seeCount = (selector, count) =>
 const click = name => page.getByRole('button', { name, exact: true }).click();
 const server = id => `#map [data-server="${id}"]`;
 
+/** Chooses an action from the menu of a server or a link. */
+async function choose(selector, hasText) {
+  await page.click(selector);
+  await page.locator('#choices button', { hasText }).click();
+}
+
 async function controls() {
   await checkFirstView();
   for (const summary of await page.locator('summary').all()) await summary.click();
@@ -33,7 +39,7 @@ async function controls() {
     await divergeAndHeal(delay);
     assert.equal(await page.textContent('#failure'), '');
   }
-  await page.getByRole('link', { name: 'lesson' }).click();
+  await page.getByRole('link', { name: 'playground' }).click();
   await see('#position', '1 of');
   await page.getByRole('link', { name: 'live cluster' }).click();
   await healthyLeader();
@@ -48,6 +54,12 @@ async function checkFirstView() {
   const words = (await page.innerText('body')).match(/\b[a-z][a-z-]*\b/gi);
   assert(words.length <= WORDS_MAX, `${words.length} words`);
   await checkLayout(page, 'live-start');
+  // A click alone changes nothing.
+  await page.click(server(1));
+  await see('#choices', 'Crash it failProcess 1');
+  await checkLayout(page, 'live-menu');
+  await page.keyboard.press('Escape');
+  await healthyLeader();
 }
 
 /** Waits for a leader of a later term: for a moment, the page still shows the last responses from before the restart. */
@@ -88,7 +100,7 @@ async function cutLinks(delay) {
   const leader = await healthyLeader();
   const follower = leader % 5 + 1;
   const [a, b] = [leader, follower].sort();
-  await page.click(`[data-link="${a} ${b}"]`);
+  await choose(`[data-link="${a} ${b}"]`, 'Cut it');
   await see('#headline', `Server ${follower} is cut off from it`);
   await seeCount('#map [data-kind=pre_vote_refusal]', 3);
   if (delay === LAYOUT_DELAY_MS) await checkLayout(page, 'live-refusals');
@@ -105,17 +117,19 @@ async function replaceLeader(delay) {
   // With a shorter delay, an election may fit between two polls.
   const phases = delay >= 200 ? ['.pre-candidate', '[data-kind=pre_vote]', '.candidate', '[data-kind=vote]'] : [];
   const seen = phases.map(phase => page.waitForFunction(phase => document.querySelector(`#map ${phase}`), phase));
-  await page.click(server(leader));
-  await see(server(leader), 'not running');
+  await choose(server(leader), 'Crash it');
+  await see(server(leader), 'crashed');
   await Promise.all(seen);
-  await see('#headline', new RegExp(`leads in term \\d+. Server ${leader} is not running`));
+  await see('#headline', new RegExp(`leads in term \\d+. Server ${leader} has crashed`));
   await page.press(server(leader), 'Enter');
+  await see('#choices :focus', 'Restart it');
+  await page.keyboard.press('Enter');
 }
 
 async function loseMajority(delay) {
   await healthyLeader();
   await click('Cut the link 1–5');
-  for (const id of [1, 2, 3]) await page.click(server(id));
+  for (const id of [1, 2, 3]) await choose(server(id), 'Crash it');
   await see('#headline', '2 of 5 voters are known to work; 3 are needed');
   if (delay === LAYOUT_DELAY_MS) await checkLayout(page, 'live-stopped');
   await click('Repair');
