@@ -121,9 +121,8 @@ fn the_page_shows_refused_pre_votes_and_paused_servers_as_such() {
 #[test]
 fn a_leader_that_the_page_cuts_off_keeps_a_diverged_log_until_its_links_are_restored() {
     let demo = Demo::start(3);
-    // The delay lengthens the election timeout, so that the leader gets the write on a busy machine too. With twice
-    // this delay, the failover may outlast the 15 s in which the page's server must respond.
-    assert_eq!(demo.click(json!({"do": "delay", "ms": 100})), json!({}));
+    // The delay lengthens the election timeout, so that the leader gets the write on a busy machine too.
+    assert_eq!(demo.click(json!({"do": "delay", "ms": 200})), json!({}));
     assert_eq!(demo.click(json!({"do": "cut_and_write"}))["error"], Value::Null);
     assert_eq!(demo.click(json!({"do": "get", "key": "'cut'"}))["value"], "'after'");
 
@@ -133,6 +132,15 @@ fn a_leader_that_the_page_cuts_off_keeps_a_diverged_log_until_its_links_are_rest
     demo.wait_for("the logs to diverge", |state| (1..3).any(|at| conflicts(state, at)));
     demo.click(json!({"do": "restore", "links": [[1, 2], [1, 3], [2, 3]]}));
     demo.wait_for("equal logs", |state| (1..3).all(|at| log(state, 0) == log(state, at)));
+}
+
+#[test]
+fn the_page_receives_the_answer_to_a_write_that_waits_until_its_deadline() {
+    let demo = Demo::start(3);
+    // At this delay, the deadline is later than that for a response of the monitoring port.
+    assert_eq!(demo.click(json!({"do": "delay", "ms": 200})), json!({}));
+    assert_eq!(demo.click(json!({"do": "cut", "links": [[1, 2], [1, 3], [2, 3]]})), json!({}));
+    assert!(demo.click(json!({"do": "cut_and_write"}))["error"].is_string());
 }
 
 #[test]
