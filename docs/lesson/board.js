@@ -1,6 +1,10 @@
 // The map of the playground, the list of its messages, and the moves in the menu of a server, a link or a message.
 'use strict';
 
+// The live page does not draw these.
+messageKinds.read_request = { name: 'read request', colour: 'lead', sign: 'question' };
+messageKinds.read_response = { name: 'read response', colour: 'lead', sign: 'lines', isHollow: true };
+
 class Board {
   /** The time in which a message arrives, and that in which its response leaves. */
   static FLIGHT_MS = 200;
@@ -90,7 +94,8 @@ class Board {
   #drawClient() {
     $('map').querySelector('.client')?.remove();
     if (!this.#picture.client) return;
-    const { server, command, outcome } = this.#picture.client;
+    const { server, command } = this.#picture.client;
+    const outcome = this.#picture.client.outcome ?? 'waiting';
     const target = this.#map.centres.get(server);
     const top = this.#map.centres.get(1).y;
     const x = (target.x > 0 ? -1 : 1) * (top + 8);
@@ -107,9 +112,13 @@ class Board {
   #serverMenu(id) {
     const server = this.#picture.servers.find(server => server.id === id);
     if (server.trouble) return serverMenu(server, [restartChoice(id, `r${id}`)]);
-    const choices = [crashChoice(id, `c${id}`), ['Write to it', `w${id}`]];
+    const choices = [crashChoice(id, `c${id}`), ['Write to it', `w${id}`], ['Get from it', `g${id}`]];
     if (server.voter && server.role !== 'leader') choices.push(['Let its timer expire', `e${id}`]);
-    return serverMenu(server, choices);
+    // The logs have room for the numbers of only one leader.
+    const numbers = server.followers.map(([id, next, match]) => `server ${id}: ${progressText({ next, match })}`);
+    const menu = serverMenu(server, choices);
+    const hasRival = this.#picture.servers.some(other => other !== server && other.role === 'leader');
+    return hasRival ? { ...menu, details: [menu.details, ...numbers].join('\n') } : menu;
   }
 
   #linkMenu(a, b) {

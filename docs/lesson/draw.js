@@ -13,6 +13,7 @@
 //     "commit": 6,                     its own commit index
 //     "terms": [4, 5, 5],              of the entries up to "last"
 //     "contents": ["", "no-op", "x"],  optional: a word for each of these
+//     "progress": {"next": 8, "match": 7},    optional: the leader's nextIndex and matchIndex for this server
 //     "remark": "voters 1 2 3" }       optional: a line below its log
 //   message = {"from": 1, "to": 2, "kind": "vote"}     the kinds are the names of `MessageKind`
 //   cut = [[1, 2]]                                     links that lose the messages of both directions
@@ -196,7 +197,7 @@ function addSymbol(parent, kind) {
 /** Draws one row per server. All rows show the same `columns` indexes, which include the end of the longest log. */
 function drawLogs(servers, columns) {
   const logs = $('logs');
-  const first = Math.max(1, ...servers.map(server => (server.last ?? 0) - columns + 1));
+  const first = Math.max(1, ...servers.map(server => lastColumn(server) - columns + 1));
   const indexes = Array.from({ length: columns }, (_, at) => first + at);
   const isNarrow = logs.clientWidth < 500;
   logs.style.gridTemplateColumns = `${isNarrow ? 16 : 68}px repeat(${columns}, minmax(0, 52px))`;
@@ -207,9 +208,21 @@ function drawLogs(servers, columns) {
   for (const server of servers) {
     add(logs, 'span', { class: `name ${look(server)}` }, isNarrow ? server.id : `server ${server.id}`);
     for (const index of indexes.filter(index => index <= server.last)) drawEntry(server, index, hasRoomForContents);
-    const remark = [whyNoEntries(server, first), server.remark].filter(Boolean).join('; ');
+    if (server.progress) drawProgress(server.progress, first);
+    const remark = [whyNoEntries(server, first), server.progress && progressText(server.progress), server.remark].filter(Boolean).join('; ');
     if (remark) add(logs, 'span', { class: 'remark' }, remark);
   }
+}
+
+/** The highest index that the row of a server needs. */
+const lastColumn = server => Math.max(server.last ?? 0, server.progress?.next ?? 0);
+const progressText = ({ next, match }) => `matchIndex ${match}, nextIndex ${next}`;
+
+/** Draws a line up to matchIndex, and an arrow at nextIndex, unless they are before the first column. */
+function drawProgress({ next, match }, firstShown) {
+  const row = add($('logs'), 'span', { class: 'progress' });
+  if (match >= firstShown) add(row, 'i', { class: 'match', style: `grid-column: 1 / span ${match - firstShown + 1}` });
+  if (next >= firstShown) add(row, 'i', { class: 'next', style: `grid-column: ${next - firstShown + 1}` });
 }
 
 function whyNoEntries(server, firstShown) {
@@ -227,7 +240,8 @@ function drawEntry(server, index, hasRoomForContents) {
   }
   const isCommitted = index <= server.commit;
   const description = `Server ${server.id}, index ${index}, term ${term}${isCommitted ? ', committed' : ''}`;
-  const entry = add($('logs'), 'span', { class: 'entry', style: `--term: ${term}`, role: 'img', 'aria-label': description }, term);
+  const entry = add($('logs'), 'span', { class: 'entry', style: `--term: ${term}`, role: 'img', 'aria-label': description });
+  add(entry, 'span', { class: 'term' }, term);
   entry.classList.toggle('committed', isCommitted);
   entry.classList.toggle('faded', Boolean(server.trouble));
   if (server.contents && hasRoomForContents) add(entry, 'small', {}, server.contents.at(fromEnd));

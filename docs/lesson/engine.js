@@ -25,7 +25,7 @@ function onPanic(message) {
   throw new Violation(message);
 }
 
-/** Returns the state of the cluster at a step of the lesson. */
+/** Returns the state of the cluster at a step of a scene. */
 function pictureAt(step) {
   const play = new raft.Play(step.scene.name, step.commands);
   const picture = JSON.parse(play.picture());
@@ -33,7 +33,7 @@ function pictureAt(step) {
   return picture;
 }
 
-/** A step of the lesson, and the reader's moves since. The nodes are deterministic, so these determine the whole state. */
+/** A step of a scene, and the reader's moves since. The nodes are deterministic, so these determine the whole state. */
 class Game {
   /** The module limits the work of a play. This limits the work of reading an address. */
   static MOVES_MAX = 2000;

@@ -1,4 +1,4 @@
-// The page of the lesson: its controls, its texts and its address. `engine.js` has the state, and `board.js` the map.
+// The page of the playground: its controls, its texts and its address. `engine.js` has the state, and `board.js` the map.
 //
 // The address `#5.2/c1.t12` is step 2 of scene 5, followed by the reader's moves. It is input: the module checks each
 // move, and an error enters the page as text only.
@@ -19,7 +19,7 @@ async function main() {
   scenes = JSON.parse(raft.scenes());
   scenes.forEach((scene, at) => {
     scene.number = at + 1;
-    scene.kind = scene.title.match(/^(Free play|Challenge):/)?.[1] ?? 'Lesson';
+    scene.kind = scene.title.match(/^(Free play|Challenge):/)?.[1] ?? 'Story';
     scene.steps = scene.steps.map((step, at) => {
       const [text, ...hints] = step.text.split(' Hint: ');
       return { ...step, scene, number: at + 1, text, hints };
@@ -55,7 +55,9 @@ function connectControls() {
 }
 
 function pressKey(event) {
-  const button = { ArrowLeft: 'back', ArrowRight: 'next', r: 'run', s: 'step', u: 'undo' }[event.key];
+  // A presenter's remote control sends PageUp and PageDown.
+  const [back, forward] = game.moves.length > 0 ? ['undo', 'step'] : ['back', 'next'];
+  const button = { ArrowLeft: back, PageUp: back, PageDown: forward, ArrowRight: 'next', r: 'run', s: 'step', u: 'undo' }[event.key];
   // With a modifier, the key belongs to the browser. In the code, the arrows scroll.
   if (!button || event.altKey || event.ctrlKey || event.metaKey || event.target.closest('#source, dialog[open]')) return;
   event.preventDefault();
@@ -64,7 +66,7 @@ function pressKey(event) {
   $(button).click();
 }
 
-/** Shows a step of the lesson. The browser's history keeps a play that this ends. */
+/** Shows a step of a scene. The browser's history keeps a play that this ends. */
 function go(step) {
   if (game.moves.length > 0) {
     history.replaceState(null, '', address());
@@ -99,7 +101,7 @@ function move(word) {
   const verdict = game.picture().verdict?.state;
   const isMade = game.make(word);
   if (!isMade || game.picture().verdict?.state !== verdict) pause();
-  if (clock !== null) scheduleTick(readingTime(game.moves.at(-1)));
+  if (clock !== null) scheduleTick(readingTime(game.moves.at(-1)) / $('speed').value);
   show(isMade ? word : null);
 }
 
@@ -117,10 +119,10 @@ function isMessageFocused() {
   return document.querySelector(':is(#map .message, #messages button):focus-visible') !== null;
 }
 
-/** The milliseconds for which a move is shown while time runs. Time slows down when there is something to see. */
+/** The milliseconds for which a move is shown at normal speed. Time slows down when there is something to see. */
 function readingTime({ events, summary }) {
   if (events.length === 0) return 200;
-  return summary.importance === 'routine' ? 500 : 1600;
+  return summary.importance === 'routine' ? 500 : 2000;
 }
 
 function scheduleTick(ms) {
@@ -150,8 +152,11 @@ function copy(text, kind) {
 function show(word = null) {
   const picture = game.picture();
   const isRunning = clock !== null;
-  // While time runs, the sentences about heartbeats would replace the others before they are read.
-  const shown = (isRunning && game.moves.findLast(move => !isIdleTick(move))) || game.moves.at(-1);
+  // While time runs, the sentences about heartbeats would replace the others before they are read. A pause
+  // keeps the event, and adds its reason.
+  const shown = game.moves.findLast(move => !isIdleTick(move)) ?? game.moves.at(-1);
+  document.body.classList.toggle('introduction', isIntroduction());
+  document.body.classList.toggle('single', picture.servers.length === 1);
   showControls(picture, isRunning);
   showStory(shown);
   showNotice(picture);
@@ -165,18 +170,22 @@ function show(word = null) {
   if (!isRunning || !isIdleTick(game.moves.at(-1))) history.replaceState(null, '', address());
 }
 
+/** Whether the reader follows a scene, and has made no move. */
+const isReading = () => game.step.scene.kind === 'Story' && game.moves.length === 0;
+const isIntroduction = () => isReading() && game.step.scene.number === 1;
+
 function showControls({ verdict }, isRunning) {
   const { step, step: { scene }, moves } = game;
   $('scene').selectedIndex = scene.number - 1;
-  write($('position'), scene.kind === 'Lesson' ? `${step.number} of ${scene.steps.length}` : '');
+  write($('position'), scene.kind === 'Story' ? `${step.number} of ${scene.steps.length}` : '');
+  write($('keys'), `Keys: ${moves.length > 0 ? '← undo, PageDown or s step' : '← back, → or PageDown next, s step'}, r run`);
   write($('run'), isRunning ? 'Pause' : 'Run');
-  write($('reset'), scene.kind === 'Lesson' ? 'Back to the lesson' : 'Start again');
+  write($('reset'), scene.kind === 'Story' ? 'Back to the scene' : 'Start again');
   $('back').disabled = step === steps[0];
   $('next').disabled = step === steps.at(-1);
   $('undo').disabled = $('reset').disabled = moves.length === 0;
   // One button is marked as the usual way to continue. An open challenge has none.
-  const isReading = scene.kind === 'Lesson' && moves.length === 0;
-  const usual = isReading ? 'next' : 'run';
+  const usual = isReading() ? 'next' : 'run';
   const primary = verdict ? { solved: 'next', missed: 'reset' }[verdict.state] : usual;
   for (const id of ['next', 'reset', 'run']) $(id).classList.toggle('primary', id === primary);
 }
@@ -187,8 +196,8 @@ function showStory(shown) {
   $('goal').hidden = !shown;
   write($('goal'), scene.kind === 'Challenge' ? `Goal: ${text.split('**')[1]}` : 'Your play');
   if (!shown) showText(text);
-  else if (clock !== null && isIdleTick(shown)) showText('Time runs, and no role or log changes.');
-  else showText(shown.summary.text);
+  else if (clock === null) showText(shown.summary.text);
+  else showText(isIdleTick(shown) ? 'Time runs, and no role or log changes.' : shown.summary.short);
 }
 
 /** Shows a text with `**bold**` parts. An equal one is left alone, so that a screen reader does not repeat it. */
@@ -215,13 +224,14 @@ function showNotice({ verdict }) {
 /** Suggests what the reader can do next. */
 function advice({ servers, messages, verdict }, isRunning) {
   if (verdict?.state === 'solved') {
-    return game.step === steps.at(-1) ? 'That was the last challenge. The end of this page has more to try.' : 'Press Next for another challenge.';
+    const hasAnother = scenes[game.step.scene.number]?.kind === 'Challenge';
+    return hasAnother ? 'Press Next for another challenge.' : 'That was the last challenge. Press Next for one more scene.';
   }
   if (game.moves.length === 0) {
-    return `${game.step.scene.kind === 'Lesson' ? 'Take over at any step' : 'Your move'}: click a server, a link or a message.`;
+    return `${game.step.scene.kind === 'Story' ? 'Take over at any step' : 'Your move'}: click a server, a link or a message.`;
   }
   if (servers.every(server => server.trouble)) return 'No server runs. Click one to restart it.';
-  if (isRunning) return 'Time runs. You can still click a server, a link or a message.';
+  if (isRunning) return 'Time runs. You can still click, or pause to read the reason.';
   if (messages.length > 0) return 'Paused. Click a message, or press Step to deliver all.';
   return 'Paused. Press Run, or Step to skip to the next event.';
 }
@@ -243,35 +253,29 @@ function showLogs({ servers, client }) {
   // The columns and the remarks are the same for a whole scene.
   scene.states ??= scene.steps.flatMap(step => pictureAt(step).servers);
   const membersChange = scene.states.some(server => server.contents.includes('config'));
-  const definesProgress = step => step.text.includes('**nextIndex**');
-  // A phone has room for one line below each log, so it shows the subject of the scene.
+  const showsProgress = !isReading() || scene.steps.slice(0, number).some(step => step.text.includes('**nextIndex**'));
+  const [leader] = servers.filter(server => showsProgress && server.followers.length > 0).sort((a, b) => b.term - a.term);
+  const progress = new Map(leader?.followers.map(([id, next, match]) => [id, { next, match }]));
+  // A phone has little room below each log, so it shows the subject of the scene.
   const remark = server => {
-    if (scene.steps.some(definesProgress)) return '';
     if (membersChange) return server.member ? server.configuration : '';
     if (server.trouble) return server.trouble;
-    if (client) return `executed: ${server.executed.join(', ') || 'nothing'}`;
+    if (client) return executedText(server);
+    if (progress.has(server.id)) return '';
     return [`${server.role} in term ${server.term}`, voteText(server)].filter(Boolean).join(', ');
   };
-  const longest = Math.max(COLUMNS_MIN, ...[...scene.states, ...servers].map(server => server.last));
-  const columns = Math.min(longest, $('logs').clientWidth < 500 ? 12 : 16);
-  drawLogs(servers.map(server => ({ ...server, remark: remark(server) })), columns);
-  // The numbers must be those of one leader, and need a column each.
-  const leaders = servers.filter(server => server.role === 'leader');
-  if (scene.steps.slice(0, number).some(definesProgress) && leaders.length === 1 && longest === columns && leaders[0].last < columns) {
-    for (const follower of leaders[0].followers) drawProgress(follower, columns);
-  }
+  const contents = server => server.contents.map(word => isIntroduction() && word === 'no-op' ? '' : word);
+  const rows = servers.map(server => ({ ...server, contents: contents(server), progress: progress.get(server.id), remark: remark(server) }));
+  const longest = Math.max(COLUMNS_MIN, ...[...scene.states, ...rows].map(lastColumn));
+  drawLogs(rows, Math.min(longest, $('logs').clientWidth < 500 ? 12 : 16));
+  write($('progress-key'), leader ? `Server ${leader.id} records ━ matchIndex: how far the logs are proven equal, and ▲ nextIndex: the next entry to send.` : '');
 }
 
-/** Draws the leader's numbers for a follower below its log: a line up to matchIndex, and an arrow at nextIndex. */
-function drawProgress([id, next, match], columns) {
-  const row = add($('logs'), 'span', { class: 'progress' });
-  const line = match > 0 ? { class: 'match proven', style: `grid-column: 1 / span ${match}` } : { class: 'match' };
-  add(row, 'span', line, `matchIndex ${match}`);
-  const arrow = add(row, 'span', { class: 'next', style: `grid-column: ${next}` }, '▲');
-  // The label is on the side that has more room.
-  add(arrow, 'span', { style: `${next > columns / 2 ? 'right' : 'left'}: calc(50% + 9px)` }, `nextIndex ${next}`);
-  const nameOfNextServer = $('logs').querySelectorAll('.name')[id];
-  nameOfNextServer?.before(row);
+function executedText({ executed }) {
+  // Scene 1 has this many commands. More would need a second line.
+  const COMMANDS_MAX = 4;
+  const shown = executed.length > COMMANDS_MAX ? ['…', executed.at(-1)] : executed;
+  return `executed: ${shown.join(', ') || 'nothing'}`;
 }
 
 /** The message of a failed check names its property. The checks stop there, so the other results are unknown. */

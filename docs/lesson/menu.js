@@ -87,9 +87,9 @@ function placeBeside(dialog, anchor) {
   const MARGIN = 8;
   const GAP = 28;
   const { x, y, width, height } = anchor.getBoundingClientRect();
-  const left = Math.min(x + (width - dialog.offsetWidth) / 2, innerWidth - dialog.offsetWidth - MARGIN);
+  const left = x + (width - dialog.offsetWidth) / 2;
   const below = y + height / 2 + GAP;
   const top = below + dialog.offsetHeight + MARGIN <= innerHeight ? below : below - 2 * GAP - dialog.offsetHeight;
-  dialog.style.left = `${Math.max(MARGIN, left)}px`;
+  dialog.style.left = `clamp(${MARGIN}px, ${left}px, 100% - ${dialog.offsetWidth + MARGIN}px)`;
   dialog.style.top = `${Math.max(MARGIN, top)}px`;
 }

@@ -1,4 +1,5 @@
-//! The cluster of the tests and the lesson, which checks the safety properties after each step, and short constructors.
+//! The cluster of the tests and the playground, which checks the safety properties after each step, and short
+//! constructors.
 
 use raft_core::config::MembershipChange;
 use raft_core::storage::{HardState, Incarnation};

@@ -78,6 +78,7 @@ macro_rules! files {
     };
 }
 
+/// A shared link contains the position of its scene, so a new scene goes at the end.
 const SCRIPTS: &[(&str, &str)] = files! {
     "../../tests/scripts/", ".script":
     "lesson_01_why"
@@ -95,9 +96,11 @@ const SCRIPTS: &[(&str, &str)] = files! {
     "lesson_13_two_leaders"
     "lesson_14_split_the_vote"
     "lesson_15_lose_an_entry"
+    "lesson_16_get"
 };
 
 const SOURCES: &[(&str, &str)] = files! {
     "../../src/node/", ".rs":
     "paper/election" "paper/heartbeat" "paper/membership" "paper/replication" "paper/term" "roles" "settle"
+    "paper/read_index" "dissertation/follower_read"
 };

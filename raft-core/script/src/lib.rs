@@ -1,6 +1,6 @@
 //! The interpreter of the scenario scripts, on a cluster that checks the safety properties after each step.
 //!
-//! The tests of `raft-core` use it, and so does the lesson, for which `wasm/` compiles it to WebAssembly.
+//! The tests of `raft-core` use it, and so does the playground, for which `wasm/` compiles it to WebAssembly.
 //! `raft-core/tests/scripts/README.md` explains the language.
 #![allow(
     clippy::expect_used,
@@ -49,7 +49,7 @@ pub fn execute(name: &str, script: &str) -> Result<String, String> {
     Ok(text)
 }
 
-/// The other lines are the trace, comments, and the sentences and links of the lesson.
+/// The other lines are the trace, comments, and the sentences and links of the playground.
 fn is_command(line: &str) -> bool {
     !line.is_empty() && !line.starts_with([' ', '#', '>', '@'])
 }

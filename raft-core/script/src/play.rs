@@ -1,22 +1,24 @@
-//! The reader's moves in the lesson. Each move becomes commands of a script, and gets a sentence that explains it.
+//! The reader's moves in the playground. Each move becomes commands of a script, and gets sentences that explain it.
 //!
 //! A move is a short word, so that many fit into the address of the page:
 //!
 //! | word | move |
 //! |---|---|
 //! | `c1`, `r1` | server 1 crashes, or restarts |
-//! | `e1` | its election timer expires; no other clock advances |
+//! | `e1` | its election timer expires; the clocks of followers that have lost their leader advance too |
 //! | `w1` | a client sends it a new command |
+//! | `g1` | a client asks it for the key of the latest write |
 //! | `x1-2`, `f1-2` | a link is cut, or fixed |
 //! | `d0`, `l0` | the oldest message is delivered, or lost |
 //! | `t` | one tick: the messages in flight arrive, and then each clock advances |
 //! | `s` | a step: ticks until something happens |
 
 mod challenge;
+mod client;
 mod explain;
 mod picture;
+mod timeout;
 
-use raft_core::status::RoleName;
 use raft_core::{Action, Message};
 use serde::Serialize;
 
@@ -25,9 +27,9 @@ use crate::cluster::{Cluster, ELECTION_TIMEOUT};
 use crate::notation::number;
 use challenge::Challenge;
 pub use challenge::{Goal, Verdict};
+use client::Clients;
 pub use explain::{Importance, Sentence};
 use explain::{ServerState, Transition};
-use picture::Client;
 pub use picture::Picture;
 
 /// A cluster in which the reader makes moves.
@@ -35,7 +37,7 @@ pub struct Play {
     interpreter: Interpreter,
     /// All commands so far, with their traces.
     script: String,
-    client: Option<Client>,
+    clients: Clients,
     challenge: Option<Challenge>,
     writes: u32,
     /// The number of commands, and of the steps that they have caused.
@@ -45,9 +47,9 @@ pub struct Play {
 /// The effects of a move.
 #[derive(Serialize)]
 pub struct Explanation {
-    /// The most important event; the last one if several are equally important.
+    /// The main event.
     pub summary: Sentence,
-    /// All events in their order. Only a move in which time passes can have several.
+    /// All events in their order.
     pub events: Vec<Sentence>,
 }
 
@@ -56,7 +58,8 @@ impl Play {
     pub fn new(commands: &str, goal: Option<Goal>) -> Result<Self, String> {
         let interpreter = Interpreter::new(true);
         let challenge = goal.map(Challenge::new);
-        let mut play = Self { interpreter, script: String::new(), client: None, challenge, writes: 0, cost: 0 };
+        let clients = Clients::default();
+        let mut play = Self { interpreter, script: String::new(), clients, challenge, writes: 0, cost: 0 };
         commands.lines().try_for_each(|command| play.execute(command))?;
         Ok(play)
     }
@@ -71,16 +74,22 @@ impl Play {
             "t" => self.pass_time(1)?,
             // No election timer is longer than this.
             "s" => self.pass_time(2 * ELECTION_TIMEOUT)?,
-            _ => vec![self.act(word)?],
+            _ => self.act(word)?,
         };
-        let summary = events.iter().max_by_key(|event| event.importance).cloned().unwrap_or_else(explain::silence);
+        // The timeout that the reader has chosen matters more than the events before it.
+        let main = if word.starts_with('e') {
+            events.iter().rfind(|event| matches!(event.importance, Importance::Timeout | Importance::Election))
+        } else {
+            explain::main_event(&events)
+        };
+        let summary = main.or(events.last()).cloned().unwrap_or_else(explain::silence);
         self.script.insert_str(start, &format!("\n# {word}: {}\n", summary.text));
         Ok(Explanation { summary, events })
     }
 
     pub fn picture(&self) -> Picture {
         let verdict = self.challenge.as_ref().map(|challenge| challenge.verdict.clone());
-        Picture::new(self.cluster(), self.client.clone(), verdict)
+        Picture::new(self.cluster(), self.clients.latest.clone(), verdict)
     }
 
     /// The play as a scenario script. A comment above each move has its word and its sentence.
@@ -93,22 +102,23 @@ impl Play {
     }
 
     /// Makes a move that concerns one server, link or message.
-    fn act(&mut self, word: &str) -> Result<Sentence, String> {
+    fn act(&mut self, word: &str) -> Result<Vec<Sentence>, String> {
         match word.split_at_checked(1).unwrap_or_default() {
             ("c", id) => {
                 let id = self.running_server(id)?;
                 self.execute(&format!("crash {id}"))?;
-                Ok(explain::crash(id))
+                Ok(vec![explain::crash(id)])
             }
             ("r", id) => {
                 let id = self.interpreter.node(id)?;
                 if !self.cluster().down.contains(&id) {
                     return Err(format!("server {id} is running"));
                 }
-                Ok(self.observe(id, &format!("restart {id}"))?.restart())
+                Ok(vec![self.observe(id, &format!("restart {id}"))?.restart()])
             }
             ("e", id) => self.expire_timer(self.running_server(id)?),
             ("w", id) => self.write(self.running_server(id)?),
+            ("g", id) => self.get(self.running_server(id)?),
             ("x", link) => self.set_link(link, true),
             ("f", link) => self.set_link(link, false),
             ("d", position) => self.deliver(number(position)?),
@@ -116,36 +126,28 @@ impl Play {
                 let position = number(position)?;
                 let message = self.message(position)?;
                 self.execute(&format!("drop #{position}"))?;
-                Ok(explain::loss(&message, "you have dropped it"))
+                Ok(vec![explain::loss(&message, "you have dropped it")])
             }
             _ => Err("there is no such move".into()),
         }
     }
 
-    fn expire_timer(&mut self, id: u32) -> Result<Sentence, String> {
-        let status = self.cluster().node(id).status();
-        if status.role == RoleName::Leader || !status.configuration.is_voter(status.id) {
-            return Err(format!("server {id} cannot begin an election"));
-        }
-        if self.cluster().network.len() >= MESSAGES_MAX {
-            return Err("too many messages are in flight, so let some arrive first".into());
-        }
-        let (elapsed, timeout) = self.cluster().node(id).election_timer();
-        let ticks = timeout.saturating_sub(elapsed).max(1);
-        Ok(self.observe(id, &format!("tick {id} {ticks}"))?.tick().expect("an expired timer begins an election"))
-    }
-
-    fn write(&mut self, id: u32) -> Result<Sentence, String> {
+    fn write(&mut self, id: u32) -> Result<Vec<Sentence>, String> {
         if self.writes >= WRITES_MAX {
             return Err(format!("a play has at most {WRITES_MAX} writes"));
         }
         self.writes += 1;
         // The scenes write to x, so each command is unique.
         let command = format!("y={}", self.writes);
-        Ok(self.observe(id, &format!("propose {id} {command}"))?.write(&command))
+        Ok(vec![self.observe(id, &format!("propose {id} {command}"))?.write(&command)])
     }
 
-    fn set_link(&mut self, link: &str, is_cut: bool) -> Result<Sentence, String> {
+    fn get(&mut self, id: u32) -> Result<Vec<Sentence>, String> {
+        let read = self.clients.gets() + 1;
+        Ok(self.observe(id, &format!("read {id} r{read}"))?.get(self.clients.key()))
+    }
+
+    fn set_link(&mut self, link: &str, is_cut: bool) -> Result<Vec<Sentence>, String> {
         let (a, b) = link.split_once('-').ok_or("there is no such link")?;
         let a = self.interpreter.node(a)?;
         let b = self.interpreter.node(b)?;
@@ -153,17 +155,17 @@ impl Play {
             return Err("this changes no link".into());
         }
         self.execute(&format!("{} {a} {b}", if is_cut { "cut" } else { "heal" }))?;
-        Ok(explain::link(a, b, is_cut))
+        Ok(vec![explain::link(a, b, is_cut)])
     }
 
-    fn deliver(&mut self, position: usize) -> Result<Sentence, String> {
+    fn deliver(&mut self, position: usize) -> Result<Vec<Sentence>, String> {
         let message = self.message(position)?;
         let to = message.to.0;
         let transition = self.observe(to, &format!("deliver #{position}"))?;
         Ok(if self.cluster().cut.contains(&(message.from.0, to)) {
-            explain::loss(&message, "their link is cut")
+            vec![explain::loss(&message, "their link is cut")]
         } else if self.cluster().down.contains(&to) {
-            explain::loss(&message, "the receiver has crashed")
+            vec![explain::loss(&message, "the receiver has crashed")]
         } else {
             transition.receive(&message)
         })
@@ -173,7 +175,7 @@ impl Play {
     fn pass_time(&mut self, ticks_max: u32) -> Result<Vec<Sentence>, String> {
         let mut events = Vec::new();
         for _ in 0..self.cluster().network.len() {
-            events.push(self.deliver(0)?);
+            events.extend(self.deliver(0)?);
         }
         for _ in 0..ticks_max {
             for id in self.cluster().ids() {
@@ -201,7 +203,8 @@ impl Play {
         self.execute(command)?;
         let actions = self.interpreter.last_steps.iter().flat_map(|step| &step.actions);
         let sent = actions.filter_map(|action| if let Action::Send(sent) = action { Some(sent.clone()) } else { None });
-        Ok(Transition { id, before, after: ServerState::of(self.cluster(), id), sent: sent.collect() })
+        let answers = self.clients.answers(&self.interpreter);
+        Ok(Transition { id, before, after: ServerState::of(self.cluster(), id), sent: sent.collect(), answers })
     }
 
     fn execute(&mut self, command: &str) -> Result<(), String> {
@@ -209,10 +212,9 @@ impl Play {
         self.script += &format!("{command}\n");
         self.script.extend(trace.iter().map(|line| format!("  {line}\n")));
         self.cost += 1 + self.interpreter.last_steps.len();
-        let cluster = &self.interpreter.cluster;
-        self.client = Client::after(command, self.client.take(), cluster);
+        self.clients.observe(command, &self.interpreter);
         if let Some(challenge) = &mut self.challenge {
-            challenge.observe(cluster);
+            challenge.observe(&self.interpreter.cluster);
         }
         Ok(())
     }
@@ -224,6 +226,3 @@ const COST_MAX: usize = 18_000;
 
 /// The safety checks read all logs after each change, so the logs must stay short.
 const WRITES_MAX: u32 = 50;
-
-/// Each of seven servers can ask the six others twice.
-const MESSAGES_MAX: usize = 84;

@@ -15,7 +15,7 @@ fn start() {
     std::panic::set_hook(Box::new(|panic| on_panic(panic.payload_as_str().unwrap_or_default())));
 }
 
-/// Returns the scenes of the lesson.
+/// Returns the scenes of the playground.
 #[wasm_bindgen]
 pub fn scenes() -> Result<String, String> {
     serde_json::to_string(&lesson::scenes()).map_err(|error| error.to_string())

@@ -68,14 +68,15 @@ async function checkQuote(code) {
 async function eachStep() {
   await open('');
   assert(await page.isDisabled('#back') && await page.isHidden('#source'));
-  await page.click('#code summary');
   for (const [scene, length] of await page.evaluate('scenes.map(scene => [scene.number, scene.steps.length])')) {
     for (let step = 1; step <= length; step++) {
       assert.equal(await hash(), `#${scene}.${step}`);
+      if (scene === 1) assert.doesNotMatch(await page.innerText('main'), /term|vote|no-op|commit|timer|Safety|Index/);
+      if (scene === 2 && step === 1) await page.click('#code summary');
       await checkStep();
-      // axe-core is slow, and the steps of a scene are alike.
-      if (step === Math.ceil(length / 2)) await checkLayout(page, `lesson-${scene}-${step}`);
-      await page.keyboard.press('ArrowRight');
+      // axe-core is slow, and the steps of a later scene are alike.
+      if (scene === 1 || step === Math.ceil(length / 2)) await checkLayout(page, `lesson-${scene}-${step}`);
+      await page.keyboard.press(step % 2 ? 'ArrowRight' : 'PageDown');
     }
   }
   assert(await page.isDisabled('#next'));
@@ -88,7 +89,7 @@ async function eachStep() {
 async function checkStep() {
   const text = await page.textContent('#text');
   assert.match(text, /^[^*]+[.?]\)?$/);
-  await see('#source', `fn ${await page.textContent('#function')}(`);
+  assert((await page.textContent('#source')).includes(`fn ${await page.textContent('#function')}(`));
   await checkQuote(await page.evaluate('game.step.code'));
   for (const link of await links()) assert(existsSync(new URL(link)), link);
   const { servers, messages, client } = await page.evaluate('game.picture()');
@@ -96,11 +97,7 @@ async function checkStep() {
   assert.equal(await count('#map .message'), messages.length);
   assert.equal(await count('#logs .entry'), servers.flatMap(server => server.terms).length);
   assert.equal(await count('#map .client'), client ? 1 : 0);
-  if (/nextIndex|matchIndex/.test(text)) {
-    const { followers } = servers.find(server => server.role === 'leader');
-    const expected = followers.map(([, next, match]) => `matchIndex ${match}▲nextIndex ${next}`);
-    assert.deepEqual(await page.locator('#logs .progress').allTextContents(), expected);
-  }
+  if (/nextIndex|matchIndex/.test(text)) await checkProgress();
   // On a phone, the map and the logs each fit between the text and the buttons.
   await page.setViewportSize(PHONE);
   const [top, time, map, logs] = await page.evaluate(async () => {
@@ -110,7 +107,47 @@ async function checkStep() {
   assert(top + time + Math.max(map, logs) <= PHONE.height, page.url());
 }
 
-/** Makes 5,000 moves, from each step of the lesson. */
+/** The logs show the numbers of the newest leader. */
+async function checkProgress() {
+  const { servers } = await page.evaluate('game.picture()');
+  const [{ followers }] = servers.filter(server => server.role === 'leader').sort((a, b) => b.term - a.term);
+  const expected = followers.map(([, next, match]) => `matchIndex ${match}, nextIndex ${next}`);
+  assert.deepEqual((await page.innerText('#logs')).match(/matchIndex \d+, nextIndex \d+/g), expected);
+  assert.equal(await count('#logs .progress'), followers.length);
+}
+
+async function progress() {
+  const longLog = `#11.1/c3.${'w1.s.'.repeat(20)}s`;
+  const twoLeaders = '#13.1/x1-2.x1-3.e2.t4';
+  for (const [at, address] of ['#1.3/w1', '#7.10/w1', '#10.1/s', '#12.1', longLog, twoLeaders].entries()) {
+    await open(address);
+    await checkProgress();
+    await checkLayout(page, `progress-${at}`);
+  }
+  await page.click(server(1));
+  await see('#menu', 'server 2: matchIndex 2, nextIndex 3');
+}
+
+async function gets() {
+  await open('#16.3');
+  for (const [id, outcome] of [[1, 'waiting'], [2, 'x=2'], [3, 'x=2']]) {
+    await choose(server(id), 'Get');
+    if (id === 3) await checkLayout(page, 'get');
+    await press('Step', 2);
+    await see('.client', `get x: ${outcome}`);
+  }
+  await see('#text', 'Server 3 answers “get x” with x=2');
+}
+
+/** With SCREENSHOTS=DIR, saves the picture of the README as DIR/playground.png. */
+async function readmePicture() {
+  await open('#12.1/w1.t4.c1.e3.t4');
+  await see('#text', 'Server 3 becomes the leader');
+  await page.setViewportSize({ ...DESKTOP, height: 680 });
+  if (process.env.SCREENSHOTS) await page.screenshot({ path: `${process.env.SCREENSHOTS}/playground.png`, animations: 'disabled' });
+}
+
+/** Makes 5,000 moves, from each step of a scene. */
 async function randomMoves() {
   const PLAYS = 100;
   const MOVES = 50;
@@ -154,6 +191,10 @@ async function keyboardAndTime() {
   await see('.client', 'success');
   await type('u');
   await see('.client', 'waiting');
+  await type('PageDown');
+  await see('.client', 'success');
+  await type('ArrowLeft');
+  assert.equal(await hash(), '#4.1/c2.x1-2.f1-2.l0.d0');
 
   const movesDuring = async ms => {
     const before = await page.evaluate('game.moves.length');
@@ -168,7 +209,7 @@ async function keyboardAndTime() {
   await press('Pause');
   assert.equal(await movesDuring(3000), 0);
   const play = await hash();
-  await press('Back to the lesson');
+  await press('Back to the scene');
   assert.deepEqual([await hash(), await page.textContent('#text')], ['#4.1', text]);
   await page.goBack();
   await see('#events');
@@ -189,6 +230,16 @@ async function keyboardAndTime() {
   await choose(message(1, 2), 'Deliver');
   await page.dispatchEvent('#run', 'click');
   assert(await movesDuring(3000) > 0, 'time does not wait for the focus that a click leaves');
+
+  const moves = [];
+  for (const speed of ['0.5', '2']) {
+    await open('#11.1/c1');
+    await page.selectOption('#speed', speed);
+    await press('Run');
+    moves.push(await movesDuring(20_000));
+    assert.match(await page.textContent('#text'), /^[^,;:]+$/, 'a sentence is short while time runs');
+  }
+  assert(moves[0] < moves[1], `${moves}`);
 }
 
 async function sharing() {
@@ -242,8 +293,6 @@ async function challenges() {
       async 'two-leaders'() {
         for (const other of [2, 3]) await choose(link(1, other), 'Cut', how);
         await choose(server(2), 'expire', how);
-        await press('Step', 2);
-        await choose(server(3), 'expire', how);
         await press('Step', 4);
       },
       async 'split-vote'() {
@@ -265,6 +314,12 @@ async function challenges() {
       await page.setViewportSize(viewport);
       await open(`#${13 + at}`);
       for (const hint of await page.locator('#hints summary').all()) await hint.click();
+      // An ordinary election solves no challenge.
+      await choose(server(1), 'Crash', how);
+      await choose(server(2), 'expire', how);
+      await press('Step', 4);
+      assert.equal(await count('#notice.solved'), 0);
+      await press('Start again');
       await solve();
       await see('#notice.solved', 'Solved!');
       if (viewport === DESKTOP) await checkLayout(page, name);
@@ -274,7 +329,7 @@ async function challenges() {
   }
 }
 
-/** Gives a step of the lesson a state that correct servers never reach. The next move must reveal it. */
+/** Gives a step of a scene a state that correct servers never reach. The next move must reveal it. */
 async function violations() {
   const wrongStates = {
     // Server 2 has won term 1 with a forged vote, while the real one is on its way to server 1.
@@ -302,7 +357,7 @@ async function violations() {
 /** The addresses of all links, except for those to the paper and within the page. */
 const links = () => page.$$eval('a[href]:not([href^="#"], [href$="/raft.pdf"])', links => links.map(link => link.href));
 
-/** Checks the links of the lesson as the demo serves it, and as it is published. */
+/** Checks the links of the playground as the demo serves it, and as it is published. */
 async function servedLinks() {
   const SITE = 'https://site.example/';
   const REPOSITORY = 'https://code.example/blob/main/';
@@ -319,7 +374,10 @@ async function servedLinks() {
   assert.deepEqual(published.filter(link => !link.startsWith(REPOSITORY)), [`${SITE}api/raft_net_tcp/index.html`]);
 }
 
-const tests = { committedModule, eachStep, randomMoves, keyboardAndTime, sharing, hostileAddresses, challenges, violations, servedLinks };
+const tests = {
+  committedModule, eachStep, progress, gets, readmePicture, randomMoves, keyboardAndTime, sharing, hostileAddresses, challenges,
+  violations, servedLinks,
+};
 inChromium(LESSON, { offline: true, hasTouch: true }, async opened => {
   page = opened;
   await page.clock.install();

@@ -2,38 +2,20 @@
 //!
 //! The result in a sentence comes from the messages that the node has sent, and from its new state. The reason is a
 //! condition that held before the event. If no known reason holds, the sentence gives none.
+//!
+//! The first clause of a sentence must name its event, because the page shows no more while time runs.
+
+mod reads;
+mod sentence;
 
 use raft_core::internals::{AppendEntries, AppendEntriesResponse, Body, PreVote, RequestVote};
 use raft_core::message::MessageKind;
 use raft_core::status::{RoleName, Status};
 use raft_core::{LogIndex, Message, NodeId, Term};
-use serde::Serialize;
 
+use super::client::Answer;
 use crate::cluster::{Cluster, ELECTION_TIMEOUT};
-
-#[derive(Clone, Debug, Serialize)]
-pub struct Sentence {
-    pub text: String,
-    pub importance: Importance,
-    /// The function that has decided: a file below `raft-core/src/node`, and a name. A fault has none.
-    pub code: Option<&'static str>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Importance {
-    /// Heartbeats that change nothing.
-    Routine,
-    /// Any other message is lost.
-    Loss,
-    Normal,
-    /// A vote, a log or a commit index changes.
-    State,
-    /// A role changes.
-    Role,
-    /// A server becomes the leader.
-    Election,
-}
+pub use sentence::{Importance, Sentence, main_event};
 
 /// The effect of one input on a server.
 pub struct Transition {
@@ -41,6 +23,7 @@ pub struct Transition {
     pub before: ServerState,
     pub after: ServerState,
     pub sent: Vec<Message>,
+    pub answers: Vec<Answer>,
 }
 
 pub struct ServerState {
@@ -48,29 +31,29 @@ pub struct ServerState {
     voted_for: Option<NodeId>,
     votes: usize,
     elapsed_ticks: u32,
-    /// The term of each entry. The lesson compacts no log.
+    /// The term of each entry. The playground compacts no log.
     log: Vec<u64>,
 }
 
 pub fn silence() -> Sentence {
     let text = "Time passes, and no message is sent or received.".into();
-    Sentence { text, importance: Importance::Routine, code: Some("paper/election.rs tick_election") }
+    Sentence::new(text, Importance::Routine, Some("paper/election.rs tick_election"))
 }
 
 pub fn crash(id: u32) -> Sentence {
     let text = format!("Server {id} crashes, and keeps only what is on its disk: its term, its vote and its log.");
-    Sentence { text, importance: Importance::Normal, code: None }
+    Sentence::new(text, Importance::Normal, None)
 }
 
 pub fn link(a: u32, b: u32, is_cut: bool) -> Sentence {
     let state = if is_cut { "is cut: it delivers no messages, and neither server is notified" } else { "works again" };
     let text = format!("The link between servers {a} and {b} {state}.");
-    Sentence { text, importance: Importance::Normal, code: None }
+    Sentence::new(text, Importance::Normal, None)
 }
 
 pub fn loss(message @ Message { from, to, body, .. }: &Message, reason: &str) -> Sentence {
     let text = format!("The {} from server {from} to server {to} is lost, because {reason}.", name(message));
-    Sentence { text, importance: if is_heartbeat(body) { Importance::Routine } else { Importance::Loss }, code: None }
+    Sentence::new(text, if is_heartbeat(body) { Importance::Routine } else { Importance::NoEffect }, None)
 }
 
 impl Transition {
@@ -81,7 +64,7 @@ impl Transition {
              begins at {commit_index}.",
             self.id
         );
-        Sentence { text, importance: Importance::Normal, code: None }
+        Sentence::new(text, Importance::Normal, None)
     }
 
     pub fn write(&self, command: &str) -> Sentence {
@@ -103,22 +86,32 @@ impl Transition {
         self.sentence(&predicate, "paper/replication.rs on_propose", false)
     }
 
-    /// Returns `None` if the ticks have neither changed the role nor caused a message.
-    pub fn tick(&self) -> Option<Sentence> {
+    /// Returns no sentence if the ticks have had no effect.
+    pub fn tick(&self) -> Vec<Sentence> {
+        self.timer().or_else(|| self.repeated_read_request()).into_iter().chain(self.answers()).collect()
+    }
+
+    pub fn receive(&self, message: &Message) -> Vec<Sentence> {
+        [self.message(message)].into_iter().chain(self.answers()).collect()
+    }
+
+    /// Explains the expiry of the timer for elections or for heartbeats.
+    fn timer(&self) -> Option<Sentence> {
         let Status { term, role, .. } = self.after.status;
-        if role == self.before.status.role && self.sent.is_empty() {
+        let has_sent = self.has_sent(MessageKind::Heartbeat) || self.has_sent(MessageKind::PreVoteRequest);
+        if role == self.before.status.role && !has_sent {
             return None;
         }
         let (predicate, code) = match (self.before.status.role, role) {
             (RoleName::Leader, RoleName::Leader) => {
-                ("sends its regular heartbeats".into(), "paper/heartbeat.rs tick_heartbeat")
+                ("sends its heartbeats".into(), "paper/heartbeat.rs tick_heartbeat")
             }
             (RoleName::Leader, _) => (
                 format!("steps down, because too few servers have responded in the last {ELECTION_TIMEOUT} ticks"),
                 "paper/heartbeat.rs reason_to_step_down",
             ),
             (_, RoleName::Leader) => (
-                format!("times out, and becomes the leader of term {term}, because it alone is a majority"),
+                format!("becomes the leader of term {term}, because it has timed out, and it alone is a majority"),
                 "roles.rs become_leader",
             ),
             _ => (
@@ -132,7 +125,7 @@ impl Transition {
         Some(self.sentence(&predicate, code, true))
     }
 
-    pub fn receive(&self, message: &Message) -> Sentence {
+    fn message(&self, message: &Message) -> Sentence {
         if let Some(predicate) = self.term_rule(message) {
             return self.sentence(&predicate, "paper/term.rs adopt_term", false);
         }
@@ -155,19 +148,22 @@ impl Transition {
                 (predicate, "paper/replication.rs update_commit_index")
             }
             Body::AppendEntriesResponse(_) => (self.retry(message), ON_APPEND_RESPONSE),
-            Body::HeartbeatResponse(_) => (self.retry(message), ON_HEARTBEAT_RESPONSE),
-            Body::Heartbeat(_) => (
-                format!("receives {}, which restarts its election timer{}", the(message), self.commit_clause()),
-                "paper/heartbeat.rs on_heartbeat",
-            ),
+            Body::HeartbeatResponse(_) => self.confirmation().unwrap_or((self.retry(message), ON_HEARTBEAT_RESPONSE)),
+            Body::ReadIndex(_) => self.read_request(message),
+            Body::ReadIndexResponse(response) => reads::read_response(from, response),
+            Body::Heartbeat(_) => (self.heartbeat(message), "paper/heartbeat.rs on_heartbeat"),
             _ => (format!("receives {}", the(message)), "paper/term.rs adopt_term"),
         };
         let is_request = matches!(body, Body::RequestVote(_) | Body::AppendEntries(_) | Body::Heartbeat(_));
-        let predicate = match self.conversion() {
-            Some(conversion) if is_request => format!("{conversion}, and {predicate}"),
-            _ => predicate,
-        };
-        self.sentence(&predicate, code, is_heartbeat(body))
+        let plain = self.sentence(&predicate, code, is_heartbeat(body));
+        match self.conversion() {
+            Some(conversion) if is_request => {
+                let whole = self.sentence(&format!("{conversion}, and {predicate}"), code, false);
+                // A vote or an entry matters more than the conversion before it, unless a leader steps down.
+                if plain.importance == Importance::Stored { Sentence { short: plain.short, ..whole } } else { whole }
+            }
+            _ => plain,
+        }
     }
 
     /// Explains a message whose term alone decides its effect.
@@ -263,7 +259,7 @@ impl Transition {
             RoleName::Candidate => {
                 format!("becomes a candidate in term {term}, and asks for votes, because {it} completes {majority}")
             }
-            _ => format!("gives up, because after {it} too few {votes} are left for {majority}"),
+            _ => format!("gives up its election, because after {it} too few {votes} are left for {majority}"),
         }
     }
 
@@ -292,7 +288,10 @@ impl Transition {
         } else {
             format!("acknowledges the AppendEntries from server {from}, which has no new entry for it")
         };
-        change + &self.commit_clause()
+        match self.new_commit() {
+            Some(commit) => format!("{change}; it {commit}"),
+            None => change,
+        }
     }
 
     fn acknowledgement(&self, from: NodeId, index: LogIndex) -> String {
@@ -321,27 +320,37 @@ impl Transition {
     /// Explains a response after which a leader may send entries again.
     fn retry(&self, message: &Message) -> String {
         let it = the(message);
+        let from = message.from;
         let append = self.sent.iter().find_map(|sent| match &sent.body {
-            Body::AppendEntries(request) if sent.to == message.from => Some(request),
+            Body::AppendEntries(request) if sent.to == from => Some(request),
             _ => None,
         });
         match append {
             Some(request) if request.entries.is_empty() => {
-                format!("receives {it}, and checks whether that server has entry {}", request.prev_log_index)
+                format!("checks whether server {from} has entry {}, after {it}", request.prev_log_index)
             }
             Some(request) => {
-                format!("receives {it}, and sends it entries from index {}", request.prev_log_index.next())
+                format!("sends server {from} entries from index {}, after {it}", request.prev_log_index.next())
             }
             None => format!("receives {it}, and sends it no entries"),
         }
     }
 
-    fn commit_clause(&self) -> String {
+    fn heartbeat(&self, message: &Message) -> String {
+        let response = format!("responds to {}, which restarts its election timer", the(message));
+        match self.new_commit() {
+            Some(commit) => format!("{commit}, as it {response}"),
+            None => response,
+        }
+    }
+
+    /// Describes the commit index of a follower, if it has advanced.
+    fn new_commit(&self) -> Option<String> {
         let index = self.after.status.commit_index;
         if index > self.before.status.commit_index {
-            format!("; it marks its log as committed up to entry {index}")
+            Some(format!("marks its log as committed up to entry {index}"))
         } else {
-            String::new()
+            None
         }
     }
 
@@ -352,22 +361,6 @@ impl Transition {
 
     fn has_sent(&self, kind: MessageKind) -> bool {
         self.sent.iter().any(|message| message.kind() == kind)
-    }
-
-    /// Makes this server the subject of a sentence. `is_periodic` marks an input that an idle cluster has too.
-    fn sentence(&self, predicate: &str, code: &'static str, is_periodic: bool) -> Sentence {
-        let Self { before, after, .. } = self;
-        let state = |it: &ServerState| (it.status.term, it.voted_for, it.status.commit_index);
-        let importance = if before.status.role != after.status.role {
-            if after.status.role == RoleName::Leader { Importance::Election } else { Importance::Role }
-        } else if state(before) != state(after) || before.log != after.log {
-            Importance::State
-        } else if is_periodic && self.sent.iter().all(|message| is_heartbeat(&message.body)) {
-            Importance::Routine
-        } else {
-            Importance::Normal
-        };
-        Sentence { text: format!("Server {} {predicate}.", self.id), importance, code: Some(code) }
     }
 }
 
@@ -445,6 +438,8 @@ fn name(message: &Message) -> &'static str {
         MessageKind::Rejection => "rejection",
         MessageKind::Heartbeat => "heartbeat",
         MessageKind::HeartbeatResponse => "heartbeat response",
+        _ if matches!(message.body, Body::ReadIndex(_)) => "read request",
+        _ if matches!(message.body, Body::ReadIndexResponse(_)) => "read response",
         _ => "message",
     }
 }

@@ -1,11 +1,11 @@
 //! The state of a cluster in the format of `docs/lesson/draw.js`.
 
-use raft_core::internals::{AppendEntries, AppendEntriesResponse, Body};
-use raft_core::status::RoleName;
+use raft_core::internals::{AppendEntries, AppendEntriesResponse, Body, ReadIndexResponse};
 use raft_core::{Configuration, Entry, LogIndex, Message, NodeId, Payload, Term};
 use serde::Serialize;
 
 use super::Verdict;
+use super::client::{Client, executed};
 use crate::cluster::{Cluster, all_entries};
 use crate::notation;
 
@@ -49,61 +49,12 @@ struct MessageInFlight {
     details: String,
 }
 
-/// The sender of the latest `propose`.
-#[derive(Clone, Serialize)]
-pub struct Client {
-    server: u32,
-    command: String,
-    outcome: Outcome,
-}
-
-/// Only `Waiting` can change: a later crash does not take a reply back.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum Outcome {
-    Waiting,
-    Success,
-    Refused,
-    #[serde(rename = "no result")]
-    Unknown,
-}
-
 impl Picture {
     pub(super) fn new(cluster: &Cluster, client: Option<Client>, verdict: Option<Verdict>) -> Self {
         let servers = cluster.ids().map(|id| server(cluster, id)).collect();
         let messages = cluster.network.iter().map(message).collect();
         Self { servers, cut: cluster.cut.clone(), messages, client, verdict }
     }
-}
-
-impl Client {
-    /// Returns the client after the cluster has executed a line of a script.
-    pub fn after(line: &str, before: Option<Self>, cluster: &Cluster) -> Option<Self> {
-        let leads = |id| cluster.node(id).role() == RoleName::Leader;
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let mut client = match words[..] {
-            ["propose", server, .., command] => {
-                let server = server.parse().ok()?;
-                let is_refused = !leads(server) && !cluster.down.contains(&server);
-                let outcome = if is_refused { Outcome::Refused } else { Outcome::Waiting };
-                Self { server, command: command.into(), outcome }
-            }
-            _ => before?,
-        };
-        if client.outcome == Outcome::Waiting {
-            if executed(cluster, client.server).contains(&client.command) {
-                client.outcome = Outcome::Success;
-            } else if !leads(client.server) {
-                client.outcome = Outcome::Unknown;
-            }
-        }
-        Some(client)
-    }
-}
-
-/// The commands that the state machine of a server has executed.
-fn executed(cluster: &Cluster, id: u32) -> Vec<String> {
-    cluster.applied[id as usize - 1].iter().map(notation::payload).collect()
 }
 
 fn server(cluster: &Cluster, id: u32) -> Server {
@@ -175,9 +126,19 @@ fn message(message @ Message { from, to, term, body, .. }: &Message) -> MessageI
             format!("in term {term}; hint: it has entry {hint_index} of term {hint_term}")
         }
         Body::Heartbeat(request) => format!("in term {term}; commit index {}", request.leader_commit),
+        Body::ReadIndexResponse(ReadIndexResponse { index: Some(index), .. }) => {
+            format!("in term {term}; commit index {index}")
+        }
+        Body::ReadIndexResponse(_) => format!("in term {term}; refused"),
         _ => format!("in term {term}"),
     };
-    MessageInFlight { from: from.0, to: to.0, kind: message.kind().name(), details }
+    // `MessageKind` does not tell these from bookkeeping.
+    let kind = match body {
+        Body::ReadIndex(_) => "read_request",
+        Body::ReadIndexResponse(_) => "read_response",
+        _ => message.kind().name(),
+    };
+    MessageInFlight { from: from.0, to: to.0, kind, details }
 }
 
 fn log_end(index: LogIndex, term: Term) -> String {

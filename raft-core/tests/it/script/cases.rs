@@ -77,6 +77,7 @@ scripts! {
     lesson_13_two_leaders
     lesson_14_split_the_vote
     lesson_15_lose_an_entry
+    lesson_16_get
     m10_a_node_with_a_new_disk_does_not_count_as_a_voter
     m1_a_new_leader_commits_an_entry_before_it_changes_members
     m2_a_configuration_is_active_while_its_entry_is_in_the_log

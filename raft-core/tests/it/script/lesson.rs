@@ -1,4 +1,4 @@
-//! The scenes, the moves and the challenges of the lesson. `examples/tests/e2e/web/lesson.js` tests its page.
+//! The scenes, the moves and the challenges of the playground. `examples/tests/e2e/web/lesson.js` tests its page.
 
 use std::fs;
 
@@ -8,14 +8,19 @@ use raft_script::play::{Play, Verdict};
 use super::cases::LISTED;
 
 const THREE_SERVERS: usize = 11;
+const FIVE_SERVERS: usize = 12;
 const TWO_LEADERS: usize = 13;
 const SPLIT_VOTE: usize = 14;
 const LOST_ENTRY: usize = 15;
 
 /// Makes moves from the first step of a scene.
 fn play(scene: usize, moves: &str) -> Play {
+    play_from(scene, 1, moves)
+}
+
+fn play_from(scene: usize, step: usize, moves: &str) -> Play {
     let scene = &scenes()[scene - 1];
-    let mut play = Play::new(&scene.steps[0].commands, goal(scene.name)).unwrap();
+    let mut play = Play::new(&scene.steps[step - 1].commands, goal(scene.name)).unwrap();
     for word in moves.split_whitespace() {
         play.make(word).unwrap();
     }
@@ -53,7 +58,7 @@ fn an_impossible_move_changes_nothing() {
     let mut play = play(THREE_SERVERS, "c3 x1-2");
     let before = play.script().to_owned();
     let malformed = ["", "é", "c", "c1 2", "c1\nheal", "x1", "t2", "<b>", "d99999999999999999999"];
-    let impossible = ["c0", "c4", "c3", "r1", "e1", "e3", "w3", "x1-1", "x2-1", "x1-4", "f1-3", "d0", "l0"];
+    let impossible = ["c0", "c4", "c3", "r1", "e1", "e3", "w3", "g3", "x1-1", "x2-1", "x1-4", "f1-3", "d0", "l0"];
     for word in malformed.into_iter().chain(impossible) {
         assert!(play.make(word).is_err(), "{word}");
     }
@@ -70,9 +75,51 @@ fn a_play_has_limits() {
 }
 
 #[test]
-fn an_expired_timer_advances_no_other() {
-    let timer = |moves| play(THREE_SERVERS, moves).cluster().node(2).election_timer();
-    assert_eq!(timer("e3"), timer(""));
+fn an_expired_timer_elects_its_server_if_the_leader_is_gone() {
+    for (scene, servers) in [(THREE_SERVERS, 3), (FIVE_SERVERS, 5)] {
+        let cut_off: String = (2..=servers).map(|id| format!("x1-{id} ")).collect();
+        // The leader has sent nothing, heartbeats, or an entry.
+        for before in ["", "t t t", "w1"] {
+            for fault in ["c1", "c1 r1", "c1 t t t t t", &cut_off] {
+                for id in 2..=servers {
+                    let moves = format!("{before} {fault} e{id} t t t t");
+                    assert!(play(scene, &moves).cluster().leaders().contains(&id), "scene {scene}: {moves}");
+                }
+            }
+        }
+    }
+    assert_eq!(play(THREE_SERVERS, "c1 r1 e1 t t t t").cluster().leaders(), [1]);
+    assert!(play(FIVE_SERVERS, "x1-3 x1-4 x1-5 e3 t t t t").cluster().leaders().contains(&3));
+}
+
+#[test]
+fn a_leader_keeps_the_followers_that_it_reaches() {
+    for moves in ["e3", "x1-3 e3", "x1-3 x1-4 e3"] {
+        let timer = |moves| play(FIVE_SERVERS, moves).cluster().node(2).election_timer();
+        assert_eq!(timer(moves), timer(""));
+        assert_eq!(play(FIVE_SERVERS, &format!("{moves} t t t t")).cluster().leaders(), [1]);
+    }
+}
+
+#[test]
+fn a_reader_repeats_the_elections_of_the_scenes() {
+    // The scene, its step, the moves, and the winner.
+    let elections = [
+        (1, 5, "e2", 2),
+        (3, 1, "e5", 5),
+        (3, 5, "e5", 5),
+        (5, 1, "e2", 2),
+        (5, 2, "e2", 2),
+        (8, 1, "c1 e5", 5),
+        (8, 2, "c5 r1 e1 s s e1", 1),
+        (8, 5, "l0 c1 r5 e5 s s e5", 5),
+        (9, 4, "e2", 2),
+        (16, 2, "x1-2 x1-3 e2", 2),
+    ];
+    for (scene, step, moves, winner) in elections {
+        let play = play_from(scene, step, &format!("{moves} s s s s"));
+        assert!(play.cluster().leaders().contains(&winner), "{}\nscene {scene}.{step}: {moves}", play.script());
+    }
 }
 
 #[test]
@@ -80,7 +127,11 @@ fn a_challenge_is_solved_only_by_its_goal() {
     let wait = "t ".repeat(70);
     let led_by_2 = format!("c1 {} r1 {}", "t ".repeat(40), "t ".repeat(9));
     let cases = [
-        (TWO_LEADERS, "x1-2 x1-3 e2 s s e3 s s s", "open"),
+        (TWO_LEADERS, "x1-2 x1-3 e2 s s s", "open"),
+        (TWO_LEADERS, "x1-2 x1-3 e2 s s s s", "solved"),
+        (TWO_LEADERS, "x1-2 e2 s s s s", "open"),
+        (TWO_LEADERS, "c1 e2 s s s s r1", "open"),
+        // Links from release 0.3.0 have this solution.
         (TWO_LEADERS, "x1-2 x1-3 e2 s s e3 s s s s", "solved"),
         (TWO_LEADERS, "x1-2 x1-3 e2 s s e3 s s s s c1", "solved"),
         (TWO_LEADERS, &format!("c1 {wait}"), "open"),
@@ -100,6 +151,7 @@ fn a_challenge_is_solved_only_by_its_goal() {
         (LOST_ENTRY, &format!("c1 r3 {wait} r1 {wait}"), "solved"),
         // Server 3 loses an entry, but no majority had that one.
         (LOST_ENTRY, &format!("r3 {wait}"), "missed"),
+        (LOST_ENTRY, &format!("c1 r3 e3 s s e3 s s s s r1 {wait}"), "solved"),
         (LOST_ENTRY, "s", "open"),
         (LOST_ENTRY, &format!("s l0 c1 r3 {wait} r1 {wait}"), "solved"),
         // Entry 3 is on a majority, although no server has committed it.

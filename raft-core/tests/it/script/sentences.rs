@@ -1,26 +1,30 @@
-//! Checks that the sentences of the lesson are true. The test reads the claims and the numbers from the text, and
+//! Checks that the sentences of the playground are true. The test reads the claims and the numbers from the text, and
 //! compares them with the nodes.
 
 use std::collections::BTreeSet;
 
 use proptest::prelude::ProptestConfig;
+use raft_core::error::Refusal;
 use raft_core::internals::Body;
 use raft_core::message::MessageKind as Kind;
 use raft_core::status::RoleName::{self, Candidate, Follower, Leader, PreCandidate};
-use raft_core::{Configuration, Message, NodeId};
+use raft_core::{Action, Configuration, Message, NodeId};
 use raft_script::cluster::Cluster;
 use raft_script::lesson::{scenes, source};
-use raft_script::play::Play;
+use raft_script::play::{Explanation, Play, Sentence};
+use raft_script::{Interpreter, notation};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-/// A move, from the view of the server that it concerns.
+/// A command of a move, from the view of the server that it concerns.
 struct Facts<'a> {
     id: u32,
     old: Server,
     new: Server,
     received: Option<Message>,
-    sent: &'a [Message],
+    sent: Vec<Message>,
+    /// The end of a get, if the sentence is about that.
+    answer: Option<&'a Action>,
     cluster: &'a Cluster,
 }
 
@@ -95,9 +99,40 @@ const CLAIMS: &[Claim] = &[
     ("both the old and the new voters", |it, _| it.old.members.is_joint()),
     ("it is not the leader", |it, _| it.old.role != Leader),
     ("restarts its election timer", |it, _| it.new.elapsed == 0),
-    ("whether that server has entry", |it, n| it.has_sent_append_after(n[0])),
-    ("sends it entries from index", |it, n| it.has_sent_append_after(n[0] - 1)),
+    ("checks whether server", |it, n| it.has_sent_append_after(n[1])),
+    ("entries from index", |it, n| it.has_sent_append_after(n[0] - 1)),
     ("sends it no entries", |it, _| !it.sent.iter().any(|sent| sent.to == it.message().from && sent.kind() == Kind::Append)),
+    ("responds to the heartbeat", |it, _| it.has_sent(Kind::HeartbeatResponse)),
+    ("sends its heartbeats", |it, _| it.has_sent(Kind::Heartbeat)),
+    ("too few servers have responded", |it, _| (it.old.role, it.new.role) == (Leader, Follower) && it.old.term == it.new.term),
+    // Gets. The safety checks of the cluster also refuse an old value.
+    ("does not answer", |it, _| it.answer.is_none() && !it.sent.iter().any(|sent| matches!(sent.body, Body::ReadIndexResponse(_)))),
+    ("so it sends heartbeats", |it, _| it.has_sent(Kind::Heartbeat)),
+    ("another server may lead", |it, _| it.new.role == Leader && it.new.has_committed_in_term()),
+    ("may be too low", |it, _| it.new.role == Leader && !it.new.has_committed_in_term()),
+    ("asks server", |it, n| it.old.leader == Some(n[0]) && it.sent.iter().any(|sent| matches!(sent.body, Body::ReadIndex(_)))),
+    ("an earlier read request", |it, _| it.old.role == Follower && it.sent.is_empty() && it.cluster.observer.unanswered_reads() > 1),
+    ("the two are a majority", |it, _| it.message().term.0 == it.new.term && it.old.members.is_quorum(|id| [it.id, it.message().from.0].contains(&id.0))),
+    ("confirmed it as the leader", |it, _| it.old.role == Leader && it.message().kind() == Kind::HeartbeatResponse),
+    ("the commit index ", |it, n| n.is_empty() || it.sent.iter().chain(&it.received).any(|message| read_index(message) == Some(n[0]))),
+    ("receives no commit index", |it, _| read_index(it.message()).is_none()),
+    ("answers “get x”", |it, n| it.is_answered_with("x=", n)),
+    ("answers “get y”", |it, n| it.is_answered_with("y=", n)),
+    ("it has executed its log", |it, _| matches!(it.answer, Some(Action::ReadReady { index, .. }) if index.0 <= it.new.commit)),
+    ("refuses “get", |it, _| matches!(it.answer, Some(Action::ReadFailed { .. }))),
+    ("no leader to ask", |it, _| it.old.leader.is_none()),
+    ("waited too long", |it, _| matches!(it.answer, Some(Action::ReadFailed { reason: Refusal::ReadTimeout { .. }, .. }))),
+    ("it no longer leads", |it, _| it.old.role == Leader && it.new.role != Leader),
+    ("lost the leader that it asked", |it, _| (it.old.leader, it.old.term) != (it.new.leader, it.new.term) || it.cluster.node(it.message().from.0).role() != Leader || it.cluster.term(it.message().from.0) > it.new.term),
+];
+
+/// Commands and moves for the sentences that few random plays have.
+const RARE_PLAYS: [(&str, &str); 5] = [
+    ("nodes 3\nelect 1\ncut 2->1\nread 2 r1\nrun 44", "t"),
+    ("nodes 3\nelect 1", "g2 g2 c1 r1 t t"),
+    ("nodes 3\nelect 1\npropose 1 x=1\nrun 3", "g2 t t w1 t t g1 t t"),
+    ("nodes 5\nelect 1", "g2 t t t t"),
+    ("nodes 2\nelect 1", "c2 g1 s s s s s s s s s s s s"),
 ];
 
 #[test]
@@ -110,21 +145,21 @@ fn each_sentence_of_random_plays_is_true() {
     for (step, seed) in steps.iter().cycle().take(plays).zip(0..) {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut play = Play::new(&step.commands, None).unwrap();
+        let mut replay = Interpreter::new(true);
+        replay.execute_all(&step.commands);
         for _ in 0..MOVES {
-            let (word, id, received) = random_move(play.cluster(), &mut rng);
-            let old = Server::of(play.cluster(), id);
-            let waiting = play.cluster().network.len() - usize::from(received.is_some());
-            let Ok(explanation) = play.make(&word) else { continue };
-            quoted.extend(explanation.events.iter().filter_map(|event| event.code));
-            // The other moves concern no single server.
-            if word.starts_with(['c', 'r', 'e', 'w', 'd']) {
-                let cluster = play.cluster();
-                let sent = &cluster.network[waiting..];
-                let facts = Facts { id, old, new: Server::of(cluster, id), received, sent, cluster };
-                for phrase in check(&explanation.summary.text, &facts, play.script()) {
-                    unseen.remove(phrase);
-                }
+            let word = random_move(play.cluster(), &mut rng);
+            for phrase in check_move(&mut play, &mut replay, &word, &mut quoted) {
+                unseen.remove(phrase);
             }
+        }
+    }
+    for (start, moves) in RARE_PLAYS {
+        let mut play = Play::new(start, None).unwrap();
+        let mut replay = Interpreter::new(true);
+        replay.execute_all(start);
+        for phrase in moves.split(' ').flat_map(|word| check_move(&mut play, &mut replay, word, &mut quoted)) {
+            unseen.remove(phrase);
         }
     }
     // This one is rare, and has the next test.
@@ -149,7 +184,7 @@ fn a_tick_is_explained_by_its_most_important_event() {
     let mut play = Play::new("nodes 2\nelect 1\nrun 3\ncrash 2", None).unwrap();
     let ticks: Vec<String> = (0..15).map(|_| play.make("t").unwrap().summary.text).collect();
     assert_eq!(ticks[0], "Time passes, and no message is sent or received.");
-    assert_eq!(ticks[2], "Server 1 sends its regular heartbeats.");
+    assert_eq!(ticks[2], "Server 1 sends its heartbeats.");
     assert_eq!(ticks[14], "Server 1 steps down, because too few servers have responded in the last 15 ticks.");
 
     let mut play = Play::new("nodes 3\ncampaign 1\ndeliver round\ndeliver round\ndeliver round", None).unwrap();
@@ -158,25 +193,92 @@ fn a_tick_is_explained_by_its_most_important_event() {
     assert!(explanation.events[1].text.starts_with("Server 1 ignores the vote from server 3"));
 }
 
-/// Returns the word of a move, the server that it concerns, and the message that it delivers.
-fn random_move(cluster: &Cluster, rng: &mut ChaCha8Rng) -> (String, u32, Option<Message>) {
+fn random_move(cluster: &Cluster, rng: &mut ChaCha8Rng) -> String {
     if !cluster.network.is_empty() && rng.random_ratio(3, 4) {
-        let position = rng.random_range(0..cluster.network.len());
-        let message = cluster.network[position].clone();
-        return (format!("d{position}"), message.to.0, Some(message));
+        return format!("d{}", rng.random_range(0..cluster.network.len()));
     }
     let [id, other] = [(); 2].map(|()| rng.random_range(1..=cluster.nodes.len() as u32));
-    let letters = b"crrreeeeewwxfflts";
-    let word = match char::from(letters[rng.random_range(0..letters.len())]) {
+    let letters = b"crrreeeeewwgggxfflts";
+    match char::from(letters[rng.random_range(0..letters.len())]) {
         letter @ ('t' | 's') => letter.to_string(),
         letter @ ('x' | 'f') => format!("{letter}{id}-{other}"),
         letter => format!("{letter}{id}"),
-    };
-    (word, id, None)
+    }
+}
+
+/// Makes a move, if it is possible. Repeats its commands one by one in `replay`, to check the sentences of each.
+/// Returns the phrases of their claims.
+fn check_move(play: &mut Play, replay: &mut Interpreter, word: &str, quoted: &mut BTreeSet<&str>) -> Vec<&'static str> {
+    let start = play.script().len();
+    let Ok(explanation) = play.make(word) else { return Vec::new() };
+    let script = play.script();
+    check_summary(word, &explanation, script);
+    quoted.extend(explanation.events.iter().filter_map(|event| event.code));
+
+    let mut events = explanation.events.iter();
+    let mut phrases = Vec::new();
+    for command in script[start..].lines().filter(|line| line.starts_with(char::is_alphabetic)) {
+        let words: Vec<&str> = command.split(' ').collect();
+        let received =
+            words[1].strip_prefix('#').map(|at| replay.cluster.network[at.parse::<usize>().unwrap()].clone());
+        let id = received.as_ref().map_or_else(|| words[1].parse().unwrap(), |message| message.to.0);
+        let old = Server::of(&replay.cluster, id);
+        let waiting = replay.cluster.network.len() - usize::from(received.is_some());
+        replay.execute_all(command);
+
+        let cluster = &replay.cluster;
+        let sent = cluster.network[waiting..].to_vec();
+        let mut facts = Facts { id, old, new: Server::of(cluster, id), received, sent, answer: None, cluster };
+        let actions = replay.last_steps.iter().flat_map(|step| &step.actions);
+        let answers: Vec<_> =
+            actions.filter(|it| matches!(it, Action::ReadReady { .. } | Action::ReadFailed { .. })).collect();
+        let has_own_sentence = match words[0] {
+            // These concern no single server.
+            "cut" | "heal" | "drop" => return phrases,
+            "tick" => facts.old.role != facts.new.role || !facts.sent.is_empty(),
+            "read" => answers.is_empty(),
+            _ => true,
+        };
+        if has_own_sentence {
+            phrases.extend(check(events.next().unwrap(), &facts, script));
+        }
+        for answer in answers {
+            facts.answer = Some(answer);
+            phrases.extend(check(events.next().unwrap(), &facts, script));
+        }
+    }
+    assert!(events.next().is_none(), "{script}\na sentence has no event");
+    phrases
+}
+
+/// Checks that both lengths of the main sentence name the main event.
+fn check_summary(word: &str, Explanation { summary, events }: &Explanation, script: &str) {
+    let ranking = [
+        "becomes the leader",
+        "becomes a candidate",
+        "steps down from leader|steps down, ",
+        "“get",
+        "commits its log",
+        "votes for server|stores and|replaces its",
+    ];
+    let has = |text: &str, phrases: &str| phrases.split('|').any(|phrase| text.replace('.', ", ").contains(phrase));
+    let timeouts = events.iter().filter(|event| event.text.contains("times out")).count();
+    if let Some(id) = word.strip_prefix('e') {
+        assert!(timeouts <= 1 && summary.text.starts_with(&format!("Server {id} ")), "{script}");
+    } else if let Some(main) = ranking.into_iter().find(|it| events.iter().any(|event| has(&event.text, it))) {
+        assert!(has(&summary.text, main) && has(&summary.short, main), "{script}\n{summary:?} lacks: {main}");
+    }
+}
+
+fn read_index(message: &Message) -> Option<u64> {
+    if let Body::ReadIndexResponse(response) = message.body { Some(response.index?.0) } else { None }
 }
 
 /// Checks each claim of a sentence, and returns their phrases.
-fn check(text: &str, facts: &Facts, script: &str) -> Vec<&'static str> {
+fn check(Sentence { text, short, .. }: &Sentence, facts: &Facts, script: &str) -> Vec<&'static str> {
+    const SHORT_WORDS_MAX: usize = 16;
+    let clause = short.trim_start_matches(&format!("Server {} ", facts.id)).trim_end_matches('.');
+    assert!(text.contains(clause) && short.split(' ').count() <= SHORT_WORDS_MAX, "{short} stands for: {text}");
     let mut phrases = Vec::new();
     for (phrase, is_true) in CLAIMS {
         let Some(start) = text.find(phrase) else { continue };
@@ -201,6 +303,13 @@ impl Facts<'_> {
 
     fn has_sent_append_after(&self, index: u64) -> bool {
         self.sent.iter().any(|sent| matches!(&sent.body, Body::AppendEntries(it) if it.prev_log_index.0 == index))
+    }
+
+    /// Whether a get has succeeded, and the numbers are the value of the last executed write with this prefix.
+    fn is_answered_with(&self, prefix: &str, numbers: &[u64]) -> bool {
+        let executed = self.cluster.applied[self.id as usize - 1].iter().map(notation::payload);
+        let value: Option<u64> = executed.rev().find_map(|command| command.strip_prefix(prefix)?.parse().ok());
+        matches!(self.answer, Some(Action::ReadReady { .. })) && numbers == value.as_slice()
     }
 
     fn is_old_pre_vote(&self) -> bool {
@@ -245,6 +354,10 @@ impl Server {
     /// The term and the index of the last entry.
     fn last(&self) -> (u64, u64) {
         (self.log.last().copied().unwrap_or(0), self.log.len() as u64)
+    }
+
+    fn has_committed_in_term(&self) -> bool {
+        self.commit > 0 && self.term_at(self.commit) == Some(self.term)
     }
 
     fn term_at(&self, index: u64) -> Option<u64> {
