@@ -77,10 +77,11 @@ def conditional_writes(cluster):
 
 
 def lists_and_watches(cluster):
-    # Each batch is a Txn. Deletes and puts run beside the lists.
-    cluster.fill(50_000, 1500, clients=4, batch=100)
-    for id, kind in itertools.product((cluster.leader(), cluster.follower()), ("list", "count")):
-        cluster.load(kind, port=cluster.port(id), **cluster.data)
+    for id in (cluster.leader(), cluster.follower()):
+        # Each batch is a Txn. This also restores the keys that were deleted beside the last list.
+        cluster.fill(20_000, 1500, clients=4, batch=100)
+        for kind in ("count", "list"):
+            cluster.load(kind, port=cluster.port(id), **cluster.data)
     for keys in (1, 1000):
         cluster.load("watch", clients=1000, keys=keys, value_bytes=256, seconds=cluster.system.scaled(2))
     cluster.requests("renew", 64, seconds=1)
@@ -109,4 +110,4 @@ def own_port(cluster, *tls):
 
 
 def own_port_with_tls(cluster):
-    own_port(cluster, "--tls", cluster.dir / "certs/client-1.pem")
+    own_port(cluster, "--tls", cluster.dir / "certs/operator.pem")
