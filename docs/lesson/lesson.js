@@ -55,15 +55,21 @@ function connectControls() {
 }
 
 function pressKey(event) {
-  // A presenter's remote control sends PageUp and PageDown.
-  const [back, forward] = game.moves.length > 0 ? ['undo', 'step'] : ['back', 'next'];
-  const button = { ArrowLeft: back, PageUp: back, PageDown: forward, ArrowRight: 'next', r: 'run', s: 'step', u: 'undo' }[event.key];
+  // A presenter's remote control sends PageUp and PageDown, or the arrows.
+  const { back, forward } = pagingButtons();
+  const button = { ArrowLeft: back, PageUp: back, ArrowRight: forward, PageDown: forward, r: 'run', s: 'step', u: 'undo' }[event.key];
   // With a modifier, the key belongs to the browser. In the code, the arrows scroll.
   if (!button || event.altKey || event.ctrlKey || event.metaKey || event.target.closest('#source, dialog[open]')) return;
   event.preventDefault();
   // Each of these buttons replaces the messages.
   if (isMessageFocused()) $('step').focus({ preventScroll: true });
   $(button).click();
+}
+
+/** The buttons that the arrows press. They stay within a play, unless it has solved a challenge. */
+function pagingButtons() {
+  if (game.moves.length === 0) return { back: 'back', forward: 'next' };
+  return { back: 'undo', forward: game.picture().verdict?.state === 'solved' ? 'next' : 'step' };
 }
 
 /** Shows a step of a scene. The browser's history keeps a play that this ends. */
@@ -178,7 +184,8 @@ function showControls({ verdict }, isRunning) {
   const { step, step: { scene }, moves } = game;
   $('scene').selectedIndex = scene.number - 1;
   write($('position'), scene.kind === 'Story' ? `${step.number} of ${scene.steps.length}` : '');
-  write($('keys'), `Keys: ${moves.length > 0 ? '← undo, PageDown or s step' : '← back, → or PageDown next, s step'}, r run`);
+  const { back, forward } = pagingButtons();
+  write($('keys'), `Keys: ← ${back}, → or PageDown ${forward}, s step, r run`);
   write($('run'), isRunning ? 'Pause' : 'Run');
   write($('reset'), scene.kind === 'Story' ? 'Back to the scene' : 'Start again');
   $('back').disabled = step === steps[0];

@@ -70,21 +70,9 @@ impl Play {
             return Err("this play has reached its maximum length".into());
         }
         let start = self.script.len();
-        let events = match word {
-            "t" => self.pass_time(1)?,
-            // No election timer is longer than this.
-            "s" => self.pass_time(2 * ELECTION_TIMEOUT)?,
-            _ => self.act(word)?,
-        };
-        // The timeout that the reader has chosen matters more than the events before it.
-        let main = if word.starts_with('e') {
-            events.iter().rfind(|event| matches!(event.importance, Importance::Timeout | Importance::Election))
-        } else {
-            explain::main_event(&events)
-        };
-        let summary = main.or(events.last()).cloned().unwrap_or_else(explain::silence);
-        self.script.insert_str(start, &format!("\n# {word}: {}\n", summary.text));
-        Ok(Explanation { summary, events })
+        let explanation = self.make_and_explain(word)?;
+        self.script.insert_str(start, &format!("\n# {word}: {}\n", explanation.summary.text));
+        Ok(explanation)
     }
 
     pub fn picture(&self) -> Picture {
@@ -99,6 +87,20 @@ impl Play {
 
     pub fn cluster(&self) -> &Cluster {
         &self.interpreter.cluster
+    }
+
+    fn make_and_explain(&mut self, word: &str) -> Result<Explanation, String> {
+        let events = match word.split_at_checked(1).unwrap_or_default() {
+            ("t", "") => self.pass_time(1)?,
+            // No election timer is longer than this.
+            ("s", "") => self.pass_time(2 * ELECTION_TIMEOUT)?,
+            ("e", id) => return self.expire_timer(self.running_server(id)?),
+            _ => self.act(word)?,
+        };
+        // Server 1 is a member in each scene.
+        let voters = self.cluster().node(1).configuration().voters().len();
+        let summary = explain::main_event(&events, voters).cloned().unwrap_or_else(explain::silence);
+        Ok(Explanation { summary, events })
     }
 
     /// Makes a move that concerns one server, link or message.
@@ -116,7 +118,6 @@ impl Play {
                 }
                 Ok(vec![self.observe(id, &format!("restart {id}"))?.restart()])
             }
-            ("e", id) => self.expire_timer(self.running_server(id)?),
             ("w", id) => self.write(self.running_server(id)?),
             ("g", id) => self.get(self.running_server(id)?),
             ("x", link) => self.set_link(link, true),

@@ -129,6 +129,8 @@ async function progress() {
 }
 
 async function gets() {
+  await open('#11.1');
+  await see('#text', 'Scene 16');
   await open('#16.3');
   for (const [id, outcome] of [[1, 'waiting'], [2, 'x=2'], [3, 'x=2']]) {
     await choose(server(id), 'Get');
@@ -240,6 +242,30 @@ async function keyboardAndTime() {
     assert.match(await page.textContent('#text'), /^[^,;:]+$/, 'a sentence is short while time runs');
   }
   assert(moves[0] < moves[1], `${moves}`);
+}
+
+/** A remote control has two keys. */
+async function remoteControl() {
+  for (const [back, forward] of [['PageUp', 'PageDown'], ['ArrowLeft', 'ArrowRight']]) {
+    await open('#13.1/x1-2.x1-3.e2.s.s.s.s');
+    await page.keyboard.press(back);
+    assert(await page.isHidden('#notice'));
+    await page.keyboard.press(forward);
+    await see('#notice.solved');
+    await page.keyboard.press(forward);
+    assert.equal(await hash(), '#14.1');
+  }
+}
+
+/** Follows the advice for a follower that has drawn the shortest timer. */
+async function shortestTimer() {
+  await open('#11.1/c1.e3.t6.r1.t10.c3.e1');
+  await see('#text', 'Let it expire too, and drop the requests of server 2');
+  await checkLayout(page, 'shortest-timer');
+  await choose(server(2), 'expire');
+  await choose(message(2, 1), 'Drop');
+  await press('Step', 4);
+  await see('#text', 'Server 1 becomes the leader');
 }
 
 async function sharing() {
@@ -376,7 +402,7 @@ async function servedLinks() {
 
 const tests = {
   committedModule, eachStep, progress, gets, readmePicture, randomMoves, keyboardAndTime, sharing, hostileAddresses, challenges,
-  violations, servedLinks,
+  remoteControl, shortestTimer, violations, servedLinks,
 };
 inChromium(LESSON, { offline: true, hasTouch: true }, async opened => {
   page = opened;

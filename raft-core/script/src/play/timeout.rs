@@ -8,11 +8,11 @@ use raft_core::message::MessageKind;
 use raft_core::status::RoleName;
 use raft_core::{Message, NodeId};
 
-use super::{Play, Sentence};
+use super::{Explanation, Play};
 use crate::cluster::{Cluster, ELECTION_TIMEOUT};
 
 impl Play {
-    pub(super) fn expire_timer(&mut self, id: u32) -> Result<Vec<Sentence>, String> {
+    pub(super) fn expire_timer(&mut self, id: u32) -> Result<Explanation, String> {
         let status = self.cluster().node(id).status();
         if status.role == RoleName::Leader || !status.configuration.is_voter(status.id) {
             return Err(format!("server {id} cannot begin an election"));
@@ -21,7 +21,7 @@ impl Play {
             return Err("too many messages are in flight, so let some arrive first".into());
         }
 
-        // The last messages of a former leader arrive during this time. Afterwards, they would end the election.
+        // The last messages of a former leader arrive during this time. If they came later, they would end the election.
         let mut events = Vec::new();
         while let Some(position) = self.cluster().network.iter().position(|it| is_last_message(self.cluster(), it)) {
             events.extend(self.deliver(position)?);
@@ -35,8 +35,18 @@ impl Play {
                 events.extend(self.observe(other, &format!("tick {other} {ticks}"))?.tick());
             }
         }
-        events.extend(self.observe(id, &format!("tick {id} {duration}"))?.tick());
-        Ok(events)
+
+        // The timeout that the reader has chosen matters more than the other events.
+        let own_events = self.observe(id, &format!("tick {id} {duration}"))?.tick();
+        let mut summary = own_events.first().expect("an expired timer begins an election").clone();
+        events.extend(own_events);
+        if let Some(other) = blocking_follower(self.cluster(), id) {
+            summary.text += &format!(
+                " Server {other} has drawn the shortest timer, and refuses until it expires. \
+                 Let it expire too, and drop the requests of server {other}."
+            );
+        }
+        Ok(Explanation { summary, events })
     }
 }
 
@@ -50,17 +60,36 @@ fn is_last_message(cluster: &Cluster, message: &Message) -> bool {
 
 /// The ticks by which the clock of a server advances while another timer runs for `duration`.
 fn ticks_without_leader(cluster: &Cluster, id: u32, duration: u32) -> u32 {
-    let node = cluster.node(id);
-    let Some(NodeId(leader)) = node.leader() else { return 0 };
-    // A leader that has crashed or restarted is not in this list.
-    if cluster.leaders().contains(&leader) && !cluster.cut.contains(&(leader, id)) {
+    if !has_lost_leader(cluster, id) {
         return 0;
     }
-    let (elapsed, timeout) = node.election_timer();
+    let (elapsed, timeout) = cluster.node(id).election_timer();
     let without_rivalry = (elapsed + duration).min(timeout - TICKS_TO_VOTE);
-    // The follower must stop refusing pre-votes, but its own timer must not expire. The shortest timer allows only
-    // the latter.
+    // The follower must stop refusing pre-votes, but its own timer must not expire.
     without_rivalry.max(ELECTION_TIMEOUT).min(timeout - 1).saturating_sub(elapsed)
+}
+
+/// Returns a follower that refuses pre-votes although its leader is gone, if server `id` needs it for a majority.
+///
+/// The shortest timer expires in the same tick in which the refusals end, so no clock setting avoids this. If both
+/// timers expired, the two servers would split the vote.
+fn blocking_follower(cluster: &Cluster, id: u32) -> Option<u32> {
+    let is_reachable = |other| !cluster.down.contains(&other) && !cluster.cut.contains(&(id, other));
+    let refuses =
+        |other| cluster.node(other).leader().is_some() && cluster.node(other).election_timer().0 < ELECTION_TIMEOUT;
+    let is_free = |other| is_reachable(other) && !refuses(other);
+    let blocks = |other| is_reachable(other) && refuses(other) && has_lost_leader(cluster, other);
+    let members = cluster.node(id).configuration();
+    if members.is_quorum(|voter| is_free(voter.0)) || !members.is_quorum(|voter| is_free(voter.0) || blocks(voter.0)) {
+        return None;
+    }
+    members.voters().iter().map(|voter| voter.0).find(|voter| blocks(*voter))
+}
+
+/// Whether a server follows one that is cut off from it, has crashed, or no longer leads.
+fn has_lost_leader(cluster: &Cluster, id: u32) -> bool {
+    let Some(NodeId(leader)) = cluster.node(id).leader() else { return false };
+    !cluster.leaders().contains(&leader) || cluster.cut.contains(&(leader, id))
 }
 
 /// A pre-vote request, its response and the `RequestVote` take one tick each.

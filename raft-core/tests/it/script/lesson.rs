@@ -123,6 +123,47 @@ fn a_reader_repeats_the_elections_of_the_scenes() {
 }
 
 #[test]
+fn a_reader_repeats_the_split_vote() {
+    let play = play(3, "e2 e5 s s d7 s s");
+    let votes = [2, 3, 4, 5].map(|id| play.cluster().node(id).voted_for().unwrap().0);
+    assert_eq!(votes, [2, 2, 5, 5]);
+}
+
+#[test]
+fn the_refusals_of_figure_8_are_its_main_event() {
+    // Server 4 grants its pre-vote in the same step.
+    let text = play_from(9, 2, "c1 r5 e5 t t t e5").make("s").unwrap().summary.text;
+    assert!(text.starts_with("Server 2 refuses server 5") && text.contains("ends in a later term"), "{text}");
+    let text = play_from(8, 2, "c5 e3").make("s").unwrap().summary.text;
+    assert!(text.starts_with("Server 2 refuses server 3"), "{text}");
+}
+
+#[test]
+fn the_chosen_server_wins_with_any_timers_or_the_sentence_has_advice_that_works() {
+    let mut advised = 0;
+    for (servers, seed) in [3, 5].into_iter().flat_map(|servers| (0..60).map(move |seed| (servers, seed))) {
+        let start = format!("nodes {servers}\nseed {seed}\nelect 1\nrun 3\ncrash 1");
+        let wins = |moves: &str| {
+            let mut play = Play::new(&start, None).unwrap();
+            for word in format!("{moves} t t t t").split_whitespace() {
+                play.make(word).unwrap();
+            }
+            play.cluster().leaders() == [2]
+        };
+        let text = Play::new(&start, None).unwrap().make("e2").unwrap().summary.text;
+        let advice = text.trim_end_matches('.').split_once("drop the requests of server ");
+        assert_eq!(wins("e2"), advice.is_none(), "{start}\n{text}");
+        if let Some((_, other)) = advice {
+            let requests = servers - 1;
+            let drops = format!("l{requests} ").repeat(requests);
+            assert!(wins(&format!("e2 e{other} {drops}")), "{start}");
+            advised += 1;
+        }
+    }
+    assert!(advised > 0);
+}
+
+#[test]
 fn a_challenge_is_solved_only_by_its_goal() {
     let wait = "t ".repeat(70);
     let led_by_2 = format!("c1 {} r1 {}", "t ".repeat(40), "t ".repeat(9));

@@ -45,14 +45,17 @@ pub enum Importance {
     Election,
 }
 
-pub fn main_event(events: &[Sentence]) -> Option<&Sentence> {
+/// Chooses the sentence that stands for a whole move.
+pub fn main_event(events: &[Sentence], voters: usize) -> Option<&Sentence> {
     let highest = events.iter().map(|event| event.importance).max()?;
-    let mut equals = events.iter().filter(|event| event.importance == highest);
+    let all = |importance| events.iter().filter(move |event| event.importance == importance);
     match highest {
+        // These pre-votes and the server's own are no majority, and a refusal has the reason.
+        Importance::PreVote if all(highest).count() < voters / 2 => all(Importance::Refusal).chain(all(highest)).next(),
         // The first of several rivals usually wins, because its messages arrive first.
-        Importance::Timeout | Importance::PreVote | Importance::Candidacy => equals.next(),
+        Importance::Timeout | Importance::PreVote | Importance::Candidacy => all(highest).next(),
         // The last event has the numbers that the picture shows.
-        _ => equals.next_back(),
+        _ => all(highest).next_back(),
     }
 }
 
