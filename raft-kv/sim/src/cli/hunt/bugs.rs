@@ -524,7 +524,9 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace(
                 "request.token == token && request.leader == from && request.term == self.current_term",
                 "request.term <= self.current_term",
-            ),
+            )
+            // The first edit alone is harmless, because the token of an ended request covers none in flight.
+            .replace("end_requests(token)", "end_requests(self.forwarded_reads.requests()[0].token)"),
         SeededBug::new("ResponseConfirmsLaterRead", "R2")
             .effect("A response also confirms the requests that a follower has sent after its own: a stale read.")
             .in_file("raft-core/src/node/state/forwarded_reads.rs")
