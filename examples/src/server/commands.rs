@@ -131,7 +131,10 @@ async fn change_link(args: &ServerArgs, server: &Server, port: u16, cut: bool) -
         let ports = |base: u16, count: u16| format!("{} to {}", base.saturating_add(1), base.saturating_add(count));
         let servers = ports(args.shared.base_port, args.shared.servers);
         let clients = ports(args.client_base_port, CLIENT_MAX);
-        return Ok(format!("no link for port {port}: other servers have ports {servers}, clients {clients}"));
+        let id = args.id;
+        return Ok(format!(
+            "no link for port {port}: this is server {id}; servers have ports {servers}, clients {clients}"
+        ));
     };
     let state = match (cut, if cut { server.tcp.cut(link) } else { server.tcp.restore(link) }) {
         (true, true) => "cut",

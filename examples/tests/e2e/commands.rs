@@ -191,7 +191,10 @@ fn a_server_prints_its_chain_its_store_and_its_links() {
     assert_eq!(run("print brokenLinks"), format!("server {other}"));
     assert_eq!(run(&format!("fixLink {port}")), format!("the link to server {other} is restored"));
     assert!(run(&format!("fixLink {port}")).ends_with("type fixLink in its terminal"));
-    assert!(run("failLink 1").starts_with("no link for port 1"));
+    for port in [1, cluster.base_port + leader] {
+        let output = run(&format!("failLink {port}"));
+        assert!(output.starts_with(&format!("no link for port {port}: this is server {leader};")), "{output}");
+    }
     let status = cluster.server(leader).console("status", |line| line.starts_with("  "));
     assert!(status[0].contains(": leader in term "), "{status:?}");
 }
