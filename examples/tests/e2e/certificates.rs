@@ -136,6 +136,8 @@ fn n15_a_server_whose_certificate_expires_gets_new_files_instead_of_a_restart() 
     let client = |words: &[&str]| run_program(with_files(cluster.client_command(1), &dir("operator")).args(words), "");
     let status = || client(&["-o", "repr", "status"]);
     wait_until("a healthy cluster", || status().status.success());
+    // If the certificate of the leader expired, a new client could not write, and the verdict would be `unavailable`.
+    client(&["--timeout=30s", "transfer", "1"]).ok();
 
     // Before the end, there are only warnings.
     let mut expiring = CertificateParams::new(["server-3".into()]).unwrap();
