@@ -15,7 +15,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::server::ParsedCertificate;
 
 use crate::support::{Cluster, Process, free_ports, http, program, run_program, wait_until};
-use crate::verdict::DEGRADED;
+use crate::verdict::{DEGRADED, UNAVAILABLE};
 
 /// A root and an intermediate authority.
 struct Authority([CertifiedIssuer<'static, KeyPair>; 2]);
@@ -121,6 +121,17 @@ fn n15_a_running_server_and_a_running_client_use_renewed_files() {
 
 #[test]
 fn n15_a_server_whose_certificate_expires_gets_new_files_instead_of_a_restart() {
+    expire_and_renew_server_3("1", DEGRADED);
+}
+
+/// A new client cannot reach the leader, so it cannot write.
+#[test]
+fn n15_a_leader_whose_certificate_expires_gets_new_files_instead_of_a_restart() {
+    expire_and_renew_server_3("3", UNAVAILABLE);
+}
+
+/// Lets the certificate of server 3 expire while `leader` leads. Until its renewal, `status` must exit with `code`.
+fn expire_and_renew_server_3(leader: &str, code: i32) {
     let cluster = Cluster::new(3);
     let http_base_port = free_ports(3);
     let authority = Authority::new("ours");
@@ -136,8 +147,7 @@ fn n15_a_server_whose_certificate_expires_gets_new_files_instead_of_a_restart() 
     let client = |words: &[&str]| run_program(with_files(cluster.client_command(1), &dir("operator")).args(words), "");
     let status = || client(&["-o", "repr", "status"]);
     wait_until("a healthy cluster", || status().status.success());
-    // If the certificate of the leader expired, a new client could not write, and the verdict would be `unavailable`.
-    client(&["--timeout=30s", "transfer", "1"]).ok();
+    client(&["--timeout=30s", "transfer", leader]).ok();
 
     // Before the end, there are only warnings.
     let mut expiring = CertificateParams::new(["server-3".into()]).unwrap();
@@ -147,8 +157,8 @@ fn n15_a_server_whose_certificate_expires_gets_new_files_instead_of_a_restart() 
     status().code(0).prints("the certificate of server 3 expires at 2");
 
     servers[2].wait_for_line(&["WARN", "the certificate of server 3 has expired at 2"]);
-    let degraded = status().code(DEGRADED).prints("server 3: its certificate has expired at 2");
-    assert!(!degraded.stdout.contains("start or resume"), "{degraded:?}");
+    let expired = status().code(code).prints("server 3: its certificate has expired at 2");
+    assert!(!expired.stdout.contains("start or resume"), "{expired:?}");
     assert!(client(&["stoppable", "3"]).error().contains("has expired"));
     let probe = std::io::read_to_string(http(http_base_port + 3, "GET /stoppable", "", "").unwrap()).unwrap();
     assert!(probe.starts_with("HTTP/1.1 503") && probe.contains("has expired"), "{probe}");

@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::support::{Cluster, Process, ProgramOutput, wait_for};
 
 pub const DEGRADED: i32 = 5;
-const UNAVAILABLE: i32 = 3;
+pub const UNAVAILABLE: i32 = 3;
 
 /// Waits until `status` prints all these texts. The client lists three servers.
 fn status_with(cluster: &Cluster, texts: &[&str]) -> ProgramOutput {
