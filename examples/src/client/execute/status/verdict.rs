@@ -67,7 +67,7 @@ impl Verdict {
     pub(super) fn lines(&self) -> impl Iterator<Item = String> {
         let (name, _) = self.summary();
         let last = match self.may_fail {
-            None => format!("{name}: this client finds no majority of the voters that works with a leader"),
+            None => format!("{name}: this client finds no leader with a majority that can write"),
             Some(0) => format!("{name}: no more servers may fail"),
             Some(1) => format!("{name}: 1 more server may fail"),
             Some(count) => format!("{name}: {count} more servers may fail"),
