@@ -1,7 +1,7 @@
 //! State machines that panic (fault P5), and that are slow (faults P4, A6).
 
 use std::sync::Barrier;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_core::error::RestoreError;
 use raft_core::machine::{FrozenState, Position, SnapshotReader};
@@ -11,7 +11,7 @@ use raft_net_tcp::{Client, ClientError, Raft, RaftOptions, Raw, Tcp, TcpOptions}
 use rustix::time::{ClockId, clock_gettime};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::cluster::{Log, PATIENCE, within};
+use crate::cluster::{Log, PATIENCE, wait_for, within};
 use crate::disk::Disk;
 use crate::fake_server::hello;
 
@@ -20,9 +20,6 @@ pub(crate) struct Faulty;
 
 /// A blocked query meets its test here, at its beginning and at its end.
 static BLOCKED: Barrier = Barrier::new(2);
-
-/// The processor time of a slow query.
-const SLOW_QUERY: Duration = Duration::from_millis(200);
 
 impl StateMachine for Faulty {
     fn apply(&mut self, _at: &Position, command: &[u8]) -> Bytes {
@@ -43,7 +40,7 @@ impl StateMachine for Faulty {
         // The server measures CPU time. On a busy machine, that is much less than the wall time.
         let cpu_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
         let start = cpu_time();
-        while query == b"slow" && cpu_time() - start < SLOW_QUERY {}
+        while query == b"slow" && cpu_time() - start < Duration::from_millis(200) {}
         Bytes::new()
     }
     fn snapshot(&self) -> FrozenState {
@@ -103,15 +100,15 @@ async fn a6_a_remote_query_that_hangs_blocks_neither_the_event_loop_nor_other_qu
 
 #[tokio::test]
 async fn p4_a_slow_query_on_the_event_loop_is_reported() {
-    let log = Log::default();
-    let begun = Instant::now();
-    let (raft, _) = faulty_server(&log).await;
-    raft.inbox().inspect(|_| Faulty.query(b"slow")).await.unwrap();
-    log.wait_for("so heartbeats were late").await;
-    // A loaded machine may run the loop for less than half of the time. The server then rightly reports a pause.
-    if begun.elapsed() < 2 * SLOW_QUERY {
-        log.wait_for("the event loop was busy").await;
-    }
+    let warns_of_busy_loop = async || {
+        let log = Log::default();
+        let (raft, _) = faulty_server(&log).await;
+        raft.inbox().inspect(|_| Faulty.query(b"slow")).await.unwrap();
+        log.wait_for("so heartbeats were late").await;
+        log.contains("the event loop was busy")
+    };
+    // If the loop gets less than half of a core, the server rightly reports a pause. Another server then tries again.
+    wait_for("a warning about a busy loop", warns_of_busy_loop, |&has_warned| has_warned).await;
 }
 
 #[tokio::test]
