@@ -143,17 +143,30 @@ async fn each_port_logs_a_delete_of_many_keys() {
     server.wait_for_line(&["large delete", "(etcd): 1003 keys, lease of b'leased/0'"]);
 }
 
-// Another thread cancels the call while this one waits for the line.
+// Other threads send and cancel the call while this one waits for the server.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_delete_is_logged_although_its_client_gives_up() {
-    // With this delay of each message, the commit takes longer than the client waits.
-    let cluster = start(2, &["--delay-ms=500", "--election-timeout-ms=3000"]);
-    let etcd = cluster.connect(1).await;
+    // With this timeout, the leader still accepts the delete after its follower has gone silent.
+    let cluster = start(2, &["--election-timeout-ms=3000"]);
+    let leader = cluster.servers.leader();
+    let [server, follower] = [leader, 3 - leader].map(|id| cluster.servers.server(id));
+    let etcd = cluster.connect(leader).await;
     etcd.put("jobs/1", "v").await;
+
+    // Without the follower, the delete cannot be committed.
+    follower.signal(Signal::STOP);
     let RangeRequest { key, range_end, .. } = prefix("jobs/");
     let request = DeleteRangeRequest { key, range_end, prev_kv: false };
-    timeout(Duration::from_millis(900), etcd.0.call::<()>(DELETE, &request)).await.unwrap_err();
-    cluster.servers.server(1).wait_for_line(&["delete with an unknown outcome", "(etcd): range b'jobs/'"]);
+    let client = etcd.0.clone();
+    let call = tokio::spawn(async move { client.call::<()>(DELETE, &request).await });
+    wait_until("the delete in the leader's log", || {
+        server.send("print blockchain");
+        server.output().iter().any(|line| line.contains("del b'jobs/'"))
+    });
+
+    call.abort();
+    assert!(call.await.unwrap_err().is_cancelled());
+    server.wait_for_line(&["delete with an unknown outcome", "(etcd): range b'jobs/'"]);
 }
 
 #[test]
