@@ -127,7 +127,11 @@ impl Segments {
     pub(super) fn durable_lengths(&self, durable_end: u64) -> impl Iterator<Item = (String, u64)> + '_ {
         let all = || self.older.iter().chain([&self.last]);
         let ends = all().skip(1).map(|next| next.start).chain([durable_end]);
-        all().zip(ends).map(|(segment, end)| (segment.name(), segment.offset(end)))
+        all().zip(ends).map(move |(segment, end)| {
+            // The durable part may end in an older segment. The files after it may still lack even their headers.
+            let len = if segment.start < durable_end { segment.offset(end.min(durable_end)) } else { 0 };
+            (segment.name(), len)
+        })
     }
 
     pub(super) fn count(&self) -> usize {

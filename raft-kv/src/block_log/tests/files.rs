@@ -165,6 +165,24 @@ fn d2_a_missing_segment_or_snapshot_is_damage() {
     }
 }
 
+/// The writer thread creates or renames a segment before it writes to it, and a file may grow with its frames.
+#[test]
+fn d12_a_segment_is_not_too_short_while_its_writes_wait() {
+    let mut log = create(SHORT);
+    let demanded = |log: &Log| BTreeMap::from_iter(log.segments.durable_lengths(log.durable.position));
+    let stored = |log: &Log, file: &str| log.disk().crash(0, |_, _| true).len(file).unwrap_or(0);
+    for waiting in 1..8 {
+        (0..waiting).for_each(|_| append_blocks(&mut log, &[(1, 60)]));
+        for (file, len) in demanded(&log) {
+            assert!(len <= stored(&log, &file), "{len} bytes of {file}");
+        }
+
+        sync(&mut log);
+        assert_eq!(demanded(&log)[&log.segments.last().name()], end(&log) as u64, "all durable bytes count");
+    }
+    assert!(log.segment_count() > 5);
+}
+
 pub(super) fn small() -> Log {
     let mut log = create(SHORT);
     apply(&mut log, &LogOperation::HardState(3, 2));
