@@ -234,16 +234,17 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return None;
         }
 
-        if message.introduces_member() {
-            self.members.rejoin.on_added();
-        }
         self.members.addresses.contacts.confirm(from, node.now());
+        if message.introduces_member() && !self.admit_introduction() {
+            return None;
+        }
         if self.declines_election(&message.body) {
             return None;
         }
 
         // A non-member must not depose a working leader (fault N6). But the leader itself may be missing in this
         // server's configuration, and without a leader that configuration may be outdated.
+        let node = &self.node;
         let may_be_member = node.leader().is_none_or(|leader| leader == from) || node.configuration().is_member(from);
         // Any server may exchange greetings, and get data for a repair.
         let is_open_to_all = matches!(message.body, Body::Greeting(_) | Body::Recovery(_));

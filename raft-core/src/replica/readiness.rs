@@ -92,12 +92,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// allocates nothing.
     #[must_use]
     pub fn readiness(&self) -> Readiness {
-        let awaits_vote = self.former_membership().is_some_and(|former| former.was_voter);
         match (self.read_readiness(), self.write_monitor.stall) {
             (failure @ (Readiness::Halted | Readiness::StatesDiffer), _) => failure,
             // A disk that hangs also makes its server fall behind, or step down. Report the cause.
             (_, Some(stall)) => stall,
-            (Readiness::Ready | Readiness::CatchingUp, None) if awaits_vote => Readiness::Rejoining,
+            (Readiness::Ready | Readiness::CatchingUp, None) if self.awaits_former_vote() => Readiness::Rejoining,
             (readiness, None) => readiness,
         }
     }

@@ -16,6 +16,10 @@
 //! that the member's address reaches it. Neither server ever names another disk.
 //!
 //! Only the server remembers that the member was a voter, and it asks for the last step with an ordinary `Promote`.
+//! It forgets that role if an operator has removed it and added it again. A message that
+//! [introduces a member](crate::Message::introduces_member) does not prove that: it may be a late one for the old disk.
+//! So the server ignores those messages, until the response to one of its own requests names no disk, or until it has
+//! had no response for a long time.
 //!
 //! The server passes through these phases. The rejoin ends once it has its former role, or was removed.
 //!
@@ -71,13 +75,6 @@ struct Wait {
 impl Rejoin {
     pub(super) fn new(former: Option<FormerMembership>) -> Self {
         Self { phase: former.map_or(Phase::Asking, |former| Phase::Resuming { former }), ..Self::default() }
-    }
-
-    /// Forgets the former role, because an operator adds this server, and has chosen its role.
-    pub(super) const fn on_added(&mut self) {
-        if let Phase::Resuming { former } | Phase::Accepted { former, .. } = &mut self.phase {
-            former.was_voter = false;
-        }
     }
 
     /// Returns the disk that the next request names.
@@ -138,6 +135,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.former_membership().is_some() || (self.node.has_lost_disk() && !self.node.config().was_deleted)
     }
 
+    /// Whether this server was a voter, and its rejoin has not ended.
+    pub(in crate::replica) fn awaits_former_vote(&self) -> bool {
+        self.former_membership().is_some_and(|former| former.was_voter)
+    }
+
     /// Repeats the requests of a rejoin, or ends it.
     pub(super) fn tick_rejoin(&mut self) {
         if !self.is_rejoining() {
@@ -145,8 +147,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         let id = self.node.id();
         let is_recorded = self.is_settled() && records_own_disk(self.node.configuration(), &self.node);
-        let was_voter = self.former_membership().is_some_and(|former| former.was_voter);
-        if is_recorded && (self.member_role(id) == Some(MemberRole::Voter) || !was_voter) {
+        if is_recorded && (self.member_role(id) == Some(MemberRole::Voter) || !self.awaits_former_vote()) {
             return self.end_rejoin(Notice::Rejoined);
         }
 
@@ -183,11 +184,33 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.members.removal.on_member();
         let stored_at = self.node.now() + self.election_timeouts(1);
         self.members.rejoin.accept(member, self.node.incarnation(), self.node.lineage(), stored_at);
+        if !member.disk.is_known() {
+            self.on_added();
+        }
+    }
+
+    /// Returns whether the node may respond to a message that introduces a member. Its sender would record this disk.
+    pub(super) fn admit_introduction(&mut self) -> bool {
+        // The leader that adds this server may never respond to its requests: it may have another lineage, for example.
+        let expects_response = self.members.rejoin.wait.ticks < self.election_timeouts(PATIENCE_TIMEOUTS);
+        if self.awaits_former_vote() && expects_response {
+            return false;
+        }
+        self.on_added();
+        true
+    }
+
+    /// Forgets the former role, because an operator adds this server, and has chosen its role.
+    fn on_added(&mut self) {
+        if let Phase::Resuming { former } | Phase::Accepted { former, .. } = &mut self.members.rejoin.phase {
+            former.was_voter = false;
+        }
+        self.withdraw_promotion();
     }
 
     /// Counts a tick of waiting, and reports each new reason for a long wait.
     fn report_rejoin_delay(&mut self) {
-        let patience = self.election_timeouts(REPORT_TIMEOUTS);
+        let patience = self.election_timeouts(PATIENCE_TIMEOUTS);
         let rejoin = &mut self.members.rejoin;
         rejoin.wait.ticks += 1;
         let delay = rejoin.wait.reason;
@@ -199,8 +222,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn end_rejoin(&mut self, notice: Notice) {
         self.members.rejoin = Rejoin::default();
-        self.members.requests.retain(|open| open.owner != Owner::Rejoin);
+        self.withdraw_promotion();
         self.notice(notice);
+    }
+
+    fn withdraw_promotion(&mut self) {
+        self.members.requests.retain(|open| open.owner != Owner::Rejoin);
     }
 }
 
@@ -259,5 +286,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 }
 
-/// Election timeouts after which a server reports why it waits: 3 s by default. An ordinary step needs one or two.
-const REPORT_TIMEOUTS: u64 = 10;
+/// Election timeouts without an accepted request after which a server reports why it waits, and responds to
+/// introductions: 3 s by default. An ordinary step needs one or two.
+const PATIENCE_TIMEOUTS: u64 = 10;

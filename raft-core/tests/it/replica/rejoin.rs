@@ -16,6 +16,10 @@ const LONG_WAIT: u32 = 20 * ELECTION_TIMEOUT;
 const DEMOTE: ClusterRequest = ClusterRequest::AddLearner { id: NodeId(3), address: String::new() };
 const REMOVE: ClusterRequest = ClusterRequest::Remove { id: NodeId(3) };
 
+fn add_learner(id: u32) -> ClusterRequest {
+    ClusterRequest::AddLearner { id: NodeId(id), address: address(id) }
+}
+
 /// Three voters. The leader's transport confirms addresses.
 fn voters() -> Servers {
     let mut servers = Servers::new();
@@ -234,7 +238,7 @@ fn a_rejoin_sends_each_request_once_per_heartbeat() {
 #[test]
 fn the_end_of_a_rejoin_drops_its_own_request_and_no_other() {
     let mut servers = awaiting_promotion();
-    let request = servers.request(3, ClusterRequest::AddLearner { id: NodeId(4), address: address(4) });
+    let request = servers.request(3, add_learner(4));
     assert_eq!(servers.call(1, add(3)), Outcome::Done);
     assert_rejoins_as(&mut servers, MemberRole::Voter);
     assert_eq!(servers.call(1, DEMOTE), Outcome::Done);
@@ -257,4 +261,68 @@ fn m10_a_late_response_begins_no_rejoin() {
     servers.run_until(|servers| servers[3].is_rejoining());
     servers.deliver(late);
     assert_eq!(servers[3].former_membership(), None, "the response is for the previous disk");
+}
+
+/// Adds server 3 again as a voter. Returns the messages that the leader has sent before it knew that disk.
+fn record_introductions(servers: &mut Servers) -> Vec<Message> {
+    assert_eq!(servers.call(1, REMOVE), Outcome::Done);
+    servers.join(3);
+    servers.is_lost = Message::introduces_member;
+    let request = servers.request(1, add(3));
+    servers.run(2 * HEARTBEAT_INTERVAL);
+    servers.is_lost = |_| false;
+    assert_eq!(servers.outcome(request), Outcome::Done);
+    assert!(!servers.undelivered.is_empty());
+    servers.undelivered.drain(..).collect()
+}
+
+#[test]
+fn m10_a_late_introduction_of_the_old_disk_does_not_leave_a_voter_a_learner() {
+    for delay in 0..3 * ELECTION_TIMEOUT {
+        let mut servers = voters();
+        let late = record_introductions(&mut servers);
+        servers.join(3);
+        servers.run(delay);
+        late.into_iter().for_each(|message| servers.deliver(message));
+        assert_rejoins_as(&mut servers, MemberRole::Voter);
+    }
+}
+
+#[test]
+fn m10_a_late_response_does_not_promote_a_server_that_was_added_again_as_a_learner() {
+    let mut servers = voters();
+    lose_disk(&mut servers);
+    let late = servers.sent.iter().find(|message| mentions(message, "replace disk: Ok")).unwrap().clone();
+    servers.cut = Some(3);
+    assert_eq!(servers.call(1, REMOVE), Outcome::Done);
+    assert_eq!(servers.call(1, add_learner(3)), Outcome::Done);
+    servers.cut = None;
+    for _ in 0..LONG_WAIT {
+        servers.deliver(late.clone());
+        servers.run(1);
+    }
+    assert_rejoins_as(&mut servers, MemberRole::Learner);
+}
+
+#[test]
+fn m10_a_server_withdraws_the_request_for_its_vote_when_it_is_added_again_as_a_learner() {
+    let mut servers = awaiting_promotion();
+    servers.cut = Some(3);
+    assert_eq!([REMOVE, add_learner(3)].map(|change| servers.call(1, change)), [Outcome::Done, Outcome::Done]);
+    servers.cut = None;
+    servers.is_lost = |_| false;
+    servers.run(LONG_WAIT);
+    assert_rejoins_as(&mut servers, MemberRole::Learner);
+}
+
+#[test]
+fn m10_a_rejoining_voter_is_added_again_although_the_leader_gets_none_of_its_requests() {
+    for (addition, role) in [(add(3), MemberRole::Voter), (add_learner(3), MemberRole::Learner)] {
+        let mut servers = voters();
+        servers.is_lost = |message| mentions(message, "replace disk");
+        servers.reset(3, true);
+        assert_eq!([REMOVE, addition].map(|change| servers.call(1, change)), [Outcome::Done, Outcome::Done]);
+        servers.run(LONG_WAIT);
+        assert_rejoins_as(&mut servers, role);
+    }
 }

@@ -369,7 +369,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("ReadyBeforeVote", "M10")
             .effect("A voter that rejoins is ready before it votes: a script takes the next disk, and ends the quorum.")
             .in_file("raft-core/src/replica/readiness.rs")
-            .replace("is_some_and(|former| former.was_voter);", "is_some_and(|_| false);"),
+            .replace("self.awaits_former_vote()", "false"),
         SeededBug::new("InitPanics", "M12")
             .effect("A server panics in a successful `init`.")
             .in_file("raft-core/src/node/extensions/init.rs")
