@@ -5,6 +5,7 @@ import shlex
 import shutil
 import socket
 import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -47,14 +48,21 @@ class Machine:
     def run(self, script, server=None):
         """Runs a script, on the "machine" of a server if one is given. Returns its output, or fails if it fails."""
         if not self.has_booted:
-            self.read_result("boot")
-            self.has_booted = True
+            self.await_boot()
         namespace = f"ip netns exec db{server}" if server else ""
         print(f'{namespace} sh -ec {shlex.quote(script)} </dev/null 2>&1; echo "{END}$?"', file=self.shell, flush=True)
         return self.read_result(script)
 
     def write(self, path, text):
         self.run(f"printf %s {shlex.quote(text)} >{path}")
+
+    def await_boot(self):
+        try:
+            self.read_result("boot")
+        except OSError:
+            # Not a `Failure`, which `eventually` would retry.
+            sys.exit(f"the machine does not boot: see {self.directory}/console.log. If that is empty, set ACCELERATOR=tcg")
+        self.has_booted = True
 
     def read_result(self, script):
         output = ""
@@ -77,7 +85,7 @@ class Machine:
     def command(self, shell_descriptor):
         forwards = [f"hostfwd=tcp:127.0.0.1:{ours}-10.0.0.{server}:{port}" for (server, port), ours in self.ports.items()]
         network = "user,model=virtio,restrict=on,ipv6=off,net=10.0.0.0/24,host=10.0.0.100,dns=10.0.0.101"
-        accelerator = "kvm" if os.access("/dev/kvm", os.W_OK) else "tcg"
+        accelerator = os.environ.get("ACCELERATOR", "kvm" if os.access("/dev/kvm", os.W_OK) else "tcg")
         command = [
             "qemu-system-x86_64", "-nodefaults", "-no-reboot", "-display", "none", "-m", "1G", "-accel", accelerator,
             "-nic", ",".join([network, *forwards]),
@@ -87,7 +95,7 @@ class Machine:
             "-drive", "file=system.img,format=raw,if=none,id=system", "-device", "nvme,drive=system,serial=system",
             "-kernel", self.system / "vmlinuz",
             # With fixed addresses, the emulator translates a library once, not once per process.
-            "-append", "root=/dev/nvme0n1 rootwait rw console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests acpi=off norandmaps",
+            "-append", "root=/dev/nvme0n1 rootwait rw console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests norandmaps",
         ]
         for server in self.ids:
             command += ["-drive", f"file={server}.img,format=raw,if=virtio"]
