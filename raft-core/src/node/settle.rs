@@ -25,6 +25,7 @@ impl<S: Storage> Node<S> {
             return Ok(());
         }
         self.log.persisted(write);
+        self.log.limit_committed(self.config.committed_cache_bytes());
         self.disk.write_completed();
 
         // The candidate's vote for itself counts once it is durable. It may win the election.

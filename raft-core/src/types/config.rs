@@ -50,6 +50,7 @@ pub struct Config {
     /// Default: 16 MiB.
     pub max_apply_bytes: usize,
     /// Size of the in-memory cache of durable, applied entries, in bytes. Older entries are read from the storage.
+    /// Committed entries that wait for the state machine may take a quarter of `max_uncommitted_bytes` on top of this.
     /// Default: 4 MiB.
     pub cache_bytes: usize,
     /// Size of the snapshot chunks that are sent to followers, in bytes. Chunks of a snapshot that is created here have
@@ -227,6 +228,12 @@ impl Config {
     /// its receiver grants no vote. `None` if leader leases are off.
     pub(crate) fn lease_window(&self) -> Option<u64> {
         if self.lease.is_some() { Some(u64::from(self.election_timeout_ticks)) } else { None }
+    }
+
+    /// The most bytes of durable, committed entries that stay in memory. With the defaults, this holds all the writes
+    /// that one server may have accepted, so only a state machine that lags reads its entries from the storage.
+    pub(crate) const fn committed_cache_bytes(&self) -> usize {
+        self.cache_bytes.saturating_add(self.max_uncommitted_bytes / 4)
     }
 
     /// Whether this run follows a reset, in which the server has discarded its damaged storage.

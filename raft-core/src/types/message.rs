@@ -90,11 +90,12 @@ impl Message {
         }
     }
 
-    /// The size of the entries or the snapshot chunk that the receiver must store, in bytes.
+    /// The size of the entries, the forwarded commands or the snapshot chunk that the receiver must store, in bytes.
     #[must_use]
     pub fn stored_bytes(&self) -> usize {
         match &self.body {
             Body::AppendEntries(append) => append.entries.iter().map(|entry| entry.counted_bytes()).sum(),
+            Body::Forward(forward) => forward.payload.len(),
             Body::InstallSnapshot(chunk) => chunk.data.len(),
             _ => 0,
         }

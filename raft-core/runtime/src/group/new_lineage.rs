@@ -13,7 +13,6 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::mem::take;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -149,7 +148,7 @@ fn recorded_addresses(members: &Configuration) -> BTreeMap<NodeId, PeerAddress> 
 
 /// Passes the received messages to the probe, and responds to the questions of other hosts.
 fn receive(probe: &mut StopProbe, shared: &Shared) {
-    let messages = take(&mut shared.queues().messages);
+    let messages = shared.queues().messages.take_all();
     for message in messages {
         // An empty server that looks for a cluster needs a response too, or it could create a second one.
         if let Some(response) = probe.receive(&message).or_else(|| cannot_greet(&message)) {

@@ -18,8 +18,9 @@ use crate::error::ServerError;
 use crate::inbox::client_thread::{ClientThread, ClientThreads};
 use crate::inbox::loop_context::StartGroup;
 use crate::inbox::stop_guard::StopGuards;
-use crate::inbox::{Inbox, MESSAGES_MAX, ServerState, Shared};
+use crate::inbox::{Inbox, ServerState, Shared};
 use crate::options::RaftOptions;
+use crate::policy::message_queue::MESSAGES_MAX;
 use crate::threads::lock;
 use crate::threads::pool::Pools;
 
@@ -243,7 +244,7 @@ impl HostShared {
 
         shared.close(&reason.clone().into());
         // Handles may keep `shared` alive for long, so free the messages now.
-        shared.queues().messages = Vec::new();
+        shared.queues().messages.take_all();
         shared.status.send_replace(Arc::new(None));
         shared.end_run(ServerState::Stopped(reason));
 

@@ -222,6 +222,8 @@ impl<S: Storage> Node<S> {
             Some(incoming) if is_same(incoming) => return Some(incoming.next_offset),
             // The state machine cannot be interrupted.
             Some(incoming) if incoming.phase == ReceivePhase::Restoring => return Some(0),
+            // Each new snapshot has a window of its own, so their first chunks would pile up before a disk that hangs.
+            Some(incoming) if !self.gate.is_persisted(incoming.write) => return Some(0),
             // Another snapshot may replace the unfinished one, but only from its first chunk on.
             Some(_) => {
                 mark!(ReceivingRestarted);

@@ -14,8 +14,8 @@
 //! ```
 //!
 //! Also: `snapshot_index ≤ last_applied`, `cache_base ≤ persisted_index` and `applying ≤ persisted_index`, with two
-//! exceptions. After a restart, `cache_base` is the last entry, although the stored entries have not been applied
-//! again. When a snapshot replaces the log, `applying` is above `persisted_index` until the snapshot is durable.
+//! exceptions. After a restart, or if the state machine is far behind, `cache_base` is above `last_applied`. When a
+//! snapshot replaces the log, `applying` is above `persisted_index` until the snapshot is durable.
 //!
 //! Invariants:
 //!
@@ -351,12 +351,31 @@ impl Log {
     }
 
     /// Records that the state machine has applied the entries up to `index`, and shrinks the cache to `cache_bytes`.
-    /// Entries that are not durable or not applied stay in the cache, even above that size.
+    /// It only evicts entries that are durable and applied.
     pub(crate) fn applied(&mut self, index: LogIndex, cache_bytes: usize) {
         self.last_applied = self.last_applied.max(index.min(self.applying));
-        let evictable = self.last_applied.min(self.persisted_index);
-        while self.cache.bytes() > cache_bytes {
-            let Some(evicted) = self.cache.pop_front(evictable) else { break };
+        self.evict(self.last_applied.min(self.persisted_index), cache_bytes);
+    }
+
+    /// Shrinks the cached entries that are durable and committed to `max_bytes`, whether or not they are applied.
+    ///
+    /// A leader doesn't wait for a follower's state machine, so a slow one can fall behind without limit (fault N5). It
+    /// then gets its entries from the storage.
+    pub(crate) fn limit_committed(&mut self, max_bytes: usize) {
+        // The usual case: even the whole cache is below the limit, so nothing needs to be counted.
+        if self.cache.bytes() <= max_bytes {
+            return;
+        }
+        let evictable = self.commit_index.min(self.persisted_index);
+        let later = self.cache.appends_from(evictable).filter(|append| append.last() > evictable);
+        let later_bytes: usize = later.map(|append| append.bytes).sum();
+        self.evict(evictable, max_bytes.saturating_add(later_bytes));
+    }
+
+    /// Evicts the oldest entries until the cache has at most `max_bytes`, but none after `last`.
+    fn evict(&mut self, last: LogIndex, max_bytes: usize) {
+        while self.cache.bytes() > max_bytes {
+            let Some(evicted) = self.cache.pop_front(last) else { break };
             self.cache_base = evicted;
         }
     }

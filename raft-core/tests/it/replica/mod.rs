@@ -19,6 +19,7 @@ mod readiness;
 mod recovery;
 mod rejoin;
 mod requests;
+mod slow_servers;
 mod snapshot_creation;
 mod snapshots_under_load;
 mod state_digests;

@@ -230,6 +230,16 @@ fn log_of(batches: &[usize], counted_bytes: usize) -> Log {
 }
 
 #[test]
+fn only_committed_entries_count_towards_their_limit() {
+    for (max_bytes, cache_base) in [(300, 0), (299, 1), (100, 2), (0, 3)] {
+        let mut log = log_of(&[1, 1, 1, 1, 1], 100);
+        log.commit_index = LogIndex(3);
+        log.limit_committed(max_bytes);
+        assert_eq!(log.cache_base.index, LogIndex(cache_base), "limit {max_bytes}");
+    }
+}
+
+#[test]
 fn applied_entries_are_evicted_until_the_cache_meets_its_limit() {
     for (cache_bytes, cache_base) in [(301, 0), (300, 0), (299, 1), (200, 1), (199, 2), (0, 3)] {
         let mut log = log_of(&[1, 1, 1], 100);
