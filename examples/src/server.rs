@@ -30,6 +30,7 @@ use crate::common::terminal::print_line;
 pub mod certs;
 mod client_ports;
 mod commands;
+mod etcd_volume;
 mod logging;
 mod memory;
 pub mod monitoring;
@@ -226,6 +227,9 @@ fn run(args: &ServerArgs) -> Result<(), String> {
         return Err("--lease-drift-ms must not exceed --election-timeout-ms".into());
     }
     let options = options(args)?;
+    if args.restore.is_none() {
+        etcd_volume::check(&args.data_dir, &options.files.dir)?;
+    }
     options.tcp.listen_address(&options.raft).map_err(|error| explain_tcp(&error))?;
     if let Some(address) = args.http {
         options.tcp.check_exposure(address).map_err(|error| explain_tcp(&error))?;

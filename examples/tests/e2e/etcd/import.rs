@@ -35,6 +35,38 @@ fn d16_a_refused_snapshot_of_etcd_leaves_nothing_behind() {
 }
 
 #[test]
+fn a_server_starts_on_the_volume_of_etcd_only_with_data_of_its_own() {
+    for member in ["member", "default.etcd/member"] {
+        let mut cluster = Cluster::new(1);
+        let member = cluster.data_dir().join(member);
+        let wal = member.join("wal/0.wal");
+        std::fs::create_dir_all(wal.parent().unwrap()).unwrap();
+        std::fs::write(&wal, "of etcd").unwrap();
+        let assert_refused = |options: &[&str]| {
+            let mut server = Process::start(cluster.server_command(1).args(options));
+            server.wait_for_line(&["ERROR", &format!("{} looks like etcd's data", member.display()), "MIGRATION.md"]);
+            assert_eq!(server.wait().code(), Some(1));
+        };
+
+        for options in [&[][..], &["--join"], &["--force-new-cluster"]] {
+            assert_refused(options);
+            assert!(!cluster.server_dir(1).exists());
+        }
+
+        // A directory without a log is not data.
+        std::fs::create_dir(cluster.server_dir(1)).unwrap();
+        std::fs::write(cluster.server_dir(1).join("LOCK"), "").unwrap();
+        assert_refused(&[]);
+
+        let file = cluster.dir.path().join("snapshot.db");
+        std::fs::write(&file, SNAPSHOT).unwrap();
+        restore(&cluster, 1, &file).code(0);
+        cluster.start_server(1);
+        assert_eq!(std::fs::read_to_string(&wal).unwrap(), "of etcd");
+    }
+}
+
+#[test]
 fn d16_a_snapshot_of_etcd_has_the_hash_of_the_server_that_imports_it() {
     let mut cluster = EtcdCluster::new(1);
     let file = cluster.servers.dir.path().join("snapshot.db");
