@@ -96,37 +96,66 @@ pub(crate) struct PeerCertificate {
     pub(crate) fingerprint: u32,
 }
 
-/// The expired certificate because of which a handshake has failed.
+/// Why a handshake has failed on the dates of a certificate. Times are in seconds since 1970.
+///
+/// Each side checks the other's certificate against its own clock, so a wrong clock causes these errors too. `raftkv`
+/// recognizes them by the words "has expired" and "check the clocks".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(not(feature = "tls"), allow(dead_code, reason = "only TLS has certificates"))]
-pub(crate) enum Expired {
+pub(crate) enum DateError {
     #[error("the certificate of this side has expired: replace its files")]
-    Own,
-    /// The time is in seconds since 1970.
+    OwnExpired,
+    #[error(
+        "the other side rejects the dates of this side's certificate, although its end date is still ahead: check the \
+         clocks on both machines"
+    )]
+    OwnRejected,
     #[error(
         "its certificate has expired at {}: replace its files. A server needs no restart for that, and could not return \
-         from one with the old files",
+         from one with the old files. {CLOCK_AHEAD_HINT}",
         date(*.0)
     )]
-    OtherSide(u64),
+    OtherExpired(u64),
+    #[error(
+        "its certificate is not valid until {}: check the clocks on this machine and on the one that issued it",
+        date(*.0)
+    )]
+    OtherNotYetValid(u64),
 }
 
-/// Finds an expired certificate in the error of a connection.
-pub(crate) fn expiry_in(error: &io::Error) -> Option<Expired> {
-    #[cfg(feature = "tls")]
-    match error.get_ref()?.downcast_ref()? {
-        rustls::Error::AlertReceived(rustls::AlertDescription::CertificateExpired) => return Some(Expired::Own),
-        rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { not_after, .. }) => {
-            return Some(Expired::OtherSide(not_after.as_secs()));
-        }
-        _ => {}
+impl DateError {
+    /// Finds the cause that [`explain_dates`] has put into an error.
+    pub(crate) fn of(error: &io::Error) -> Option<Self> {
+        error.get_ref()?.downcast_ref().copied()
     }
-    // Without the feature, nothing uses the argument.
-    let _ = error;
-    None
 }
 
-/// Returns a line for each certificate of a server that expires soon, or has expired.
+/// Replaces the cause of a failed handshake with a [`DateError`], if it is about dates. `own_has_expired` tells whether
+/// the certificate that we presented has expired by our own clock.
+#[cfg(feature = "tls")]
+fn explain_dates(error: io::Error, own_has_expired: bool) -> io::Error {
+    use rustls::AlertDescription::CertificateExpired;
+    use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
+    use rustls::Error::{AlertReceived, InvalidCertificate};
+
+    let cause = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        // TLS sends the same alert for a certificate that is not valid yet, and the sender's clock may be wrong. So the
+        // alert means an expiry only if our own clock agrees.
+        Some(AlertReceived(CertificateExpired)) if own_has_expired => DateError::OwnExpired,
+        Some(AlertReceived(CertificateExpired)) => DateError::OwnRejected,
+        Some(InvalidCertificate(ExpiredContext { not_after, .. })) => DateError::OtherExpired(not_after.as_secs()),
+        Some(InvalidCertificate(NotValidYetContext { not_before, .. })) => {
+            DateError::OtherNotYetValid(not_before.as_secs())
+        }
+        _ => return error,
+    };
+    io::Error::new(error.kind(), cause)
+}
+
+/// A machine whose clock is ahead can't tell that from a real expiry, but the reader of its messages can.
+const CLOCK_AHEAD_HINT: &str = "If that date is still in the future, correct this machine's clock instead";
+
+/// Returns a line for each certificate of a server that expires soon, has expired, or is not valid yet.
 pub(crate) fn expiry_warnings(own: Option<&Tls>, ports: &PortSecurity) -> Vec<String> {
     let mut warnings = own.map(Tls::expiry_warnings).unwrap_or_default();
     if let PortSecurity::Separate(tls) = ports {
@@ -228,6 +257,10 @@ impl Tls {
     }
 
     pub(crate) const fn has_expired(&self) -> bool {
+        match *self {}
+    }
+
+    pub(crate) fn explain_dates(&self, _: io::Error) -> io::Error {
         match *self {}
     }
 

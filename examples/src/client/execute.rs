@@ -24,7 +24,7 @@ mod revisions;
 mod status;
 mod users;
 
-pub(crate) use failure::{failed, is_expiry};
+pub(crate) use failure::{certificate_advice, failed};
 pub(crate) use keys::{TWINS, meta_json};
 pub use status::status_text;
 pub(crate) use status::{Overview, status_json};

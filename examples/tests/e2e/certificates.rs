@@ -168,6 +168,58 @@ fn expire_and_renew_server_3(leader: &str, code: i32) {
     wait_until("a stoppable server", || client(&["stoppable", "3"]).status.success());
 }
 
+/// To the side that checks it, a certificate from the future looks the same as a good one does under a clock that is
+/// behind. The other side gets the same TLS alert as it does from a machine whose clock is ahead.
+#[test]
+fn n15_a_wrong_clock_is_not_reported_as_an_expiry() {
+    let cluster = Cluster::new(3);
+    let http_port = free_ports(1) + 1;
+    let authority = Authority::new("ours");
+    let issue = |name: &str, owner: &str, first_year, last_year| {
+        let dir = cluster.dir.path().join(name);
+        let mut params = CertificateParams::new([owner.into()]).unwrap();
+        params.not_before = date_time_ymd(first_year, 1, 1);
+        params.not_after = date_time_ymd(last_year, 1, 1);
+        authority.install(&dir, &params, &[&authority]);
+        dir
+    };
+    let command = |id, first_year| {
+        let owner = format!("server-{id}");
+        with_files(cluster.server_command(id), &issue(&owner, &owner, first_year, 2100))
+    };
+    let servers = [
+        Process::start(command(1, 2000).arg(format!("--http=127.0.0.1:{http_port}"))),
+        Process::start(&mut command(2, 2000)),
+        Process::start(&mut command(3, 2090)),
+    ];
+    let client = |dir: &Path, words: &[&str]| {
+        run_program(with_files(cluster.client_command(1), dir).args(["-o", "repr"]).args(words), "")
+    };
+    let advice = "server 3 gives no status: a clock seems to be wrong";
+
+    // The logs on both sides, `status` and the monitoring page all point to the clocks.
+    servers[0].wait_for_log("its certificate is not valid until 2090-01-01T00:00:00Z: check the clocks");
+    servers[2].wait_for_log("the certificate of server 3 is not valid until 2090");
+    servers[2].wait_for_line(&["cannot connect", "rejects the dates", "check the clocks"]);
+    servers[2].wait_for_line(&["refused a connection", "rejects the dates", "check the clocks"]);
+    let operator = issue("operator", "operator", 2000, 2100);
+    wait_until("the advice in the status", || client(&operator, &["status"]).stdout.contains(advice));
+    wait_until("the advice on the page", || {
+        http(http_port, "GET /state", "", "").and_then(std::io::read_to_string).is_ok_and(|page| page.contains(advice))
+    });
+    assert!(servers.iter().all(|server| server.log_line_count("has expired") == 0));
+
+    // A client whose certificate is rejected reports an expiry only if its own clock agrees.
+    for (first_year, last_year, cause) in [(2090, 2100, "rejects the dates"), (2000, 2001, "of this side has expired")]
+    {
+        let dir = issue(&first_year.to_string(), "operator", first_year, last_year);
+        wait_until(cause, || {
+            let ran = client(&dir, &["status"]);
+            (ran.stdout + &ran.stderr).contains(cause)
+        });
+    }
+}
+
 #[test]
 fn n15_sighup_does_not_end_a_server_without_tls() {
     let cluster = Cluster::start(1);

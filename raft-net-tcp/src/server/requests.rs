@@ -29,7 +29,7 @@ use super::service::{ClientService, PlainService, ServiceError};
 use super::{GroupEndpoint, TcpState};
 use crate::client::connection::{ClientConnection, Identity};
 use crate::link::Link;
-use crate::tls::{self, Expired};
+use crate::tls::DateError;
 use crate::wire::handshake::{ClientIdentity, HandshakeError, Role};
 use crate::wire::protocol::{CloseReason, RequestBody, Response, ResponseBody};
 
@@ -231,29 +231,29 @@ impl GroupEndpoint {
 
     /// Checks that the cluster continues without server `id`, and that this server could return.
     async fn check_stoppable(self, id: NodeId) -> Result<ResponseBody, Error> {
-        let (checked, expired) = tokio::join!(self.inbox.check_stoppable(id), self.expired_certificate_of(id));
-        match (checked, expired) {
-            (_, Some(Expired::Own)) => {
+        let (checked, date_error) = tokio::join!(self.inbox.check_stoppable(id), self.date_error_with(id));
+        match (checked, date_error) {
+            (_, Some(DateError::OwnExpired)) => {
                 let this = self.policy.this;
                 let reason = format!("it could not connect again to server {this}, whose certificate has expired");
                 Ok(ResponseBody::Denied(format!("server {id} must not be stopped: {reason}")))
             }
-            (_, Some(expired)) => Ok(ResponseBody::Denied(format!("server {id} must not be stopped: {expired}"))),
+            (_, Some(error)) => Ok(ResponseBody::Denied(format!("server {id} must not be stopped: {error}"))),
             // This server's own certificate has expired. `error_response` would drop that reason.
             (Err(Error::NotApplied(Rejection::Invalid { what })), _) => Ok(ResponseBody::Denied(what)),
             (checked, None) => checked.map(|()| ResponseBody::Done),
         }
     }
 
-    /// Finds out whether an expired certificate separates this server from another one. That takes a new connection,
-    /// because the open ones outlast their certificates.
-    async fn expired_certificate_of(&self, id: NodeId) -> Option<Expired> {
+    /// Finds out whether an expired certificate or a wrong clock separates this server from another one. That takes a
+    /// new connection, because the open ones outlast their certificates.
+    async fn date_error_with(&self, id: NodeId) -> Option<DateError> {
         if self.tcp.options.tls.is_none() || id == self.policy.this {
             return None;
         }
         let address = self.status.borrow().as_ref()?.members.iter().find(|member| member.id == id)?.address.clone()?;
         match ClientConnection::connect(&address, Some(id), &self.own_identity(), CERTIFICATE_CHECK_TIME).await {
-            Err(HandshakeError::Io(error)) => tls::expiry_in(&error),
+            Err(HandshakeError::Io(error)) => DateError::of(&error),
             _ => None,
         }
     }

@@ -82,6 +82,11 @@ impl Tls {
         self.0.has_expired()
     }
 
+    /// Names the cause of a failed handshake with this certificate, if that is [a date](super::DateError).
+    pub(crate) fn explain_dates(&self, error: io::Error) -> io::Error {
+        self.0.explain_dates(error)
+    }
+
     pub(super) fn expiry_warnings(&self) -> Vec<String> {
         self.0.expiry_warnings()
     }
@@ -93,13 +98,14 @@ impl Tls {
 
     /// Runs the server's side of TLS on a further port that has no separate certificate.
     pub(super) async fn accept_on_port(&self, socket: TcpStream, protocols: &[&str]) -> io::Result<NamedSocket> {
-        self.0.credentials().port.accept(socket, protocols).await
+        self.0.credentials().port.accept(socket, protocols).await.map_err(|error| self.explain_dates(error))
     }
 
     /// Runs the server's side of TLS on its own port. Fails unless the other side's certificate has an owner.
     pub(super) async fn accept(&self, socket: TcpStream) -> io::Result<(Socket, PeerCertificate)> {
         let acceptor = &self.0.credentials().acceptor;
-        let socket = acceptor.accept_with(socket, |tls| tls.set_buffer_limit(BUFFER_BYTES_MAX)).await?;
+        let accepted = acceptor.accept_with(socket, |tls| tls.set_buffer_limit(BUFFER_BYTES_MAX)).await;
+        let socket = accepted.map_err(|error| self.explain_dates(error))?;
 
         let certificate = socket.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let peer =
@@ -122,7 +128,8 @@ impl Tls {
         let name = ServerName::try_from(server.map_or_else(|| host.into(), |id| format!("server-{id}")));
         let limited = |tls: &mut ClientConnection| tls.set_buffer_limit(BUFFER_BYTES_MAX);
         let connector = &self.0.credentials().connector;
-        let socket = connector.connect_with(name.map_err(io::Error::other)?, socket, limited).await?;
+        let connected = connector.connect_with(name.map_err(io::Error::other)?, socket, limited).await;
+        let socket = connected.map_err(|error| self.explain_dates(error))?;
 
         // The verifier accepts every server, so the id is compared here.
         match socket.get_ref().1.peer_certificates().and_then(<[_]>::first).and_then(owner) {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use rustls::pki_types::{CertificateDer, UnixTime};
 
-use super::date;
 use super::pem::validity_error;
+use super::{CLOCK_AHEAD_HINT, date};
 
 /// The period in which a certificate is valid, in seconds since 1970. Ordered by its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,17 +34,25 @@ impl Validity {
         now > self.end
     }
 
-    /// Returns a line about `subject` during the last fifth of the period, at most a week ahead, and after its end.
-    /// Tools renew a certificate after two thirds, so they cause no warning.
+    /// Returns a line about `subject` outside the period, and during its last fifth, at most a week ahead. Tools renew
+    /// a certificate after two thirds, so they cause no warning.
     pub(super) fn warning(self, subject: &str, now: u64) -> Option<String> {
         const WEEK: u64 = 7 * 24 * 60 * 60;
+        if now < self.start {
+            let advice = "check the clocks on this machine and on the one that issued it";
+            return Some(format!("{subject} is not valid until {}: {advice}", date(self.start)));
+        }
         let notice = (self.end.saturating_sub(self.start) / 5).min(WEEK);
         if now.saturating_add(notice) < self.end {
             return None;
         }
-        let expires = if self.has_ended(now) { "has expired" } else { "expires" };
+        let end = date(self.end);
         let advice = "replace its files, which needs no restart. Without them, new connections fail";
-        Some(format!("{subject} {expires} at {}: {advice}", date(self.end)))
+        Some(if self.has_ended(now) {
+            format!("{subject} has expired at {end}: {advice}. {CLOCK_AHEAD_HINT}")
+        } else {
+            format!("{subject} expires at {end}: {advice}")
+        })
     }
 }
 

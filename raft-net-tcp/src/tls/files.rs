@@ -10,7 +10,7 @@
 use std::path::Path;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
-use std::{fmt, thread};
+use std::{fmt, io, thread};
 
 use metrics::gauge;
 use raft_runtime::Cause;
@@ -103,7 +103,15 @@ impl<C: Credentials> WatchedFiles<C> {
         certificate.is_some_and(|validity| validity.has_ended(UnixTime::now().as_secs()))
     }
 
-    /// Returns a line each if the certificate or its authority expires soon, or has expired.
+    /// Names the cause of a failed handshake with these files, if that is [a date](super::DateError).
+    pub(super) fn explain_dates(&self, error: io::Error) -> io::Error {
+        // Unlike `rustls`, other TLS libraries also reject a certificate whose authority has expired.
+        let now = UnixTime::now().as_secs();
+        let has_expired = lock(&self.validities).iter().flatten().any(|validity| validity.has_ended(now));
+        super::explain_dates(error, has_expired)
+    }
+
+    /// Returns a line each if the certificate or its authority expires soon, has expired, or is not valid yet.
     pub(super) fn expiry_warnings(&self) -> Vec<String> {
         let owner = self.credentials().owner();
         let now = UnixTime::now().as_secs();

@@ -66,7 +66,7 @@ impl PortTls {
     }
 
     pub(super) async fn accept(&self, socket: TcpStream, protocols: &[&str]) -> io::Result<NamedSocket> {
-        self.0.credentials().accept(socket, protocols).await
+        self.0.credentials().accept(socket, protocols).await.map_err(|error| self.0.explain_dates(error))
     }
 }
 

@@ -9,6 +9,7 @@
 //! signatures.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
@@ -69,9 +70,15 @@ impl ClientCertVerifier for VersionOneVerifier {
         }
 
         // The dates are decoded only now that an authority is known to have signed them.
-        match parse_der(&validity, |dates| dates.collect_sequence_of(read_seconds)).as_deref() {
-            Ok(&[first, _]) if now.as_secs() < first => Err(CertificateError::NotValidYet.into()),
-            Ok(&[_, last]) if now.as_secs() > last => Err(CertificateError::Expired.into()),
+        let read_time =
+            |date: BERReader<'_, '_>| Ok(UnixTime::since_unix_epoch(Duration::from_secs(read_seconds(date)?)));
+        match parse_der(&validity, |dates| dates.collect_sequence_of(read_time)).as_deref() {
+            Ok(&[not_before, _]) if now < not_before => {
+                Err(CertificateError::NotValidYetContext { time: now, not_before }.into())
+            }
+            Ok(&[_, not_after]) if now > not_after => {
+                Err(CertificateError::ExpiredContext { time: now, not_after }.into())
+            }
             Ok([_, _]) => Ok(ClientCertVerified::assertion()),
             _ => Err(CertificateError::BadEncoding.into()),
         }

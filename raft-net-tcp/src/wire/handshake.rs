@@ -181,8 +181,8 @@ impl HandshakeError {
 
 /// Describes an I/O error during a handshake by its likely cause.
 fn io_message(error: &io::Error) -> String {
-    if let Some(expiry) = tls::expiry_in(error) {
-        return expiry.to_string();
+    if let Some(cause) = tls::DateError::of(error) {
+        return cause.to_string();
     }
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "connection refused: is the server running?".into(),
@@ -397,7 +397,11 @@ pub(crate) async fn establish(
     let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
     let sent = Instant::now();
     let response = timeout(STEP_TIME_MAX, dial(&mut socket, &mut frames, &hello)).await;
-    let Hello { sender: id, process, .. } = response.map_err(|_| HandshakeError::Deadline)??;
+    let Hello { sender: id, process, .. } = match (response.map_err(|_| HandshakeError::Deadline)?, tls) {
+        // In TLS 1.3, the dialer finds out that its certificate was rejected only when it first reads.
+        (Err(HandshakeError::Io(error)), Some(tls)) => return Err(tls.explain_dates(error).into()),
+        (response, _) => response?,
+    };
     let server = u32::try_from(id).map_err(|_| HandshakeError::Refusing(HandshakeRefusal::UnknownServer { id }))?;
     Ok(ServerConnection {
         socket,

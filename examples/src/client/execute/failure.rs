@@ -1,5 +1,6 @@
 //! The message of a command that did not finish: the likely cause, the next step, and whether it may take effect.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft_core::NodeId;
@@ -74,9 +75,11 @@ pub(super) fn unavailability(servers: &[(NodeId, Result<ServerStatus, ClientErro
         return None;
     }
     // These servers run, and a restart would take them out of the cluster.
-    let expired = with_expired_certificate(servers);
-    if let Some(reason) = errors.iter().find(|error| is_expiry(error)) {
-        return Some(format!("no new connection to {}: {}", self::servers(&expired), unreachable(reason)));
+    if let Some((error, advice)) = errors.iter().find_map(|error| Some((error, certificate_advice(error)?))) {
+        let mut affected = certificate_advice_by_server(servers);
+        affected.retain(|_, other| *other == advice);
+        let ids = Vec::from_iter(affected.into_keys());
+        return Some(format!("no new connection to {}: {}", self::servers(&ids), unreachable(error)));
     }
     let statuses: Vec<&ServerStatus> = servers.iter().flat_map(|(_, status)| status).collect();
     // The list of this client may be wrong or outdated, so the members come from a server.
@@ -94,14 +97,24 @@ pub(super) fn unavailability(servers: &[(NodeId, Result<ServerStatus, ClientErro
     }
 }
 
-/// Returns the servers that give no status because their certificate, or that of this client, has expired.
-pub(super) fn with_expired_certificate(servers: &[(NodeId, Result<ServerStatus, ClientError>)]) -> Vec<NodeId> {
-    servers.iter().filter(|(_, status)| status.as_ref().is_err_and(is_expiry)).map(|(id, _)| *id).collect()
+/// Returns the [`certificate_advice`] for each server that it applies to.
+pub(super) fn certificate_advice_by_server(
+    servers: &[(NodeId, Result<ServerStatus, ClientError>)],
+) -> BTreeMap<NodeId, &'static str> {
+    servers.iter().filter_map(|(id, status)| Some((*id, certificate_advice(status.as_ref().err()?)?))).collect()
 }
 
-/// The library reports this cause only as a text, because such a server is unreachable like any other.
-pub(crate) fn is_expiry(error: &ClientError) -> bool {
-    matches!(error, ClientError::Unreachable { reason } if reason.contains("has expired"))
+/// Returns what to do if a connection has failed on the dates of the server's or the client's certificate. The library
+/// reports these causes only as text, because such a server is unreachable like any other.
+pub(crate) fn certificate_advice(error: &ClientError) -> Option<&'static str> {
+    let ClientError::Unreachable { reason } = error else { return None };
+    if reason.contains("has expired") {
+        Some("a certificate has expired. Replace its files, and restart no server before that")
+    } else if reason.contains("check the clocks") {
+        Some("a clock seems to be wrong. Check the date and time on that server and on this machine")
+    } else {
+        None
+    }
 }
 
 fn missing_majority(newest: &ServerStatus, statuses: &[&ServerStatus]) -> Option<String> {

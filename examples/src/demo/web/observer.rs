@@ -17,7 +17,7 @@ use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
 
 use super::{SharedProcesses, blocks};
-use crate::client::execute::{Overview, is_expiry, unreachable};
+use crate::client::execute::{Overview, certificate_advice, unreachable};
 use crate::server::Server;
 
 pub(super) struct Observer {
@@ -177,8 +177,8 @@ impl Observer {
     async fn finish_polls(&mut self, until: Instant) {
         while let Ok(Some((id, client, status))) = timeout_at(until, self.polls.next()).await {
             self.clients.entry(id).and_modify(|(_, idle)| *idle = Some(client));
-            // The page needs no authentication, so it shows only the cause that calls for another remedy.
-            self.update(id, status.map_err(|error| if is_expiry(&error) { Some(unreachable(&error)) } else { None }));
+            // The page needs no authentication, so it shows only the causes that call for another remedy.
+            self.update(id, status.map_err(|error| certificate_advice(&error).map(|_| unreachable(&error))));
         }
     }
 

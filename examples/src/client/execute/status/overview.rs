@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 
 use super::verdict::Verdict;
 use super::{findings, release, status_json, sync_ms, text_with_role};
-use crate::client::execute::failure::{unavailability, with_expired_certificate};
+use crate::client::execute::failure::{certificate_advice_by_server, unavailability};
 use crate::client::execute::{merged, unreachable};
 
 /// The responses of all servers to a request for their status.
@@ -81,7 +81,7 @@ impl Overview {
     pub(super) fn verdict(&self) -> Verdict {
         let statuses: Vec<&ServerStatus> = self.statuses().collect();
         match &self.leader {
-            Some(leader) => Verdict::new(leader, &statuses, &with_expired_certificate(&self.servers)),
+            Some(leader) => Verdict::new(leader, &statuses, &certificate_advice_by_server(&self.servers)),
             None => Verdict::without_leader(unavailability(&self.servers), &statuses),
         }
     }

@@ -22,9 +22,9 @@ pub(super) struct Verdict {
 }
 
 impl Verdict {
-    /// Judges a cluster with a leader. `statuses` are those of all servers that respond. The `expired` ones do not, for
-    /// lack of a valid certificate.
-    pub(super) fn new(leader: &ServerStatus, statuses: &[&ServerStatus], expired: &[NodeId]) -> Self {
+    /// Judges a cluster with a leader. `statuses` are those of all servers that respond. `advice` covers the servers
+    /// that are running but can't be reached.
+    pub(super) fn new(leader: &ServerStatus, statuses: &[&ServerStatus], advice: &BTreeMap<NodeId, &str>) -> Self {
         // Each lineage has its own members, so advice that is based on one leader would mislead.
         if has_several_lineages(statuses) {
             let problem =
@@ -33,7 +33,7 @@ impl Verdict {
         }
 
         let voters = voters(leader, statuses);
-        let mut problems = problems(leader, statuses, expired);
+        let mut problems = problems(leader, statuses, advice);
         let mut notes = Vec::from_iter(mixed_releases(statuses));
         // A voter that has lost its disk may return as a learner, which looks like an intended one. It is a problem
         // if its vote would let one more server fail.
@@ -132,15 +132,9 @@ fn may_fail(leader: &ServerStatus, voters: &[NodeId], statuses: &[&ServerStatus]
 }
 
 /// Lists the worst problem of each server, and the missing links between the servers that work.
-fn problems(leader: &ServerStatus, statuses: &[&ServerStatus], expired: &[NodeId]) -> Vec<String> {
+fn problems(leader: &ServerStatus, statuses: &[&ServerStatus], advice: &BTreeMap<NodeId, &str>) -> Vec<String> {
     let silent = leader.members.iter().filter(|member| statuses.iter().all(|status| status.id != member.id));
-    let advice = |id| {
-        if expired.contains(&id) {
-            "a certificate has expired. Replace its files, and restart no server before that"
-        } else {
-            "start or resume it, or check its log"
-        }
-    };
+    let advice = |id| advice.get(&id).copied().unwrap_or("start or resume it, or check its log");
     let mut problems: Vec<String> =
         silent.map(|member| format!("server {} gives no status: {}", member.id, advice(member.id))).collect();
 
