@@ -132,4 +132,10 @@ fn n13_servers_and_clients_connect_over_a_long_round_trip() {
     let status = cluster.client(1, &[&first, &second, "status"]).lines().remove(0);
     assert!(status["result"].as_array().unwrap().iter().all(|server| server["role"].is_string()), "{status}");
     assert_eq!(servers[0].log_line_count("is disconnected"), 0);
+
+    // At this distance, the default election timeout is too short to keep a leader.
+    wait_until("the round trip among the problems", || {
+        let problems = cluster.client(1, &["status"]).lines()[0]["problems"].to_string();
+        problems.contains("the round trip to server") && problems.contains("--election-timeout-ms")
+    });
 }

@@ -33,6 +33,7 @@ use crate::wire::protocol::CloseReason;
 mod keep_alive;
 mod peer;
 mod process;
+mod round_trips;
 
 pub(super) use keep_alive::CHECK_INTERVAL;
 use peer::Peer;

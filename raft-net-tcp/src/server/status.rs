@@ -41,6 +41,7 @@ impl TcpState {
         let mut remarks = remarks(&status, details.quota_bytes);
         remarks.extend(tls::expiry_warnings(self.options.tls.as_ref(), &self.options.port_security));
         let peers = lock(&self.peers);
+        remarks.extend(peers.round_trip_remark(members.members(), timeout));
         Ok(ServerStatus {
             id: status.id,
             role: status.role,

@@ -61,7 +61,7 @@ pub struct ServerStatus {
     /// Whether the server is ready for requests, or why not.
     pub readiness: Readiness,
     /// Lines for operators: the results of repairs and of the checks of the files, a rejoin, the skipped steps, a slow
-    /// disk, a nearly full store, certificates that expire, and wrong clocks.
+    /// disk, a nearly full store, certificates that expire, wrong clocks, and a round trip that is too long.
     pub remarks: Vec<String>,
     /// The lineage of its log.
     pub lineage: LineageId,

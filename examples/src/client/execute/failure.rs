@@ -93,8 +93,21 @@ pub(super) fn unavailability(servers: &[(NodeId, Result<ServerStatus, ClientErro
         (Some(missing), Some(old)) => Some(format!("{missing}. Also, {old}")),
         (Some(missing), None) => Some(missing),
         (None, Some(old)) => Some(format!("there is no leader: {old}")),
-        (None, None) => missing_leader(&statuses).or_else(|| stalled_leader(&statuses)),
+        (None, None) => {
+            match (long_round_trip(&statuses), missing_leader(&statuses).or_else(|| stalled_leader(&statuses))) {
+                (Some(round_trip), Some(cause)) => Some(format!("{round_trip}. Also, {cause}")),
+                (round_trip, cause) => round_trip.or(cause),
+            }
+        }
     }
+}
+
+/// Returns the first remark about a round trip that is too long. Servers report this cause only as text.
+fn long_round_trip(statuses: &[&ServerStatus]) -> Option<String> {
+    statuses.iter().find_map(|status| {
+        let remark = status.remarks.iter().find(|remark| remark.starts_with("the round trip"))?;
+        Some(format!("from server {}, {remark}", status.id))
+    })
 }
 
 /// Returns the [`certificate_advice`] for each server that it applies to.

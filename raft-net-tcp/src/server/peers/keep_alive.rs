@@ -81,6 +81,9 @@ impl Peers {
                 let round_trip = self.start.elapsed().saturating_sub(sent);
                 let peer = id.server.to_string();
                 histogram!("raft_network_peer_round_trip_time_seconds", "peer" => peer).record(round_trip);
+                if let Some(process) = self.process(id) {
+                    process.round_trips.record(round_trip);
+                }
                 // An old machine with this id must not change what is reported about the member.
                 if let Some(peer) = self.peers.get_mut(&id.server)
                     && peer.processes.len() == 1

@@ -13,6 +13,7 @@ use raft_core::internals::Body;
 use raft_core::{GroupId, Message};
 use tokio::task::AbortHandle;
 
+use super::round_trips::RoundTrips;
 use super::{Loss, sent_failures};
 use crate::server::backlog::{Backlog, QUANTUM_BYTES};
 use crate::server::connection::{AfterFlush, OpenConnection};
@@ -24,6 +25,7 @@ pub(super) struct Process {
     pub(super) number: u64,
     pub(super) main: PeerConnection,
     pub(super) control: Option<PeerConnection>,
+    pub(super) round_trips: RoundTrips,
     /// The main connection may have a backlog for this number of calls to `keep_alive`. Most of a backlog is in the
     /// operating system and in the network, where it cannot be seen.
     busy_checks: u8,
@@ -41,8 +43,8 @@ pub(in crate::server) struct PeerConnection {
 }
 
 impl Process {
-    pub(super) const fn new(number: u64, main: PeerConnection) -> Self {
-        Self { number, main, control: None, busy_checks: 0 }
+    pub(super) fn new(number: u64, main: PeerConnection) -> Self {
+        Self { number, main, control: None, round_trips: RoundTrips::default(), busy_checks: 0 }
     }
 
     /// Chooses the lane for a message, and queues it there. Returns `false` if the message is lost.

@@ -8,6 +8,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::process::BUSY_CHECKS;
+use super::round_trips::SAMPLES;
 use super::*;
 use crate::server::backlog::{Backlog, QUANTUM_BYTES};
 use crate::server::connection::OpenConnection;
@@ -274,4 +275,29 @@ async fn n6_a_non_member_is_forgotten_when_it_disconnects() {
     peers.keep_alive(Instant::now());
     peers.send(GROUP, message(10));
     assert_eq!(peers.next_lost(), None, "messages to non-members are not reported");
+}
+
+#[tokio::test]
+async fn a_long_round_trip_is_reported_but_a_pause_or_a_stopped_server_is_not() {
+    let (mut peers, _far) = connected().await;
+    let remark = |peers: &Peers| peers.round_trip_remark([PEER], Duration::from_millis(300));
+    let mut remark_after = |samples_ms: &[u64]| {
+        let round_trips = &mut peers.process(PROCESS).unwrap().round_trips;
+        samples_ms.iter().for_each(|ms| round_trips.record(Duration::from_millis(*ms)));
+        remark(&peers)
+    };
+
+    // After a pause, the responses to all waiting pings arrive at once.
+    let pause = [2900, 2400, 1900, 1400, 900, 400];
+    assert_eq!(remark_after(&pause), None);
+    assert_eq!(remark_after(&[50; SAMPLES]), None);
+    assert_eq!(remark_after(&pause), None);
+
+    let distant = remark_after(&[240; SAMPLES]).unwrap();
+    assert!(distant.contains("server 2 takes 240 ms") && distant.contains("--election-timeout-ms 1500"), "{distant}");
+    assert_eq!(peers.round_trip_remark([PEER], Duration::from_millis(1500)), None);
+    assert_eq!(peers.round_trip_remark([], Duration::from_millis(300)), None, "it is not a member of this group");
+
+    peers.disconnect(PROCESS, Lane::Main, &CloseReason::Idle);
+    assert_eq!(remark(&peers), None);
 }
