@@ -72,7 +72,8 @@ pub struct ConnectionLimits {
     pub handshake_deadline: Duration,
     /// The connection to a server is closed after this time without input (fault N4).
     pub peer_idle_max: Duration,
-    /// The connection to a client is closed after this time without input.
+    /// The connection to a client is closed after this time without input. On the Redis port, this only applies to a
+    /// client that is not authenticated, or that has stopped in the middle of a command.
     pub client_idle_max: Duration,
     /// The connection to a server is closed after its socket has refused waiting bytes for this long.
     pub stall_max: Duration,

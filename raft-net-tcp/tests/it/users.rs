@@ -1,6 +1,8 @@
-//! Users on our own port. The tests of `raft-kv/src/machine/access.rs` go through the operations and queries of the store.
+//! Users on our own port and on the Redis port. The tests of `raft-kv/src/machine/access.rs` go through the operations
+//! and queries of the store.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use raft_core::replica::ClusterRequest;
 use raft_core::{LogIndex, NodeId};
@@ -8,13 +10,16 @@ use raft_kv::internals::{Caller, KvCommand};
 use raft_kv::log::LogOptions;
 use raft_kv::store::{EventDetail, KeyRange, KvQuery, Operation};
 use raft_kv::users::{Access, PasswordHash, Permission, ROOT, UserChange, UserError};
-use raft_net_kv::internals::{PollRequest, StoreRequest};
+use raft_net_kv::internals::{PollRequest, StoreRequest, serve_redis};
 use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::codec;
 use raft_net_tcp::internals::Identity;
 use raft_net_tcp::internals::handshake::Role;
 use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::timeout;
 
 use crate::cluster::{Cluster, PATIENCE, identity, key, send, value};
 
@@ -151,4 +156,40 @@ async fn a_revocation_ends_a_watch_and_a_new_password_ends_a_login() {
 
     root.change_users(UserChange::SetPassword { user: "ada".into(), password: None }).await.unwrap();
     assert_eq!(ada.store_status().await.err(), failure(UserError::InvalidToken));
+}
+
+#[tokio::test]
+async fn an_idle_redis_connection_stays_open_only_if_it_is_authorized_and_between_commands() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::with_files(dir.path(), LogOptions::default(), |options| {
+        options.tcp.connections.client_idle_max = Duration::from_secs(1);
+    });
+    let reserved = TcpSocket::new_v4().unwrap();
+    reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    reserved.set_reuseaddr(true).unwrap();
+    let address = reserved.local_addr().unwrap();
+    let server = &cluster.running[&cluster.leader().await];
+    serve_redis(&server.tcp, server.raft.inbox(), address).unwrap();
+    let connect = async |input: &str| {
+        let mut socket = TcpStream::connect(address).await.unwrap();
+        socket.write_all(input.as_bytes()).await.unwrap();
+        assert_eq!(socket.read_u8().await.unwrap(), b'+');
+        socket
+    };
+    let read_until_closed = async |mut socket: TcpStream| {
+        let mut rest = String::new();
+        timeout(PATIENCE, socket.read_to_string(&mut rest)).await.unwrap().unwrap();
+        rest
+    };
+
+    let anonymous = connect("PING\r\n").await;
+    enable_users(&mut cluster.client(1)).await;
+    let mut idle = connect("AUTH root root\r\n").await;
+    let incomplete = connect("AUTH root root\r\n*2\r\n$3\r\nGET\r\n").await;
+    read_until_closed(anonymous).await;
+    read_until_closed(incomplete).await;
+
+    // This connection has been silent for longer than the last one.
+    idle.write_all(b"PING\r\nQUIT\r\n").await.unwrap();
+    assert_eq!(read_until_closed(idle).await, "OK\r\n+PONG\r\n+OK\r\n");
 }

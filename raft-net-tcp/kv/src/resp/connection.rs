@@ -71,8 +71,8 @@ pub(super) struct RedisConnection {
     transaction: RedisTransaction,
     server_commands: ServerCommands,
     limits: ConnectionLimits,
-    /// Detects an idle or stalled client. It expires at or before the deadline of the connection, and is then extended.
-    /// Resetting it for each command would cost more.
+    /// Detects a stalled client, or an idle one that must log in. It expires at or before the deadline of the
+    /// connection, and is then extended. Resetting it for each command would cost more.
     timer: Pin<Box<Sleep>>,
     /// Signals that the server stops, and delays the shutdown until this connection has ended.
     stop: StopGuard,
@@ -139,7 +139,7 @@ impl RedisConnection {
         let is_idle = self.replies.unwritten().is_empty();
         let time_max = if is_idle { self.limits.client_idle_max } else { self.limits.client_stall_max };
         let now = Instant::now();
-        let deadline = now.checked_add(time_max).ok_or(ConnectionClosed)?;
+        let mut deadline = now.checked_add(time_max).ok_or(ConnectionClosed)?;
         if let Some(place) = &self.place {
             // If the port is full, an idle connection may be closed to make room for a new one.
             place.set_idle_since(if is_idle { Some(now) } else { None });
@@ -173,13 +173,25 @@ impl RedisConnection {
                 () = stop.requested() => return self.close().await,
                 () = timer => {
                     if Instant::now() >= deadline {
-                        return Err(ConnectionClosed);
+                        if !self.may_stay_idle().await {
+                            return Err(ConnectionClosed);
+                        }
+                        deadline = Instant::now().checked_add(time_max).ok_or(ConnectionClosed)?;
                     }
-                    // The timer was still set for an earlier wait.
+                    // The deadline has moved since the timer was set.
                     self.timer.as_mut().reset(deadline.into());
                 }
             }
         }
+    }
+
+    /// Whether a silent client may keep its connection. As in Redis, it usually may, because some client libraries
+    /// crash when the server closes one. TCP keepalive detects dead clients, and a full port evicts idle ones.
+    async fn may_stay_idle(&self) -> bool {
+        // An incomplete command or an unread reply would hold on to memory that all clients share.
+        let is_between_commands = self.parser.unparsed_bytes() == 0 && self.replies.unwritten().is_empty();
+        // Users may have been enabled, or this one deleted, since the client was admitted.
+        is_between_commands && self.place.is_some() && !self.store.is_unauthenticated().await
     }
 
     /// Writes what the socket accepts at once.
