@@ -110,8 +110,8 @@ pub struct ServerArgs {
     #[arg(help_heading = "Timing", hide_short_help = true)]
     pub(crate) election_timeout_ms: u64,
     /// Answer reads without a round of messages, while no other leader can be elected. The clocks of two servers must not
-    /// drift apart by more than this time within an election timeout. Use the same time on all servers; OPERATIONS.md says
-    /// how to change it [default: off]
+    /// drift apart by more than this time within an election timeout, so this is unsafe in a virtual machine whose clocks
+    /// stop while it is paused. Use the same time on all servers; OPERATIONS.md says how to change it [default: off]
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(help_heading = "Timing", hide_short_help = true)]
     pub(crate) lease_drift_ms: Option<u32>,

@@ -47,7 +47,8 @@ pub struct RaftOptions {
     /// A follower starts an election if the leader has sent nothing for this time. Default: 300 ms.
     pub election_timeout: Duration,
     /// Lets the leader answer reads without a round of messages. The clocks of two servers must not drift apart by more
-    /// than this time within an election timeout ([`LeaderLease`]). Default: `None`.
+    /// than this time within an election timeout ([`LeaderLease`]), so this is unsafe in a virtual machine whose clocks
+    /// stop while it is paused. Default: `None`.
     pub lease_drift: Option<Duration>,
     /// The named server asks for the leadership once it has been a ready voter for 5 s, unless its disk is low. The
     /// wait doubles after a failure or a short leadership. Use the same value on all servers. An id that is not a voter

@@ -126,7 +126,8 @@ pub struct LeaderLease {
     /// Bound on the clock drift between two servers within an election timeout T. **The assumption: while one server
     /// counts T ticks, every other server counts at least `T - drift_ticks`.** 1 is enough for clocks of the same rate.
     /// Ticks must come from a monotonic clock that also runs while the process or the machine is suspended. After a
-    /// pause, the missed ticks must be delivered before any other event.
+    /// pause, the missed ticks must be delivered before any other event. A paused virtual machine may have no such
+    /// clock, and its leader can then serve stale reads when it resumes.
     ///
     /// A leader lease lasts `T - drift_ticks` from the moment when a heartbeat is sent, so it is useful only if that is
     /// longer than `heartbeat_ticks`.

@@ -6,7 +6,7 @@
 //! A [leader lease](raft_core::config::LeaderLease) lets the leader answer reads alone, for a number of ticks in which
 //! no other leader can be elected. With leases, a pause must count, or the leader would answer reads after its lease
 //! has ended (fault R4). The ticks then follow a clock that also runs while the machine is suspended, and missed ticks
-//! come before every other event.
+//! come before every other event. This can't cover a hypervisor that stops all of a paused guest's clocks.
 
 use std::time::{Duration, Instant};
 
