@@ -20,6 +20,7 @@ mod monitoring;
 mod pressure;
 mod programs;
 mod real_etcd;
+mod reconnects;
 mod recoveries;
 mod stops;
 mod users;
@@ -36,6 +37,8 @@ const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 const LEASES: &str = "/etcdserverpb.Lease/LeaseLeases";
+const BACKUP: &str = "/etcdserverpb.Maintenance/Snapshot";
+const LOCK: &str = "/v3lockpb.Lock/Lock";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
 struct EtcdCluster {

@@ -5,7 +5,7 @@
 //!
 //! | layer | files | contents |
 //! |---|---|---|
-//! | connections | `connection.rs`, `grpc.rs`, `authority.rs`, `gateway.rs` | admission, the memory budget, HTTP/2 and HTTP/1.1 |
+//! | connections | `connection.rs`, `grpc.rs`, `authority.rs`, `gateway.rs`, `reconnect.rs` | admission, the memory budget, HTTP/2 and HTTP/1.1 |
 //! | calls | `call.rs`, `call_log.rs`, `call_options.rs`, `messages.rs`, `json.rs`, `error.rs` | the messages of a call, in either format |
 //! | services | `kv.rs`, `txn.rs`, `large_results.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `auth.rs`, `cluster.rs`, `maintenance.rs` | translation to operations and queries |
 //!
@@ -54,6 +54,7 @@ mod lock;
 mod maintenance;
 #[allow(missing_docs, reason = "etcd's rpc.proto documents them, and they are private without the feature `internals`")]
 pub(crate) mod messages;
+mod reconnect;
 pub(crate) mod routes;
 mod txn;
 mod watch;
@@ -135,6 +136,9 @@ impl Handler {
 
         // A call can fail after it has submitted a write. Its error must not suggest that nothing was done.
         let result = if self.may_have_written.get() { result.map_err(error::after_write) } else { result };
+        if let Err(error) = &result {
+            self.memory.connection.reconnect.record_failure(error, &self.server().store.inbox);
+        }
 
         // Only known methods are counted. Otherwise a client could create any number of metrics.
         if let Some((number, route)) = routes::ROUTES.iter().enumerate().find(|(_, route)| route.method == method) {

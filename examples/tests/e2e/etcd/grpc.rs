@@ -8,13 +8,13 @@ use super::*;
 /// A connection that sends and receives single frames of HTTP/2.
 pub(super) struct Frames(TcpStream);
 
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
+pub(super) const DATA: u8 = 0;
+pub(super) const HEADERS: u8 = 1;
 const RESET: u8 = 3;
 const SETTINGS: u8 = 4;
-const PING: u8 = 6;
+pub(super) const PING: u8 = 6;
 pub(super) const GOAWAY: u8 = 7;
-const WINDOW_UPDATE: u8 = 8;
+pub(super) const WINDOW_UPDATE: u8 = 8;
 
 impl Frames {
     /// Also returns the settings of the server.
@@ -27,7 +27,7 @@ impl Frames {
         (frames, settings)
     }
 
-    fn send(&mut self, frames: impl IntoIterator<Item = Vec<u8>>) {
+    pub(super) fn send(&mut self, frames: impl IntoIterator<Item = Vec<u8>>) {
         self.0.write_all(&Vec::from_iter(frames).concat()).unwrap();
     }
 
@@ -46,12 +46,12 @@ impl Frames {
     }
 }
 
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
 /// In HPACK: POST, http, and the path.
-fn call(stream: u32, method: &str) -> Vec<u8> {
+pub(super) fn call(stream: u32, method: &str) -> Vec<u8> {
     frame(HEADERS, 4, stream, &[&[0x83, 0x86, 4, method.len() as u8], method.as_bytes()].concat())
 }
 

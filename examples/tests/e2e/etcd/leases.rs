@@ -8,7 +8,6 @@ use rustix::process::Signal;
 
 use super::*;
 
-const LOCK: &str = "/v3lockpb.Lock/Lock";
 const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
 
 #[tokio::test]

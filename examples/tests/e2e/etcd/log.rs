@@ -104,7 +104,7 @@ async fn each_port_logs_large_lists_and_backups() {
     let client = Process::start(&mut cluster.servers.client_command(1));
     client.send(format!("backup {}", cluster.servers.dir.path().join("backup").display()));
     server.wait_for_log("(client 1): backup, ");
-    let mut call = etcd.0.open("/etcdserverpb.Maintenance/Snapshot").await.unwrap();
+    let mut call = etcd.0.open(BACKUP).await.unwrap();
     call.send(&()).unwrap();
     while in_time(call.next::<SnapshotResponse>()).await.unwrap().is_some() {}
     server.wait_for_log("(etcd): backup, ");

@@ -26,7 +26,7 @@ async fn d16_a_snapshot_that_was_saved_under_writes_and_compactions_is_restored(
     }
     let saved = etcd.range(prefix("saved")).await.kvs;
     etcd.0.call::<()>(DEFRAGMENT, &()).await.unwrap();
-    let mut call = etcd.0.open("/etcdserverpb.Maintenance/Snapshot").await.unwrap();
+    let mut call = etcd.0.open(BACKUP).await.unwrap();
     call.send(&()).unwrap();
     let mut file = Vec::new();
     while let Some(SnapshotResponse { remaining_bytes, blob }) = in_time(call.next()).await.unwrap() {
@@ -48,7 +48,7 @@ async fn a_job_is_checked_when_its_request_arrives() {
     let cluster = EtcdCluster::start(1, &[]);
     let etcd = cluster.connect(1).await;
     let open = async |method| etcd.0.open(method).await.unwrap();
-    let calls = [open("/etcdserverpb.Maintenance/Snapshot").await, open(REMOVE).await];
+    let calls = [open(BACKUP).await, open(REMOVE).await];
     etcd.put("k", "v").await;
     cluster.servers.script(1, &[], "user add root 'secret'\nuser grant root root\nauth enable\n").code(0);
     for mut call in calls {

@@ -278,7 +278,10 @@ async fn p9_a_large_revision_arrives_in_consecutive_fragments() {
 async fn k3_a_server_that_cannot_apply_ends_its_streams_and_fails_its_calls() {
     let mut cluster = EtcdCluster::start(2, &[]);
     let etcd = cluster.connect(1).await;
-    let streams = [etcd.watch("k", 0).await, etcd.0.open(KEEP_ALIVE).await.unwrap()];
+    // A connection ends after a refusal, so the calls that fail have their own.
+    let refused = cluster.connect(1).await;
+    let writer = cluster.connect(1).await;
+    let streams = [refused.watch("k", 0).await, refused.0.open(KEEP_ALIVE).await.unwrap()];
     let health = async || etcd.0.call::<HealthCheckResponse>("/grpc.health.v1.Health/Check", &()).await.unwrap().status;
     assert_eq!(health().await, 1);
     let mut changes = etcd.0.open("/grpc.health.v1.Health/Watch").await.unwrap();
@@ -290,7 +293,7 @@ async fn k3_a_server_that_cannot_apply_ends_its_streams_and_fails_its_calls() {
     }
     assert_eq!(health().await, 2);
     assert_eq!(in_time(changes.next()).await.unwrap(), Some(HealthCheckResponse { status: 2 }));
-    assert_eq!(failure(etcd.0.call::<()>(PUT, &put("k", "v")).await), "Unavailable: etcdserver: no leader");
+    assert_eq!(failure(writer.0.call::<()>(PUT, &put("k", "v")).await), "Unavailable: etcdserver: no leader");
     etcd.range(RangeRequest { serializable: true, ..prefix("k") }).await;
     etcd.0.call::<()>(STATUS, &()).await.unwrap();
 }

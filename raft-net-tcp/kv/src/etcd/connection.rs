@@ -28,7 +28,8 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 use tonic::Status;
 
-use super::{CallFacts, EtcdServer, Handler, call_options, gateway, grpc};
+use super::reconnect::Reconnect;
+use super::{CallFacts, EtcdServer, Handler, call_options, error, gateway, grpc};
 use crate::local::LocalStore;
 use crate::local::download_log::DownloadLog;
 
@@ -41,6 +42,7 @@ pub(super) struct Connection {
     /// round-robin.
     pub(super) id: u64,
     pub(super) downloads: DownloadLog,
+    pub(super) reconnect: Reconnect,
     socket: RefCell<AcceptedSocket>,
     /// The entry in the table of open connections, which a new connection may take if the port is full.
     place: ConnectionPlace,
@@ -84,11 +86,13 @@ pub(super) async fn admit(server: Arc<EtcdServer>, mut socket: AcceptedSocket) {
     // The connection begins as unauthenticated, because the user is known only with a call.
     let Some(place) = server.open.admit(id, false) else { return };
     let store = server.store.for_client().with_client_address(format!("{} (etcd)", socket.address()));
+    let opened = Instant::now();
     let connection = Connection {
         server: server.clone(),
         last_caller: RefCell::new((Vec::new(), store.for_socket(&socket, None).into())),
         id,
         downloads: DownloadLog::default(),
+        reconnect: Reconnect::new(opened),
         socket: socket.into(),
         place,
         is_unauthenticated: Cell::new(true),
@@ -239,12 +243,7 @@ impl Reservation {
     pub(super) fn grow(&self, bytes: usize) -> Result<(), Status> {
         self.bytes.update(|own| own.saturating_add(bytes));
         let fits = self.connection.set_reserved(self.connection.reserved_bytes.get().saturating_add(bytes));
-        if fits {
-            return Ok(());
-        }
-        Err(Status::unavailable(
-            "the requests, responses and watches of all clients need too much memory: read large ranges with a limit, or retry later",
-        ))
+        if fits { Ok(()) } else { Err(error::out_of_memory()) }
     }
 
     /// Returns up to `bytes` of this reservation to the budget.

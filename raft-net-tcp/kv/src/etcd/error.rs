@@ -113,6 +113,18 @@ pub(super) fn resumable(error: Status) -> Status {
     }
 }
 
+/// Whether a call has failed because of the state of this server, rather than because of the request or the load.
+pub(super) fn blames_server(error: &Status) -> bool {
+    error.code() == Code::Unavailable && error.message() != out_of_memory().message()
+}
+
+/// The error for a call that exceeds the memory budget of all clients.
+pub(super) fn out_of_memory() -> Status {
+    Status::unavailable(
+        "the requests, responses and watches of all clients need too much memory: read large ranges with a limit, or retry later",
+    )
+}
+
 /// The error for a write that is applied, but whose deferred reads have failed (`large_results.rs`).
 pub(super) fn results_lost(cause: &Status) -> Status {
     Status::data_loss(format!("the write was applied, but its results cannot be read: {}", cause.message()))

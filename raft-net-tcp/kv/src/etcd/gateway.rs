@@ -12,7 +12,8 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use bytes::{Buf as _, Bytes};
-use http::header::CONTENT_TYPE;
+use futures_util::FutureExt as _;
+use http::header::{CONNECTION, CONTENT_TYPE};
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use hyper::body::{Body, Frame, Incoming};
 use hyper::server::conn::http1;
@@ -91,7 +92,8 @@ async fn respond(connection: Rc<Connection>, request: Request<Incoming>) -> Resu
             Err(error) => Some((http_status(error.code()), Payload::uncounted(&connection, error.message().into()))),
         }
     } else {
-        spawn_local(handle(request, JsonOutput { connection, lines, is_stream: false, sent_bytes: 0 }));
+        let output = JsonOutput { connection: connection.clone(), lines, is_stream: false, sent_bytes: 0 };
+        spawn_local(handle(request, output));
         rest.recv().await
     };
 
@@ -100,6 +102,13 @@ async fn respond(connection: Rc<Connection>, request: Request<Incoming>) -> Resu
     let mut response = Response::new(Lines { first, rest });
     *response.status_mut() = status.unwrap_or(StatusCode::OK);
     response.headers_mut().insert(CONTENT_TYPE, content_type);
+
+    // Closing an idle connection could race with the client's next request, so only a failed response announces it.
+    if status == Some(StatusCode::SERVICE_UNAVAILABLE)
+        && connection.reconnect.due(&connection.server.store.inbox).now_or_never().is_some()
+    {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
     Ok(response)
 }
 

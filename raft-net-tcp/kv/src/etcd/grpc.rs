@@ -75,7 +75,7 @@ pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket, sto
     let Ok(mut calls) = handshake.await else { return };
 
     tokio::select! {
-        () = accept_all(connection, &socket, &mut calls) => return,
+        () = serve_until_closed(connection, &socket, &mut calls) => return,
         () = stop.requested() => {}
     }
 
@@ -93,6 +93,20 @@ pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket, sto
     // Input to a closed socket would reset the connection, and discard the last responses. So the client gets a moment
     // to close first.
     drop(timeout(ROUND_TRIP_MAX, connection.discard_input()).await);
+}
+
+/// Serves the calls of a connection until it ends, and sends GOAWAY if the client should try another server.
+async fn serve_until_closed(connection: &Rc<Connection>, socket: &BufferedSocket, calls: &mut Calls) {
+    tokio::select! {
+        () = accept_all(connection, socket, calls) => return,
+        () = connection.reconnect.due(&connection.server.store.inbox) => {}
+    }
+
+    // Unlike a stop, this has no deadline, so running calls such as a backup can take as long as they need.
+    calls.graceful_shutdown();
+    accept_all(connection, socket, calls).await;
+    // The kernel may still hold megabytes for a slow client, and would discard them if input reached a closed socket.
+    connection.discard_input().await;
 }
 
 /// Drives the connection, and starts a task for each new call. Returns when the connection has ended. Dropping the

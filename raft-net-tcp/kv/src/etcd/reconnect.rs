@@ -1,0 +1,57 @@
+//! Decides when a server that is unavailable asks a client to reconnect (fault K3).
+//!
+//! A client behind a load balancer or a Kubernetes Service has only one address, so it needs a new connection to reach
+//! another server. `grpc.rs` asks for that with GOAWAY, and `gateway.rs` with `Connection: close`.
+//!
+//! Only clients whose calls were refused are asked. The others keep their connections, because a server without a
+//! leader still answers serializable reads, and a Service has no ready server to connect to while the quorum is lost.
+
+use std::time::{Duration, Instant};
+
+use raft_net_tcp::Inbox;
+use tokio::sync::Notify;
+use tokio::time::sleep_until;
+use tonic::Status;
+
+use super::error;
+
+/// Tracks whether the client of one connection should reconnect.
+pub(super) struct Reconnect {
+    /// The client isn't asked before this time.
+    earliest: Instant,
+    /// Notified when a call fails because the server is unavailable.
+    refused: Notify,
+}
+
+impl Reconnect {
+    pub(super) fn new(opened: Instant) -> Self {
+        Self { earliest: opened + CONNECTION_AGE_MIN, refused: Notify::new() }
+    }
+
+    /// Records that one of the connection's calls has failed.
+    pub(super) fn record_failure(&self, error: &Status, inbox: &Inbox) {
+        // Calls can also time out during an ordinary election, but the server is still available then.
+        if error::blames_server(error) && inbox.check_available().is_err() {
+            self.refused.notify_one();
+        }
+    }
+
+    /// Waits until the client should reconnect.
+    pub(super) async fn due(&self, inbox: &Inbox) {
+        loop {
+            self.refused.notified().await;
+            // The gateway polls this future only once, and even an expired timer may not be ready at the first poll.
+            if Instant::now() < self.earliest {
+                sleep_until(self.earliest.into()).await;
+            }
+            // The server may have recovered in the meantime.
+            if inbox.check_available().is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// The minimum age of a connection whose client is asked to reconnect. gRPC clients reconnect after a GOAWAY without
+/// any backoff, so nothing else limits the handshakes of a client that keeps reaching the same server.
+const CONNECTION_AGE_MIN: Duration = Duration::from_secs(2);
