@@ -178,7 +178,7 @@ impl Expiry {
 
 impl StoreStatus {
     /// Estimates the time until the deadline of a lease. Log time advances only with entries, so this also needs the
-    /// caller's wall clock, since 1970. Use the result only for display.
+    /// caller's wall clock, since 1970. Use the result only for display or as a hint.
     #[must_use]
     pub const fn remaining(&self, deadline: Duration, wall_clock: Duration) -> Duration {
         deadline.saturating_sub(self.now).saturating_sub(wall_clock.saturating_sub(self.unix))

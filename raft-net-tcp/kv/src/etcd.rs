@@ -64,6 +64,7 @@ use call_log::CallFacts;
 use call_options::CallOptions;
 use cluster::ClusterView;
 use connection::Reservation;
+use lease::schedule::RenewalSchedule;
 
 use crate::local::LocalStore;
 use crate::monitor::{StoreMonitor, calls};
@@ -80,6 +81,7 @@ struct EtcdServer {
     open: OpenConnections,
     /// The memory that is reserved by *unauthenticated* connections: those on which no user has called yet.
     unauthenticated_bytes: AtomicUsize,
+    renewals: RenewalSchedule,
 }
 
 /// The context in which the services handle one call.
@@ -114,6 +116,7 @@ pub(crate) fn serve_etcd(
         limits,
         open: OpenConnections::new(limits.port_clients_max, "raft_network_etcd_connections"),
         unauthenticated_bytes: AtomicUsize::new(0),
+        renewals: RenewalSchedule::default(),
     });
     // TLS selects the first of these protocols that the client offers. A client that offers both, such as curl, wants
     // the gateway.

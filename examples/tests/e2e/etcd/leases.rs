@@ -10,6 +10,9 @@ use super::*;
 
 const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
 
+/// The longest time for which a server holds a renewal.
+const HOLD_MAX: Duration = Duration::from_millis(100);
+
 #[tokio::test]
 async fn a_lease_survives_a_failover_while_it_is_renewed_and_then_expires_in_one_revision() {
     let mut cluster = EtcdCluster::start(3, &[]);
@@ -60,6 +63,85 @@ async fn k4_a_lease_has_its_whole_time_again_after_its_leader_freezes() {
     cluster.servers.server(leader).signal(Signal::STOP);
     let remaining = async || etcd.0.call::<LeaseTimeToLiveResponse>(TIME_TO_LIVE, &request).await;
     in_time(async { while !remaining().await.is_ok_and(|lease| lease.ttl == 600) {} }).await;
+}
+
+#[tokio::test]
+async fn renewals_from_many_connections_share_entries() {
+    const CONNECTIONS: usize = 60;
+    let cluster = EtcdCluster::start(3, &["--client-threads=2"]);
+    let [_, follower, _] = cluster.roles();
+    let etcd = cluster.connect(follower).await;
+    let id = etcd.grant(600).await;
+    let mut streams = idle_streams(&cluster, follower, CONNECTIONS).await;
+    let entries = async || etcd.0.call::<StatusResponse>(STATUS, &()).await.unwrap().raft_index;
+
+    let before = entries().await;
+    let start = Instant::now();
+    for stream in &mut streams {
+        stream.send(&LeaseRef { id }).unwrap();
+        sleep(Duration::from_millis(5)).await;
+    }
+    for stream in &mut streams {
+        assert_eq!(in_time(stream.next::<LeaseResponse>()).await.unwrap().unwrap().ttl, 600);
+    }
+
+    // A batch can be split, for example between the threads. A slower run has more batches, so the limit grows with it.
+    let batches = start.elapsed().div_duration_f64(HOLD_MAX) as u64 + 2;
+    let written = entries().await - before;
+    assert!(written <= 4 * batches, "{written} entries for {batches} batches");
+}
+
+#[tokio::test]
+async fn renewals_in_a_row_and_those_of_expiring_leases_are_not_held() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let etcd = cluster.connect(1).await;
+    let id = etcd.grant(600).await;
+    let renew = async |stream: &mut EtcdCall, id| {
+        stream.send(&LeaseRef { id }).unwrap();
+        stream.next::<LeaseResponse>().await.unwrap();
+    };
+    let open = async |etcd: &Etcd| etcd.0.open(KEEP_ALIVE).await.unwrap();
+
+    // Of three held renewals in a row, the second and the third would each wait for a whole interval. A busy machine
+    // can be just as slow, so each client has many attempts.
+    let is_fast = |start: Instant| start.elapsed() < 2 * HOLD_MAX;
+    let mut stream = open(&etcd).await;
+    for client in ["one stream", "new streams", "new connections", "expiring lease"] {
+        in_time(async {
+            loop {
+                let mut idle = idle_streams(&cluster, 1, 3).await;
+                // The etcd port grants no TTL this short.
+                let granted = cluster.servers.client(1, &["lease grant 900ms"]).ok();
+                let expiring = i64::from_str_radix(granted["result"].as_str().unwrap(), 16).unwrap();
+                let start = Instant::now();
+                for idle in &mut idle {
+                    match client {
+                        "one stream" => renew(&mut stream, id).await,
+                        "new streams" => renew(&mut open(&etcd).await, id).await,
+                        "new connections" => renew(&mut open(&cluster.connect(1).await).await, id).await,
+                        _ => renew(idle, expiring).await,
+                    }
+                }
+                if is_fast(start) {
+                    return;
+                }
+            }
+        })
+        .await;
+    }
+}
+
+/// Opens streams on separate connections, and waits until the server would hold their renewals.
+async fn idle_streams(cluster: &EtcdCluster, server: u16, count: usize) -> Vec<EtcdCall> {
+    let mut streams = Vec::new();
+    for _ in 0..count {
+        let etcd = cluster.connect(server).await;
+        streams.push(etcd.0.open(KEEP_ALIVE).await.unwrap());
+        // The response shows that the server has accepted the connection.
+        etcd.0.call::<()>(STATUS, &()).await.unwrap();
+    }
+    sleep(HOLD_MAX).await;
+    streams
 }
 
 async fn wait_for_keys(etcd: &Etcd, keys: &str, count: i64) {

@@ -28,6 +28,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 use tonic::Status;
 
+use super::lease::schedule::RenewalActivity;
 use super::reconnect::Reconnect;
 use super::{CallFacts, EtcdServer, Handler, call_options, error, gateway, grpc};
 use crate::local::LocalStore;
@@ -43,6 +44,7 @@ pub(super) struct Connection {
     pub(super) id: u64,
     pub(super) downloads: DownloadLog,
     pub(super) reconnect: Reconnect,
+    pub(super) renewals: RenewalActivity,
     socket: RefCell<AcceptedSocket>,
     /// The entry in the table of open connections, which a new connection may take if the port is full.
     place: ConnectionPlace,
@@ -93,6 +95,7 @@ pub(super) async fn admit(server: Arc<EtcdServer>, mut socket: AcceptedSocket) {
         id,
         downloads: DownloadLog::default(),
         reconnect: Reconnect::new(opened),
+        renewals: RenewalActivity::new(opened),
         socket: socket.into(),
         place,
         is_unauthenticated: Cell::new(true),

@@ -22,6 +22,7 @@ use super::{Handler, error};
 use crate::local::{Consistency, random_lease_id, unexpected_reply};
 
 mod keep_alive;
+pub(super) mod schedule;
 
 impl Handler {
     /// Creates a lease. With the id 0, it gets a random one.

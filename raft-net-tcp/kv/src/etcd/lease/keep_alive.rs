@@ -1,5 +1,5 @@
 //! The stream on which a client renews its leases. A renewal is an entry in the log, so a deposed leader cannot renew a
-//! lease.
+//! lease. A renewal may be held briefly so that it shares its entry with others (`schedule.rs`).
 //!
 //! A client uses one stream for all its leases. So the renewals run concurrently, and their responses keep the order of
 //! the requests.
@@ -7,13 +7,15 @@
 //! While the stream waits for a slow client, it does not poll its renewals. A read of the store that is not polled
 //! blocks the reads of other clients. So the future of a renewal must not read the store itself.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
+use futures_util::future::Either;
 use futures_util::stream::{FuturesOrdered, StreamExt as _};
+use raft_kv::KvMachine;
 use raft_kv::store::{KvQuery, LeaseId, Operation, QueryReply, StoreError};
 use raft_net_tcp::Error;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until, timeout_at};
 use tonic::Status;
 
 use super::TTL_MIN;
@@ -42,6 +44,7 @@ impl Handler {
                 Some(renewal) = renewals.next() => {
                     let response = self.renewal_response(renewal?).await?;
                     output.send([response], &self.memory).await?;
+                    self.memory.connection.renewals.record(Instant::now());
                 }
                 // The error follows the last response, and makes the client continue on another server.
                 () = stop.requested(), if accepts_requests => {
@@ -59,12 +62,26 @@ impl Handler {
     async fn renew(&self, id: i64) -> Result<Renewal, Status> {
         let memory = self.memory.connection.reservation();
         memory.grow(RENEWAL_BYTES)?;
+        let client = memory.connection.id;
         let operation = Operation::RenewLease { id: lease_id(id) };
-        // The write may read the users first, so it runs in a task of its own. Dropping the set aborts it.
+        let now = Instant::now();
+        let submit_at = self.server().renewals.submit_at(&memory.connection.renewals, now);
+        let write = if submit_at > now {
+            let store = self.store.clone();
+            // The box keeps this state out of the tasks of busy clients, whose renewals aren't held.
+            Either::Left(Box::pin(async move {
+                hold(&store, lease_id(id), submit_at).await;
+                store.write_for(client, (&operation).into()).await
+            }))
+        } else {
+            Either::Right(self.store.write_for(client, (&operation).into()))
+        };
+
+        // Both the hold and the write may read the store, so they run in a task. Dropping the set aborts it.
         let mut task = JoinSet::new();
-        let write = self.store.write_for(memory.connection.id, (&operation).into());
         let store = self.store.clone();
         task.spawn_local(async move {
+            // The hold counts towards the stall, so it doesn't delay the error.
             tokio::select! {
                 biased;
                 written = write => written,
@@ -91,6 +108,23 @@ impl Handler {
             }
         }
     }
+}
+
+/// Waits until `submit_at`, unless the lease could expire in the meantime.
+async fn hold(store: &LocalStore, id: LeaseId, submit_at: Instant) {
+    let remaining = store.read(Consistency::Local, |machine| remaining_time(machine, id));
+    if let Ok(Ok(Some(remaining))) = timeout_at(submit_at.into(), remaining).await
+        && remaining >= HELD_REMAINING_MIN
+    {
+        sleep_until(submit_at.into()).await;
+    }
+}
+
+/// Estimates the time until a lease expires. Returns `None` if this server doesn't have the lease.
+fn remaining_time(machine: &KvMachine, id: LeaseId) -> Option<Duration> {
+    let QueryReply::Lease(page) = machine.read(&[KvQuery::Lease { id, keys_from: None }]).pop()? else { return None };
+    let unix = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    Some(machine.status().remaining(page.lease?.deadline, unix))
 }
 
 /// Ends once this server has applied nothing for a third of the lease's TTL. A client renews after the first third, so
@@ -134,6 +168,10 @@ const RENEWALS_MAX: usize = 256;
 
 /// An estimate of the memory of a renewal in progress, which counts towards the budget.
 const RENEWAL_BYTES: usize = 1 << 10;
+
+/// A renewal is only held if its lease has at least this much time left. The margin covers a slow write and an inexact
+/// estimate, yet a lease with the shortest TTL still qualifies when it's renewed after a third of that time.
+const HELD_REMAINING_MIN: Duration = Duration::from_secs(1);
 
 /// The time between two checks in `stalled`. It is small against a third of the shortest TTL.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
