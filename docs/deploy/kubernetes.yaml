@@ -32,8 +32,6 @@ spec:
   replicas: 3
   ordinals: {start: 1}
   podManagementPolicy: Parallel
-  # Name servers cache the old address of a pod for 30 s. A rolling restart must not stop the next pod before that.
-  minReadySeconds: 35
   selector: {matchLabels: {app: raft}}
   template:
     metadata: {labels: {app: raft}}
@@ -51,10 +49,14 @@ spec:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
+          # Otherwise a tainted node, such as the control plane, counts as empty and keeps a fourth pod Pending.
+          nodeTaintsPolicy: Honor
+          # A cordoned node is tainted too. Without this, draining one of three nodes would put two servers on one node.
+          minDomains: 3
           labelSelector: {matchLabels: {app: raft}}
       containers:
         - name: raft
-          image: registry.example/raft
+          image: registry.example/raft:0.4.0
           ports:
             - {name: raft, containerPort: 8001}
             - {name: etcd, containerPort: 2379}
@@ -71,7 +73,9 @@ spec:
             # Some etcd clients switch to the URLs of the members, so these must resolve in all namespaces.
             - {name: RAFT_ETCD_ADVERTISE, value: "https://raft.$(NAMESPACE).svc:2379"}
             - {name: RAFT_TLS, value: "/tls/server-$(RAFT_ID).pem"}
-          readinessProbe: {httpGet: {path: /readyz, port: 9001}, periodSeconds: 2}
+          # DNS caches a pod's old address for up to 30 s, so the next pod must not stop before then. Rollouts and
+          # evictions both wait for readiness, whereas evictions ignore minReadySeconds.
+          readinessProbe: {httpGet: {path: /readyz, port: 9001}, initialDelaySeconds: 35, periodSeconds: 2}
           livenessProbe: {httpGet: {path: /livez, port: 9001}}
           resources:
             # Without a request, a busy node starves the server. A limit on the CPU would pause it.

@@ -72,6 +72,15 @@ fn the_pod_for_a_restore_prepares_the_volume_of_the_first_server() {
     pods.cluster.assert_stored("--timeout=30s", [(1, 1)].into_iter());
 }
 
+#[test]
+fn the_image_is_tagged_with_the_release_number() {
+    let tag = format!(":{}", env!("CARGO_PKG_VERSION").trim_end_matches("-dev"));
+    for file in [MANIFEST, RESTORE, include_str!("../../../docs/OPERATIONS.md")] {
+        let tags: Vec<_> = file.lines().filter_map(|line| Some(line.split_once("registry.example/raft")?.1)).collect();
+        assert_eq!(tags, [&tag]);
+    }
+}
+
 /// Runs programs as the pods of the manifest would.
 struct Pods {
     /// Provides the directories, the certificates and the clients.
