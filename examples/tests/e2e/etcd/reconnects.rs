@@ -46,12 +46,13 @@ async fn k3_a_server_that_is_cut_off_asks_only_the_clients_that_it_refuses_to_re
     slow_client.send([call(1, BACKUP), frame(DATA, END_STREAM, 1, &[0; 5])]);
     slow_client.next(HEADERS);
 
-    // A call that fails while the server is still available doesn't count.
-    let mut impatient = reader.clone();
+    // Go's client renews its leases with `hasleader`, and must move on before the server refuses all other calls.
+    let mut impatient = connect().await;
     impatient.0.metadata.insert("hasleader", "true".parse().unwrap());
     let mut early_watch = impatient.watch("k", 0).await;
     cluster.servers.kill(other);
     assert_eq!(failure(in_time(early_watch.next::<()>()).await), "Unavailable: etcdserver: no leader");
+    wait_for_goaway(&impatient).await;
 
     // Every kind of refused call counts.
     for mut call in waiting {

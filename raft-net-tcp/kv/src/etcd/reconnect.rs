@@ -8,11 +8,11 @@
 
 use std::time::{Duration, Instant};
 
-use raft_net_tcp::Inbox;
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
 use tonic::Status;
 
+use super::cluster::ClusterView;
 use super::error;
 
 /// Tracks whether the client of one connection should reconnect.
@@ -29,15 +29,15 @@ impl Reconnect {
     }
 
     /// Records that one of the connection's calls has failed.
-    pub(super) fn record_failure(&self, error: &Status, inbox: &Inbox) {
+    pub(super) fn record_failure(&self, error: &Status, cluster: &ClusterView) {
         // Calls can also time out during an ordinary election, but the server is still available then.
-        if error::blames_server(error) && inbox.check_available().is_err() {
+        if error::blames_server(error) && cluster.is_unavailable() {
             self.refused.notify_one();
         }
     }
 
     /// Waits until the client should reconnect.
-    pub(super) async fn due(&self, inbox: &Inbox) {
+    pub(super) async fn due(&self, cluster: &ClusterView) {
         loop {
             self.refused.notified().await;
             // The gateway polls this future only once, and even an expired timer may not be ready at the first poll.
@@ -45,7 +45,7 @@ impl Reconnect {
                 sleep_until(self.earliest.into()).await;
             }
             // The server may have recovered in the meantime.
-            if inbox.check_available().is_err() {
+            if cluster.is_unavailable() {
                 return;
             }
         }
