@@ -110,21 +110,29 @@ impl Handler {
     }
 }
 
-/// Waits until `submit_at`, unless the lease could expire in the meantime.
+/// Waits until `submit_at`, unless the lease is running out of time.
 async fn hold(store: &LocalStore, id: LeaseId, submit_at: Instant) {
-    let remaining = store.read(Consistency::Local, |machine| remaining_time(machine, id));
-    if let Ok(Ok(Some(remaining))) = timeout_at(submit_at.into(), remaining).await
-        && remaining >= HELD_REMAINING_MIN
+    let times = store.read(Consistency::Local, |machine| remaining_and_ttl(machine, id));
+    if let Ok(Ok(Some((remaining, ttl)))) = timeout_at(submit_at.into(), times).await
+        && may_hold(remaining, ttl)
     {
         sleep_until(submit_at.into()).await;
     }
 }
 
-/// Estimates the time until a lease expires. Returns `None` if this server doesn't have the lease.
-fn remaining_time(machine: &KvMachine, id: LeaseId) -> Option<Duration> {
+/// Whether a lease has enough time left for a hold. The schedule can't recognize a client that renews one lease after
+/// another through several connections while other clients renew too. Its holds add up, so they stop in time for the
+/// client to renew the rest of its leases in the second half of their TTL.
+fn may_hold(remaining: Duration, ttl: Duration) -> bool {
+    remaining >= HELD_REMAINING_MIN.max(ttl / 2)
+}
+
+/// Returns the estimated time until a lease expires and its TTL, or `None` if this server doesn't have the lease.
+fn remaining_and_ttl(machine: &KvMachine, id: LeaseId) -> Option<(Duration, Duration)> {
     let QueryReply::Lease(page) = machine.read(&[KvQuery::Lease { id, keys_from: None }]).pop()? else { return None };
     let unix = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    Some(machine.status().remaining(page.lease?.deadline, unix))
+    let lease = page.lease?;
+    Some((machine.status().remaining(lease.deadline, unix), lease.ttl))
 }
 
 /// Ends once this server has applied nothing for a third of the lease's TTL. A client renews after the first third, so
@@ -175,3 +183,16 @@ const HELD_REMAINING_MIN: Duration = Duration::from_secs(1);
 
 /// The time between two checks in `stalled`. It is small against a third of the shortest TTL.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_renewal_is_not_held_in_the_second_half_or_the_last_second_of_its_lease() {
+        for (remaining_ms, ttl, is_held) in [(5100, 10, true), (4900, 10, false), (1300, 2, true), (900, 1, false)] {
+            let held = may_hold(Duration::from_millis(remaining_ms), Duration::from_secs(ttl));
+            assert_eq!(held, is_held, "{remaining_ms} ms of {ttl} s");
+        }
+    }
+}

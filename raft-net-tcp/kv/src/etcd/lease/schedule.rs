@@ -4,11 +4,13 @@
 //! server holds them and submits them together, at most once per `INTERVAL`. All client threads submit theirs at the
 //! same instant, and group commit does the rest.
 //!
-//! Two kinds of renewals aren't held:
+//! Three kinds of renewals aren't held:
 //!
 //! * A lone renewal, which arrives more than an interval after the last batch.
 //! * A renewal on a connection that was opened, or has had a renewal answered, within the last interval. Its client may
 //!   be renewing one lease after another, and the delays would add up until its last leases expired.
+//! * A renewal soon after a batch that only one connection has waited for. That wait saved no sync, and the client may
+//!   be renewing one lease after another through a pool of connections.
 
 use std::cell::Cell;
 use std::sync::Mutex;
@@ -19,9 +21,16 @@ use crate::local::lock;
 /// The schedule that all connections of a server share.
 #[derive(Default)]
 pub(in crate::etcd) struct RenewalSchedule {
-    /// When the newest batch is submitted, which may be in the past or the future. A connection takes this lock at most
-    /// once per interval.
-    batch_at: Mutex<Option<Instant>>,
+    /// The newest batch. A connection takes this lock at most once per interval.
+    batch: Mutex<Option<Batch>>,
+}
+
+/// The renewals that are submitted at the same instant.
+struct Batch {
+    /// When they are submitted, which may be in the past or the future.
+    at: Instant,
+    /// How long the first connection has to wait, or zero once a second one has joined.
+    wasted: Duration,
 }
 
 /// The last time at which a connection was opened, had a renewal answered, or took part in a batch. It's in the future
@@ -39,16 +48,20 @@ impl RenewalSchedule {
         activity.0.get().max(now)
     }
 
-    /// Returns the time of the batch that is still open, or begins a new batch.
+    /// Returns the time of the batch that is still open, or begins a new batch. Returns `now` while holds are paused.
     fn next_batch(&self, now: Instant) -> Instant {
-        let mut batch_at = lock(&self.batch_at);
-        let next = match *batch_at {
-            Some(open) if open >= now => open,
-            Some(previous) => now.max(previous + INTERVAL),
+        let mut batch = lock(&self.batch);
+        let at = match &mut *batch {
+            Some(open) if open.at >= now => {
+                open.wasted = Duration::ZERO;
+                return open.at;
+            }
+            Some(previous) if now < previous.at + previous.wasted * PAUSE_FACTOR => return now,
+            Some(previous) => now.max(previous.at + INTERVAL),
             None => now,
         };
-        *batch_at = Some(next);
-        next
+        *batch = Some(Batch { at, wasted: at - now });
+        at
     }
 }
 
@@ -65,6 +78,10 @@ impl RenewalActivity {
 /// The shortest time between two batches, and the longest that a renewal is held. It's small compared with the two
 /// thirds of a TTL that a client usually has left.
 const INTERVAL: Duration = Duration::from_millis(100);
+
+/// After a wasted wait, holds pause for this many times as long. A client that is alone therefore spends at most a
+/// tenth of its time waiting, however many connections it uses.
+const PAUSE_FACTOR: u32 = 9;
 
 #[cfg(test)]
 mod tests {
@@ -138,6 +155,27 @@ mod tests {
             fixture.renew_after_pause(now - 1);
             assert_eq!(fixture.renew(&connection, now), now);
         }
+    }
+
+    #[test]
+    fn a_client_that_rotates_through_a_pool_of_connections_is_not_throttled() {
+        for size in [2, 4, 20, 1000] {
+            let fixture = Fixture::new();
+            let pool: Vec<_> = (0..size).map(|_| fixture.connect(0)).collect();
+            let mut now = 1000;
+            for connection in pool.iter().cycle().take(1000) {
+                now = fixture.renew(connection, now) + 2;
+                connection.record(fixture.at(now));
+            }
+            assert!(now <= 3300, "{size} connections: 2000 ms of renewals took {} ms", now - 1000);
+        }
+    }
+
+    #[test]
+    fn holds_resume_after_a_wasted_wait() {
+        let fixture = Fixture::new();
+        let submitted = [1000, 1090, 1110, 1189, 1190, 1191, 1192, 1201].map(|now| fixture.renew_after_pause(now));
+        assert_eq!(submitted, [1000, 1100, 1110, 1189, 1200, 1200, 1200, 1300]);
     }
 
     #[test]
