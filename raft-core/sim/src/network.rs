@@ -75,6 +75,12 @@ impl Network {
         self.shape = shape;
     }
 
+    /// Whether every message arrives with the usual latency: no fault is active, and links neither lose nor delay any.
+    pub(crate) fn is_reliable(&self) -> bool {
+        let plan::NetworkProfile { loss, late, capacity, .. } = self.shape;
+        self.faults.is_empty() && loss == 0 && late == 0 && capacity.is_none()
+    }
+
     /// Sends a message of `bytes` bytes, and returns when each copy arrives. Nothing arrives if the link is cut.
     ///
     /// The caller must hold back messages for a [clogged](Self::is_clogged) link.

@@ -32,11 +32,12 @@
 //! * `world/clocks.rs`: timers fire
 //! * `world/damage.rs`, `world/recovery.rs`: recovery
 //! * `world/group.rs`: deleting; preferred leader; routing; starts
-//! * `world/healing.rs`: answered once; healing; linearizable; readiness; settled
+//! * `world/healing.rs`: healing; linearizable; readiness; settled
 //! * `world/hung.rs`: handover
 //! * `world/init.rs`: init
 //! * `world/leases.rs`: a lease excludes other leaders
 //! * `world/lists.rs`: addresses
+//! * `world/liveness.rs`: requests end
 //! * `world/maintenance.rs`: snapshots
 //! * `world/old_machine.rs`: old machine
 //! * `world/operator.rs`: done is done; readiness; settled
@@ -84,6 +85,7 @@
 //! | 27 | preferred leader | When all faults have ended, a preferred voter becomes the leader. |
 //! | 28 | addresses | A server uses the newer of an edit of its list and an add. A restart alone changes no address. |
 //! | 29 | old machine | The old machine of a replaced server never leads or answers for the leader, changes nothing that a leader knows about the member, and learns of its replacement, but only while the new server responds. No member takes itself for replaced. |
+//! | 30 | requests end | While the cluster is healthy, every request gets an outcome in bounded time. A cancel or a halt answers its requests at once (`world/liveness.rs`). |
 //!
 //! Three cases are not violations. A server whose disk was replaced (`wiped`) may vote again and lacks
 //! its old entries; what the old disk acknowledged counts only for configurations that refer to that disk. The leader

@@ -12,6 +12,7 @@ mod calm;
 mod draw;
 mod fault;
 pub(crate) mod hosting;
+mod incidents;
 mod scenarios;
 pub(crate) mod shape;
 mod steady;

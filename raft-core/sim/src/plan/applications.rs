@@ -40,6 +40,17 @@ impl RunPlan {
         if chance(mistakes, 500) {
             self.add_some(mistakes, |target, _| InjectedFault::FailedDryRun { target });
         }
+        // The operator also asks at awkward moments: just before a server halts, and when it may have no leader.
+        for ScheduledFault { at, fault } in self.faults.clone() {
+            let (at, target) = match fault {
+                InjectedFault::FailedWrite { target, .. } => (at, target),
+                InjectedFault::OneWay { target, lasts, .. } => (at + lasts, target),
+                _ => continue,
+            };
+            let fault = InjectedFault::Request { target, change: ClusterRequest::Activate { version } };
+            self.faults.push(ScheduledFault { at, fault });
+        }
+        self.faults.sort_by_key(|timed| timed.at);
     }
 
     /// In some plans, a release changes `apply` without a new version (fault A1).

@@ -7,6 +7,9 @@ use raft_core::{Config, NodeId};
 use super::{ClusterShape, DiskProfile, InjectedFault, NetworkProfile, RunPlan, ScheduledFault, ServerLimits};
 use crate::time::Time;
 
+/// The longest task of a fast state machine. It is a quarter of a tick in a calm plan.
+pub(super) const FAST_TASK_MAX: Time = Time::millis(5);
+
 impl RunPlan {
     /// Returns a plan without faults: `voters` servers with the default configuration on reliable links and fast disks,
     /// and four busy clients, for ten seconds.
@@ -64,6 +67,13 @@ impl RunPlan {
     pub fn with(mut self, at: Time, fault: InjectedFault) -> Self {
         self.faults.push(ScheduledFault { at, fault });
         self
+    }
+
+    /// Whether the links and disks are those of a [calm](Self::calm) plan, and the state machines are fast.
+    pub(crate) fn is_fast(&self) -> bool {
+        let shape = &self.shape;
+        let calm = Self::calm(self.seed, shape.voters).shape;
+        shape.network == calm.network && shape.disk == calm.disk && shape.machine_task <= FAST_TASK_MAX
     }
 }
 

@@ -45,6 +45,7 @@ impl RunPlan {
         plan.shape.has_moves = chance(&mut stream("moves"), 500);
         plan.follow_recipes(&mut stream("recipes"));
         plan.limit_bytes_in_flight(&mut stream("bytes in flight"));
+        plan.isolate_incidents(&mut stream("incidents"));
         plan.faults.sort_by_key(|timed| timed.at);
         plan
     }
@@ -431,19 +432,7 @@ impl FaultMix {
     }
 
     fn request(&self, rng: &mut Rng) -> InjectedFault {
-        let id = NodeId(self.server(rng));
-        let change = match rng.random_range(0..10) {
-            0..3 => ClusterRequest::AddVoter { id, address: address(id) },
-            3 => {
-                let (voters, learners) =
-                    (1..=self.servers).map(NodeId).partition(|server| *server == id || chance(rng, 700));
-                ClusterRequest::SetMembers(MembershipChange { voters, learners, catch_up: true, addresses: Vec::new() })
-            }
-            4 => ClusterRequest::AddLearner { id, address: address(id) },
-            5 => ClusterRequest::Promote { id },
-            6..8 => ClusterRequest::Remove { id },
-            _ => ClusterRequest::TransferLeadership { target: chance(rng, 700).then_some(id) },
-        };
+        let change = cluster_request(self.servers, rng);
         InjectedFault::Request { target: self.target(rng), change }
     }
 
@@ -461,6 +450,22 @@ impl FaultMix {
 const SCENARIO_PERMILLE: u32 = 145;
 
 const TOGETHER: Time = Time::millis(10);
+
+/// Draws a request to change the members or the leader.
+pub(super) fn cluster_request(servers: u32, rng: &mut Rng) -> ClusterRequest {
+    let id = NodeId(rng.random_range(1..=servers));
+    match rng.random_range(0..10) {
+        0..3 => ClusterRequest::AddVoter { id, address: address(id) },
+        3 => {
+            let (voters, learners) = (1..=servers).map(NodeId).partition(|server| *server == id || chance(rng, 700));
+            ClusterRequest::SetMembers(MembershipChange { voters, learners, catch_up: true, addresses: Vec::new() })
+        }
+        4 => ClusterRequest::AddLearner { id, address: address(id) },
+        5 => ClusterRequest::Promote { id },
+        6..8 => ClusterRequest::Remove { id },
+        _ => ClusterRequest::TransferLeadership { target: chance(rng, 700).then_some(id) },
+    }
+}
 
 pub(super) fn down(rng: &mut Rng) -> Time {
     if chance(rng, 600) {
