@@ -835,6 +835,75 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("After a failed transfer or a short leadership, the preferred leader never asks again.")
             .in_file("raft-core/src/replica/members/preferred.rs")
             .replace("if own.fit_ticks >= wait &&", "if own.requests == 0 && own.fit_ticks >= wait &&"),
+        SeededBug::new("BacklogProposedDuringTransfer", "I30")
+            .effect("A leader proposes a backlog that its node refuses. If the transfer fails, those writes get no reply.")
+            .in_file("raft-core/src/replica/writes.rs")
+            .replace(
+                "self.node.proposal_refusal(false, bytes).is_none()",
+                "self.node.proposal_refusal(false, bytes).is_none_or(|refusal| matches!(refusal, Refusal::TransferInProgress { .. }) && (forwarded.leaves_rest || own.leaves_rest))",
+            ),
+        SeededBug::new("ForwardWaitsForRetry", "I30")
+            .effect("A follower resends a lost batch only once another write arrives, so a client's retry hides the hang.")
+            .in_file("raft-core/src/replica/writes.rs")
+            .replace(
+                "self.own_writes.window.tick(self.node.config().retry_ticks(self.own_writes.unconfirmed_bytes()));",
+                "if self.own_writes.unsent_commands().next().is_some() { self.own_writes.window.tick(1); }",
+            ),
+        SeededBug::new("RemovedServerKeepsWrites", "I30")
+            .effect("A removed server doesn't refuse its unsent writes, which wait until their callers give up.")
+            .in_file("raft-core/src/replica/writes.rs")
+            .replace("self.own_writes.refuse_unsent(|_| true, REMOVED, &mut self.replies);", ""),
+        SeededBug::new("DeposedLeaderDropsReads", "I30")
+            .effect("A leader that steps down never answers its unconfirmed reads.")
+            .in_file("raft-core/src/node/roles.rs")
+            .replace("self.actions.extend(deposed.reads.into_reads().map(|read| Action::ReadFailed { read, reason }));", ""),
+        SeededBug::new("FollowerDropsReads", "I30")
+            .effect("A follower never answers the reads that its former leader has not confirmed.")
+            .in_file("raft-core/src/node/dissertation/follower_read.rs")
+            .replace("self.forwarded_reads.take_all().map(", "self.forwarded_reads.take_all().filter(|_| false).map("),
+        SeededBug::new("ChangeNotRepeated", "I30")
+            .effect("A follower doesn't repeat a membership request, which then waits until the operator gives up.")
+            .in_file("raft-core/src/replica/members.rs")
+            .replace(
+                "self.members.requests.iter().filter_map(OpenRequest::attempt)",
+                "self.members.requests.iter().filter(|open| !matches!(open.owner, Owner::Caller(_)) || self.node.role() == RoleName::Leader).filter_map(OpenRequest::attempt)",
+            ),
+        SeededBug::new("DryRunNotRepeated", "I30")
+            .effect("A dry run whose read is refused waits until the operator gives up.")
+            .in_file("raft-core/src/replica/apply/dry_run.rs")
+            .replace("requests.into_iter().for_each(|request| self.read(request));", ""),
+        SeededBug::new("DeferredSnapshotForgotten", "I30")
+            .effect("A snapshot that is requested while the state machine is busy never begins.")
+            .in_file("raft-core/src/replica/snapshot.rs")
+            .replace("self.is_snapshot_requested = true;", ""),
+        SeededBug::new("CancelDropsChange", "I30")
+            .effect("A membership request gets no reply when its caller cancels it.")
+            .in_file("raft-core/src/replica/members.rs")
+            .replace("Owner::Caller(id) if is_cancelled(id) =>", "Owner::Caller(id) if is_cancelled(id) && open.is_confirmed() =>"),
+        SeededBug::new("HaltKeepsWrites", "I30")
+            .effect("A server that halts doesn't answer its waiting writes.")
+            .in_file("raft-core/src/replica/actions.rs")
+            .replace("self.own_writes.halt(&mut self.replies);", ""),
+        SeededBug::new("HaltKeepsLeaderReads", "I30")
+            .effect("A leader that halts doesn't answer its unconfirmed reads.")
+            .in_file("raft-core/src/node/settle.rs")
+            .replace("self.actions.extend(leader.reads.into_reads().map(failed));", ""),
+        SeededBug::new("HaltKeepsFollowerReads", "I30")
+            .effect("A follower that halts doesn't answer its unconfirmed reads.")
+            .in_file("raft-core/src/node/settle.rs")
+            .replace("self.actions.extend(self.forwarded_reads.take_all().map(failed));", ""),
+        SeededBug::new("HaltKeepsChanges", "I30")
+            .effect("A server that halts doesn't answer its membership requests.")
+            .in_file("raft-core/src/replica/members.rs")
+            .replace("self.end_requests(|this, open| Some(this.outcome_so_far(open, Some(Refusal::Halted))));", ""),
+        SeededBug::new("HaltKeepsStopChecks", "I30")
+            .effect("A server that halts doesn't answer its stop checks.")
+            .in_file("raft-core/src/replica/members.rs")
+            .replace("self.abort_stop_checks();", ""),
+        SeededBug::new("HaltKeepsDryRuns", "I30")
+            .effect("A server that halts doesn't answer its dry runs.")
+            .in_file("raft-core/src/replica/actions.rs")
+            .replace("self.end_dry_runs(|_| true);", ""),
         SeededBug::new("ReadJoinsEarlierConfirmation", "R2")
             .effect("The runtime adds a new read to a confirmation that has already begun: a stale read.")
             .in_file("raft-core/runtime/src/group/run/callers.rs")
