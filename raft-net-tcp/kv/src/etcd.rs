@@ -140,7 +140,7 @@ impl Handler {
         // A call can fail after it has submitted a write. Its error must not suggest that nothing was done.
         let result = if self.may_have_written.get() { result.map_err(error::after_write) } else { result };
         if let Err(error) = &result {
-            self.memory.connection.reconnect.record_failure(error, &self.server().cluster);
+            self.memory.connection.reconnect.record_failure(method, error, self.server());
         }
 
         // Only known methods are counted. Otherwise a client could create any number of metrics.

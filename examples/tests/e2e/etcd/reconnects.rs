@@ -46,13 +46,16 @@ async fn k3_a_server_that_is_cut_off_asks_only_the_clients_that_it_refuses_to_re
     slow_client.send([call(1, BACKUP), frame(DATA, END_STREAM, 1, &[0; 5])]);
     slow_client.next(HEADERS);
 
-    // Go's client renews its leases with `hasleader`, and must move on before the server refuses all other calls.
-    let mut impatient = connect().await;
-    impatient.0.metadata.insert("hasleader", "true".parse().unwrap());
-    let mut early_watch = impatient.watch("k", 0).await;
+    // While the server is still available, only a failed renewal counts. Go's client sends those with `hasleader`.
+    let mut impatient = [reader.clone(), connect().await];
+    impatient.iter_mut().for_each(|etcd| _ = etcd.0.metadata.insert("hasleader", "true".parse().unwrap()));
+    let [early_watcher, early_renewer] = impatient;
+    let early_calls = [early_watcher.watch("k", 0).await, early_renewer.0.open(KEEP_ALIVE).await.unwrap()];
     cluster.servers.kill(other);
-    assert_eq!(failure(in_time(early_watch.next::<()>()).await), "Unavailable: etcdserver: no leader");
-    wait_for_goaway(&impatient).await;
+    for mut call in early_calls {
+        assert_eq!(failure(in_time(call.next::<()>()).await), "Unavailable: etcdserver: no leader");
+    }
+    wait_for_goaway(&early_renewer).await;
 
     // Every kind of refused call counts.
     for mut call in waiting {

@@ -149,12 +149,9 @@ impl ClusterView {
         drop(self.is_leaderless.clone().wait_for(|is_leaderless| *is_leaderless).await);
     }
 
-    /// Whether this server's clients would be better off on another one. An ordinary election doesn't count.
-    ///
-    /// A server without a leader only refuses all calls after ten seconds. That's too late for a client with a
-    /// 10-second lease, so this uses the same limit as [`leader_lost`](Self::leader_lost).
-    pub(super) fn is_unavailable(&self) -> bool {
-        *self.is_leaderless.borrow() || self.inbox.check_available().is_err()
+    /// Whether [`leader_lost`](Self::leader_lost) would end at once.
+    pub(super) fn is_leaderless(&self) -> bool {
+        *self.is_leaderless.borrow()
     }
 
     /// Returns the client URLs of the members. The configuration has only the addresses that servers use among each

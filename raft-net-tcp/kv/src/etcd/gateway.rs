@@ -105,7 +105,7 @@ async fn respond(connection: Rc<Connection>, request: Request<Incoming>) -> Resu
 
     // Closing an idle connection could race with the client's next request, so only a failed response announces it.
     if status == Some(StatusCode::SERVICE_UNAVAILABLE)
-        && connection.reconnect.due(&connection.server.cluster).now_or_never().is_some()
+        && connection.reconnect.due(&connection.server).now_or_never().is_some()
     {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }

@@ -99,7 +99,7 @@ pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket, sto
 async fn serve_until_closed(connection: &Rc<Connection>, socket: &BufferedSocket, calls: &mut Calls) {
     tokio::select! {
         () = accept_all(connection, socket, calls) => return,
-        () = connection.reconnect.due(&connection.server.cluster) => {}
+        () = connection.reconnect.due(&connection.server) => {}
     }
 
     // Unlike a stop, this has no deadline, so running calls such as a backup can take as long as they need.

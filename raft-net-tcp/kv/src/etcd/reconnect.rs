@@ -12,8 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep_until;
 use tonic::Status;
 
-use super::cluster::ClusterView;
-use super::error;
+use super::{EtcdServer, error};
 
 /// Tracks whether the client of one connection should reconnect.
 pub(super) struct Reconnect {
@@ -28,16 +27,20 @@ impl Reconnect {
         Self { earliest: opened + CONNECTION_AGE_MIN, refused: Notify::new() }
     }
 
-    /// Records that one of the connection's calls has failed.
-    pub(super) fn record_failure(&self, error: &Status, cluster: &ClusterView) {
+    /// Records that one of the connection's calls has failed. `method` is the call's path in gRPC.
+    pub(super) fn record_failure(&self, method: &str, error: &Status, server: &EtcdServer) {
         // Calls can also time out during an ordinary election, but the server is still available then.
-        if error::blames_server(error) && cluster.is_unavailable() {
+        let is_unavailable = server.store.inbox.check_available().is_err();
+        // A server without a leader becomes unavailable after ten seconds, by which time most leases have expired. So
+        // a renewal already counts once the outage has lasted longer than an election.
+        let endangers_lease = method.ends_with("/LeaseKeepAlive") && server.cluster.is_leaderless();
+        if error::blames_server(error) && (is_unavailable || endangers_lease) {
             self.refused.notify_one();
         }
     }
 
     /// Waits until the client should reconnect.
-    pub(super) async fn due(&self, cluster: &ClusterView) {
+    pub(super) async fn due(&self, server: &EtcdServer) {
         loop {
             self.refused.notified().await;
             // The gateway polls this future only once, and even an expired timer may not be ready at the first poll.
@@ -45,7 +48,7 @@ impl Reconnect {
                 sleep_until(self.earliest.into()).await;
             }
             // The server may have recovered in the meantime.
-            if cluster.is_unavailable() {
+            if server.store.inbox.check_available().is_err() || server.cluster.is_leaderless() {
                 return;
             }
         }
