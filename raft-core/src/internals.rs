@@ -12,7 +12,7 @@ pub use crate::replica::writes::portion::PORTION_BYTES_MAX;
 pub use crate::traits::state_machine::CheckCommand;
 pub use crate::types::entry::batch::{Batch, Commands};
 pub use crate::types::entry::skip::SkipDecision;
-pub use crate::types::init::{EmptyServer, InitError};
+pub use crate::types::init::EmptyServer;
 pub use crate::types::message::cluster_request::ClusterMessage;
 pub use crate::types::message::recovery::RecoveryMessage;
 pub use crate::types::message::{

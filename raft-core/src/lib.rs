@@ -205,6 +205,7 @@ pub mod error {
         ConfigError, DatabaseError, DecodeError, Fault, Mismatch, Obstacle, PeerFault, Refusal, RejoinDelay,
         RestoreError, StartError, StorageError, UnreadableEntry, UnsupportedVersion,
     };
+    pub use crate::types::init::InitRefusal;
 }
 
 /// The types that an implementation of [`StateMachine`] uses.

@@ -17,10 +17,10 @@ pub struct EmptyServer {
     pub(crate) listed: Vec<NodeId>,
 }
 
-/// Why a server prevents the [creation of a cluster](crate::Replica::init).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+/// Why a server prevents `init` from creating a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
-pub enum InitError {
+pub enum InitRefusal {
     /// The server has a log, or has had one before a reset.
     #[error("server {0} belongs to a cluster already")]
     NotEmpty(NodeId),

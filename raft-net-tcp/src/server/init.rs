@@ -1,41 +1,29 @@
 //! Executes an operator's request to create the cluster.
 //!
-//! This server asks the others in its own list for their reports, so a client with a shorter list cannot leave one out,
-//! and a delayed request is checked when it arrives. The replica then decides. `node/extensions/init.rs` of `raft-core`
-//! explains why that never creates a second cluster.
+//! The checks are in `handle/init.rs` of `raft-runtime`, and are the same for every transport. This file fetches the
+//! other servers' reports over TCP.
 
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use raft_core::NodeId;
-use raft_core::internals::EmptyServer;
-use raft_runtime::Error;
+use raft_runtime::{Cause, Error, InitError, InitReport};
 
 use super::GroupEndpoint;
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::wire::protocol::ResponseBody;
 
 impl GroupEndpoint {
-    /// Begins a new cluster, if all listed servers respond and are empty.
+    /// Begins a new cluster, if all listed servers respond and are empty. The client waits for the rest.
     pub(super) async fn init(self) -> Result<ResponseBody, Error> {
-        let this = self.policy.this;
-        let listed = &self.inbox.options().members;
-        // A server that waits for an `add` needs no list, and must not become a cluster of its own.
-        if listed.iter().all(|(id, _)| *id != this) {
-            return Ok(ResponseBody::Denied(format!("server {this} is not in its own list of servers")));
+        match self.inbox.begin_init(|id, address| self.fetch_report(id, address)).await {
+            Ok(()) => Ok(ResponseBody::Done),
+            Err(InitError::Request(error)) => Err(error),
+            Err(error) => Ok(ResponseBody::Denied(error.to_string())),
         }
-
-        let others = listed.iter().filter(|(id, _)| *id != this);
-        let reports = match try_join_all(others.map(|(id, address)| self.ask_for_report(*id, address))).await {
-            Ok(reports) => reports,
-            Err(reason) => return Ok(ResponseBody::Denied(reason)),
-        };
-        let begun = self.inbox.inspect(move |server| server.init(reports)).await?;
-        Ok(begun.map_or_else(|error| ResponseBody::Denied(error.to_string()), |()| ResponseBody::Done))
     }
 
-    /// Connects to another server as an operator. Returns its report, or the reason to send to the client.
-    async fn ask_for_report(&self, id: NodeId, address: &str) -> Result<EmptyServer, String> {
+    /// Connects to another server as an operator, and returns its report.
+    async fn fetch_report(&self, id: NodeId, address: String) -> Result<InitReport, Cause> {
         let raft = self.inbox.options();
         let options = ClientOptions {
             cluster: raft.cluster.clone(),
@@ -46,13 +34,11 @@ impl GroupEndpoint {
             ..ClientOptions::default()
         };
         let mut client = Client::new([(id, address)], options).operator();
-        client.report_empty(id).await.map_err(|error| {
-            let reason = match error {
-                ClientError::Denied { reason } | ClientError::Unreachable { reason } => reason,
-                error => error.to_string(),
-            };
-            format!("all listed servers must respond and be empty; server {id} at {address} prevents that: {reason}")
-        })
+        match client.report_empty(id).await {
+            Ok(empty) => Ok(self.inbox.report_of(id, Ok(empty))),
+            Err(ClientError::Denied { reason } | ClientError::Unreachable { reason }) => Err(reason.into()),
+            Err(error) => Err(error.into()),
+        }
     }
 }
 

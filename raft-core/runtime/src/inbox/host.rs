@@ -100,9 +100,8 @@ impl HostInbox {
         self.group(group).inspect(|inbox| inbox.unreachable(peer));
     }
 
-    /// The inbox of a group, if it is open. A group that is opened again has a new inbox.
+    /// The inbox of a group, if it is open. A group that is opened again has a new inbox, so look it up for each request.
     #[must_use]
-    #[doc(hidden)]
     pub fn group(&self, group: GroupId) -> Option<Inbox> {
         self.0.groups().get(group).cloned().map(Inbox::new)
     }

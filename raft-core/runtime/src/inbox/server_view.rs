@@ -8,8 +8,8 @@ use std::any::Any;
 use std::borrow::Cow;
 use std::time::Duration;
 
-use raft_core::error::StorageError;
-use raft_core::internals::{EmptyServer, InitError};
+use raft_core::error::{InitRefusal, StorageError};
+use raft_core::internals::EmptyServer;
 use raft_core::status::Status;
 use raft_core::storage::SnapshotChunk;
 use raft_core::{Digest, Entry, LogIndex, Replica, StateMachine, Storage, Transport};
@@ -55,10 +55,10 @@ pub trait ServerView {
     fn start_snapshot(&mut self);
 
     /// See [`Node::report_empty`](raft_core::Node::report_empty).
-    fn report_empty(&self) -> Result<EmptyServer, InitError>;
+    fn report_empty(&self) -> Result<EmptyServer, InitRefusal>;
 
     /// See [`Replica::init`].
-    fn init(&mut self, others: Vec<EmptyServer>) -> Result<(), InitError>;
+    fn init(&mut self, others: Vec<EmptyServer>) -> Result<(), InitRefusal>;
 }
 
 impl<S: Storage + 'static, T: Transport, M: StateMachine> ServerView for Replica<S, T, M> {
@@ -113,11 +113,11 @@ impl<S: Storage + 'static, T: Transport, M: StateMachine> ServerView for Replica
         self.create_snapshot();
     }
 
-    fn report_empty(&self) -> Result<EmptyServer, InitError> {
+    fn report_empty(&self) -> Result<EmptyServer, InitRefusal> {
         self.node().report_empty()
     }
 
-    fn init(&mut self, others: Vec<EmptyServer>) -> Result<(), InitError> {
+    fn init(&mut self, others: Vec<EmptyServer>) -> Result<(), InitRefusal> {
         self.init(others)
     }
 }

@@ -10,6 +10,7 @@ mod groups;
 mod handle;
 mod hosts;
 mod imports;
+mod init;
 mod latency;
 mod migrations;
 mod random_faults;

@@ -3,7 +3,7 @@
 //! As a real server does, the receiver of the request first collects a report from each other server. The operator is
 //! impatient: it repeats the request on any server until an entry is committed, and may send it to several at once.
 
-use raft_core::internals::InitError;
+use raft_core::error::InitRefusal;
 use raft_core::{NodeId, Storage};
 
 use super::server::CrashAt;
@@ -64,10 +64,10 @@ impl<S: Storage> World<'_, S> {
         let result = process.replica.init(reports);
         let is_expected = match result {
             // The report of the server with data is missing.
-            Err(InitError::OtherList(_)) => true,
+            Err(InitRefusal::OtherList(_)) => true,
             // The rejoin has begun.
-            Err(InitError::NotEmpty(server)) => server == id,
-            Err(InitError::Unusable(server)) => server == id && process.replica.is_halted(),
+            Err(InitRefusal::NotEmpty(server)) => server == id,
+            Err(InitRefusal::Unusable(server)) => server == id && process.replica.is_halted(),
             _ => false,
         };
         check(is_expected, "init", || format!("a cluster exists, and server {id} responds with {result:?}"))

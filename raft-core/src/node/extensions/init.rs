@@ -30,7 +30,7 @@
 
 use crate::node::Node;
 use crate::traits::storage::Storage;
-use crate::types::init::{EmptyServer, InitError};
+use crate::types::init::{EmptyServer, InitRefusal};
 use crate::types::quorum::Configuration;
 use crate::types::{Entry, LineageId, LogIndex, Payload, Term};
 
@@ -40,37 +40,37 @@ impl<S: Storage> Node<S> {
     /// # Errors
     /// This server must not take part in one.
     #[doc(hidden)]
-    pub fn report_empty(&self) -> Result<EmptyServer, InitError> {
+    pub fn report_empty(&self) -> Result<EmptyServer, InitRefusal> {
         let id = self.config.id;
         let disk = self.identity.incarnation;
         if !self.is_empty() || self.incoming_snapshot.is_some() || self.config.rejoin.is_some() {
-            return Err(InitError::NotEmpty(id));
+            return Err(InitRefusal::NotEmpty(id));
         }
         if !self.has_joined {
-            return Err(InitError::NotJoining(id));
+            return Err(InitRefusal::NotJoining(id));
         }
         if self.fault.is_some() || !disk.is_known() {
-            return Err(InitError::Unusable(id));
+            return Err(InitRefusal::Unusable(id));
         }
         Ok(EmptyServer { id, disk, lineage: self.lineage, listed: self.config.addresses.keys().copied().collect() })
     }
 
     /// Returns the members and the lineage of a new cluster of this server and `others`, if it may be created.
-    pub(crate) fn check_init(&self, others: &[EmptyServer]) -> Result<(Configuration, LineageId), InitError> {
+    pub(crate) fn check_init(&self, others: &[EmptyServer]) -> Result<(Configuration, LineageId), InitRefusal> {
         let own = self.report_empty()?;
         let all = || others.iter().chain([&own]);
         let voters = Configuration::new(all().map(|server| server.id));
         let members = all().fold(voters, |members, server| members.with_incarnation(server.id, server.disk));
         // One known disk is enough for an id, and `report_empty` has already checked that of this server.
-        let lineage = members.lineage().ok_or(InitError::Unusable(own.id))?;
+        let lineage = members.lineage().ok_or(InitRefusal::Unusable(own.id))?;
 
         for server in all() {
             if server.listed != members.voters() {
-                return Err(InitError::OtherList(server.id));
+                return Err(InitRefusal::OtherList(server.id));
             }
             // An equal id is from a concurrent or an interrupted attempt with the same disks.
             if server.lineage.is_known() && server.lineage != lineage {
-                return Err(InitError::OtherLineage(server.id));
+                return Err(InitRefusal::OtherLineage(server.id));
             }
         }
         Ok((members, lineage))

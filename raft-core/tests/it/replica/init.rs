@@ -1,7 +1,7 @@
 //! An operator creates a cluster of servers that all wait to join one.
 
-use raft_core::error::StorageError;
-use raft_core::internals::{EmptyServer, InitError};
+use raft_core::error::{InitRefusal, StorageError};
+use raft_core::internals::EmptyServer;
 use raft_core::storage::{HardState, Incarnation, Write, WriteId, WriteOp};
 use raft_core::{Configuration, Event, LogIndex, MemStorage, Message, NodeId, Storage as _, Term};
 
@@ -26,7 +26,7 @@ fn reports(servers: &Servers, on: u32) -> Vec<EmptyServer> {
     (1..=3).filter(|id| *id != on).map(|id| servers[id].node().report_empty().unwrap()).collect()
 }
 
-fn init(servers: &mut Servers, on: u32) -> Result<(), InitError> {
+fn init(servers: &mut Servers, on: u32) -> Result<(), InitRefusal> {
     let reports = reports(servers, on);
     servers[on].init(reports)
 }
@@ -39,7 +39,7 @@ fn m12_concurrent_and_delayed_inits_create_one_cluster() {
     servers[2].init(concurrent).unwrap();
     servers.converge();
     assert_eq!(servers.increment(servers.leader(), 1), 1);
-    assert_eq!(servers[3].init(delayed.clone()), Err(InitError::NotEmpty(NodeId(3))));
+    assert_eq!(servers[3].init(delayed.clone()), Err(InitRefusal::NotEmpty(NodeId(3))));
 
     // The outdated reports reach a new disk. The others do not vote for it.
     servers.converge();
@@ -75,11 +75,11 @@ fn an_init_survives_a_crash_after_each_write() {
 #[test]
 fn m12_an_init_needs_all_listed_servers_to_wait_for_it() {
     let mut servers = waiting();
-    assert_eq!(servers[1].init(Vec::new()), Err(InitError::OtherList(NodeId(1))));
+    assert_eq!(servers[1].init(Vec::new()), Err(InitRefusal::OtherList(NodeId(1))));
     servers.start(3, Some(new_disk(3)), |config| config.addresses.retain(|id, _| *id != NodeId(2)));
-    assert_eq!(init(&mut servers, 1), Err(InitError::OtherList(NodeId(3))));
+    assert_eq!(init(&mut servers, 1), Err(InitRefusal::OtherList(NodeId(3))));
     servers.start(3, None, |_| ());
-    assert_eq!(servers[3].node().report_empty(), Err(InitError::NotJoining(NodeId(3))));
+    assert_eq!(servers[3].node().report_empty(), Err(InitRefusal::NotJoining(NodeId(3))));
 }
 
 #[test]
@@ -89,14 +89,14 @@ fn m12_an_empty_server_that_has_found_a_cluster_prevents_an_init() {
     servers.start(3, Some(new_disk(33)), |_| ());
     servers.run_until(|servers| servers[3].node().lineage().is_known());
     (1..=2).for_each(|id| servers.start(id, Some(new_disk(30 + id)), |_| ()));
-    assert_eq!(init(&mut servers, 1), Err(InitError::OtherLineage(NodeId(3))));
+    assert_eq!(init(&mut servers, 1), Err(InitRefusal::OtherLineage(NodeId(3))));
 }
 
 #[test]
 fn m12_a_server_that_was_reset_prevents_an_init() {
     let mut servers = Servers::new();
     servers.reset(3, true);
-    assert_eq!(servers[3].node().report_empty(), Err(InitError::NotEmpty(NodeId(3))));
+    assert_eq!(servers[3].node().report_empty(), Err(InitRefusal::NotEmpty(NodeId(3))));
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn m12_a_server_that_receives_a_snapshot_prevents_an_init() {
     let settings = solo.node.settings_digest();
     solo.step(Message { settings, ..install(&meta(5, 2), 0, "stat", false) });
     assert_eq!(solo.node.status().last_index, LogIndex(0));
-    assert_eq!(solo.node.report_empty(), Err(InitError::NotEmpty(NodeId(1))));
+    assert_eq!(solo.node.report_empty(), Err(InitRefusal::NotEmpty(NodeId(1))));
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn a_server_that_has_halted_or_has_no_incarnation_prevents_an_init() {
     halted.step(Event::WriteFailed(StorageError::Io { what: "gone".into() }));
     let without_incarnation = SingleNode::new(config(1), new_disk(0));
     for solo in [halted, without_incarnation] {
-        assert_eq!(solo.node.report_empty(), Err(InitError::Unusable(NodeId(1))));
+        assert_eq!(solo.node.report_empty(), Err(InitRefusal::Unusable(NodeId(1))));
     }
 }
 

@@ -30,6 +30,8 @@ pub(super) struct Callers {
     refused: Vec<Waiting<ConfirmedState>>,
     /// The callers of `Raft::snapshot`, each with the entry that its snapshot must cover.
     pub(super) snapshots: Vec<(LogIndex, Waiting<()>)>,
+    /// The callers of `Raft::init` that wait until all servers have the first entries.
+    pub(super) inits: Vec<Waiting<()>>,
     /// Whether the initial state was submitted. After a failure, the next tick resets this.
     has_submitted_initial_state: bool,
     /// When a write was last applied, or a large one was on its way. Reads do not count: they also succeed while no
@@ -65,6 +67,7 @@ impl Callers {
             unconfirmed: Vec::new(),
             refused: Vec::new(),
             snapshots: Vec::new(),
+            inits: Vec::new(),
             has_submitted_initial_state: false,
             last_progress: now,
             refusal: None,
@@ -144,6 +147,7 @@ impl Callers {
     /// Fails all callers at the end of a run.
     pub(super) fn fail_all(&mut self, error: &Error) {
         self.fail_snapshots(error);
+        self.inits.drain(..).for_each(|caller| caller.finish(Err(Error::OutcomeUnknown)));
         for caller in take(&mut self.requests).drain() {
             // The replica has not replied, so a write or a change may still take effect.
             let is_read = matches!(caller, Caller::Reads(_));
@@ -153,7 +157,7 @@ impl Callers {
         self.unconfirmed.drain(..).chain(self.refused.drain(..)).for_each(|caller| caller.finish(Err(error.clone())));
     }
 
-    /// Records the time, ends the reads and snapshots that are overdue, and lets failed requests be repeated.
+    /// Records the time, ends the overdue reads, snapshots and inits, and lets failed requests be repeated.
     pub(super) fn tick(&mut self, now: Instant, has_leader: bool) {
         self.now = now;
         self.has_leader = has_leader;
@@ -171,6 +175,9 @@ impl Callers {
 
         // The snapshot continues without its caller.
         for (_, caller) in self.snapshots.extract_if(.., |(_, caller)| limits.are_exceeded(caller)) {
+            caller.finish(Err(Error::OutcomeUnknown));
+        }
+        for caller in self.inits.extract_if(.., |caller| limits.are_exceeded(caller)) {
             caller.finish(Err(Error::OutcomeUnknown));
         }
 
