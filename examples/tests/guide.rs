@@ -427,6 +427,7 @@ async fn two_groups_share_their_servers() -> Result<(), Cause> {
 fn all_code_in_the_guide_is_compiled() {
     let sources = [
         include_str!("guide.rs"),
+        include_str!("../http_transport.rs"),
         include_str!("../job_queue.rs"),
         include_str!("../sqlite.rs"),
         include_str!("applications/sqlite.rs"),

@@ -7,6 +7,7 @@ use std::process::Command;
 use crate::support::{Process, http, random_below, run_program, wait_until};
 
 mod accounts;
+mod http_transport;
 mod job_queue;
 mod sqlite;
 
@@ -61,10 +62,10 @@ fn request(port: u16, request: &str, body: &str) -> Option<String> {
 
 #[test]
 #[ignore = "needs cargo build-examples"]
-fn the_examples_with_their_own_storage_and_transport_count() {
+fn the_example_with_its_own_storage_counts() {
     let dir = tempfile::tempdir().unwrap();
-    for (name, count) in [("http_transport", 3), ("redb_storage", 3), ("redb_storage", 6)] {
-        let output = run_program(Command::new(example(name)).current_dir(&dir), "");
+    for count in [3, 6] {
+        let output = run_program(Command::new(example("redb_storage")).current_dir(&dir), "");
         output.code(0).prints(&format!("server 3: the counter is {count}"));
     }
 }

@@ -1,7 +1,8 @@
 //! The trait through which a `Replica` sends messages to other servers.
 //!
 //! Raft tolerates lost, repeated and reordered messages, so a transport needs neither acknowledgements nor retries.
-//! Only `send` is required. `raft-net-tcp` has an implementation over TCP and TLS.
+//! Only `send` is required, but most transports also need `set_peers` and `confirm_address`. `raft-net-tcp` has an
+//! implementation over TCP and TLS, and `examples/http_transport.rs` is a smaller one to copy.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -23,6 +24,13 @@ use crate::types::{Incarnation, NodeId};
 /// 3. The receiving side sets `from` to the peer that it has authenticated, whatever the message contains.
 /// 4. A message goes to the process at the receiver's [address](Self::set_peers). It may also go to other processes
 ///    with that id, unless it [introduces a member](Message::introduces_member).
+///
+/// A server that has lost its disk only rejoins by itself if you implement [`confirm_address`](Self::confirm_address).
+///
+/// # Message size
+///
+/// An encoded message is at most 2 MiB larger than the [largest command or batch](crate::replica::Limits), so the
+/// receiving side must accept 5 MiB with the default limits.
 ///
 /// # Narrow links
 ///
@@ -56,12 +64,19 @@ pub trait Transport {
         None
     }
 
-    /// Whether a new connection to the address of `peer` has just reached the process with this disk. The leader
-    /// repeats the question, so a transport can begin to dial and return `false` meanwhile.
+    /// Returns whether a new connection to the address of `peer` has just reached a process with this `disk`, which is
+    /// the [`incarnation`](crate::status::Status::incarnation) in that server's status.
     ///
-    /// An empty disk only takes the place of a silent member after this check, because it may belong to a second
-    /// machine with the same id. Return `true` if there is never more than one. Default: `false`, so an operator must
-    /// remove the member and add it again.
+    /// The leader asks this before it lets an empty disk take the place of a silent member, because the disk could
+    /// belong to a second machine with the same id. The call must not block. The leader repeats it at every heartbeat
+    /// interval, so start a check in the background and return `false` until it has finished. The rejoin advances
+    /// whenever two confirmations come within an election timeout of each other.
+    ///
+    /// Resolve the address again and open a new, authenticated connection for each check, because a pooled connection
+    /// may still reach the old machine. For the same reason, never reuse an earlier check's answer. You can simply
+    /// return `true` only if two processes can never have the same id, as in a test.
+    ///
+    /// Default: `false`. That's safe, but an operator then has to remove the member and add it again.
     fn confirm_address(&mut self, peer: NodeId, disk: Incarnation) -> bool {
         let _ = (peer, disk);
         false

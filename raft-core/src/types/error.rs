@@ -343,7 +343,7 @@ pub enum RejoinDelay {
     /// The leader's transport has not [confirmed](crate::Transport::confirm_address) this server's address.
     #[error(
         "the leader cannot confirm that the member's address reaches this process: start the server at that address, \
-         or remove it and add it again"
+         or remove it and add it again. With a custom transport, check that it implements `Transport::confirm_address`"
     )]
     AddressUnconfirmed,
     /// The member no longer has the disk that this server replaces.
