@@ -2,7 +2,7 @@
 
 use raft_benches::group::NodeGroup;
 use raft_benches::material;
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::{Digest, GroupId, LogIndex, Message, Term};
 use raft_kv::internals::KvReply;
 use raft_kv::store::OperationOutcome;

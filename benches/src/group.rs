@@ -5,7 +5,7 @@
 use std::hint::black_box;
 
 use raft_core::error::StorageError;
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::status::RoleName;
 use raft_core::storage::{HardState, Incarnation, SnapshotMeta, Write, WriteId};
 use raft_core::{

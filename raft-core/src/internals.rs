@@ -15,11 +15,7 @@ pub use crate::types::entry::skip::SkipDecision;
 pub use crate::types::init::EmptyServer;
 pub use crate::types::message::cluster_request::ClusterMessage;
 pub use crate::types::message::recovery::RecoveryMessage;
-pub use crate::types::message::{
-    AppendEntries, AppendEntriesResponse, Body, Forward, Greeting, Heartbeat, HeartbeatResponse,
-    InstallSnapshotResponse, PreVote, PreVoteResponse, ReadIndex, ReadIndexResponse, ReadToken, RequestVote,
-    RequestVoteResponse, StateDigest, StateReport, StateSource,
-};
+pub use crate::types::message::{Forward, Greeting, StateDigest, StateReport, StateSource};
 
 #[cfg(feature = "marks")]
 pub mod marks {

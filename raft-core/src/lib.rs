@@ -7,7 +7,8 @@
 //! This crate does no I/O and has no clock, no threads and no random source. It works without the standard library.
 //!
 //! **New to Raft?** Read the introduction in [`paper`] (`node/paper.rs`). If you know the paper, go to [the function
-//! for each rule](#the-rules-of-figure-2).
+//! for each rule](#the-rules-of-figure-2). The paper's RPCs, such as `AppendEntries` and `RequestVote`, are in
+//! [`message`].
 //!
 //! # Two ways to use it
 //!
@@ -168,6 +169,7 @@ mod host;
 pub mod internals;
 #[cfg(feature = "marks")]
 mod marks;
+pub mod message;
 mod node;
 mod recovery;
 pub mod replica;
@@ -215,12 +217,6 @@ pub mod machine {
     pub use crate::types::entry::skip::{ApplyStep, MachineCall};
     pub use crate::types::log_time::{LogTime, TimeGap};
     pub use crate::types::version::Versions;
-}
-
-/// The kind of a [`Message`], and the parts of messages that also occur in events and actions.
-pub mod message {
-    pub use crate::types::message::{ForwardResponse, MessageKind};
-    pub use crate::types::{Entries, ReadId};
 }
 
 /// The state of a server and its notices, for operators.

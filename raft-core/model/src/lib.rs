@@ -33,7 +33,7 @@ mod state;
 mod steps;
 
 use raft_core::Message;
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::status::RoleName;
 use stateright::{Model, Property};
 

@@ -1,7 +1,7 @@
 //! The past of a run, with which later states must agree.
 
 use bytes::Bytes;
-use raft_core::internals::{AppendEntriesResponse, Body};
+use raft_core::message::{AppendEntriesResponse, Body};
 use raft_core::status::RoleName;
 use raft_core::storage::HardState;
 use raft_core::{Entry, LogIndex, Message, NodeId, Storage, Term};

@@ -1,6 +1,6 @@
 //! Properties that hold in every state, and situations that must occur in some state.
 
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::status::RoleName;
 use raft_core::{Configuration, Entry, Storage, Term};
 

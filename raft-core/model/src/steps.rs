@@ -7,8 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use raft_core::config::MembershipChange;
-use raft_core::internals::{AppendEntriesResponse, Body, PreVoteResponse};
-use raft_core::message::ReadId;
+use raft_core::message::{AppendEntriesResponse, Body, PreVoteResponse, ReadId};
 use raft_core::storage::Incarnation;
 use raft_core::{Action, Configuration, Entry, Event, LogIndex, Message, Node, NodeId, Payload, Storage};
 

@@ -5,10 +5,11 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_core::internals::AppendEntriesResponse::{Accepted, Diverged, EntriesLost, Rejected, SnapshotRejected};
-use raft_core::internals::{
+use raft_core::internals::{StateDigest, StateReport, StateSource};
+use raft_core::message::AppendEntriesResponse::{Accepted, Diverged, EntriesLost, Rejected, SnapshotRejected};
+use raft_core::message::{
     AppendEntries, Body, Heartbeat, HeartbeatResponse, InstallSnapshotResponse, PreVote, PreVoteResponse, ReadIndex,
-    ReadIndexResponse, ReadToken, RequestVote, RequestVoteResponse, StateDigest, StateReport, StateSource,
+    ReadIndexResponse, ReadToken, RequestVote, RequestVoteResponse,
 };
 use raft_core::status::{Notice, Progress, ProgressState};
 use raft_core::storage::{Incarnation, SnapshotChunk, SnapshotMeta};

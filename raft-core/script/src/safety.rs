@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_core::internals::{AppendEntriesResponse, Body};
-use raft_core::message::ReadId;
+use raft_core::message::{AppendEntriesResponse, Body, ReadId};
 use raft_core::status::RoleName;
 use raft_core::storage::Incarnation;
 use raft_core::{Action, Configuration, Digest, Entry, Event, LogIndex, Message, Node, NodeId, Payload, Storage, Term};

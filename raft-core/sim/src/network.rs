@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use raft_core::config::PeerAddress;
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::storage::Incarnation;
 use raft_core::{Message, NodeId, Transport};
 use smallvec::SmallVec;

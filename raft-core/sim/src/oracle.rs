@@ -112,8 +112,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use raft_core::internals::Body;
 use raft_core::machine::Position;
+use raft_core::message::Body;
 use raft_core::replica::{Outcome, Reply, RequestId};
 use raft_core::status::RoleName;
 use raft_core::storage::Incarnation;

@@ -1,8 +1,6 @@
-//! Messages between servers: the remote procedure calls of Figure 2 and the dissertation, and their responses.
+//! Messages between servers: the remote procedure calls of Figure 2 and the dissertation, and those of our extensions.
 //!
-//! A [`Message`] is an envelope around a [`Body`]. A response is a message of its own, and any message may be lost,
-//! repeated, delayed or reordered. A response therefore repeats enough of its request for the receiver to recognize an
-//! outdated one.
+//! A [`Message`] is an envelope around a [`Body`]. The public module [`crate::message`] compares them with the paper.
 //!
 //! The envelope lets the receiver check that the two servers belong together (`greeting.rs`). It names the sender's
 //! *lineage* (the cluster's history, with a random id), its settings, and the *incarnations* of both servers (the
@@ -33,8 +31,10 @@ mod state_digest;
 pub use kind::MessageKind;
 pub use state_digest::{StateDigest, StateReport, StateSource};
 
-/// A message from one server to another. A transport encodes it with serde, and needs only the public fields.
-/// `Display` describes its content, whose types are in `types/message.rs`.
+/// A message from one server to another.
+///
+/// A transport encodes the whole message with serde, including its hidden fields, and doesn't need to look at the body.
+/// `Display` gives a one-line summary, and the [`message`](crate::message) module describes the possible contents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
     /// The sender. The receiving transport sets it to the authenticated peer.
@@ -56,8 +56,7 @@ pub struct Message {
     /// disk ignores it.
     #[doc(hidden)]
     pub to_incarnation: Incarnation,
-    /// The content.
-    #[doc(hidden)]
+    /// The request or response. A minor release may change the types in it.
     pub body: Body,
 }
 
@@ -110,50 +109,60 @@ impl Message {
     }
 }
 
-/// The requests and responses.
+/// The request or response in a [`Message`].
+///
+/// This library's extensions use additional variants, which are hidden because their contents are private and can
+/// change in any release. Always end a `match` with a `_` arm to cover them.
+// This isn't `#[non_exhaustive]`, so that the compiler still checks the exhaustive matches in our other crates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// Asks for a vote without changing any term (dissertation §9.6).
+    /// A server asks whether it could win an election, without changing any term (dissertation §9.6).
     PreVote(PreVote),
-    /// Grants or refuses a pre-vote. It promises nothing, so it needs no disk write.
+    /// Grants or refuses a pre-vote.
     PreVoteResponse(PreVoteResponse),
     /// A candidate asks for a vote (§5.2, §5.4.1).
     RequestVote(RequestVote),
-    /// Grants or refuses a vote. A granted vote is durable.
+    /// Grants or refuses a vote.
     RequestVoteResponse(RequestVoteResponse),
     /// The leader replicates entries, or searches for the last entry that both logs share (§5.3).
     AppendEntries(AppendEntries),
-    /// Accepts or rejects entries. Accepted entries are durable.
+    /// Accepts or rejects entries.
     AppendEntriesResponse(AppendEntriesResponse),
-    /// Heartbeat (§5.2), which also confirms the leadership for reads (§8).
+    /// The leader prevents elections (§5.2) and confirms its leadership for reads (§8).
     Heartbeat(Heartbeat),
-    /// Confirms a heartbeat.
+    /// Acknowledges a heartbeat.
     HeartbeatResponse(HeartbeatResponse),
-    /// The leader sends a chunk of its snapshot to a follower that needs compacted entries (§7).
+    /// The leader sends a chunk of its snapshot to a follower that needs compacted entries (§7, Figure 13).
     InstallSnapshot(Box<SnapshotChunk>),
-    /// Response to all chunks except the last. An [`AppendEntriesResponse`](Self::AppendEntriesResponse) reports the
-    /// installation.
+    /// Acknowledges a chunk of a snapshot.
     InstallSnapshotResponse(InstallSnapshotResponse),
-    /// Tells the target of a leadership transfer to start an election at once (dissertation §3.10).
+    /// The leader tells the target of a leadership transfer to start an election right away (dissertation §3.10).
     TimeoutNow,
-    /// A follower asks for the commit index, to serve its reads (dissertation §6.4).
+    /// A follower asks for the leader's commit index so that it can serve reads itself (dissertation §6.4).
     ReadIndex(ReadIndex),
-    /// Tells the follower which entry it must apply before it serves these reads.
+    /// Tells the follower which entry it must apply before it serves those reads.
     ReadIndexResponse(ReadIndexResponse),
     /// A follower reports the digest of its state (`state_digest.rs`).
+    #[doc(hidden)]
     StateDigest(Box<StateReport>),
     /// Compares the lineages and settings of two servers (`greeting.rs`).
+    #[doc(hidden)]
     Greeting(Box<Greeting>),
     /// From or to a server that repairs or resets its storage (`recovery.rs`).
+    #[doc(hidden)]
     Recovery(Box<RecoveryMessage>),
     /// A follower sends a batch of commands to its leader (`replica/writes.rs`).
+    #[doc(hidden)]
     Forward(Box<Forward>),
     /// The leader confirms that its log has the batch.
+    #[doc(hidden)]
     ForwardResponse(Box<ForwardResponse>),
     /// Membership requests and addresses (`replica/members.rs`). A [`Node`](crate::Node) ignores it.
+    #[doc(hidden)]
     Cluster(Box<ClusterMessage>),
     /// Parts of a large message from the receiver are arriving, so the receiver need not send it again
     /// (`slow_link.rs`).
+    #[doc(hidden)]
     Receiving,
 }
 
@@ -179,121 +188,140 @@ pub struct Greeting {
     pub settings: SharedSettings,
 }
 
-/// Asks for a vote in a term that has not started yet.
+/// Asks whether the receiver would vote for the sender in the next term (dissertation §9.6).
+///
+/// A server only starts an election once a majority has agreed. This keeps a server that was cut off from raising its
+/// term and disrupting a healthy leader when it returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreVote {
-    /// The sender's `current_term` + 1.
+    /// The term in which the sender would campaign: its current term plus one.
     pub next_term: Term,
-    /// Index of the sender's last entry.
+    /// The index of the sender's last log entry.
     pub last_log_index: LogIndex,
-    /// Term of that entry.
+    /// The term of the sender's last log entry.
     pub last_log_term: Term,
 }
 
-/// Response to [`PreVote`].
+/// The response to a [`PreVote`]. It isn't a promise, so the voter doesn't record it on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreVoteResponse {
-    /// `next_term` of the request.
+    /// The request's `next_term`.
     pub next_term: Term,
-    /// Whether the receiver would vote for the sender.
+    /// Whether the voter would grant its vote in that term.
     pub vote_granted: bool,
 }
 
-/// Asks for a vote in the message's term.
+/// A candidate's request for a vote in the [message's term](Message::term) (Figure 2, §5.2).
+///
+/// A server grants at most one vote per term, and only to a candidate whose log is at least as up to date as its own
+/// (§5.4.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestVote {
-    /// Index of the candidate's last entry.
+    /// The index of the candidate's last log entry.
     pub last_log_index: LogIndex,
-    /// Term of that entry.
+    /// The term of the candidate's last log entry.
     pub last_log_term: Term,
-    /// Whether the current leader has requested this election. A voter then votes although it still receives that
-    /// leader's heartbeats (dissertation §4.2.3).
+    /// Whether the current leader asked for this election with [`Body::TimeoutNow`]. If so, a server may vote even
+    /// though it's still receiving that leader's heartbeats (dissertation §4.2.3).
     pub leadership_transfer: bool,
 }
 
-/// Response to [`RequestVote`].
+/// The response to a [`RequestVote`] (Figure 2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestVoteResponse {
-    /// Whether the candidate received the vote.
+    /// Whether the candidate received the vote. A voter writes its vote to disk before it responds.
     pub vote_granted: bool,
 }
 
-/// Replicates log entries.
+/// The leader's request to append entries to a follower's log (Figure 2, §5.3).
+///
+/// The follower only accepts the entries if its log contains the preceding one, which `prev_log_index` and
+/// `prev_log_term` identify.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppendEntries {
-    /// Index of the entry before the new ones.
+    /// The index of the entry just before the new ones, or 0 if they start the log.
     pub prev_log_index: LogIndex,
-    /// Term of that entry.
+    /// The term of the entry at `prev_log_index`.
     pub prev_log_term: Term,
-    /// Digest of that entry, if the storage computes digests. It reveals logs that differ despite equal indexes and
-    /// terms.
+    /// The digest of the entry at `prev_log_index`, if the storage computes digests. This addition to the paper detects
+    /// logs that differ even though their indexes and terms match.
     pub prev_log_hash: Option<Arc<Digest>>,
-    /// The leader's `commit_index`.
+    /// The leader's commit index.
     pub leader_commit: LogIndex,
-    /// The new entries, in order. Empty if the leader only compares the logs.
+    /// The new [entries](crate::Entry), with consecutive indexes from `prev_log_index + 1`. The list is empty when the
+    /// leader is only checking where the two logs match.
     pub entries: Entries,
 }
 
-/// Response to [`AppendEntries`].
+/// The response to an [`AppendEntries`] request, which also reports the outcome of installing a snapshot.
+///
+/// `Accepted` and `Rejected` correspond to `success` in Figure 2. The other variants report faults that the paper
+/// doesn't cover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AppendEntriesResponse {
-    /// The follower's log equals the leader's up to `match_index`, and is durable.
+    /// The follower's log matches the leader's up to `match_index`, and those entries are on disk.
     Accepted {
-        /// The last entry in the request, not the last one in the follower's log: later entries may differ from the
-        /// leader's (fault L4).
+        /// The index of the last entry in the request. The follower's log may be longer, but its later entries could
+        /// differ from the leader's (fault L4).
         match_index: LogIndex,
     },
-    /// The follower has no entry at `prev_log_index` with `prev_log_term`.
+    /// The follower has no entry at `prev_log_index` with `prev_log_term`, or the request came from an earlier term.
     Rejected {
-        /// Copied from the request. With it, the leader recognizes a delayed rejection, which must not reset the
+        /// The request's `prev_log_index`. It lets the leader recognize a delayed rejection, which must not reset the
         /// follower's progress (fault L6).
         prev_log_index: LogIndex,
-        /// Highest index, at most `prev_log_index`, at which the follower's term is at most `prev_log_term`. With it
-        /// the leader skips a whole term per round trip instead of one entry (§5.3).
+        /// The highest index up to `prev_log_index` whose term in the follower's log is at most `prev_log_term`. It
+        /// lets the leader back up by a whole term per round trip instead of a single entry (§5.3).
         hint_index: LogIndex,
-        /// The follower's term at `hint_index`.
+        /// The term of the follower's entry at `hint_index`.
         hint_term: Term,
     },
     /// The logs have different entries with the same index and term, so one of them is damaged.
     Diverged {
-        /// The first entry that differs.
+        /// The index at which the logs were found to differ.
         prev_log_index: LogIndex,
     },
     /// The follower has lost entries that it had acknowledged (fault D11).
     EntriesLost {
-        /// The last entry that it still has.
+        /// The index of the last entry that the follower still has.
         last_log_index: LogIndex,
     },
     /// The follower's state machine cannot restore the leader's snapshot (fault S8).
     SnapshotRejected {
-        /// Identifies the snapshot.
+        /// The index of the last entry that the snapshot covers.
         last_included_index: LogIndex,
     },
 }
 
-/// The leader's periodic message that keeps a follower from starting an election. Unlike in the paper, it is not an
-/// empty [`AppendEntries`], and does not compare the logs.
+/// The leader's periodic message that keeps a follower from starting an election (§5.2).
+///
+/// The paper uses an empty [`AppendEntries`] for this. Our heartbeat doesn't compare the logs, so it can safely
+/// overtake entries that are still on their way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// The leader's `commit_index`, limited to the entries that the receiver has acknowledged. The receiver's later
-    /// entries may differ from the leader's, and must not be committed (fault L3).
+    /// The leader's commit index, capped at the last entry that the follower has acknowledged. The follower's later
+    /// entries could differ from the leader's, so it must not commit them (fault L3).
     pub leader_commit: LogIndex,
-    /// Number of the *round*: the heartbeats that are sent together. Responses from a quorum confirm the reads that
-    /// arrived before the round began (`read_index.rs`).
+    /// Numbers the *round*, a set of heartbeats that the leader sends together. Once a quorum has responded, the leader
+    /// can serve the reads that arrived before the round began (§8).
     pub round: u64,
 }
 
-/// Response to [`Heartbeat`].
+/// The response to a [`Heartbeat`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeartbeatResponse {
-    /// `round` of the heartbeat, or 0 if that was sent in an earlier term. The same server may lead again, and its old
-    /// round must not confirm new reads.
+    /// The heartbeat's `round`, or 0 if the heartbeat came from an earlier term. Its sender may have become the leader
+    /// again since then, and an old round must not confirm new reads.
     pub round: u64,
-    /// Whether the follower needs each commit at once: see [`Event::SetWatched`](crate::Event::SetWatched).
+    /// Whether the follower wants to learn of each commit right away. See
+    /// [`Event::SetWatched`](crate::Event::SetWatched).
     pub is_watched: bool,
 }
 
-/// Asks the leader for a *read index*: the entry that a follower must apply before it serves its waiting reads.
+/// A follower's request for a *read index* (dissertation §6.4).
+///
+/// The leader confirms that it still leads and responds with its commit index. Once the follower has applied that
+/// entry, it can serve the linearizable reads that were waiting when it sent the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadIndex {
     /// Identifies the request and its retries.
@@ -307,25 +335,27 @@ impl ReadIndex {
     }
 }
 
-/// Response to [`ReadIndex`].
+/// The response to a [`ReadIndex`] request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadIndexResponse {
-    /// Token of the request.
+    /// The request's token.
     pub token: ReadToken,
-    /// A commit index from after the request arrived. `None` if the request is refused, for example because its
-    /// receiver is not the leader.
+    /// The leader's commit index at some point after the request arrived. It's `None` if the server refused the
+    /// request, for example because it isn't the leader.
     pub index: Option<LogIndex>,
-    /// Whether a leader lease confirmed the leadership.
+    /// Whether the leader relied on its [lease](crate::config::LeaderLease) instead of a round of heartbeats
+    /// (dissertation §6.4.1).
     pub lease: bool,
 }
 
-/// Identifies a [`ReadIndex`] request of one server, also after a restart. A delayed response to an earlier request has
-/// an outdated index, and must not confirm a new read (fault R2).
+/// Identifies one of a server's [`ReadIndex`] requests, even across restarts.
+///
+/// A delayed response to an earlier request carries an outdated index, so it must not confirm a new read (fault R2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadToken {
-    /// [`Config::boot_id`](crate::Config::boot_id) of the sender.
+    /// The follower's [`Config::boot_id`](crate::Config::boot_id).
     pub boot_id: u64,
-    /// Number of the request since the restart, from 1.
+    /// Counts the follower's requests since it last started, beginning with 1.
     pub sequence: u64,
 }
 
@@ -349,7 +379,7 @@ pub struct Forward {
 pub struct ForwardResponse {
     /// The boot id in the batch.
     pub boot_id: u64,
-    /// Copied from the batch. It orders the runs of the follower. Each run has its own batch numbers (`origins.rs`).
+    /// Copied from the batch. It orders the runs of the follower. Each run has its own batch numbers.
     pub since: LogIndex,
     /// The number of the batch.
     pub number: u64,
@@ -415,13 +445,17 @@ impl SnapshotChunk {
     }
 }
 
-/// Response to a snapshot chunk.
+/// The response to a chunk of a snapshot in [`Body::InstallSnapshot`] (Figure 13).
+///
+/// The follower sends an [`AppendEntriesResponse`] once it has installed the whole snapshot, or right away if its log
+/// already has those entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstallSnapshotResponse {
-    /// Identifies the snapshot, because the leader may be sending a newer one by now.
+    /// The index of the last entry that the snapshot covers. It identifies the snapshot, because the leader may be
+    /// sending a newer one by now.
     pub last_included_index: LogIndex,
-    /// Offset of the chunk that this responds to, in bytes.
+    /// The offset of the chunk that this message responds to, in bytes.
     pub offset: u64,
-    /// Offset of the next chunk to send.
+    /// The offset at which the leader should continue, in bytes.
     pub next_offset: u64,
 }

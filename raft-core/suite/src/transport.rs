@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::internals::{AppendEntries, AppendEntriesResponse, Body, HeartbeatResponse, PreVoteResponse};
+use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, HeartbeatResponse, PreVoteResponse};
 use raft_core::storage::{Incarnation, LineageId};
 use raft_core::{Entry, LogIndex, Message, NodeId, Payload, Term};
 

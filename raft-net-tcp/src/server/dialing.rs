@@ -15,7 +15,7 @@ use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 use raft_core::config::PeerAddress;
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::{GroupId, Message, NodeId};
 use raft_runtime::Inbox;
 use raft_typed::codec;

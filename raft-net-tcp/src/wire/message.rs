@@ -30,8 +30,7 @@
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use raft_core::internals::{AppendEntries, AppendEntriesResponse, Body};
-use raft_core::message::Entries;
+use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, Entries};
 use raft_core::storage::{Incarnation, LineageId};
 use raft_core::{Digest, Entry, LogIndex, Message, NodeId, Payload, Term};
 use raft_typed::codec::{self, CodecError};

@@ -3,7 +3,7 @@
 use std::net::TcpListener as StdListener;
 use std::time::{Duration, Instant};
 
-use raft_core::internals::{Body, Heartbeat};
+use raft_core::message::{Body, Heartbeat};
 use raft_core::{GroupId, LogIndex, Message, NodeId, Term};
 use raft_kv::KvMachine;
 use raft_kv::store::KvQuery;

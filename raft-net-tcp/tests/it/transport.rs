@@ -11,8 +11,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use raft_core::internals::{AppendEntries, AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse};
-use raft_core::message::Entries;
+use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, Entries, Heartbeat, HeartbeatResponse};
 use raft_core::storage::Incarnation;
 use raft_core::{LogIndex, Message, NodeId, Term};
 use raft_net_tcp::Options;

@@ -73,7 +73,7 @@ const BYTES_MIN: usize = 16 << 20;
 
 #[cfg(test)]
 mod tests {
-    use raft_core::internals::{AppendEntries, Body, Heartbeat};
+    use raft_core::message::{AppendEntries, Body, Heartbeat};
     use raft_core::{Bytes, Entry, LogIndex, NodeId, Payload, Term};
 
     use super::*;

@@ -4,7 +4,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use raft_core::error::{Fault, StartError};
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::{Message, NodeId};
 use raft_runtime::{
     Application, BackupError, Error, Group, GroupError, GroupId, Host, HostStorage as _, HostTransport, Raft,

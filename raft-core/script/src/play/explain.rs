@@ -8,8 +8,7 @@
 mod reads;
 mod sentence;
 
-use raft_core::internals::{AppendEntries, AppendEntriesResponse, Body, PreVote, RequestVote};
-use raft_core::message::MessageKind;
+use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, MessageKind, PreVote, RequestVote};
 use raft_core::status::{RoleName, Status};
 use raft_core::{LogIndex, Message, NodeId, Term};
 

@@ -1,6 +1,6 @@
 //! The state of a cluster in the format of `docs/lesson/draw.js`.
 
-use raft_core::internals::{AppendEntries, AppendEntriesResponse, Body, ReadIndexResponse};
+use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, ReadIndexResponse};
 use raft_core::{Configuration, Entry, LogIndex, Message, NodeId, Payload, Term};
 use serde::Serialize;
 

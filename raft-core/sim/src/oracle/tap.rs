@@ -9,7 +9,7 @@ use std::fmt::Display;
 use std::rc::Rc;
 
 use raft_core::error::StorageError;
-use raft_core::internals::{AppendEntriesResponse, Body};
+use raft_core::message::{AppendEntriesResponse, Body};
 use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Action, Configuration, Digest, Entry, LogIndex, Message, NodeId, Payload, Storage, Term};
 use raft_typed::codec;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::status::Notice;
 use raft_core::storage::SnapshotChunk;
 use raft_core::{Action, Event, LogIndex, NodeId};

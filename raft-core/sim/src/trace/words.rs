@@ -12,7 +12,7 @@ pub(crate) fn is_routine(kind: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raft_core::internals::{Body, RequestVote};
+    use raft_core::message::{Body, RequestVote};
     use raft_core::{LogIndex, Term};
 
     #[test]
@@ -23,7 +23,7 @@ mod tests {
         assert_eq!(vote.to_string(), "RequestVote last 9/3, for a leadership transfer");
         assert_eq!(kind(&vote.to_string()), "RequestVote");
         assert!(!is_routine(kind(&vote.to_string())));
-        let heartbeat = Body::Heartbeat(raft_core::internals::Heartbeat { leader_commit: LogIndex(4), round: 7 });
+        let heartbeat = Body::Heartbeat(raft_core::message::Heartbeat { leader_commit: LogIndex(4), round: 7 });
         assert_eq!(heartbeat.to_string(), "Heartbeat 7, commit 4");
         assert!(is_routine(kind(&heartbeat.to_string())));
         assert_eq!(kind(&Body::TimeoutNow.to_string()), "TimeoutNow");

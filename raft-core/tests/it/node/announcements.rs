@@ -1,8 +1,7 @@
 //! The leader announces a commit only to the followers whose clients wait for it.
 
 use raft_core::config::LeaderLease;
-use raft_core::internals::Body;
-use raft_core::message::{ForwardResponse, ReadId};
+use raft_core::message::{Body, ForwardResponse, ReadId};
 use raft_core::{Config, Event, LogIndex, Message, NodeId};
 
 use crate::support::cluster::Cluster;

@@ -6,11 +6,11 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use proptest::prelude::*;
 use raft_core::config::MembershipChange;
-use raft_core::internals::{
+use raft_core::internals::{StateDigest, StateReport, StateSource};
+use raft_core::message::{
     AppendEntries, AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse, InstallSnapshotResponse, PreVote,
-    PreVoteResponse, RequestVote, RequestVoteResponse, StateDigest, StateReport, StateSource,
+    PreVoteResponse, ReadId, RequestVote, RequestVoteResponse,
 };
-use raft_core::message::ReadId;
 use raft_core::storage::{Incarnation, SnapshotChunk, SnapshotMeta};
 use raft_core::{
     Action, Config, Configuration, Digest, Entry, Event, LogIndex, Message, Node, NodeId, Payload, Storage, Term,

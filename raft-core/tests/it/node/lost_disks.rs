@@ -2,8 +2,7 @@
 //! again.
 
 use raft_core::error::{PeerFault, Refusal};
-use raft_core::internals::{Body, PreVote};
-use raft_core::message::ReadId;
+use raft_core::message::{Body, PreVote, ReadId};
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{HardState, Incarnation};
 use raft_core::{Action, Config, Configuration, Event, LogIndex, MemStorage, Message, NodeId, Storage as _, Term};

@@ -1,7 +1,7 @@
 //! Disks that lose acknowledged entries, and slow disks (faults D10, D11, E15).
 
 use raft_core::error::Fault;
-use raft_core::internals::{AppendEntriesResponse, Body};
+use raft_core::message::{AppendEntriesResponse, Body};
 use raft_core::storage::{Write, WriteId, WriteOp};
 use raft_core::{Action, Config, Event, LogIndex, MemStorage, Node, NodeId, Storage as _};
 

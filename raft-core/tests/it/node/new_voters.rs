@@ -1,7 +1,7 @@
 //! Adding voters whose disks may have been lost or may be unreachable (fault M10). See also `lost_disks.rs`.
 
 use raft_core::error::Refusal;
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::Incarnation;
 use raft_core::{Action, Event, NodeId};

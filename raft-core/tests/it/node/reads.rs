@@ -3,8 +3,7 @@
 
 use raft_core::config::LeaderLease;
 use raft_core::error::{Refusal, StorageError};
-use raft_core::internals::{Body, PreVote, ReadIndex, ReadIndexResponse, ReadToken, RequestVote};
-use raft_core::message::ReadId;
+use raft_core::message::{Body, PreVote, ReadId, ReadIndex, ReadIndexResponse, ReadToken, RequestVote};
 use raft_core::status::ReadKind::{ForwardedLease, ForwardedQuorum};
 use raft_core::status::{Notice, ReadKind, RoleName};
 use raft_core::storage::Incarnation;

@@ -1,8 +1,7 @@
 //! Bugs that this crate once had. Each test is named after the correct behaviour.
 
 use raft_core::error::{Refusal, StartError, StorageError};
-use raft_core::internals::Body;
-use raft_core::message::ReadId;
+use raft_core::message::{Body, ReadId};
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{HardState, Incarnation};
 use raft_core::{Action, Config, Configuration, Entry, Event, LogIndex, MemStorage, Node, NodeId, Payload, Term};

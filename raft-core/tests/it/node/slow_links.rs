@@ -1,7 +1,6 @@
 //! Large messages that need longer than an election timeout (fault N12).
 
-use raft_core::internals::Body;
-use raft_core::message::ReadId;
+use raft_core::message::{Body, ReadId};
 use raft_core::status::RoleName;
 use raft_core::{Action, Event, NodeId};
 

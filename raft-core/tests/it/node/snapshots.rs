@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raft_core::error::{Fault, PeerFault, Refusal, StorageError};
-use raft_core::internals::{AppendEntries, AppendEntriesResponse, Body, InstallSnapshotResponse};
+use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, InstallSnapshotResponse};
 use raft_core::status::{Notice, ProgressState};
 use raft_core::storage::{Incarnation, Snapshot, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{

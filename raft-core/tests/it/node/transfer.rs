@@ -1,6 +1,6 @@
 //! Leadership transfer (dissertation §3.10). See also the script of fault E13.
 
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::status::RoleName;
 use raft_core::{Event, NodeId};
 

@@ -5,8 +5,7 @@
 //! becomes a candidate, the first append of a leader contains its no-op, and heartbeats are separate messages.
 
 use raft_core::error::{PeerFault, Refusal, StorageError};
-use raft_core::internals::{AppendEntries, AppendEntriesResponse, Body};
-use raft_core::message::ReadId;
+use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, ReadId};
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{HardState, WriteOp};
 use raft_core::{Action, Config, Configuration, Event, LogIndex, MemStorage, NodeId, Storage, Term};

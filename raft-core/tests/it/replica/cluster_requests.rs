@@ -2,7 +2,7 @@
 
 use raft_core::config::MembershipChange;
 use raft_core::error::{Obstacle, PeerFault, Refusal, RejoinDelay, StartError};
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Limits, Outcome};
 use raft_core::status::{MemberRole, Notice, Readiness, RoleName};
 use raft_core::storage::{FormerMembership, Incarnation, LineageId};

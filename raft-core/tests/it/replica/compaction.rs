@@ -1,8 +1,9 @@
 //! Log compaction by replicas: automatically, on request, and with a snapshot of the leader.
 
 use raft_core::error::{Fault, PeerFault, RestoreError, StartError};
-use raft_core::internals::{Body, force_new_cluster};
+use raft_core::internals::force_new_cluster;
 use raft_core::machine::{FrozenState, Position, SnapshotReader};
+use raft_core::message::Body;
 use raft_core::replica::{Limits, Outcome, RequestId};
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{Incarnation, Snapshot, SnapshotChunk, SnapshotMeta};

@@ -1,7 +1,8 @@
 //! When the servers compare their states, and what follows from a changed replay (fault A1) and from a dispute (fault A2).
 
 use raft_core::error::{Fault, Refusal};
-use raft_core::internals::{Body, force_new_cluster};
+use raft_core::internals::force_new_cluster;
+use raft_core::message::Body;
 use raft_core::replica::Outcome;
 use raft_core::status::Readiness;
 use raft_core::{LogIndex, NodeId, Payload};

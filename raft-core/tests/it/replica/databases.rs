@@ -1,7 +1,7 @@
 //! State machines with their own database (fault S12).
 
 use raft_core::error::{DatabaseError, Fault, StartError};
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::status::Notice;
 use raft_core::storage::{FormerMembership, Incarnation, LineageId, Snapshot, SnapshotMeta};

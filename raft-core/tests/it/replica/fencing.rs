@@ -2,7 +2,7 @@
 
 use raft_core::Term;
 use raft_core::error::Refusal;
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::replica::{Outcome, RequestId};
 
 use crate::support::servers::Servers;

@@ -1,7 +1,7 @@
 //! Writes on any server apply exactly once and in the order of the calls.
 
 use raft_core::error::{ConfigError, PeerFault, Refusal, StartError};
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::replica::{Limits, Outcome, RequestId};
 use raft_core::status::{Notice, RoleName};
 use raft_core::{Config, MemStorage, Message, NodeId, Replica};

@@ -1,7 +1,7 @@
 //! The way back from a full disk or quota (fault D17). The size of the state is its sum.
 
 use raft_core::error::Refusal;
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::replica::{Limits, Outcome};
 use raft_core::status::Notice;
 use raft_core::{LogIndex, NodeId, Storage};

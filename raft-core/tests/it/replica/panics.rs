@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use raft_core::error::{Fault, Refusal, RestoreError};
-use raft_core::internals::Body;
 use raft_core::machine::{ApplyStep, FrozenState, LogTime, MachineCall, MachineUsage, Position, SnapshotReader};
+use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::{Bytes, Digest, LogIndex, NodeId, StateMachine};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_core::Message;
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::replica::{Outcome, RequestId};
 
 use crate::support::servers::Servers;

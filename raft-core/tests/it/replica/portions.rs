@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::replica::{Outcome, RequestId};
 
 use crate::support::servers::{Servers, transfer};

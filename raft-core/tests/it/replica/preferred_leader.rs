@@ -1,7 +1,7 @@
 //! The preferred leader.
 
 use raft_core::NodeId;
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Outcome};
 
 use crate::support::servers::{Server, Servers, TICK, transfer};

@@ -1,7 +1,7 @@
 //! When a server is ready, and when it may be stopped (fault P7).
 
 use raft_core::error::Refusal;
-use raft_core::internals::{Body, ReadIndexResponse, ReadToken};
+use raft_core::message::{Body, ReadIndexResponse, ReadToken};
 use raft_core::replica::{ClusterRequest, Outcome, RequestId};
 use raft_core::status::{MemberRole, Notice, Readiness};
 use raft_core::{LogIndex, Message, NodeId};

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use raft_core::config::{AddressSource, PeerAddress};
 use raft_core::error::StorageError;
-use raft_core::internals::{Body, Recovery, RecoveryOutcome};
+use raft_core::internals::{Recovery, RecoveryOutcome};
+use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Limits, RequestId};
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{Damage, DamagedStorage, FormerMembership, GapState, HardState, Incarnation, LineageId};

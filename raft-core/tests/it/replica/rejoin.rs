@@ -1,7 +1,7 @@
 //! The single steps of a rejoin (fault M10). Server 1 leads, and server 3 gets a new disk.
 
 use raft_core::error::RejoinDelay;
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::status::{MemberRole, Notice};
 use raft_core::storage::{FormerMembership, Incarnation};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use raft_core::config::MembershipChange;
 use raft_core::error::Refusal;
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Outcome, RequestId};
 use raft_core::status::{Notice, ProgressState, ReadKind, RoleName};
 use raft_core::{LogIndex, Message, NodeId, StateMachine, Term};

@@ -1,7 +1,7 @@
 //! A server whose disk or state machine is slow keeps a limited amount of data in memory, while the others continue
 //! (fault N5).
 
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::replica::Outcome;
 use raft_core::{LogIndex, Replica, Storage};
 

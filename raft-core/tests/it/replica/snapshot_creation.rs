@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use raft_core::error::{Fault, Refusal, RestoreError, SnapshotError, StorageError};
-use raft_core::internals::Body;
 use raft_core::machine::{FrozenState, Position, SnapshotReader};
+use raft_core::message::Body;
 use raft_core::replica::{Limits, Outcome, Reply, RequestId};
 use raft_core::status::{Notice, SnapshotProgress};
 use raft_core::storage::{Incarnation, SnapshotMeta, WriteOp};

@@ -3,7 +3,8 @@
 
 use bytes::Bytes;
 use raft_core::error::{Fault, Refusal};
-use raft_core::internals::{Body, StateDigest, StateReport, StateSource};
+use raft_core::internals::{StateDigest, StateReport, StateSource};
+use raft_core::message::Body;
 use raft_core::replica::Outcome;
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{Write, WriteOp};

@@ -2,8 +2,8 @@
 
 use raft_core::config::MembershipChange;
 use raft_core::error::{DecodeError, Fault, Refusal, RejoinDelay, RestoreError, StartError, UnsupportedVersion};
-use raft_core::internals::Body;
 use raft_core::machine::{CommandNeeds, FrozenState, Position, SnapshotReader, Versions};
+use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::status::Notice;
 use raft_core::{Bytes, Digest, LogIndex, MemStorage, NodeId, StateMachine};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::ProptestConfig;
 use raft_core::error::Refusal;
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::message::MessageKind as Kind;
 use raft_core::status::RoleName::{self, Candidate, Follower, Leader, PreCandidate};
 use raft_core::{Action, Configuration, Message, NodeId};

@@ -1,6 +1,6 @@
 //! Short constructors for messages. They come from a disk without an incarnation, unless [`from_disk`] sets one.
 
-use raft_core::internals::{
+use raft_core::message::{
     AppendEntries, AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse, PreVoteResponse, RequestVote,
     RequestVoteResponse,
 };

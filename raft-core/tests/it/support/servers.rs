@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use raft_core::error::StartError;
-use raft_core::internals::{Body, Recovery};
+use raft_core::internals::Recovery;
+use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Limits, Outcome, RequestId};
 use raft_core::status::{MemberRole, Notice, RoleName};
 use raft_core::storage::{FormerMembership, Incarnation};

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::storage::{Snapshot, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{
     Action, Config, Configuration, Entry, Event, LogIndex, MemStorage, Message, Node, NodeId, Payload, Storage, Term,

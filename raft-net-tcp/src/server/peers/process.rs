@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::task::Context;
 use std::time::Instant;
 
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::{GroupId, Message};
 use tokio::task::AbortHandle;
 

@@ -2,7 +2,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-use raft_core::internals::{Body, Heartbeat};
+use raft_core::message::{Body, Heartbeat};
 use raft_core::{Entry, Payload, Term};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
@@ -28,7 +28,7 @@ fn message(bytes: usize) -> Message {
     let prev_log_index = LogIndex(0);
     let prev_log_term = Term(0);
     let leader_commit = LogIndex(0);
-    let append = raft_core::internals::AppendEntries {
+    let append = raft_core::message::AppendEntries {
         prev_log_index,
         prev_log_term,
         prev_log_hash: None,

@@ -202,7 +202,7 @@ mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
     use proptest::sample::select;
-    use raft_core::internals::{Body, Heartbeat};
+    use raft_core::message::{Body, Heartbeat};
     use raft_core::{LogIndex, Message, NodeId, Term};
 
     use super::*;

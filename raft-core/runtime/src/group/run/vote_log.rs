@@ -3,7 +3,7 @@
 //!
 //! Pre-votes are left out: they bind nobody, and a server that is cut off requests them without end.
 
-use raft_core::internals::Body;
+use raft_core::message::Body;
 use raft_core::{Message, NodeId, Term};
 use tracing::{debug, info};
 

@@ -1,8 +1,7 @@
 //! The sentences about a get. They call a `ReadIndex` message a read request.
 
 use raft_core::error::Refusal;
-use raft_core::internals::{Body, ReadIndexResponse};
-use raft_core::message::MessageKind;
+use raft_core::message::{Body, MessageKind, ReadIndexResponse};
 use raft_core::status::{ReadKind, RoleName, Status};
 use raft_core::{LogIndex, Message, NodeId};
 

@@ -5,11 +5,9 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use raft_core::internals::{
-    AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse, RequestVoteResponse, StateDigest, StateReport,
-    StateSource,
-};
+use raft_core::internals::{StateDigest, StateReport, StateSource};
 use raft_core::machine::Position;
+use raft_core::message::{AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse, RequestVoteResponse};
 use raft_core::replica::{Outcome, Reply, RequestId};
 use raft_core::status::ReadKind;
 use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId, WriteOp};
