@@ -93,36 +93,87 @@
 //!
 //! # An example
 //!
-//! Three nodes run in memory, in the test cluster of the crate `raft-suite`. The leader is cut off, and is replaced.
+//! Let's watch three servers replace a leader that gets cut off. A [`Node`](crate::Node) does no I/O: it takes an event
+//! and returns actions, so a short loop can stand in for the disks and the network.
 //!
 //! ```
-//! use raft_suite::internals::Cluster;
+//! use raft_core::storage::Incarnation;
+//! use raft_core::{Action, Config, Configuration, Event, LogIndex, MemStorage, Node, NodeId, Storage};
 //!
-//! let mut cluster: Cluster = Cluster::new(3);
-//! cluster.elect(1);
-//! cluster.propose(1, "x = 1");
-//! cluster.settle(); // delivers all messages
-//! assert_eq!(cluster.log(2), [1, 1]); // the terms of the empty entry and of the command
-//! assert_eq!(cluster.commit(1), 2);
+//! let ids = [1, 2, 3].map(NodeId);
+//! // Like the paper, this example assumes that no disk is ever lost, so the disks need no ids.
+//! let storage = || MemStorage::new(Configuration::new(ids), Incarnation::UNKNOWN);
+//! let nodes = ids.map(|id| Node::new(Config::new(id), storage()).unwrap());
+//! let mut cluster = Cluster { nodes, isolated: None };
 //!
-//! // Without a majority, the leader can append a command, but cannot commit it.
-//! cluster.isolate(1);
-//! cluster.propose(1, "x = 2");
-//! cluster.settle();
-//! assert_eq!(cluster.log(1), [1, 1, 1]);
-//! assert_eq!(cluster.commit(1), 2);
+//! // Server 1 wins the election for term 1 and commits a command.
+//! cluster.step(1, Event::Campaign);
+//! cluster.step(1, Event::Propose(vec!["x = 1".into()]));
+//! assert_eq!(cluster.terms(2), [1, 1]); // the leader's empty entry and the command
+//! assert_eq!(cluster.node(1).commit_index(), LogIndex(2));
 //!
-//! // Within 100 ticks, the others elect a leader for term 2. It has the committed command.
-//! cluster.run(100);
-//! let leader = cluster.leaders()[0];
-//! assert_eq!(cluster.log(leader), [1, 1, 2]);
+//! // Without a majority, the leader can still append a command, but it can't commit it.
+//! cluster.isolated = Some(NodeId(1));
+//! cluster.step(1, Event::Propose(vec!["x = 2".into()]));
+//! assert_eq!(cluster.terms(1), [1, 1, 1]);
+//! assert_eq!(cluster.node(1).commit_index(), LogIndex(2));
+//!
+//! // The other two time out and elect a leader for term 2. The committed command survives.
+//! cluster.tick(100);
+//! assert_eq!(cluster.terms(2), [1, 1, 2]);
 //!
 //! // Server 1 returns. The new leader's empty entry replaces "x = 2", which no server has executed.
-//! cluster.reconnect();
-//! cluster.run(10);
-//! assert_eq!(cluster.log(1), [1, 1, 2]);
-//! assert_eq!(cluster.commit(1), 3);
+//! cluster.isolated = None;
+//! cluster.tick(10);
+//! assert_eq!(cluster.terms(1), [1, 1, 2]);
+//! assert_eq!(cluster.node(1).commit_index(), LogIndex(3));
+//!
+//! struct Cluster {
+//!     nodes: [Node<MemStorage>; 3],
+//!     isolated: Option<NodeId>,
+//! }
+//!
+//! impl Cluster {
+//!     /// Gives an event to a server, and then handles everything that follows from it.
+//!     fn step(&mut self, id: u32, event: Event) {
+//!         let mut events = std::collections::VecDeque::from([(id, event)]);
+//!         while let Some((id, event)) = events.pop_front() {
+//!             for action in self.node(id).step(event) {
+//!                 match action {
+//!                     Action::Send(message) if self.isolated == Some(message.from) => {}
+//!                     Action::Send(message) if self.isolated == Some(message.to) => {}
+//!                     Action::Send(message) => events.push_back((message.to.0, Event::Message(message))),
+//!                     Action::Persist(write) => {
+//!                         events.push_back((id, Event::Persisted(write.id)));
+//!                         self.node(id).storage_mut().write(write).unwrap();
+//!                     }
+//!                     _ => {} // A real server also applies the committed commands and answers its clients.
+//!                 }
+//!             }
+//!         }
+//!     }
+//!
+//!     /// Advances every server's clock.
+//!     fn tick(&mut self, ticks: u32) {
+//!         for _ in 0..ticks {
+//!             (1..=3).for_each(|id| self.step(id, Event::Tick));
+//!         }
+//!     }
+//!
+//!     /// Returns the term of each entry in a server's log.
+//!     fn terms(&mut self, id: u32) -> Vec<u64> {
+//!         let log = self.node(id).storage();
+//!         (1..=log.last_index().0).map(|index| log.term(LogIndex(index)).unwrap().0).collect()
+//!     }
+//!
+//!     fn node(&mut self, id: u32) -> &mut Node<MemStorage> {
+//!         &mut self.nodes[id as usize - 1]
+//!     }
+//! }
 //! ```
+//!
+//! To see the RPCs behind these steps, print each message in `step`. The [`message`](crate::message) module describes
+//! them.
 //!
 //! # The rest of the paper
 //!
