@@ -64,6 +64,11 @@ pub use typed::RaftClient;
 
 /// A client that sends encoded requests, one at a time. For an [`Application`](crate::Application), use [`RaftClient`].
 ///
+/// # Panics
+/// A client needs a Tokio runtime with the I/O and time drivers enabled, such as the one that `#[tokio::main]` creates.
+/// Requests panic if there is no runtime or no time driver. Without the I/O driver, the task that connects panics and
+/// the request times out.
+///
 /// # Cancel safety
 /// You can drop the future of any method, as `tokio::select!` and `timeout` do, and continue to use the client. Commands
 /// and queries still leave a server that has responded to none of them for [`attempt_max`](ClientOptions::attempt_max),

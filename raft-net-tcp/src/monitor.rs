@@ -54,7 +54,10 @@ impl Monitor {
         Self { render: Some(Arc::new(render)), ..self }
     }
 
-    /// Answers a GET request for `path`, within 10 s. Another path gets status 404. Needs a Tokio runtime.
+    /// Answers a GET request for `path`, within 10 s. Another path gets status 404.
+    ///
+    /// # Panics
+    /// Panics unless it runs in a Tokio runtime with the time driver enabled.
     pub async fn respond(&self, path: &str) -> Response<String> {
         let answer = async {
             let ok = |()| String::from("ok\n");

@@ -152,6 +152,9 @@ impl Tcp {
     ///
     /// # Errors
     /// A [`TcpError`].
+    ///
+    /// # Panics
+    /// Panics if you call it anywhere else, because the transport spawns its tasks on the server's own Tokio runtime.
     pub fn open(&self, inbox: Inbox) -> Result<impl Transport + use<>, Cause> {
         match inbox.options().group {
             GroupId(0) => self.open_host(inbox.host()).map(OneGroup),

@@ -27,6 +27,9 @@ use super::{Client, ClientError, ClientOptions};
 ///
 /// To begin with several addresses, convert a [`Client`].
 ///
+/// # Panics
+/// Requests panic outside a Tokio runtime. As for a [`Client`](Client#panics), enable its I/O and time drivers.
+///
 /// # Cancel safety
 /// As for a [`Client`](Client#cancel-safety): `read` is cancel safe, and a dropped `write` may still be applied.
 #[derive(Debug)]

@@ -6,6 +6,7 @@ mod blocking;
 mod databases;
 mod effects;
 mod errors;
+mod executors;
 mod groups;
 mod handle;
 mod hosts;

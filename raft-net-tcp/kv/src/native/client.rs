@@ -60,6 +60,9 @@ pub use watch::{KeyHistory, KeyWatch};
 /// # }
 /// ```
 ///
+/// # Panics
+/// Requests panic outside a Tokio runtime. As for a [`Client`](Client#panics), enable its I/O and time drivers.
+///
 /// # Cancel safety
 /// You can drop the future of any method, as for a [`Client`](Client#cancel-safety). All reads are cancel safe. A
 /// dropped write may still be applied, until this client's next write. A lease that it has created expires by itself.

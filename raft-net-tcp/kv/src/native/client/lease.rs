@@ -146,6 +146,9 @@ impl KeptLease {
 
     /// Waits until the lease may have expired, or is found to be revoked.
     ///
+    /// # Panics
+    /// Panics unless it runs in a Tokio runtime with the time driver enabled.
+    ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn lost(&self) -> KvError {

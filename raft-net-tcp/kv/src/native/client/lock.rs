@@ -172,6 +172,9 @@ impl Lock {
     /// Waits until the lease may have expired, or the key is deleted. The first call spawns a Tokio task that watches
     /// the key, until the lock is dropped.
     ///
+    /// # Panics
+    /// Panics outside a Tokio runtime. As for a [`KvClient`], enable its I/O and time drivers.
+    ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn lost(&self) -> KvError {

@@ -39,6 +39,9 @@ use crate::native::request::{PollRequest, PollResponse, StoreRequest};
 /// ```
 ///
 /// It is also a [`Stream`] of the results of [`next`](Self::next), which ends after [`KvError::WatchBehind`].
+///
+/// # Panics
+/// Waiting for events panics outside a Tokio runtime. As for a [`KvClient`], enable its I/O and time drivers.
 pub struct KeyWatch {
     /// The request for the next page. It is kept here, so that it continues if the caller drops the future of `next`.
     running: NextPage,
