@@ -6,7 +6,8 @@ use std::process::Command;
 use std::sync::Arc;
 
 use raft_core::config::SharedSettings;
-use raft_core::internals::{Body, Greeting};
+use raft_core::internals::Greeting;
+use raft_core::message::Body;
 use raft_core::{Message, NodeId, Term};
 use raft_net_tcp::codec;
 use rustls::pki_types::pem::PemObject as _;
