@@ -180,7 +180,13 @@ impl Transport for Outbox {
     /// Returns the result of the previous call, because this one reaches the transport only after the step. That result
     /// may be old, but each step of a rejoin needs two confirmations in a row.
     fn confirm_address(&mut self, peer: NodeId, disk: Incarnation) -> bool {
-        self.calls.push(Call::ConfirmAddress(peer, disk));
+        // Several requests can arrive together. A transport that uses each answer once would deny all but the first of
+        // their calls, and only the last result is kept.
+        let is_asked =
+            self.calls.iter().any(|call| matches!(*call, Call::ConfirmAddress(id, it) if (id, it) == (peer, disk)));
+        if !is_asked {
+            self.calls.push(Call::ConfirmAddress(peer, disk));
+        }
         self.confirmed.get(&peer) == Some(&disk)
     }
 }
@@ -234,5 +240,31 @@ impl<T: Transport> HostTransport for WithoutGroup<T> {
 
     fn address(&self) -> Option<String> {
         self.0.address()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Has a single answer, and uses it up.
+    struct ConfirmsOnce(bool);
+
+    impl HostTransport for ConfirmsOnce {
+        fn send(&mut self, _: GroupId, _: Message) {}
+
+        fn confirm_address(&mut self, _: GroupId, _: NodeId, _: Incarnation) -> bool {
+            std::mem::take(&mut self.0)
+        }
+    }
+
+    #[test]
+    fn m10_requests_that_arrive_together_share_one_confirmation() {
+        let mut transport = SharedTransport::new(Box::new(ConfirmsOnce(true)));
+        let mut outbox = Outbox::default();
+        for expected in [false, true, false] {
+            assert_eq!([(); 2].map(|()| outbox.confirm_address(NodeId(3), Incarnation(33))), [expected; 2]);
+            transport.send(GroupId(0), &mut outbox);
+        }
     }
 }

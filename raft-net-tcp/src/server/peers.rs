@@ -137,10 +137,6 @@ impl Peers {
         let Some(address) = self.addresses.get(&group).and_then(|addresses| addresses.get(&server)) else {
             return false;
         };
-        // The process may have sent this address itself, so reaching it there would prove nothing.
-        if address.source == AddressSource::Peer {
-            return false;
-        }
         self.waker.wake_by_ref();
         self.checks.ask(server, address).is_some_and(|found| found.disks.get(&group) == Some(&disk))
     }

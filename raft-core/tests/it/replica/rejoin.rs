@@ -5,7 +5,7 @@ use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::status::{MemberRole, Notice};
 use raft_core::storage::{FormerMembership, Incarnation};
-use raft_core::{Message, NodeId};
+use raft_core::{Bytes, Configuration, MemStorage, Message, NodeId, Storage as _};
 
 use crate::support::cluster::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL};
 use crate::support::servers::{Servers, add, address, transfer};
@@ -74,6 +74,31 @@ fn count_sent(servers: &Servers, text: &str) -> usize {
 
 fn is_append_to(message: &Message, id: u32) -> bool {
     message.to == NodeId(id) && matches!(message.body, Body::AppendEntries(_))
+}
+
+#[test]
+fn m10_an_empty_disk_cannot_confirm_an_address_that_it_has_sent_itself() {
+    let mut servers = voters();
+    servers.stop(3);
+    servers.configure = Box::new(|config, _| {
+        if config.id != NodeId(3) {
+            config.addresses.remove(&NodeId(3));
+        }
+    });
+    // The address book keeps a member that has left the list, so these servers lose theirs.
+    for id in [1, 2] {
+        servers[id].storage_mut().store_address_book(Bytes::new());
+        servers.restart(id);
+        servers[id].transport_mut().confirms_addresses = true;
+    }
+    servers.converge();
+
+    // Unlike a server that joins, an initial member contacts the others first.
+    let members = Configuration::new([1, 2, 3].map(NodeId));
+    servers.start(3, Some(MemStorage::new(members, Incarnation(33))), |_| ());
+    servers.run(LONG_WAIT);
+    assert_eq!(servers.count(3, &Notice::RejoinDelayed(RejoinDelay::AddressUnconfirmed)), 1);
+    assert_eq!(servers.count(3, &Notice::Rejoined), 0);
 }
 
 #[test]
