@@ -11,12 +11,13 @@
 //!
 //! * **Lose a disk.** Stop server 3, delete `data/http-3` and start it again. It rejoins by itself.
 //! * **Add a member.** Start server 4 with `4 --address 127.0.0.1:7404`, and type `add 4 127.0.0.1:7404` on a member.
-//! * **Back up.** Type `backup FILE`.
+//! * **Remove it again** with `remove 4`, or **take a backup** with `backup FILE`.
 //!
 //! "Write a custom transport" in `docs/GUIDE.md` explains the rules that this code follows.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::io::{stderr, stdin};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -42,7 +43,8 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use serde::de::DeserializeOwned;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tracing::warn;
@@ -85,7 +87,7 @@ struct Settings {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
+    tracing_subscriber::fmt().with_writer(stderr).with_ansi(false).init();
     let Err(error) = run(Settings::parse()).await else { return ExitCode::SUCCESS };
     eprintln!("error: {error}");
     ExitCode::FAILURE
@@ -106,13 +108,19 @@ async fn run(Settings { id, peers, address, certs, restore }: Settings) -> Resul
     let raft = builder().transport(|inbox| Http::start(inbox, transport_tls)).start(Counter::default()).await?;
 
     // In a real service, these commands would be part of its own API.
-    for line in std::io::stdin().lines() {
-        match execute(&raft, &tls, &line?).await {
-            Ok(reply) => println!("{reply}"),
-            Err(error) => println!("error: {error}"),
+    let (typed, mut lines) = mpsc::channel(1);
+    std::thread::spawn(move || stdin().lines().map_while(Result::ok).try_for_each(|line| typed.blocking_send(line)));
+    loop {
+        tokio::select! {
+            Some(line) = lines.recv() => match execute(&raft, &tls, &line).await {
+                Ok(reply) => println!("{reply}"),
+                Err(error) => println!("error: {error}"),
+            },
+            // The server was removed, or it can't continue safely.
+            cause = raft.stopped() => return Err(cause.into()),
+            _ = tokio::signal::ctrl_c() => return Ok(raft.shutdown().await?),
         }
     }
-    Ok(raft.shutdown().await?)
 }
 
 async fn execute(raft: &Raft<Counter>, tls: &Tls, line: &str) -> Result<String, Cause> {
@@ -125,6 +133,10 @@ async fn execute(raft: &Raft<Counter>, tls: &Tls, line: &str) -> Result<String, 
             raft.add_member(id.parse::<u32>()?, address).await?;
             Ok(format!("added server {id}"))
         }
+        ["remove", id] => {
+            raft.remove_member(id.parse::<u32>()?).await?;
+            Ok(format!("removed server {id}"))
+        }
         ["backup", file] => {
             raft.backup(file).await?;
             Ok(format!("saved {file}"))
@@ -134,7 +146,7 @@ async fn execute(raft: &Raft<Counter>, tls: &Tls, line: &str) -> Result<String, 
             Ok(format!("{}, {}", status.role, status.readiness))
         }
         [amount] if let Ok(amount) = amount.parse() => Ok(format!("the counter is {}", raft.write(amount).await?)),
-        _ => Err("expected a number, init, add ID ADDRESS, backup FILE or status".into()),
+        _ => Err("expected a number, init, add ID ADDRESS, remove ID, backup FILE or status".into()),
     }
 }
 
@@ -151,8 +163,8 @@ struct Peer {
     address: String,
     control: mpsc::Sender<Message>,
     data: mpsc::Sender<Message>,
-    /// The latest check of which disk is at `address`: when it began, and its answer.
-    check: Option<(Instant, oneshot::Receiver<Result<Incarnation, Cause>>)>,
+    /// Each of these tasks returns the disk that it has found at `address`, and when it found it.
+    checks: JoinSet<(Option<Incarnation>, Instant)>,
 }
 
 impl Http {
@@ -182,29 +194,27 @@ impl Transport for Http {
                 tokio::spawn(send_queued(queued, self.tls.clone(), id, address.clone(), self.inbox.clone()));
                 queue
             };
-            let new = || Peer { address: address.clone(), control: spawn_queue(), data: spawn_queue(), check: None };
-            self.peers.entry(id).or_insert_with(new);
+            self.peers.entry(id).or_insert_with(|| Peer {
+                address: address.clone(),
+                control: spawn_queue(),
+                data: spawn_queue(),
+                checks: JoinSet::new(),
+            });
         }
     }
 
-    /// The leader keeps asking while a server rejoins. So each call takes the answer of the check that the previous
-    /// call started, and starts the next one. No answer is used twice, and one that's older than an election
-    /// timeout isn't used at all.
+    /// The leader keeps asking while a server rejoins. Each call starts a new check and uses up the answers that have
+    /// just arrived, so no answer counts twice and an old one doesn't count at all.
     fn confirm_address(&mut self, id: NodeId, disk: Incarnation) -> bool {
         let Some(peer) = self.peers.get_mut(&id) else { return false };
-        let mut is_confirmed = false;
-        if let Some((began, answer)) = &mut peer.check
-            && began.elapsed() < self.inbox.options().election_timeout
-        {
-            let Ok(found) = answer.try_recv() else { return false };
-            is_confirmed = found.is_ok_and(|found| found == disk);
-        }
-
         // This needs a new connection, because an open one may still lead to the machine that had the address before.
         let check = fetch(self.tls.clone(), id, peer.address.clone(), "/disk");
-        let (sender, answer) = oneshot::channel();
-        tokio::spawn(async move { sender.send(check.await) });
-        peer.check = Some((Instant::now(), answer));
+        peer.checks.spawn(async { (check.await.ok(), Instant::now()) });
+
+        let mut is_confirmed = false;
+        while let Some(Ok((found, answered))) = peer.checks.try_join_next() {
+            is_confirmed = found == Some(disk) && answered.elapsed() < self.inbox.options().election_timeout;
+        }
         is_confirmed
     }
 }

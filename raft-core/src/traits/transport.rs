@@ -69,8 +69,8 @@ pub trait Transport {
     ///
     /// The leader asks this before it lets an empty disk take the place of a silent member, because the disk could
     /// belong to a second machine with the same id. The call must not block. The leader repeats it at every heartbeat
-    /// interval, so start a check in the background and return `false` until it has finished. The rejoin advances
-    /// whenever two confirmations come within an election timeout of each other.
+    /// interval, so start a check in the background each time, and return the answer of one that has just finished. The
+    /// rejoin advances whenever two confirmations come within an election timeout of each other.
     ///
     /// Resolve the address again and open a new, authenticated connection for each check, because a pooled connection
     /// may still reach the old machine. For the same reason, never reuse an earlier check's answer. You can simply

@@ -51,9 +51,11 @@ fn it_keeps_every_write_from_init_to_a_restore() {
     assert_eq!(ask(&fourth, "init"), "error: server 4 is not in its own list of servers");
     assert_eq!(ask(&servers[1], &format!("add 4 {}", service.address(4))), "added server 4");
     assert_eq!(ask(&fourth, "1000"), "the counter is 1111");
-
-    // Only a backup survives.
     assert_eq!(ask(&fourth, "backup counter.backup"), "saved counter.backup");
+    assert_eq!(ask(&servers[1], "remove 4"), "removed server 4");
+    fourth.wait_for_log("error: removed from the cluster");
+
+    // Only the backup survives.
     drop((servers, fourth));
     std::fs::remove_dir_all(service.cluster.dir.path().join("data")).unwrap();
     let restored = service.start_with(1, &["--restore", "counter.backup"]);

@@ -24,7 +24,7 @@ pub struct InitReport {
     state: Result<EmptyServer, InitRefusal>,
 }
 
-/// Why [`Raft::init`] has failed. It's always safe to call it again.
+/// Why [`Raft::init`] has failed. It's safe to retry the call.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum InitError {
@@ -55,10 +55,14 @@ pub enum InitError {
 
 impl<A> Raft<A> {
     /// Creates a cluster out of the [listed servers](crate::RaftOptions::members), which must all be running with
-    /// [`join`](crate::RaftOptions::join), and waits until they have its first entries. Call it on any one of them.
+    /// [`join`](crate::RaftOptions::join), and waits until the cluster is running. Call it on any one of them. If that
+    /// server becomes the leader, as it normally does, the call also waits until every server has the first entries.
     ///
-    /// Returns `false` and changes nothing if one of the servers already belongs to a cluster, so you can safely repeat
-    /// the call or make it on several servers at once.
+    /// Returns `false` and changes nothing if one of the listed servers already has a log, so it's safe to retry.
+    /// Concurrent calls on several servers create the same cluster, and more than one of them may return `true`.
+    ///
+    /// **Leave this call to an operator, and don't make it automatically at startup.** It only asks the listed servers,
+    /// so if all of those have lost their disks, it creates a second cluster next to any members that were added later.
     ///
     /// This method is for services with their own transport. Over our TCP transport, use `Client::init` from
     /// `raft-net-tcp` or `raftkv client init`, which run the same code on the server. On a
