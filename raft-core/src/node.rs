@@ -38,7 +38,7 @@ use state::disk_identity::{DiskIdentity, HandledMessage, ReplacementReport};
 use state::disk_latency::DiskLatency;
 use state::forwarded_reads::ForwardedReads;
 use state::known_peers::KnownPeers;
-use state::log::{Log, TailSizes};
+use state::log::Log;
 use state::read_rounds::ConfirmedRead;
 use state::role::Role;
 use state::snapshot_transfer::{IncomingSnapshot, OwnSnapshot};
@@ -154,7 +154,7 @@ impl<S: Storage> Node<S> {
             _ => lineage,
         };
         let configurations = Configurations::open(&storage)?;
-        let log = Log::open(&storage, TailSizes::new(config.tail_bytes))?;
+        let log = Log::open(&storage, config.tail_bytes)?;
         check_log(&log, current_term)?;
 
         // A server that joins a cluster must never create one. A storage that was created to join has no initial

@@ -232,7 +232,7 @@ pub(crate) const HEARTBEAT_TICKS: u32 = 3;
 /// earlier ones between regions: this covers 60 ms with syncs of a quarter of a millisecond.
 const APPENDS_IN_FLIGHT_MAX: usize = 256;
 
-/// On virtual time, a log keeps this number of entries before its snapshot. With the usual thousands, hardly any test
+/// On virtual time, a log keeps this number of entries before its snapshot. With the usual 64 MiB, hardly any test
 /// would write enough for a server to receive a snapshot.
 const VIRTUAL_TAIL_ENTRIES: u64 = 16;
 

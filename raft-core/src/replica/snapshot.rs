@@ -73,7 +73,7 @@ pub(super) enum Phase {
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Begins a snapshot of the current state, which then compacts the log except for
-    /// [`Config::tail_entries`](crate::Config::tail_entries). [`poll`](Self::poll) writes its chunks, and a
+    /// [`Config::tail_bytes`](crate::Config::tail_bytes). [`poll`](Self::poll) writes its chunks, and a
     /// [notice](Self::next_notice) reports the result.
     pub fn create_snapshot(&mut self) {
         self.is_snapshot_requested = false;

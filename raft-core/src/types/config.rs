@@ -56,11 +56,13 @@ pub struct Config {
     /// Size of the snapshot chunks that are sent to followers, in bytes. Chunks of a snapshot that is created here have
     /// the same limit. Default: 256 KiB, so that `max_inflight` chunks fill `max_inflight_bytes`.
     pub max_chunk_bytes: usize,
-    /// Number of entries that log compaction keeps before the snapshot's end. A follower that lags by fewer entries
-    /// needs no snapshot. Default: 4,096.
+    /// Maximum number of entries that log compaction keeps before the snapshot's end. Default: `u64::MAX`, so that only
+    /// [`tail_bytes`](Self::tail_bytes) limits them.
     pub tail_entries: u64,
-    /// Maximum size of these entries in bytes, because their number alone does not bound the log on disk (fault S10). A
-    /// [`Replica`](crate::Replica) uses its interval between snapshots if that is smaller. Default: 64 MiB.
+    /// Size in bytes of the newest entries, which log compaction keeps even if the snapshot covers them (fault S10). A
+    /// follower that has missed less than this catches up without a snapshot. At each start, the node reads about this
+    /// much of its log to measure the entries. A [`Replica`](crate::Replica) uses its interval between snapshots if
+    /// that is smaller. Default: 64 MiB.
     pub tail_bytes: usize,
     /// Seed of the random election timeouts, the only randomness in the protocol. Use another seed on each server:
     /// equal timeouts cause split votes. Default: the id.
@@ -173,7 +175,7 @@ impl Config {
             max_apply_bytes: 16 << 20,
             cache_bytes: 4 << 20,
             max_chunk_bytes: 256 << 10,
-            tail_entries: 4096,
+            tail_entries: u64::MAX,
             tail_bytes: 64 << 20,
             seed: u64::from(id.0),
             boot_id: None,

@@ -66,7 +66,7 @@ pub enum Event {
     SnapshotChunk {
         /// The chunk.
         chunk: Box<SnapshotChunk>,
-        /// Whether the compaction must free space, and keeps no [entries](crate::Config::tail_entries) for lagging
+        /// Whether the compaction must free space, and keeps no [entries](crate::Config::tail_bytes) for lagging
         /// followers.
         discards_tail: bool,
     },

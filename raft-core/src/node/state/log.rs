@@ -39,7 +39,7 @@ mod cache;
 mod tail;
 
 use cache::EntryCache;
-pub(crate) use tail::TailSizes;
+use tail::TailSizes;
 
 /// The log of one server. The module comment shows the order of its indexes.
 #[derive(Clone, Debug)]
@@ -68,7 +68,7 @@ pub(crate) struct Log {
 
 impl Log {
     /// Opens the log of a storage. Only the snapshot counts as applied, so the later entries are applied again.
-    pub(crate) fn open(storage: &impl Storage, tail: TailSizes) -> Result<Self, StorageError> {
+    pub(crate) fn open(storage: &impl Storage, tail_bytes: usize) -> Result<Self, StorageError> {
         let snapshot_index = storage.snapshot_meta()?.last_included_index;
         let index = storage.last_index();
         let last = EntryMeta { index, term: storage.term(index)?, digest: storage.digest(index)? };
@@ -83,7 +83,7 @@ impl Log {
             applying: snapshot_index,
             last_applied: snapshot_index,
             in_flight: VecDeque::new(),
-            tail,
+            tail: TailSizes::open(storage, tail_bytes),
         })
     }
 

@@ -8,7 +8,7 @@ use raft_core::replica::{Limits, Outcome, RequestId};
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{Incarnation, Snapshot, SnapshotChunk, SnapshotMeta};
 use raft_core::{
-    Bytes, Config, Digest, LogIndex, MemStorage, Message, NodeId, Replica, StateMachine, Storage as _, Term,
+    Bytes, Config, Digest, Entry, LogIndex, MemStorage, Message, NodeId, Replica, StateMachine, Storage as _, Term,
 };
 
 use crate::support::cluster::digest;
@@ -28,6 +28,43 @@ fn automatic_snapshots_limit_the_length_of_the_log() {
         // An entry costs 29 bytes, so a snapshot is due after 11 entries.
         assert!(held <= 2 + 11, "{status:?}");
         assert_eq!((status.last_applied, server.machine().unwrap().sum), (LogIndex(101), 100));
+    }
+}
+
+#[test]
+fn a_follower_that_missed_many_small_entries_needs_no_snapshot_even_from_a_restarted_leader() {
+    let mut servers = Servers::plain(3);
+    let storage = servers.stop(3);
+    servers.increment(1, 5000);
+    for id in [1, 2] {
+        servers.restart(id);
+        servers.run_until(|servers| servers[id].machine().unwrap().sum == 5000);
+        servers[id].create_snapshot();
+        servers.run_until(|servers| servers[id].status().snapshot_index > LogIndex(5000));
+    }
+
+    servers.start(3, Some(storage), |_| ());
+    servers.run_until(|servers| servers[3].machine().unwrap().sum == 5000);
+    assert_eq!(servers[3].status().snapshot_index, LogIndex(0));
+}
+
+#[test]
+fn s10_the_tail_stays_close_to_its_limit_although_the_server_restarts_often() {
+    const TAIL_BYTES: usize = 4000;
+    let mut servers = Servers::plain_with(3, |config, _| config.tail_bytes = TAIL_BYTES);
+    servers.increment(1, 100);
+    for _ in 0..10 {
+        // Each run of server 3 appends much less than the limit.
+        servers.restart(3);
+        servers.increment(1, 10);
+        servers.converge();
+        servers[3].create_snapshot();
+        servers.settle();
+
+        let storage = servers[3].node().storage();
+        let kept = storage.entries(storage.first_index(), storage.last_index(), usize::MAX).unwrap();
+        let bytes: usize = kept.iter().map(Entry::counted_bytes).sum();
+        assert!((TAIL_BYTES * 7 / 8..=TAIL_BYTES).contains(&bytes), "{bytes} bytes");
     }
 }
 

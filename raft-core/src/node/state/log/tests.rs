@@ -216,7 +216,7 @@ fn check(log: &Log, model: &PlainLog) {
 /// A durable and committed log. `batches` has the number of entries of each append.
 fn log_of(batches: &[usize], counted_bytes: usize) -> Log {
     let model = PlainLog::default();
-    let mut log = Log::open(&model, TailSizes::new(usize::MAX)).unwrap();
+    let mut log = Log::open(&model, usize::MAX).unwrap();
     for (entries, id) in batches.iter().zip(1..) {
         let payload = || Payload::Command(Bytes::from(alloc::vec![0; counted_bytes - Entry::counted_bytes_of(&[])]));
         let first = log.last().index.0 + 1;
@@ -290,10 +290,10 @@ proptest! {
         let mut term = 1;
         let before = LogOperation::Append { terms: 0, entries: stored, size: 3 };
         if stored > 0 {
-            perform(&mut Log::open(&PlainLog::default(), TailSizes::new(usize::MAX)).unwrap(), &mut model, &before, &mut term, 0);
+            perform(&mut Log::open(&PlainLog::default(), usize::MAX).unwrap(), &mut model, &before, &mut term, 0);
             (model.persisted, model.stored) = (1, stored as u64);
         }
-        let mut log = Log::open(&model, TailSizes::new(usize::MAX)).unwrap();
+        let mut log = Log::open(&model, usize::MAX).unwrap();
         for operation in &operations {
             perform(&mut log, &mut model, operation, &mut term, cache_bytes);
             check(&log, &model);
