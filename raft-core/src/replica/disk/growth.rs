@@ -242,7 +242,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let is_worthwhile = obsolete > (size / OBSOLETE_DIVISOR).min(interval / SHRINK_DIVISOR);
         let is_scarce = is_worthwhile && !storage.has_space_for_growth(size.saturating_add(obsolete));
 
-        (has_shrunk || is_scarce) && storage.has_space_for_snapshot(size)
+        // Third reason: the disk is low, and the last compaction has kept a tail for lagging followers. A low disk
+        // accepts few commands, so the second reason might never apply.
+        let log = self.node.log();
+        let can_free_tail = self.growth.is_low() && log.compacted_index() < log.snapshot_index();
+
+        (has_shrunk || is_scarce || can_free_tail) && storage.has_space_for_snapshot(size)
     }
 
     /// Sends this server's report to its followers or its leader, if it has changed. Repeats a shortage once per

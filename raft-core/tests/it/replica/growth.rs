@@ -212,6 +212,25 @@ fn d17_a_follower_that_drops_snapshots_does_not_delay_the_compaction_of_the_lead
 }
 
 #[test]
+fn d17_a_disk_that_becomes_low_after_a_compaction_gives_up_the_tail() {
+    let mut servers = cluster(|_, limits| limits.snapshot_every_bytes = Some(1 << 20));
+    for _ in 0..100 {
+        assert_eq!(refusal(&mut servers, 1, &[255]), None);
+    }
+    servers.converge();
+    servers[3].create_snapshot();
+    servers.settle();
+    assert_eq!(servers[3].status().first_index, LogIndex(1));
+
+    // The state is so large that one more entry is not worth a snapshot by itself.
+    servers.increment(1, 1);
+    fill_disks(&mut servers, &[3]);
+    timeouts(&mut servers, &[1, 2, 3], 2);
+    let status = servers[3].status();
+    assert_eq!(status.first_index, status.snapshot_index.next());
+}
+
+#[test]
 fn d17_a_state_machine_without_a_size_is_not_limited() {
     let mut servers = Servers::plain_with(3, |_, limits| limits.max_state_bytes = Some(0));
     assert_eq!(refusal(&mut servers, 1, &[100]), None);
