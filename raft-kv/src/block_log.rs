@@ -362,6 +362,37 @@ impl<D: Disk> BlockLog<D> {
         Ok((reader.entry(&header)?, header.hash))
     }
 
+    /// Reads consecutive small blocks from `first` on with a single read of at most `max_bytes`. Reading them one by
+    /// one would take two system calls each.
+    ///
+    /// The index only has the start of each block, so the read ends where a later durable block of the same segment
+    /// starts, `last` at the latest. The result also ends before an invalid block, for which `entry` reports the error.
+    fn read_ahead(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, StorageError> {
+        /// Beyond this size, copying the bytes takes much longer than the system call.
+        const READ_AHEAD_BYTES: usize = 64 << 10;
+
+        let (start, _) = self.locate(first)?;
+        let segment = self.segments.segment_at(start);
+        let place = |height| {
+            let (position, term) = self.contents.index.locate(height)?;
+            let offset = usize::try_from(position.saturating_sub(start)).ok()?;
+            let is_readable =
+                self.unsynced(height).is_none() && self.segments.segment_at(position).number == segment.number;
+            (is_readable && offset <= max_bytes.min(READ_AHEAD_BYTES)).then_some((height, term, offset))
+        };
+        let mut places: Vec<_> = (first.0..=last.0).map(LogIndex).map_while(place).collect();
+        let Some((_, _, end @ 1..)) = places.pop() else { return Ok(Vec::new()) };
+
+        let mut bytes = vec![0; end];
+        self.disk.read_at(&segment.name(), segment.offset(start), &mut bytes)?;
+        let parse = |(height, term, offset): (LogIndex, Term, usize)| {
+            let (header, rest) = bytes.get(offset..)?.split_first_chunk()?;
+            let header = BlockHeader::parse(header).filter(|header| header.height == height && header.term == term)?;
+            header.entry(Bytes::copy_from_slice(rest.get(..header.len)?))
+        };
+        Ok(places.into_iter().map_while(parse).collect())
+    }
+
     /// Reads and verifies the header of a durable block. The returned reader can then read the payload.
     fn read_header(&self, height: LogIndex) -> Result<(BlockReader<'_, D>, BlockHeader), StorageError> {
         let (position, term) = self.locate(height)?;
@@ -469,8 +500,15 @@ impl<D: Disk> Storage for BlockLog<D> {
 
         let mut bytes = 0_usize;
         let mut entries = Vec::new();
-        for height in first.0..=last.0 {
-            let (entry, _) = self.entry(LogIndex(height))?;
+        let mut ahead = Vec::new().into_iter();
+        for height in (first.0..=last.0).map(LogIndex) {
+            if ahead.as_slice().is_empty() {
+                ahead = self.read_ahead(height, last, max_bytes.saturating_sub(bytes))?.into_iter();
+            }
+            let entry = match ahead.next() {
+                Some(entry) => entry,
+                None => self.entry(height)?.0,
+            };
             bytes = bytes.saturating_add(entry.counted_bytes());
             entries.push(entry);
 
