@@ -20,6 +20,7 @@
 //! a service" in `docs/GUIDE.md`.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, IsTerminal as _};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -32,6 +33,7 @@ use axum::routing::{delete, get, post};
 use axum::{Extension, Json, Router};
 use clap::Parser;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use raft_net_tcp::raft_core::NodeId;
 use raft_net_tcp::{Application, Cause, Error, Leadership, LogTime, Monitor, Options, Raft, Tls};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
@@ -39,28 +41,34 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Job {
-    id: u64,
+pub(crate) struct Job {
+    pub(crate) id: u64,
     queue: String,
-    task: String,
+    pub(crate) task: String,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Jobs {
+pub(crate) struct Jobs {
     /// No queue is empty.
-    waiting: BTreeMap<String, VecDeque<Job>>,
+    pub(crate) waiting: BTreeMap<String, VecDeque<Job>>,
     /// Each job with the log time at which it returns to its queue, earliest first.
-    taken: VecDeque<(Duration, Job)>,
+    pub(crate) taken: VecDeque<(Duration, Job)>,
     visibility_timeout: Duration,
     now: Duration,
     last_id: u64,
 }
 
 #[derive(Serialize, Deserialize)]
-enum JobCommand {
+pub(crate) enum JobCommand {
     Push { queue: String, task: String },
     Take { queue: String },
     Finish { id: u64 },
+}
+
+impl Jobs {
+    pub(crate) fn new(visibility_timeout: Duration) -> Self {
+        Self { visibility_timeout, ..Self::default() }
+    }
 }
 
 impl Application for Jobs {
@@ -125,12 +133,25 @@ struct Settings {
     /// The certificate of this server, from `raftkv server certs`. Servers on several machines need one
     #[arg(long, env = "RAFT_TLS")]
     tls: Option<PathBuf>,
+    /// The name of the cluster. Servers refuse connections from servers and clients of another cluster
+    #[arg(long, env = "RAFT_CLUSTER", value_name = "NAME", default_value = "raft")]
+    cluster: String,
+    /// Start an election if the leader is silent for this long. Raise it on all servers if they are far apart
+    #[arg(long, env = "RAFT_ELECTION_TIMEOUT_MS", value_name = "MS", default_value_t = 300)]
+    election_timeout_ms: u64,
     /// Never create a cluster: without data, wait for `init` or `add` in `raftkv client`
     #[arg(long, env = "RAFT_JOIN")]
     join: bool,
     /// Create the directory from this backup, and exit
     #[arg(long, value_name = "FILE")]
     restore: Option<PathBuf>,
+    /// After a majority of the servers is lost for good, make this server the only member, and exit. Any writes that it
+    /// hasn't received are lost, and the other servers can only join it with empty directories
+    #[arg(long, conflicts_with = "restore")]
+    force_new_cluster: bool,
+    /// For --restore and --force-new-cluster: these servers are unreachable, and you have made sure they aren't running
+    #[arg(long, value_name = "ID", value_delimiter = ',')]
+    assume_stopped: Vec<u32>,
 }
 
 const LOCAL_PEERS: &str = "1=127.0.0.1:7201,2=127.0.0.1:7202,3=127.0.0.1:7203";
@@ -142,21 +163,34 @@ fn parse_peer(text: &str) -> Result<(u32, String), Cause> {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    let log = tracing_subscriber::fmt().with_writer(io::stderr);
+    // Colour codes would clutter a log file.
+    if io::stderr().is_terminal() { log } else { log.with_ansi(false) }.init();
     let Err(error) = run(Settings::parse()).await else { return ExitCode::SUCCESS };
     eprintln!("error: {error}");
     ExitCode::FAILURE
 }
 
-async fn run(Settings { id, peers, listen, http, data, tls, join, restore }: Settings) -> Result<(), Cause> {
-    let mut options = Options::new(id, peers, data.unwrap_or_else(|| format!("data/jobs-{id}").into()));
-    options.raft.join = join;
-    options.tcp.listen = listen;
-    options.tcp.tls = tls.as_deref().map(Tls::from_files).transpose()?;
-    let jobs = Jobs { visibility_timeout: Duration::from_secs(30), ..Jobs::default() };
-    if let Some(backup) = restore {
-        options.restore(&backup, jobs, &[]).await?;
+async fn run(settings: Settings) -> Result<(), Cause> {
+    let id = settings.id;
+    let data = settings.data.unwrap_or_else(|| format!("data/jobs-{id}").into());
+    let mut options = Options::new(id, settings.peers, data);
+    options.raft.cluster = settings.cluster;
+    options.raft.election_timeout = Duration::from_millis(settings.election_timeout_ms);
+    options.raft.join = settings.join;
+    options.tcp.listen = settings.listen;
+    options.tcp.tls = settings.tls.as_deref().map(Tls::from_files).transpose()?;
+    let jobs = Jobs::new(Duration::from_secs(30));
+
+    let assume_stopped: Vec<NodeId> = settings.assume_stopped.into_iter().map(NodeId).collect();
+    if let Some(backup) = settings.restore {
+        options.restore(&backup, jobs, &assume_stopped).await?;
         println!("restored: start this server, start the others with --join, and add them");
+        return Ok(());
+    }
+    if settings.force_new_cluster {
+        options.force_new_cluster(&assume_stopped).await?;
+        println!("recovered: start this server, start the others with --join and empty directories, and add them");
         return Ok(());
     }
 
@@ -171,7 +205,7 @@ async fn run(Settings { id, peers, listen, http, data, tls, join, restore }: Set
         .layer(Extension(Arc::new(Semaphore::new(TAKES_MAX))))
         .with_state(raft.clone())
         .merge(probes(&raft, recorder));
-    let address = http.unwrap_or_else(|| format!("127.0.0.1:{}", 7300 + id));
+    let address = settings.http.unwrap_or_else(|| format!("127.0.0.1:{}", 7300 + id));
     let listener = TcpListener::bind(&address).await.map_err(|error| format!("cannot listen on {address}: {error}"))?;
     println!("http://{}/jobs/video", listener.local_addr()?);
     axum::serve(listener, routes).with_graceful_shutdown(run_until_signal(raft.clone())).await?;
@@ -189,7 +223,7 @@ async fn run_until_signal(raft: Raft<Jobs>) {
 }
 
 /// Waits for Ctrl-C, or for the SIGTERM of a service manager.
-async fn signal() -> std::io::Result<()> {
+async fn signal() -> io::Result<()> {
     #[cfg(unix)]
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     #[cfg(windows)]
@@ -222,15 +256,17 @@ fn probes(raft: &Raft<Jobs>, recorder: PrometheusHandle) -> Router {
 
 /// Runs on every server until it stops. A job is sent again if its leader fails between `send` and `Finish`. The receiver
 /// recognizes that by the id, and a deposed leader by its lower term.
-async fn dispatch_while_leader(raft: Raft<Jobs>, send: impl Fn(u64, &Job)) {
+pub(crate) async fn dispatch_while_leader(raft: Raft<Jobs>, send: impl Fn(u64, &Job)) {
     while let Ok(leadership) = raft.leadership().await {
         tokio::select! {
-            () = leadership.lost() => {}
+            // An error often ends the leadership too, so check for it first.
+            biased;
             Err(error) = dispatch(&raft, &leadership, &send) => {
                 eprintln!("the dispatcher was interrupted: {error}");
                 // The cause may last, such as a full disk, and a leader gets its `leadership` again at once.
                 sleep(Duration::from_secs(1)).await;
             }
+            () = leadership.lost() => {}
         }
     }
 }
@@ -258,10 +294,14 @@ async fn push(raft: State<Raft<Jobs>>, Path(queue): Path<String>, task: String) 
 }
 
 /// One job wakes all waiting workers. Only this number of them ask for it at once, or each would write a command.
-const TAKES_MAX: usize = 16;
+pub(crate) const TAKES_MAX: usize = 16;
 
 /// Long polling. Another worker may take the job first, so this can take several attempts.
-async fn take(raft: State<Raft<Jobs>>, takes: Extension<Arc<Semaphore>>, Path(queue): Path<String>) -> JobResponse {
+pub(crate) async fn take(
+    raft: State<Raft<Jobs>>,
+    takes: Extension<Arc<Semaphore>>,
+    Path(queue): Path<String>,
+) -> JobResponse {
     let deadline = Instant::now() + Duration::from_secs(20);
     while let Ok(waited) = timeout_at(deadline, wait_for_job(&raft, &queue)).await {
         waited.map_err(failure)?;
@@ -291,7 +331,3 @@ fn failure(error: Error) -> HttpError {
     };
     (status, error.to_string())
 }
-
-#[cfg(test)]
-#[path = "tests/applications/job_queue.rs"]
-mod tests;

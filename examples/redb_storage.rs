@@ -19,7 +19,7 @@ use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition}
 
 const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("raft");
 
-struct Redb(Database);
+pub(crate) struct Redb(pub(crate) Database);
 
 impl Redb {
     /// Creates the file if it does not exist.
@@ -55,7 +55,7 @@ impl BlockingBackend for Redb {
 
 /// Connects the servers of this process. Any other transport works as well.
 #[derive(Clone, Default)]
-struct Network(Arc<Mutex<BTreeMap<NodeId, Inbox>>>);
+pub(crate) struct Network(Arc<Mutex<BTreeMap<NodeId, Inbox>>>);
 
 impl Network {
     fn connect(self, inbox: Inbox) -> Result<Self, Cause> {
@@ -73,7 +73,7 @@ impl Transport for Network {
 }
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-struct Counter(u64);
+pub(crate) struct Counter(pub(crate) u64);
 
 impl Application for Counter {
     type Command = u64;
@@ -84,7 +84,7 @@ impl Application for Counter {
     }
 }
 
-async fn start(options: RaftOptions, dir: PathBuf, network: Network) -> Result<Raft<Counter>, Cause> {
+pub(crate) async fn start(options: RaftOptions, dir: PathBuf, network: Network) -> Result<Raft<Counter>, Cause> {
     std::fs::create_dir_all(&dir)?;
     let path = dir.join(format!("{}.redb", options.id));
     let builder = Raft::builder(options)
@@ -108,7 +108,3 @@ async fn main() -> Result<(), Cause> {
     }
     Ok(())
 }
-
-#[cfg(test)]
-#[path = "tests/pluggable/redb_storage.rs"]
-mod tests;

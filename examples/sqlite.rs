@@ -19,7 +19,7 @@
 //! ```
 
 use std::fs::{self, File};
-use std::io::{self, Read, Seek as _, Write};
+use std::io::{self, IsTerminal as _, Read, Seek as _, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,7 +42,9 @@ use twox_hash::XxHash3_128;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    tracing_subscriber::fmt().with_writer(io::stderr).init();
+    let log = tracing_subscriber::fmt().with_writer(io::stderr);
+    // Colour codes would clutter a log file.
+    if io::stderr().is_terminal() { log } else { log.with_ansi(false) }.init();
     let Err(error) = serve().await else { return ExitCode::SUCCESS };
     eprintln!("error: {error}");
     ExitCode::FAILURE
@@ -152,23 +154,23 @@ fn failure(error: Error) -> HttpError {
     (status, error.to_string())
 }
 
-type Rows = Vec<Vec<Value>>;
+pub(crate) type Rows = Vec<Vec<Value>>;
 type Server = State<Raft<OnDisk<Sqlite>>>;
 type HttpError = (StatusCode, String);
 
 /// The body of a request, and the command in the log.
 #[derive(serde::Serialize, serde::Deserialize)]
-struct Statement {
-    sql: String,
+pub(crate) struct Statement {
+    pub(crate) sql: String,
     #[serde(default)]
-    params: Vec<Value>,
+    pub(crate) params: Vec<Value>,
 }
 
 /// The database of one server.
-struct Sqlite {
+pub(crate) struct Sqlite {
     /// Queries have their own connection, so they never see a part of a transaction.
-    reader: Mutex<Connection>,
-    writer: Mutex<Connection>,
+    pub(crate) reader: Mutex<Connection>,
+    pub(crate) writer: Mutex<Connection>,
     /// After a row with the highest rowid, SQLite would choose random ones.
     has_last_rowid: Arc<AtomicBool>,
     /// The main file, for snapshots. It stays open, because closing it would release the locks of SQLite.
@@ -177,7 +179,7 @@ struct Sqlite {
 }
 
 impl Sqlite {
-    fn open(dir: &Path) -> Result<Self, Cause> {
+    pub(crate) fn open(dir: &Path) -> Result<Self, Cause> {
         fs::create_dir_all(dir)?;
         let mut writer = Connection::open(dir.join("data.db"))?;
         // A commit does not wait for the disk: the log has the statements until `flush`.
@@ -309,7 +311,7 @@ impl Database for Sqlite {
 }
 
 /// Runs a statement. The inner error is the same on every server. The outer one, such as a full disk, is not.
-fn run(connection: &Connection, statement: &Statement) -> rusqlite::Result<Result<Rows, String>> {
+pub(crate) fn run(connection: &Connection, statement: &Statement) -> rusqlite::Result<Result<Rows, String>> {
     match collect_rows(connection, statement) {
         Ok(rows) => Ok(Ok(rows)),
         Err(error) if is_deterministic(&error) => Ok(Err(error.to_string())),
@@ -438,7 +440,7 @@ fn open_reader(dir: &Path) -> rusqlite::Result<Connection> {
     Connection::open_with_flags(dir.join("data.db"), OpenFlags::SQLITE_OPEN_READ_ONLY)
 }
 
-fn lock(connection: &Mutex<Connection>) -> MutexGuard<'_, Connection> {
+pub(crate) fn lock(connection: &Mutex<Connection>) -> MutexGuard<'_, Connection> {
     connection.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -455,7 +457,3 @@ const NONDETERMINISTIC: &str = "random randomblob changes total_changes last_ins
 
 const QUOTED_TABLES: &str =
     r#"SELECT format('"%w"', name) FROM sqlite_schema WHERE type = 'table' AND name != 'raft_records'"#;
-
-#[cfg(test)]
-#[path = "tests/applications/sqlite.rs"]
-mod tests;

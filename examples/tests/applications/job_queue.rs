@@ -13,15 +13,15 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
-use crate::{Job, JobCommand, Jobs};
+use crate::job_queue::{self, Job, JobCommand, Jobs};
 
 #[tokio::test(start_paused = true)]
 async fn an_unfinished_job_returns_to_a_waiting_worker_after_a_failover() {
     let timeout = Duration::from_secs(1);
-    let cluster = TestCluster::start(3, move || jobs(timeout)).await;
+    let cluster = TestCluster::start(3, move || Jobs::new(timeout)).await;
     let leader = cluster.leader().await;
     let follower = cluster.server(leader.id().0 % 3 + 1).with_timeout(PATIENCE);
-    let take = || crate::take(State(follower.clone()), takes(), Path("video".into()));
+    let take = || job_queue::take(State(follower.clone()), takes(), Path("video".into()));
     let mut waiting = Box::pin(take());
     assert!(waiting.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
 
@@ -35,7 +35,7 @@ async fn an_unfinished_job_returns_to_a_waiting_worker_after_a_failover() {
 
 #[test]
 fn a_finished_job_does_not_return() {
-    let mut jobs = jobs(PATIENCE);
+    let mut jobs = Jobs::new(PATIENCE);
     let [first, second] = ["first", "second"].map(|task| {
         jobs.apply(push("video", task));
         jobs.apply(JobCommand::Take { queue: "video".into() }).unwrap()
@@ -49,12 +49,12 @@ fn a_finished_job_does_not_return() {
 
 #[tokio::test(start_paused = true)]
 async fn the_dispatcher_moves_with_the_leadership() {
-    let cluster = TestCluster::start(3, || jobs(Duration::from_secs(1))).await;
+    let cluster = TestCluster::start(3, || Jobs::new(Duration::from_secs(1))).await;
     let (sender, mut sent) = mpsc::unbounded_channel();
     for id in 1..=3 {
         let sender = sender.clone();
         let send = move |term, job: &Job| drop(sender.send((job.task.clone(), id, term)));
-        tokio::spawn(crate::dispatch_while_leader(cluster.server(id), send));
+        tokio::spawn(job_queue::dispatch_while_leader(cluster.server(id), send));
     }
     let mut dispatched = async |task: &str| {
         cluster.leader().await.with_timeout(PATIENCE).write(push("mail", task)).await.unwrap();
@@ -75,11 +75,11 @@ async fn the_dispatcher_moves_with_the_leadership() {
 
 #[tokio::test(start_paused = true)]
 async fn one_job_causes_few_commands_however_many_workers_wait() {
-    let cluster = TestCluster::start(3, || jobs(PATIENCE)).await;
+    let cluster = TestCluster::start(3, || Jobs::new(PATIENCE)).await;
     let raft = cluster.server(1);
     raft.read(|_| ()).await.unwrap();
     let takes = takes();
-    let take = |_| tokio::spawn(crate::take(State(raft.clone()), takes.clone(), Path("video".into())));
+    let take = |_| tokio::spawn(job_queue::take(State(raft.clone()), takes.clone(), Path("video".into())));
     let workers = Vec::from_iter((0..1000).map(take));
     tokio::time::sleep(Duration::from_secs(1)).await;
     raft.write(push("video", "encode")).await.unwrap();
@@ -87,16 +87,16 @@ async fn one_job_causes_few_commands_however_many_workers_wait() {
     let answers = futures_util::future::try_join_all(workers).await.unwrap();
     assert_eq!(answers.into_iter().filter_map(|answer| answer.unwrap().0).count(), 1);
     let commands = raft.inbox().inspect(|server| server.applied_commands()).await.unwrap();
-    assert!(commands < 2 * crate::TAKES_MAX as u64, "{commands} commands");
+    assert!(commands < 2 * job_queue::TAKES_MAX as u64, "{commands} commands");
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_dispatcher_pauses_after_an_error_and_continues_after_a_skip() {
-    let cluster = TestCluster::start(1, || jobs(Duration::MAX)).await;
+    let cluster = TestCluster::start(1, || Jobs::new(Duration::MAX)).await;
     let raft = cluster.server(1);
     let (sender, mut sent) = mpsc::unbounded_channel();
     let dispatcher =
-        tokio::spawn(crate::dispatch_while_leader(raft.clone(), move |_, job| sender.send(job.id).unwrap()));
+        tokio::spawn(job_queue::dispatch_while_leader(raft.clone(), move |_, job| sender.send(job.id).unwrap()));
     tokio::time::sleep(Duration::from_secs(1)).await;
 
     // The deadline of a taken job overflows, so each `Take` panics.
@@ -115,7 +115,7 @@ async fn the_dispatcher_pauses_after_an_error_and_continues_after_a_skip() {
 #[tokio::test(start_paused = true)]
 async fn v1_a_rolling_upgrade_under_load_loses_no_job() {
     let configure = |options: &mut raft_net_tcp::RaftOptions| options.limits.snapshot_every_bytes = Some(4096);
-    let mut cluster = TestCluster::start_with(3, |_| jobs(PATIENCE), configure).await;
+    let mut cluster = TestCluster::start_with(3, |_| Jobs::new(PATIENCE), configure).await;
     let servers = watch::Sender::new([1, 2, 3].map(|id| cluster.server(id)));
     let acknowledged = Arc::new(watch::Sender::new(Vec::new()));
     let load = [0, 1, 2].map(|server| tokio::spawn(push_jobs(server, servers.subscribe(), acknowledged.clone())));
@@ -130,7 +130,7 @@ async fn v1_a_rolling_upgrade_under_load_loses_no_job() {
     let mut upgraded = Vec::new();
     for id in 1..=3 {
         more_jobs().await;
-        let raft = cluster.restart_as(id, NextJobs(jobs(PATIENCE))).await.with_timeout(PATIENCE);
+        let raft = cluster.restart_as(id, NextJobs(Jobs::new(PATIENCE))).await.with_timeout(PATIENCE);
         servers.send_replace([1, 2, 3].map(|id| cluster.server(id)));
         assert_eq!(refusal(raft.write(purge()).await), Refusal::InactiveVersion { version: 2 });
         if id == 2 {
@@ -214,12 +214,8 @@ impl Application for NextJobs {
     }
 }
 
-fn jobs(visibility_timeout: Duration) -> Jobs {
-    Jobs { visibility_timeout, ..Jobs::default() }
-}
-
 fn takes() -> Extension<Arc<Semaphore>> {
-    Extension(Semaphore::new(crate::TAKES_MAX).into())
+    Extension(Semaphore::new(job_queue::TAKES_MAX).into())
 }
 
 fn push(queue: &str, task: &str) -> JobCommand {

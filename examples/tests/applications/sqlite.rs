@@ -4,7 +4,7 @@ use raft_net_tcp::{Cause, Database as _};
 use raft_suite::DatabaseHarness;
 use serde_json::{Value, json};
 
-use crate::{Rows, Sqlite, Statement, lock, run};
+use crate::sqlite::{Rows, Sqlite, Statement, lock, run};
 
 #[test]
 fn the_database_conforms() {

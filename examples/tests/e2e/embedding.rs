@@ -11,7 +11,7 @@ mod http_transport;
 mod job_queue;
 mod sqlite;
 
-/// Cargo builds the examples next to the programs. `cargo test` leaves out those that have tests of their own.
+/// Cargo builds the examples next to the programs. `cargo test --test e2e` doesn't build them.
 fn example(name: &str) -> PathBuf {
     let path = PathBuf::from(env!("CARGO_BIN_EXE_server")).with_file_name("examples").join(name);
     assert!(path.exists(), "{} is missing: run cargo build-examples", path.display());

@@ -11,7 +11,7 @@ use raft_runtime::{BlockingBackend as _, BlockingStorage, RaftOptions, StorageCo
 use raft_suite::StorageHarness;
 use redb::{BackendError, Database, StorageBackend};
 
-use crate::{Network, Redb};
+use crate::redb_storage::{self, Network, Redb};
 
 mod scenario;
 
@@ -19,7 +19,7 @@ mod scenario;
 async fn a_cluster_on_redb_survives_its_leader_and_grows() {
     let dir = tempfile::tempdir().unwrap();
     let network = Network::default();
-    let start = async |options| crate::start(options, dir.path().into(), network.clone()).await.unwrap();
+    let start = async |options| redb_storage::start(options, dir.path().into(), network.clone()).await.unwrap();
     scenario::run([1, 2, 3, 4].map(|id| format!("server {id}")), start).await;
 }
 

@@ -69,6 +69,37 @@ fn it_is_initialized_restarted_by_its_probes_and_restored() {
     assert_eq!(service.get(3, "/jobs/video").unwrap(), jobs);
 }
 
+#[test]
+#[ignore = "needs cargo build-examples"]
+fn it_recovers_after_two_machines_are_lost() {
+    let service = Service::new();
+    let servers = [1, 2, 3].map(|id| service.start(id));
+    service.operate(&["init"]).ok();
+    service.wait_until_ready();
+    service.push(1, "in the backup");
+    let backup = service.cluster.dir.path().join("jobs.backup");
+    service.operate(&["backup", backup.to_str().unwrap()]).ok();
+    let jobs_in_backup = service.get(1, "/jobs/video").unwrap();
+    service.push(1, "after the backup");
+    let all_jobs = service.get(1, "/jobs/video").unwrap();
+    drop(servers);
+
+    // The names of the lost machines no longer resolve, so server 1 can't check that they have stopped.
+    let peers = format!("1={},2=gone.invalid:2,3=gone.invalid:3", service.address(1));
+    let recover = |options: &[&str]| {
+        let run = |ids| {
+            run_program(service.command(1).env("RAFT_PEERS", &peers).args(options).args(["--assume-stopped", ids]), "")
+        };
+        run("2").code(1).logs("server 3");
+        run("2,3").code(0);
+        let _server = service.start(1);
+        wait_for("the jobs", || service.get(1, "/jobs/video"))
+    };
+    assert_eq!(recover(&["--force-new-cluster"]), all_jobs);
+    service.cluster.delete_files(1);
+    assert_eq!(recover(&["--restore", backup.to_str().unwrap()]), jobs_in_backup);
+}
+
 /// Checks that some server has each metric that the alerts use.
 fn assert_has_metrics_of_alerts(service: &Service) {
     // These need the store, a state with a size and a quota, or a host of many groups.
