@@ -210,7 +210,7 @@ impl<S: Storage> Node<S> {
 
         node.record_join();
         node.reset_election_timer();
-        if node.current_term > Term(0) {
+        if node.current_term > Term(0) && node.may_have_other_leader() {
             // This server may have promised its leader not to vote, shortly before it restarted.
             node.renew_lease_promise();
         }

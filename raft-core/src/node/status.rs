@@ -293,6 +293,13 @@ impl<S: Storage> Node<S> {
         self.log.last().index == LogIndex(0)
     }
 
+    /// Whether this server's log makes it the only voter. An empty server never is, because its initial members may be
+    /// wrong, and a larger cluster may be about to contact it.
+    pub(crate) fn is_only_voter(&self) -> bool {
+        let current = self.configurations.current();
+        !self.is_empty() && current.is_quorum(|id| id == self.config.id) && self.identity.is_recorded_in(current)
+    }
+
     /// Whether this server is empty, and still asks the other initial members for their lineages (`greeting.rs`).
     pub(crate) fn is_discovering(&self) -> bool {
         // With a lineage, this server creates no cluster, and the existing one may need its vote.

@@ -13,8 +13,8 @@
 //! 4. it refuses no voter, which may have restarted with other settings and forgotten its promise (fault N10).
 //!
 //! **A voter** that receives a leader's message does not vote for T ticks, not even for itself or in a higher term.
-//! After a restart it does not know what it has promised, so it waits for T ticks as well. An election by leadership
-//! transfer is exempt.
+//! After a restart it does not know what it has promised, so it waits for T ticks as well, unless its log shows that no
+//! other server can be the leader. An election by leadership transfer is exempt.
 //!
 //! # Why no other leader can have committed anything
 //!
@@ -35,6 +35,7 @@
 use crate::node::Node;
 use crate::node::state::role::Role;
 use crate::traits::storage::Storage;
+use crate::types::quorum::Configuration;
 
 impl<S: Storage> Node<S> {
     /// Returns the number of ticks, including the current one, for which this leader may serve lease reads. Returns
@@ -61,5 +62,14 @@ impl<S: Storage> Node<S> {
         let duration = self.config.election_timeout_ticks.saturating_sub(lease.drift_ticks);
         let end = start.saturating_add(u64::from(duration));
         end.checked_sub(self.now).filter(|remaining| *remaining > 0)
+    }
+
+    /// Whether another server may be the leader, and hold a lease that relies on this one.
+    ///
+    /// Being the only voter doesn't rule that out, because a leader that removes itself keeps its lease until the
+    /// removal is committed. It then starts a transfer, which ends the lease (rule 3).
+    pub(in crate::node) fn may_have_other_leader(&self) -> bool {
+        let needs_others = |held: &Configuration| !held.is_quorum(|id| id == self.config.id);
+        !self.is_only_voter() || self.configurations.may_campaign(needs_others, self.log.commit_index())
     }
 }

@@ -11,6 +11,7 @@ mod growth;
 mod hosts;
 mod init;
 mod machine_tasks;
+mod only_voter;
 mod panics;
 mod pipelining;
 mod portions;
