@@ -132,7 +132,8 @@ impl RunPlan {
 
     /// In a few plans, every sync takes up to three election timeouts (fault E15).
     fn slow_down_disks(&mut self, rng: &mut Rng) {
-        if chance(rng, 80) {
+        // Few plans have a single voter. It campaigns as soon as it restarts, so a slow disk matters more there.
+        if chance(rng, if self.shape.voters == 1 { 500 } else { 80 }) {
             let election = self.shape.tick.times(u64::from(self.shape.election_ticks));
             self.shape.disk.sync_min = between(rng, Time(election.0 / 4), election.times(3));
         }

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use raft_kv_sim::plan::RunPlan;
+use raft_kv_sim::plan::{InjectedFault, RunPlan};
 use raft_kv_sim::{Time, draw_plan, run_plan, trace};
 
 const REGRESSIONS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/regressions");
@@ -64,6 +64,17 @@ fn a_seed_always_has_the_same_plan() {
         let _ = writeln!(drawn, "{seed} {:016x}", fnv(text.as_bytes()));
     }
     super::golden(Path::new(DRAWN), &drawn);
+}
+
+#[test]
+fn some_seeds_restart_a_single_voter_on_a_slow_disk() {
+    let is_such_plan = |RunPlan { shape, faults, .. }: &RunPlan| {
+        let election = shape.tick.times(shape.election_ticks.into());
+        let has_crash = faults.iter().any(|timed| matches!(timed.fault, InjectedFault::Crash { .. }));
+        shape.voters == 1 && shape.disk.sync_min.times(4) >= election && has_crash
+    };
+    let count = (0..1000).map(draw_plan).filter(is_such_plan).count();
+    assert!(count >= 10, "only {count} of 1000 seeds");
 }
 
 fn fnv(bytes: &[u8]) -> u64 {
