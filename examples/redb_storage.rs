@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The calls of redb block. [`BlockingStorage`] commits on a thread of its own, and all writes that wait share one
-//! transaction. `tests/pluggable/redb_storage.rs` shows how to check a storage with the conformance suite.
+//! transaction. `tests/applications/redb_storage.rs` shows how to check a storage with the conformance suite.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

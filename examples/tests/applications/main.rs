@@ -14,10 +14,8 @@ mod job_queue_tests;
 #[path = "../../redb_storage.rs"]
 mod redb_storage;
 #[cfg(feature = "redb")]
-#[path = "../pluggable/redb_storage.rs"]
+#[path = "redb_storage.rs"]
 mod redb_storage_tests;
-#[cfg(feature = "redb")]
-use redb_storage::Counter;
 
 #[cfg(feature = "sqlite")]
 #[expect(dead_code, reason = "the tests don't call main")]
