@@ -62,7 +62,7 @@
 //! one, packs a batch of commands into each entry in a private format.
 
 #[cfg(doc)]
-use crate::Message;
+use crate::types::message::Message;
 pub use crate::types::message::{
     AppendEntries, AppendEntriesResponse, Body, ForwardResponse, Heartbeat, HeartbeatResponse, InstallSnapshotResponse,
     MessageKind, PreVote, PreVoteResponse, ReadIndex, ReadIndexResponse, ReadToken, RequestVote, RequestVoteResponse,

@@ -6,7 +6,10 @@ use std::path::{Path, PathBuf};
 #[test]
 fn the_core_has_layers() {
     // The macro in `mark` also expands in other crates, so it takes the path through `internals`.
-    check("../src", &["marks", "types", "traits", "node", "replica", "recovery", "host", "internals", "mark"]);
+    check(
+        "../src",
+        &["marks", "types", "traits", "node", "replica", "recovery", "host", "message", "internals", "mark"],
+    );
 }
 
 #[test]
