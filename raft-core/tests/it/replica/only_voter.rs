@@ -1,9 +1,10 @@
 //! A cluster's only voter campaigns as soon as it starts. None of these restarts is followed by a tick.
 
-use raft_core::NodeId;
 use raft_core::config::LeaderLease;
 use raft_core::replica::ClusterRequest;
 use raft_core::status::RoleName;
+use raft_core::storage::Incarnation;
+use raft_core::{Configuration, MemStorage, NodeId};
 
 use crate::support::cluster::storage;
 use crate::support::servers::{Servers, address};
@@ -17,6 +18,16 @@ fn the_only_voter_accepts_writes_right_after_a_restart() {
         assert_eq!(role_after_restart(&mut servers, 1), RoleName::Leader, "{lease:?}");
         assert_eq!(servers.increment(1, 1), 2);
     }
+}
+
+#[test]
+fn the_only_voter_leads_right_after_an_init() {
+    let mut servers = Servers::stopped(|_| Sum::default());
+    let disk = MemStorage::new(Configuration::new([]), Incarnation(1));
+    servers.start(1, Some(disk), |config| config.addresses.retain(|id, _| *id == NodeId(1)));
+    servers[1].init(Vec::new()).unwrap();
+    servers.settle();
+    assert_eq!(servers[1].node().role(), RoleName::Leader);
 }
 
 #[test]
