@@ -70,8 +70,10 @@ impl<S: Storage> Node<S> {
 
         let index = chunk.meta.last_included_index;
         let is_last = chunk.done;
-        // A new server may lack the version with which the log began, so it must get a snapshot instead (fault V1).
-        let removed_min = if chunk.meta.apply_state.version() > 1 { LogIndex(1) } else { LogIndex(0) };
+        // Without entry 1, an empty server gets the snapshot instead of replaying the whole log. It may lack the version
+        // with which the log began (fault V1), and in a long history, `apply` may have been corrected since.
+        let needs_snapshot = chunk.meta.apply_state.version() > 1 || index > REPLAYED_MAX;
+        let removed_min = if needs_snapshot { LogIndex(1) } else { LogIndex(0) };
         own.next_offset = chunk.end();
         self.persist(WriteOp::SnapshotChunk(chunk));
         if is_last {
@@ -142,3 +144,6 @@ impl<S: Storage> Node<S> {
         self.notify(Notice::SnapshotRefused(Refusal::DiskFull));
     }
 }
+
+/// A snapshot up to this entry leaves the log complete, so that a small cluster can still show its chain from the start.
+const REPLAYED_MAX: LogIndex = LogIndex(4096);

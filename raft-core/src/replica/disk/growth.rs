@@ -245,7 +245,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // Third reason: the disk is low, and the last compaction has kept a tail for lagging followers. A low disk
         // accepts few commands, so the second reason might never apply.
         let log = self.node.log();
-        let can_free_tail = self.growth.is_low() && log.compacted_index() < log.snapshot_index();
+        let has_tail = log.compacted_index() < log.snapshot_index();
+        let can_free_tail = self.growth.is_low() && has_tail && self.node.last_applied() > log.snapshot_index();
 
         (has_shrunk || is_scarce || can_free_tail) && storage.has_space_for_snapshot(size)
     }

@@ -4,11 +4,12 @@ use raft_core::error::{Fault, PeerFault, RestoreError, StartError};
 use raft_core::internals::force_new_cluster;
 use raft_core::machine::{FrozenState, Position, SnapshotReader};
 use raft_core::message::Body;
-use raft_core::replica::{Limits, Outcome, RequestId};
+use raft_core::replica::{ClusterRequest, Limits, Outcome, RequestId};
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{Incarnation, Snapshot, SnapshotChunk, SnapshotMeta};
 use raft_core::{
-    Bytes, Config, Digest, Entry, LogIndex, MemStorage, Message, NodeId, Replica, StateMachine, Storage as _, Term,
+    Bytes, Config, Configuration, Digest, Entry, LogIndex, MemStorage, Message, NodeId, Replica, StateMachine,
+    Storage as _, Term,
 };
 
 use crate::support::cluster::digest;
@@ -46,6 +47,12 @@ fn a_follower_that_missed_many_small_entries_needs_no_snapshot_even_from_a_resta
     servers.start(3, Some(storage), |_| ());
     servers.run_until(|servers| servers[3].machine().unwrap().sum == 5000);
     assert_eq!(servers[3].status().snapshot_index, LogIndex(0));
+
+    // An empty server doesn't replay the whole history, although all of it would fit into the tail.
+    servers.start(4, Some(MemStorage::new(Configuration::new([]), Incarnation::UNKNOWN)), |_| ());
+    servers.call(servers.leader(), ClusterRequest::AddLearner { id: NodeId(4), address: String::new() });
+    servers.run_until(|servers| servers[4].machine().is_some_and(|machine| machine.sum == 5000));
+    assert!(servers[4].status().snapshot_index > LogIndex(5000));
 }
 
 #[test]
