@@ -173,6 +173,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         book.address(id, newest_add).or_else(sent).filter(|found| !found.address.is_empty())
     }
 
+    /// Whether the transport would use an address that the server may have sent itself. Reaching a process there doesn't
+    /// prove that it's the member. Without any list, the transport is assumed to find its peers by itself.
+    pub(super) fn has_unverified_address(&self, id: NodeId) -> bool {
+        let has_list = !self.node.config().addresses.is_empty();
+        has_list && self.address_of(id).is_some_and(|peer| peer.source == AddressSource::Peer)
+    }
+
     /// Returns the address of a server in the form in which a message carries it.
     pub(super) fn contact(&self, id: NodeId) -> Option<Contact> {
         let PeerAddress { address, source } = self.address_of(id)?;

@@ -36,7 +36,6 @@ use crate::replica::Replica;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
-use crate::types::address_book::AddressSource;
 use crate::types::config::FormerMembership;
 use crate::types::error::{Refusal, RejoinDelay};
 use crate::types::event::Event;
@@ -262,9 +261,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             OldDisk::Discarded(disk) if disk == member.disk => disk,
             OldDisk::Discarded(_) => return Err(RejoinDelay::OtherDisk),
             OldDisk::Reported(disk) => {
-                // The process may have sent its address itself, and reaching it there would prove nothing.
-                let is_own_claim = self.address_of(id).is_some_and(|peer| peer.source == AddressSource::Peer);
-                let has_address = !is_own_claim && self.transport.confirm_address(id, new);
+                let has_address = !self.has_unverified_address(id) && self.transport.confirm_address(id, new);
                 if !has_address {
                     return Err(RejoinDelay::AddressUnconfirmed);
                 }
