@@ -68,18 +68,18 @@ impl Application for Counter {
     }
 }
 
-/// One server of a replicated counter. The defaults give three servers on this machine.
+/// Run one replicated counter server. The defaults describe a three-server cluster on this machine.
 #[derive(Parser)]
 struct Settings {
-    /// The id of this server
+    /// This server's id
     id: u32,
-    /// The addresses of the first members, whose ids are 1, 2, 3 and so on
+    /// Addresses of the initial members, which get the ids 1, 2, 3 and so on
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403")]
     peers: Vec<String>,
-    /// The address of this server, if it isn't one of the first members
+    /// This server's address, if it isn't one of the initial members
     #[arg(long)]
     address: Option<String>,
-    /// The directory with ca.pem, server-ID.pem and server-ID.key
+    /// Directory that contains ca.pem, server-ID.pem and server-ID.key
     #[arg(long, default_value = "certs")]
     certs: PathBuf,
     /// Create the data directory from this backup before starting. Stop all the old servers first

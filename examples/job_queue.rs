@@ -112,44 +112,44 @@ impl Application for Jobs {
     }
 }
 
-/// One server of the job queues. The defaults give three servers on this machine.
+/// Run one job queue server. The defaults describe a three-server cluster on this machine.
 #[derive(Parser)]
 struct Settings {
-    /// The id of this server
+    /// This server's id
     #[arg(env = "RAFT_ID")]
     id: u32,
-    /// All servers, each as ID=HOST:PORT
+    /// All the servers in the cluster, each as ID=HOST:PORT
     #[arg(long, env = "RAFT_PEERS", value_delimiter = ',', value_parser = parse_peer, default_value = LOCAL_PEERS)]
     peers: Vec<(u32, String)>,
-    /// Listen for the other servers here [default: the address in --peers]
+    /// Address to listen on for other servers [default: this server's address in --peers]
     #[arg(long, env = "RAFT_LISTEN")]
     listen: Option<SocketAddr>,
-    /// Listen for HTTP requests here [default: 127.0.0.1:7300 + ID]
+    /// Address to listen on for HTTP requests [default: 127.0.0.1:7300 + ID]
     #[arg(long, env = "RAFT_HTTP")]
     http: Option<String>,
-    /// The directory of this server [default: data/jobs-ID]
+    /// This server's data directory [default: data/jobs-ID]
     #[arg(long, env = "RAFT_DATA")]
     data: Option<PathBuf>,
-    /// The certificate of this server, from `raftkv server certs`. Servers on several machines need one
+    /// This server's certificate, from `raftkv server certs`. Required if the servers run on different machines
     #[arg(long, env = "RAFT_TLS")]
     tls: Option<PathBuf>,
-    /// The name of the cluster. Servers refuse connections from servers and clients of another cluster
+    /// Cluster name. Servers refuse connections from servers and clients that belong to a different cluster
     #[arg(long, env = "RAFT_CLUSTER", value_name = "NAME", default_value = "raft")]
     cluster: String,
     /// Start an election if the leader is silent for this long. Raise it on all servers if they are far apart
     #[arg(long, env = "RAFT_ELECTION_TIMEOUT_MS", value_name = "MS", default_value_t = 300)]
     election_timeout_ms: u64,
-    /// Never create a cluster: without data, wait for `init` or `add` in `raftkv client`
+    /// Never create a cluster. If this server has no data, it waits for `init` or `add` from `raftkv client`
     #[arg(long, env = "RAFT_JOIN")]
     join: bool,
-    /// Create the directory from this backup, and exit
+    /// Create the data directory from this backup, then exit
     #[arg(long, value_name = "FILE")]
     restore: Option<PathBuf>,
-    /// After a majority of the servers is lost for good, make this server the only member, and exit. Any writes that it
-    /// hasn't received are lost, and the other servers can only join it with empty directories
+    /// Make this server the only member, then exit. Use this when a majority of the servers are permanently lost. Any
+    /// writes that it hasn't received are lost, and the other servers can only join it with empty data directories
     #[arg(long, conflicts_with = "restore")]
     force_new_cluster: bool,
-    /// For --restore and --force-new-cluster: these servers are unreachable, and you have made sure they aren't running
+    /// Tell --restore or --force-new-cluster that you've made sure these unreachable servers aren't running
     #[arg(long, value_name = "ID", value_delimiter = ',')]
     assume_stopped: Vec<u32>,
 }

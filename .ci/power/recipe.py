@@ -1,4 +1,4 @@
-"""Runs the recipe "On three machines", with the commands and the configuration that it reads from OPERATIONS.md."""
+"""Runs the recipe "On three machines with systemd", using the commands and the configuration in OPERATIONS.md."""
 
 import re
 import tomllib
@@ -8,7 +8,7 @@ from machine import REPOSITORY, eventually
 
 def install(machine):
     """Creates the cluster. A single server gets a list with only itself."""
-    certificates, config, start, create = code_blocks("On three machines")
+    certificates, config, start, create = code_blocks("On three machines with systemd")
     if len(machine.ids) == 1:
         config = re.sub(r',2=[^"]*', "", config)
     machine.run(certificates)

@@ -26,10 +26,10 @@ mod noted_block;
 mod text;
 mod verify;
 
-/// Inspect the block chain in a stopped server's directory, such as data/server-1, or a backup
+/// Inspect the block chain in a backup or a stopped server's directory (e.g. data/server-1)
 ///
-/// Nothing there is changed. Exit codes: 0 success, 1 damage was found or the noted block is not in the chain, 2 invalid usage or
-/// a file that cannot be read
+/// These commands never modify the files they read. The exit code is 0 on success, 1 if damage was found or the block
+/// given by --height and --hash isn't in the chain, and 2 for invalid usage or an unreadable file.
 #[derive(Clone, Debug, clap::Parser)]
 #[command(name = "chain", version)]
 pub struct ChainArgs {
@@ -39,52 +39,57 @@ pub struct ChainArgs {
 
 #[derive(Clone, Debug, clap::Subcommand)]
 enum ChainCommand {
-    /// Check a backup, or all log files and snapshots of a server, for damage
+    /// Check a backup, or all of a server's log files and snapshots, for damage
     ///
-    /// For a backup of the store and for a snapshot of etcd, this also prints the revision, the number of keys and their hash. Compare them
-    /// with `raftkv client hash`. It needs as much memory as a server
+    /// For a key-value store backup or an etcd snapshot, this also prints the revision, the number of keys and their
+    /// hash, which you can compare with the output of `raftkv client hash`. Doing so takes as much memory as running a
+    /// server.
     Verify {
-        /// A backup, a snapshot of etcd, or the directory of a stopped server
+        /// A backup, an etcd snapshot, or a stopped server's directory
         path: PathBuf,
-        /// Detect a rewritten chain: the height of a block that you have noted earlier
+        /// Height of a block that you noted earlier, to detect whether the chain has been rewritten
         #[arg(long, requires = "hash")]
         height: Option<u64>,
-        /// All 64 digits of that block's hash, from `raftkv client -o json put` or `raftkv chain show`
+        /// That block's full 64-digit hash, from `raftkv client -o json put` or `raftkv chain show`
         #[arg(long, requires = "height", value_parser = noted_block::parse_hash)]
         hash: Option<Digest>,
-        /// Print text, or JSON lines: one per finding, then the result
+        /// Output format. `json` prints one line per finding, followed by the result
         #[arg(short, long, value_name = "FORMAT", default_value = "text")]
         output: ChainOutputFormat,
     },
-    /// Print blocks with their requests
+    /// Print blocks and the requests they contain
     Show {
-        /// Directory of a stopped server, or a copy of it
+        /// A stopped server's directory, or a copy of it
         dir: PathBuf,
         #[command(flatten)]
         range: HeightRange,
-        /// Print text, or one line of JSON per block, as export does
+        /// Output format. `json` prints one line per block, like `export`
         #[arg(short, long, value_name = "FORMAT", default_value = "text")]
         output: ChainOutputFormat,
     },
-    /// Print one line of JSON per block of a directory, or per key of a backup
+    /// Export a directory's blocks or a backup's keys as JSON, one per line
     ///
-    /// A block has height, term, kind, hash, prev_hash, the transactions with their callers or other content, and committed, which is false if the cluster may
-    /// have replaced the block. If old blocks were deleted, the keys and values of the snapshot replace them, one per line: snapshot,
-    /// key, value
+    /// Each block has the fields `height`, `term`, `kind`, `hash`, `prev_hash` and `committed`, along with its
+    /// transactions and their callers, or whatever else the block contains. `committed` is false if the cluster may
+    /// have replaced the block. If old blocks have been deleted, the snapshot's keys and values are printed in their
+    /// place, one pair per line, with the fields `snapshot`, `key` and `value`.
     ///
-    /// A key of a backup has key, value, created, modified, version, and perhaps lease or expires. Reading a backup needs as much memory
-    /// as a server
+    /// Each key in a backup has the fields `key`, `value`, `created`, `modified` and `version`, and may also have
+    /// `lease` or `expires`. Reading a backup takes as much memory as running a server.
     Export {
-        /// A backup, a snapshot of etcd, or the directory of a stopped server
+        /// A backup, an etcd snapshot, or a stopped server's directory
         path: PathBuf,
         #[command(flatten)]
         range: HeightRange,
-        /// Only the keys of a backup that begin with this literal: "'jobs/'", or "b'jobs/'" for Redis and etcd clients
+        /// Export only the keys in a backup that start with this literal
+        ///
+        /// For example, use "'jobs/'" for string keys, or "b'jobs/'" for keys written by Redis and etcd clients.
         #[arg(long, value_parser = export::parse_prefix)]
         prefix: Option<KeyRange>,
-        /// Undo a delete: print a script for `raftkv client`, which writes those keys of a backup that are missing
+        /// Print a `raftkv client` script that restores deleted keys from a backup
         ///
-        /// Keys with a lease or an expiry are skipped and counted
+        /// The script only writes keys that are missing from the cluster. Keys with a lease or an expiry time are
+        /// skipped, and the command reports how many there were.
         #[arg(long)]
         script: bool,
     },
@@ -92,10 +97,10 @@ enum ChainCommand {
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 struct HeightRange {
-    /// First block
+    /// First block to print
     #[arg(long, value_name = "HEIGHT", default_value_t = 0)]
     from: u64,
-    /// Last block [default: the last block of the chain]
+    /// Last block to print [default: the last block in the chain]
     #[arg(long, value_name = "HEIGHT", default_value_t = u64::MAX, hide_default_value = true)]
     to: u64,
 }

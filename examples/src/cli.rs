@@ -28,14 +28,14 @@ pub enum Program {
     Client,
 }
 
-/// Print the script that completes commands and options in a shell
+/// Print a shell completion script
 #[derive(clap::Parser)]
 #[command(
     name = "completions",
     after_help = "For example, add this line to ~/.bashrc: source <(raftkv completions bash)"
 )]
 struct CompletionsArgs {
-    /// Your shell
+    /// Shell to generate the script for
     shell: Shell,
 }
 
@@ -75,14 +75,16 @@ impl Program {
         })
     }
 
-    fn command(self) -> Command {
+    /// Returns the tree of commands and options, from which a test generates `docs/REFERENCE.md`.
+    #[must_use]
+    pub fn command(self) -> Command {
         let server = settings::with_server_variables(ServerArgs::command()).subcommand(CertsArgs::command());
         let bench = settings::with_client_variables(BenchArgs::command());
         let client = settings::with_client_variables(ClientArgs::command()).subcommand(bench);
         let client = shell::with_examples(client, &self.typed("client"));
         Command::new("raftkv")
-            .about("A key-value store that Raft replicates")
-            .after_help("To begin, run: raftkv demo")
+            .about("A replicated key-value store built on Raft")
+            .after_help("To get started, run: raftkv demo")
             .version(env!("CARGO_PKG_VERSION"))
             .subcommand_required(true)
             .arg_required_else_help(true)

@@ -22,49 +22,54 @@ mod raw;
 pub(crate) mod shell;
 pub mod watchdog;
 
-/// Read and write keys: with one command, a script on standard input, or a prompt
+/// Read and write keys from the command line, a script on standard input, or a prompt
 #[derive(Clone, Debug, clap::Parser)]
 #[command(name = "client", version, args_override_self = true)]
 #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 #[command(subcommand_value_name = "TOOL", subcommand_help_heading = "Tools")]
 pub struct ClientArgs {
-    /// Take the servers, the name of the cluster and the certificate from the TOML file of a server
+    /// Read the server list, cluster name and certificate from a server's TOML file
     ///
-    /// The command line and the environment take precedence
+    /// Command-line options and environment variables override the file.
     #[arg(long, value_name = "FILE", help_heading = "Cluster", hide_short_help = true)]
     config: Option<PathBuf>,
     #[command(flatten)]
     shared: SharedArgs,
-    /// Send the commands to this group of an embedded host. status, members, backup and the other commands for operators work with any
-    /// state machine
+    /// Send commands to this Raft group on an embedded host
+    ///
+    /// Operator commands such as `status`, `members` and `backup` work with any state machine.
     #[arg(long, value_name = "ID", default_value_t = 0, help_heading = "Cluster", hide_short_help = true)]
     group: u64,
     #[command(flatten)]
     tls: TlsArgs,
     #[command(flatten)]
     login: UserArgs,
-    /// Python literals or JSON
+    /// Output format
+    ///
+    /// Results are printed as Python literals or as JSON.
     #[arg(short, long, value_name = "FORMAT", value_enum, default_value_t = ClientOutputFormat::Repr)]
     output: ClientOutputFormat,
-    /// Plain keys and values, for shell scripts: --raw put key 'a text'
+    /// Use plain keys and values, for shell scripts: --raw put key 'some text'
     ///
-    /// Each key and value is the bytes of one argument, as for Redis and etcd clients. put without a value reads
-    /// standard input. get prints only the value, without a newline
+    /// Each key or value is a single argument and is treated as bytes, just as it is for Redis and etcd clients. If you
+    /// leave out the value, `put` reads it from standard input. `get` prints only the value, with no trailing newline.
     #[arg(long, conflicts_with = "output")]
     raw: bool,
-    /// Maximum time that a command waits, such as 10s or 500ms. Without a unit: seconds. The time in which large values
-    /// are transferred does not count
+    /// How long a command may wait, such as 10s or 500ms
     ///
-    /// By default, a request waits for 10s, status skips a silent server sooner, and watch and lock have no limit
+    /// A number without a unit means seconds. Time spent transferring large values doesn't count.
+    ///
+    /// By default, a request times out after 10s, `status` gives up on an unresponsive server sooner than that, and
+    /// `watch` and `lock` wait indefinitely.
     #[arg(long, value_name = "TIME", value_parser = time, hide_short_help = true)]
     timeout: Option<Duration>,
-    /// Continue a script after a command that fails
+    /// Keep running a script after a command fails
     #[arg(long, hide_short_help = true)]
     keep_going: bool,
-    /// An optional id from 1 to 999, and the command to run
+    /// An optional client id (1 to 999), followed by the command to run
     ///
-    /// The id names this client in the blocks and for failLink. The default is the id in its certificate, or a random one. Each start
-    /// opens a new session, so clients with the same id can run at the same time
+    /// The id identifies this client in blocks and for `failLink`. It defaults to the id in the client's certificate,
+    /// or else to a random id. Every run opens a new session, so several clients can use the same id at the same time.
     #[arg(trailing_var_arg = true, value_names = ["ID", "COMMAND"], num_args = 1..)]
     words: Vec<OsString>,
 }
@@ -98,11 +103,11 @@ pub enum ClientOutputFormat {
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 
 const FAULT_HELP: &str = "
-Type these four in the terminal of a server:
-failProcess                 kill the server in which you type it
-failLink <port>             cut a server's link to another: failLink 8002
-fixLink <port>              restore a link, in the server that has cut it
-print blockchain            show the blocks of a server";
+Type these four commands in a server's terminal:
+failProcess                 kill that server
+failLink <port>             cut its link to another server: failLink 8002
+fixLink <port>              restore a link that the same server cut
+print blockchain            show that server's blocks";
 
 /// Runs a client. Exits with the code of the first command that failed. `program` is its name in messages.
 #[must_use]

@@ -20,30 +20,31 @@ use web::SharedProcesses;
 pub mod processes;
 pub mod web;
 
-/// Start a cluster on this machine, with a prompt to use it and to make its servers fail.
+/// Start a local cluster, with a prompt for running commands and making servers fail
 #[derive(Clone, Debug, clap::Parser)]
 #[command(name = "demo", version, args_override_self = true)]
 #[command(mut_arg("peers", |arg| arg.hide(true)))]
 pub struct DemoArgs {
     #[command(flatten)]
     shared: SharedArgs,
-    /// Directory for the files and logs of the servers
+    /// Directory for the servers' files and logs
     #[arg(long, value_name = "DIR", default_value = "./data")]
     data_dir: PathBuf,
-    /// Accept Redis clients: server N listens for them on this port plus N
+    /// Accept Redis clients, with server N listening on PORT + N
     #[arg(long, value_name = "PORT")]
     resp_base_port: Option<u16>,
-    /// Accept etcd clients: server 1 on this port, the others after it
+    /// Accept etcd clients on consecutive ports, with server 1 on PORT
     ///
-    /// Needs a build with --features etcd
+    /// Requires a build with --features etcd.
     #[arg(long, value_name = "PORT", value_parser = etcd_port)]
     etcd_port: Option<u16>,
-    /// Port of the live page [default: 9000 if the input is a terminal]
+    /// Port for the live web page [default: 9000 if stdin is a terminal]
     #[arg(long, value_name = "PORT")]
     http: Option<u16>,
-    /// Maximum time per command at the prompt, such as 10s or 500ms. Without a unit: seconds
+    /// Time limit for each command at the prompt, such as 10s or 500ms
     ///
-    /// By default, a request waits for 5s, and watch and lock have no limit
+    /// A number without a unit means seconds. By default, a request times out after 5s, while `watch` and `lock` wait
+    /// indefinitely.
     #[arg(long, value_name = "TIME", value_parser = command::time, hide_short_help = true)]
     timeout: Option<Duration>,
 }
@@ -52,23 +53,23 @@ const FAULT_HELP: &str = "\
 failProcess <id>            kill a server: failProcess 1
 failLink <id> <id>          cut the link between two servers: failLink 1 2
 fixLink <id> <id>           restore that link
-start <id>                  start a server again
-pause <id>, resume <id>     suspend a server, and let it continue
-print blockchain [id]       show the blocks of a server, by default the leader
+start <id>                  bring a stopped server back up
+pause <id>, resume <id>     suspend or resume a server
+print blockchain [id]       show a server's blocks (default: the leader)
 print kvstore [id]          show its keys and values";
 
 const HELP: &str = "
-Make servers fail, and look inside them:
-failProcess <id>            kill the process of a server (SIGKILL); also: kill
-start <id>                  start a server that is not running
-pause <id>                  suspend the process of a server (SIGSTOP)
+Inject faults and inspect the servers:
+failProcess <id>            kill a server's process (SIGKILL); also: kill
+start <id>                  start a server that isn't running
+pause <id>                  suspend a server's process (SIGSTOP)
 resume <id>                 resume a paused server
 failLink <id> <id>          cut the link between two servers; also: cut
 fixLink <id> <id>           restore a link that was cut; also: restore
-print blockchain [id]       show the blocks of a server, by default those of the leader
+print blockchain [id]       show a server's blocks (default: the leader)
                             also: kvstore, depth, requestQueue, brokenLinks, serverList
-servers                     show the role, term and log of each server
-A server can also be named by its port.";
+servers                     show each server's role, term and log
+You can also refer to a server by its port.";
 
 const COMMANDS: [&str; 11] =
     ["failProcess", "kill", "start", "pause", "resume", "failLink", "cut", "fixLink", "restore", "print", "servers"];

@@ -38,131 +38,172 @@ mod restore;
 
 use logging::LogStyle;
 
-/// Run one server of a cluster. It reads commands from standard input: type help.
+/// Run one server in a cluster. It reads commands from standard input (type `help` for a list)
 #[derive(Clone, Debug, clap::Parser)]
 #[command(name = "server", version, args_override_self = true)]
 #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 #[command(
-    after_help = "--help adds the options for security, Redis and etcd, monitoring, timing, storage and recovery."
+    after_help = "Use --help to see the security, Redis and etcd, monitoring, timing, storage and recovery options."
 )]
-#[command(after_long_help = "Each option can also be set in the environment: RAFT_DATA_DIR is --data-dir.")]
+#[command(after_long_help = "Every option has an environment variable. For example, RAFT_DATA_DIR sets --data-dir.")]
 pub struct ServerArgs {
-    /// Id of this server, 1 to N. A server that is added later has a higher id and needs --join
+    /// This server's id, from 1 to N. A server that you add later needs a higher id and --join
     pub(crate) id: u16,
-    /// Read options from this TOML file
+    /// Read options from a TOML file
     ///
-    /// For example: data-dir = "/var/lib/raft". The command line and the environment take precedence
+    /// For example, the line data-dir = "/var/lib/raft" sets --data-dir. Command-line options and environment variables
+    /// override the file.
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Print all options and where their values come from, and exit
+    /// Print each option's value and where it came from, then exit
     #[arg(long, hide_short_help = true)]
     pub(crate) print_config: bool,
-    /// Store the files in DIR/server-ID
+    /// Store this server's files in DIR/server-ID
     #[arg(long, value_name = "DIR", default_value = "./data")]
     pub(crate) data_dir: PathBuf,
     #[command(flatten)]
     pub(crate) shared: SharedArgs,
-    /// Listen on this address, for example 0.0.0.0:8001 [default: the address of this server, which must be an IP address]
+    /// Address to listen on, such as 0.0.0.0:8001
+    ///
+    /// By default, the server listens on its own address in the cluster, which must then be an IP address.
     #[arg(long, value_name = "IP:PORT", help_heading = "Cluster", hide_short_help = true)]
     pub(crate) listen: Option<SocketAddr>,
-    /// The other servers and the clients reach this server at this address [default: the one in --peers]
+    /// Address that clients and other servers use to reach this server [default: its address in --peers]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
     #[arg(help_heading = "Cluster", hide_short_help = true)]
     pub(crate) advertise: Option<String>,
     /// Join an existing cluster instead of creating a new one
     ///
-    /// An empty server then never creates a cluster by itself, so the option can always stay on. Create a new cluster
-    /// with `raftkv client init`, or add a new server with `raftkv client add ID HOST:PORT`
+    /// With this option, a server that has no data never creates a cluster on its own, so you can leave the option set
+    /// permanently. Run `raftkv client init` to create a new cluster, or `raftkv client add ID HOST:PORT` to add a new
+    /// server to an existing one.
     #[arg(long, help_heading = "Cluster")]
     pub(crate) join: bool,
-    /// This server takes over the leadership once it has been ready for 5 s. Use the same id on all servers [default: none]
+    /// Prefer the server with this id as the leader [default: none]
+    ///
+    /// The preferred server takes over once it has been ready for 5 seconds. Use the same id on all servers.
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(help_heading = "Cluster", hide_short_help = true)]
     pub(crate) prefer_leader: Option<u32>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
-    /// Allow connections from other machines without TLS, and to the Redis and etcd ports without certificates while users are off.
-    /// Everybody who reaches such a port can read and erase all data
+    /// Allow unsecured connections from other machines
+    ///
+    /// Other machines can then connect without TLS. While authentication is disabled, they can also use the Redis and
+    /// etcd ports without a certificate. Anyone who can reach an unsecured port can read and erase all of your data.
     #[arg(long, help_heading = "Security", hide_short_help = true)]
     pub(crate) insecure: bool,
-    /// Accept Redis clients on this port. Their keys and values are bytes: SET k v is the same as put b'k' b'v'
+    /// Accept Redis clients on this port
+    ///
+    /// Redis keys and values are stored as bytes, so `SET k v` is equivalent to `put b'k' b'v'`.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     #[arg(help_heading = "Redis and etcd", hide_short_help = true)]
     pub(crate) resp_port: Option<u16>,
-    /// Accept etcd clients on this port, with gRPC and JSON. Their keys and values are bytes. Needs a build with --features etcd
+    /// Accept etcd clients (gRPC and JSON) on this port
+    ///
+    /// Their keys and values are stored as bytes. Requires a build with --features etcd.
     #[arg(long, value_name = "PORT", value_parser = etcd_port)]
     #[arg(help_heading = "Redis and etcd", hide_short_help = true)]
     pub(crate) etcd_port: Option<u16>,
     #[command(flatten)]
     pub(crate) client_ports: client_ports::ClientPortArgs,
-    /// Serve a read-only page of the cluster, /livez, /readyz, /health, /stoppable, /status and /metrics (for Prometheus) on this
-    /// address, for example 127.0.0.1:9001
+    /// Serve HTTP monitoring endpoints on this address, such as 127.0.0.1:9001
+    ///
+    /// The server provides a read-only web page that shows the cluster, along with /livez, /readyz, /health,
+    /// /stoppable, /status and /metrics (for Prometheus).
     #[arg(long, value_name = "IP:PORT", help_heading = "Monitoring", hide_short_help = true)]
     pub(crate) http: Option<SocketAddr>,
-    /// Style of the log on standard error: only the texts, with time and level, or one JSON object per line
-    /// [default: short on a terminal, otherwise full]
+    /// Format of the log on standard error [default: short on a terminal, otherwise full]
+    ///
+    /// `short` prints only the messages, `full` adds the time and level, and `json` prints one JSON object per line.
     #[arg(long, value_name = "STYLE", value_enum)]
     #[arg(help_heading = "Monitoring", hide_short_help = true)]
     pub(crate) log: Option<LogStyle>,
-    /// Elect another leader if the present one has sent nothing for this time. Use the same time on all servers. If a
-    /// disk is slower, the server waits longer by itself
+    /// Elect a new leader if the current one has been silent for this long
+    ///
+    /// Use the same value on all servers. If a disk is too slow for this timeout, the server automatically waits
+    /// longer.
     #[arg(long, value_name = "MS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(30..=60_000))]
     #[arg(help_heading = "Timing", hide_short_help = true)]
     pub(crate) election_timeout_ms: u64,
-    /// Answer reads without a round of messages, while no other leader can be elected. The clocks of two servers must not
-    /// drift apart by more than this time within an election timeout, so this is unsafe in a virtual machine whose clocks
-    /// stop while it is paused. Use the same time on all servers; OPERATIONS.md says how to change it [default: off]
+    /// Enable lease reads, allowing for this much clock drift [default: off]
+    ///
+    /// For as long as no other leader can be elected, the leader answers reads without a round trip to the other
+    /// servers. This is only safe if no two servers' clocks drift apart by more than this amount during one election
+    /// timeout, so don't use it in a virtual machine whose clocks stop while it's paused.
+    ///
+    /// The value can't exceed --election-timeout-ms and must be the same on all servers. See OPERATIONS.md for how to
+    /// change it.
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(help_heading = "Timing", hide_short_help = true)]
     pub(crate) lease_drift_ms: Option<u32>,
-    /// Serve the clients of all ports on this many threads, at most 32. A connection stays on one thread [default: half of
-    /// the available cores, from 1 to 8]
+    /// Number of threads that serve clients, up to 32 [default: half the available cores, at least 1 and at most 8]
+    ///
+    /// All ports share these threads, and each connection stays on one thread.
     #[arg(long, value_name = "N", default_value_t = default_client_threads(), hide_default_value = true)]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=32), help_heading = "Timing", hide_short_help = true)]
     pub(crate) client_threads: u8,
-    /// Take a snapshot each time the log has grown by this size, or by that of the last snapshot if it is larger, and
-    /// delete the log before the previous snapshot
+    /// Take a snapshot whenever the log has grown by this much
+    ///
+    /// If the last snapshot is larger than this, the server waits until the log has grown by that snapshot's size
+    /// instead. After taking a snapshot, it deletes the part of the log that precedes the previous snapshot.
     #[arg(long, value_name = "MIB", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(help_heading = "Storage", hide_short_help = true)]
     pub(crate) snapshot_mib: u32,
-    /// Refuse writes that add data once the keys and values need this much memory. Deletes still work. The lowest quota of the
-    /// running servers applies [default: 40 % of the memory of this machine or container]
+    /// Limit the memory used by keys and values [default: 40% of the machine's or container's memory]
+    ///
+    /// Once the quota is reached, writes that add data are refused, but deletes still work. The cluster uses the lowest
+    /// quota of any running server.
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(help_heading = "Storage", hide_short_help = true)]
     pub(crate) quota_mib: Option<u32>,
-    /// Keep each change in the history for this time, if it has the space. The highest value of all members applies [default: 600
-    /// with --etcd-port; otherwise only the size counts]
+    /// Keep each change in the history for this long, space permitting [default: 600 with --etcd-port, otherwise only
+    /// the size limit applies]
+    ///
+    /// The cluster uses the highest value of any member.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     #[arg(help_heading = "Storage", hide_short_help = true)]
     pub(crate) history_seconds: Option<u64>,
-    /// Limit the history to this size, within a quarter of the quota. The highest value of all members applies [default: that quarter
-    /// with --etcd-port or --history-seconds, otherwise 4]
+    /// Maximum size of the history [default: a quarter of the quota with --etcd-port or --history-seconds, otherwise 4]
+    ///
+    /// The cluster uses the highest value of any member, but never more than a quarter of the quota.
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(help_heading = "Storage", hide_short_help = true)]
     pub(crate) history_mib: Option<u32>,
-    /// Move log files to the subdirectory archive instead of deleting them
+    /// Move log files to the `archive` subdirectory instead of deleting them
     #[arg(long, help_heading = "Storage", hide_short_help = true)]
     pub(crate) archive: bool,
-    /// Check the files for damage in the background, reading this many MiB per second, and repair them: after the start,
-    /// every six hours, and on `raftkv client scrub`. 0 disables this
+    /// Read rate for the background scrub, in MiB per second (0 disables it)
+    ///
+    /// A scrub checks the server's files for damage and repairs them. It runs after startup, every six hours, and
+    /// whenever you run `raftkv client scrub`.
     #[arg(long, value_name = "MIB", default_value_t = 4, help_heading = "Storage", hide_short_help = true)]
     pub(crate) scrub_mib_s: u32,
-    /// Make this server the only member, after a majority of the servers is lost for good, and exit. Writes that it has not
-    /// received are lost. The other servers can only join it with empty directories
+    /// Make this server the cluster's only member, then exit
+    ///
+    /// Use this when a majority of the servers are permanently lost. Any writes that this server hasn't received are
+    /// lost, and the other servers can only join it with empty data directories.
     #[arg(long, help_heading = "Recovery", hide_short_help = true)]
     pub(crate) force_new_cluster: bool,
-    /// Create the files of this server from FILE, which `raftkv client backup` or `etcdctl snapshot save` has written, and exit. The server
-    /// is then the only member of a new cluster: start it again without this option, and add the others. Only for the lowest id
+    /// Create this server's files from a backup, then exit
+    ///
+    /// FILE can come from `raftkv client backup` or `etcdctl snapshot save`. You can only restore the server with the
+    /// lowest id. It becomes the only member of a new cluster, so start it again without this option and then add the
+    /// other servers.
     #[arg(long, value_name = "FILE", help_heading = "Recovery", hide_short_help = true)]
     pub(crate) restore: Option<PathBuf>,
-    /// For --force-new-cluster and --restore: these servers cannot be reached, and you have made sure that they do not run
+    /// Confirm that these unreachable servers are stopped
+    ///
+    /// Use this with --force-new-cluster or --restore, and only after you've made sure that the servers aren't running.
     #[arg(long, value_name = "ID", value_delimiter = ',', help_heading = "Recovery", hide_short_help = true)]
     pub(crate) assume_stopped: Vec<u32>,
-    /// The commands failLink and fixLink refer to client N by this port plus N
+    /// Base port for naming clients in `failLink` and `fixLink`: client N is PORT + N
     #[arg(long, value_name = "PORT", default_value_t = 7000, help_heading = "Experiments", hide_short_help = true)]
     pub(crate) client_base_port: u16,
-    /// Delay each message between servers by this time, at most 500 ms, to make the protocol slow enough to watch. Messages from and to
-    /// clients are not delayed. Use the same delay on all servers
+    /// Delay every message between servers by this long, up to 500 ms
+    ///
+    /// This slows the protocol down enough for you to watch it. Messages to and from clients aren't delayed. Use the
+    /// same delay on all servers.
     #[arg(long, value_name = "MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=DELAY_MS_MAX))]
     #[arg(help_heading = "Experiments", hide_short_help = true)]
     pub(crate) delay_ms: u64,

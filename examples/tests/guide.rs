@@ -1,4 +1,5 @@
 //! The code of `docs/GUIDE.md`. Each block of Rust there is a part of this file, or of an example.
+//! The code of `docs/FAQ.md` is in the module `faq`.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +15,9 @@ use raft_net_tcp::{
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
+
+#[path = "guide/faq.rs"]
+mod faq;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Seats {
@@ -427,6 +431,7 @@ async fn two_groups_share_their_servers() -> Result<(), Cause> {
 fn all_code_in_the_guide_is_compiled() {
     let sources = [
         include_str!("guide.rs"),
+        include_str!("guide/faq.rs"),
         include_str!("../http_transport.rs"),
         include_str!("../job_queue.rs"),
         include_str!("../sqlite.rs"),
@@ -437,10 +442,12 @@ fn all_code_in_the_guide_is_compiled() {
     ];
     let without_indentation = |code: &str| code.lines().map(str::trim).collect::<Vec<_>>().join("\n");
     let sources = sources.map(without_indentation);
-    let blocks: Vec<_> = include_str!("../../docs/GUIDE.md").split("```rust\n").skip(1).collect();
-    assert!(!blocks.is_empty());
-    for block in blocks {
-        let code = without_indentation(block.split("```").next().unwrap());
-        assert!(sources.iter().any(|source| source.contains(&code)), "no compiled file has this code:\n{code}");
+    for page in [include_str!("../../docs/GUIDE.md"), include_str!("../../docs/FAQ.md")] {
+        let blocks: Vec<_> = page.split("```rust\n").skip(1).collect();
+        assert!(!blocks.is_empty());
+        for block in blocks {
+            let code = without_indentation(block.split("```").next().unwrap());
+            assert!(sources.iter().any(|source| source.contains(&code)), "no compiled file has this code:\n{code}");
+        }
     }
 }

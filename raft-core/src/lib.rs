@@ -1,24 +1,28 @@
 //! The Raft consensus protocol as a deterministic state machine.
 //!
-//! Several servers keep identical logs and apply them to a [`StateMachine`], so that all have the same state. One of
-//! them is the leader: it accepts commands, replicates them to the others, and commits what a majority has on disk. The
-//! cluster works as long as a majority of its servers is running and connected.
+//! Raft keeps several servers in the same state by giving them identical logs, which each server applies to its own
+//! [`StateMachine`]. One server is the leader. It accepts commands, replicates them to the other servers and commits
+//! each command once a majority has it on disk. The cluster keeps working as long as a majority of its servers are
+//! running and can reach each other.
 //!
-//! This crate does no I/O and has no clock, no threads and no random source. It works without the standard library.
+//! This crate performs no I/O and doesn't use a clock, threads or a source of randomness. It works without the standard
+//! library.
 //!
-//! **New to Raft?** Read the introduction in [`paper`] (`node/paper.rs`). If you know the paper, go to [the function
-//! for each rule](#the-rules-of-figure-2). The paper's RPCs, such as `AppendEntries` and `RequestVote`, are in
-//! [`message`].
+//! **New to Raft?** Start with the introduction in [`paper`] (`node/paper.rs`). If you already know the Raft paper, you
+//! can go straight to [the function for each rule](#the-rules-of-figure-2). You'll find the paper's RPCs, such as
+//! `AppendEntries` and `RequestVote`, in [`message`].
 //!
 //! # Two ways to use it
 //!
-//! [`Replica`] is a complete server except for its network and its clock. You provide a [`Storage`], a [`Transport`]
+//! You can build on either [`Replica`] or [`Node`], depending on how much of the server you want to write yourself.
+//!
+//! [`Replica`] is a complete server, apart from the network and the clock. You provide a [`Storage`], a [`Transport`]
 //! and a [`StateMachine`].
 //!
-//! [`Node`] is the protocol alone: [`Node::step`] takes an [`Event`] and returns [`Action`]s. The contract has two
-//! sentences. **At each start, [restore your state](Node::new) from the snapshot in the storage, if it has one. Then
-//! perform each action as soon as you like, in the order given, and report each [`Write`](storage::Write) once it is
-//! durable.**
+//! [`Node`] is just the protocol: you pass an [`Event`] to [`Node::step`], and it returns the [`Action`]s for you to
+//! perform. Your side of the contract fits in two sentences. **Every time you start, [restore your state](Node::new)
+//! from the storage's snapshot, if it has one. Then perform the actions in the order given, as soon as you like, and
+//! report each [`Write`](storage::Write) once it is durable.**
 //!
 //! ```
 //! use raft_core::storage::Incarnation;
@@ -60,14 +64,17 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! `examples/three_nodes.rs` continues with three nodes, ticks, lost messages, a snapshot and a restart.
+//! For a larger example with three nodes, ticks, lost messages, a snapshot and a restart, see
+//! `examples/three_nodes.rs`.
 //!
 //! # The rules of Figure 2
 //!
-//! "The paper" is Ongaro and Ousterhout, *In Search of an Understandable Consensus Algorithm*. Its Figure 2 summarizes
-//! the algorithm. We number the rules under each of its headings. The functions are methods of [`Node`], and the paths
-//! begin in `src/`. `commitIndex` and `lastApplied` are in `node/state/log.rs`; `nextIndex` and `matchIndex` are in
-//! `node/state/progress.rs`.
+//! This section shows where each of Raft's rules is implemented. Throughout this crate, "the paper" means *In Search of
+//! an Understandable Consensus Algorithm* by Ongaro and Ousterhout. Its Figure 2 summarizes the algorithm, and we
+//! number the rules under each of the figure's headings.
+//!
+//! The functions in the table are methods of [`Node`], and the paths are relative to `src/`. The paper's `commitIndex`
+//! and `lastApplied` live in `node/state/log.rs`, while `nextIndex` and `matchIndex` live in `node/state/progress.rs`.
 //!
 //! | rule | subject | function | file |
 //! |---|---|---|---|
@@ -95,7 +102,7 @@
 //! | Leaders 3 | record a success, or retry | `on_append_entries_response` | [`node/paper/replication.rs`] |
 //! | Leaders 4 | commit what a majority has | `update_commit_index` | [`node/paper/replication.rs`] |
 //!
-//! Figure 13 adds the transfer of a snapshot:
+//! Figure 13 adds the rules for transferring a snapshot:
 //!
 //! | rule | subject | function | file |
 //! |---|---|---|---|
@@ -108,7 +115,10 @@
 //!
 //! # The other parts
 //!
-//! "The dissertation" is Ongaro, *Consensus: Bridging Theory and Practice*.
+//! The next table maps the rest of the paper, and parts of the dissertation, to source files. "The dissertation" is
+//! Ongaro's *Consensus: Bridging Theory and Practice*, and rows marked "ours" are this crate's own additions. A
+//! *lineage* is the set of logs that share a common origin. Creating a cluster, forcing a recovery or restoring a
+//! backup starts a new lineage.
 //!
 //! | source | file |
 //! |---|---|
@@ -136,15 +146,15 @@
 //! | ours: comparison of the servers' states | `node/extensions/state_digest.rs` |
 //! | ours: versions of the state machine, and time | `types/version.rs`, `replica/writes/timers.rs` |
 //!
-//! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
-//! explains each id.
+//! Some comments refer to known faults in consensus systems by an id such as "fault E11". You can look these ids up in
+//! `docs/FAULTS.md` in the repository.
 //!
 //! # Features
 //!
-//! * `std`: snapshots implement `io::Read` and `io::Write`, `Digest::link` computes the hash chain, and a panic in
-//!   `apply` becomes a fault.
-//! * `ring`: computes that chain with the crate `ring`.
-//! * `marks`: counts how often subtle branches are taken, for tests of the simulator.
+//! * `std`: Implements `io::Read` and `io::Write` for snapshots, provides `Digest::link` for computing the hash chain,
+//!   and turns a panic in `apply` into a fault.
+//! * `ring`: Uses the `ring` crate to compute the hash chain.
+//! * `marks`: Counts how often subtle branches in the code are taken. The simulator's tests use these counts.
 //!
 //! [`node.rs`]: ../src/raft_core/node.rs.html
 //! [`node/output.rs`]: ../src/raft_core/node/output.rs.html

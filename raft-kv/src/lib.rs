@@ -1,19 +1,19 @@
-//! A replicated key-value store for `raft-core`: a durable log of hash-chained blocks, and a state machine that applies
-//! each client's write exactly once.
+//! A replicated key-value store for `raft-core`. It consists of a durable log of hash-chained blocks and a state
+//! machine that applies each client write exactly once.
 //!
-//! * [`BlockLog`] is the log on disk, a [`Storage`](raft_core::Storage).
-//! * [`KvMachine`] is the key-value store, a [`StateMachine`](raft_core::StateMachine). It applies
+//! * [`BlockLog`] is the on-disk log. It implements [`Storage`](raft_core::Storage).
+//! * [`KvMachine`] is the key-value store itself, a [`StateMachine`](raft_core::StateMachine) that applies
 //!   [`Operations`](store::Operations) and answers [`KvQuery`](store::KvQuery)s.
-//! * [`users`] has the users of the store, and their permissions.
-//! * [`literal`] implements Python literals, the usual form of keys and values.
+//! * [`users`] defines the store's users and their permissions.
+//! * [`literal`] implements Python literals, which are the usual format for keys and values.
 //!
-//! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
-//! explains each id.
+//! Some comments refer to known faults in consensus systems by an id such as "fault E11". You can look these ids up in
+//! `docs/FAULTS.md` in the repository.
 //!
 //! # Features
 //!
-//! * `kv` (default): [`KvMachine`] with its commands, and [`literal`].
-//! * `marks`: counts how often subtle branches are taken, for tests of the simulator.
+//! * `kv` (default): Enables [`KvMachine`], its commands and the [`literal`] module.
+//! * `marks`: Counts how often subtle branches in the code are taken. The simulator's tests use these counts.
 
 mod block;
 mod block_log;

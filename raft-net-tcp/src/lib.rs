@@ -1,6 +1,7 @@
-//! A Raft server with a durable log and TCP, and clients that find the leader of its cluster.
+//! A Raft server with a durable log and a TCP transport, plus clients that find the cluster's leader automatically.
 //!
-//! This is a complete server. Start it three times, with the arguments 1, 2 and 3, and type a number to add:
+//! The following program is a complete server. Start three copies of it with the arguments 1, 2 and 3, and then type a
+//! number to add it to the counter:
 //!
 //! ```no_run
 //! use raft_net_tcp::{Application, Cause, Options};
@@ -36,38 +37,42 @@
 //! }
 //! ```
 //!
-//! **The guide**, `docs/GUIDE.md` in the repository, continues with reads, timers, upgrades, backups and tests.
-//! `examples/job_queue.rs` is a service to copy and deploy.
+//! **The guide** (`docs/GUIDE.md` in the repository) picks up from here and covers reads, timers, upgrades, backups and
+//! testing. For a service that you can copy and deploy, see `examples/job_queue.rs`.
 //!
-//! * [`start`] replicates a Rust type within your program: an [`Application`] in memory, or a [`Database`] on disk.
-//! * [`host`] runs many such groups with one port and one directory.
-//! * [`Tcp`] and [`BlockFiles`] are their two parts. [`Raft::builder`] combines each of them with a part of your own.
-//! * [`Monitor`] answers health probes and serves the metrics, within your HTTP server.
-//! * [`RaftClient`] writes and reads from another process. [`Client`] sends encoded requests, and administers a
-//!   cluster.
+//! These are the main entry points:
 //!
-//! This crate exports the handle of `raft-runtime`, and [`raft_core`] as a module, so it is the only one that a program
-//! needs. To follow a request from `accept` to its reply, start with the comment at the top of `server.rs`.
+//! * [`start`] replicates a Rust type inside your program, either an in-memory [`Application`] or an on-disk
+//!   [`Database`].
+//! * [`host`] runs many independent Raft groups of this kind, which share one port and one directory.
+//! * [`Tcp`] and [`BlockFiles`] are the transport and the storage that both functions use. With [`Raft::builder`], you
+//!   can combine either one with a storage or transport of your own.
+//! * [`Monitor`] answers health probes and serves metrics from inside your own HTTP server.
+//! * [`RaftClient`] lets another process write and read. [`Client`] sends encoded requests and administers a cluster.
 //!
-//! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
-//! explains each id.
+//! This is the only one of our crates that your program needs, because it re-exports the handle from `raft-runtime` and
+//! makes [`raft_core`] available as a module. To follow a request through the code from `accept` to the reply, start
+//! with the comment at the top of `server.rs`.
+//!
+//! Some comments refer to known faults in consensus systems by an id such as "fault E11". You can look these ids up in
+//! `docs/FAULTS.md` in the repository.
 //!
 //! # Metrics
 //!
-//! Servers record these metrics through the crate `metrics`. Without a recorder, they are discarded. Several servers in
-//! one process share them.
+//! Servers record the following metrics through the `metrics` crate, which discards them unless you install a recorder.
+//! If you run several servers in one process, they share the same metrics.
 //!
-//! * those of [`raft_runtime`](raft_runtime#metrics), such as `raft_server_has_leader`
-//! * `raft_disk_wal_fsync_duration_seconds` and `raft_disk_snapshot_fsync_duration_seconds`: histograms
-//! * `raft_network_peer_round_trip_time_seconds` and `raft_network_peer_sent_failures_total`: a histogram and a counter
-//!   per peer
-//! * `raft_network_peer_clock_offset_seconds`: a gauge per peer, which is positive if its wall clock is ahead
-//! * `raft_network_client_connections`: a gauge
-//! * `raft_tls_expiry_timestamp_seconds`: a gauge per certificate and per authority, also for clients
+//! * All the metrics from [`raft_runtime`](raft_runtime#metrics), such as `raft_server_has_leader`.
+//! * `raft_disk_wal_fsync_duration_seconds` and `raft_disk_snapshot_fsync_duration_seconds`: Two histograms.
+//! * `raft_network_peer_round_trip_time_seconds`: One histogram per peer.
+//! * `raft_network_peer_sent_failures_total`: One counter per peer.
+//! * `raft_network_peer_clock_offset_seconds`: One gauge per peer, which is positive if the peer's wall clock is ahead.
+//! * `raft_network_client_connections`: A gauge.
+//! * `raft_tls_expiry_timestamp_seconds`: One gauge per certificate and one per CA. Clients record this metric too.
 //!
 //! # Features
 //!
-//! * `tls`: connections with certificates, see [`Tls`].
+//! * `tls`: Secures connections with certificates. See [`Tls`].
 
 #![cfg_attr(not(feature = "internals"), allow(unreachable_pub, reason = "that feature exports the wire formats"))]
 

@@ -15,8 +15,8 @@ use crate::common::terminal::{print_error, print_line};
 
 /// Measure the throughput and latency of a running cluster
 ///
-/// Each client sends its next request when the previous one is answered. The keys that are written are bytes that begin with
-/// b'bench-'.
+/// Each client waits for a response before it sends its next request. The benchmark writes to byte-string keys that
+/// start with b'bench-'.
 #[derive(Clone, Debug, clap::Parser)]
 #[command(name = "bench", version, args_override_self = true)]
 pub struct BenchArgs {
@@ -26,31 +26,31 @@ pub struct BenchArgs {
     tls: TlsArgs,
     #[command(flatten)]
     login: UserArgs,
-    /// Numbers of concurrent clients, one per round
+    /// Number of concurrent clients in each round
     #[arg(long, value_name = "N,N", value_delimiter = ',', default_value = "1,16,64,256",
           value_parser = clap::value_parser!(u16).range(1..=4096))]
     clients: Vec<u16>,
-    /// Number of clients per connection
+    /// Number of clients that share each connection
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1024))]
     #[arg(hide_short_help = true)]
     share: u16,
-    /// Size of a value in bytes
+    /// Size of each value, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1 << 20))]
     size: u32,
-    /// Number of different keys
+    /// Number of distinct keys
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     keys: u32,
     /// Fraction of requests that are reads, from 0 to 1
     #[arg(long, value_name = "RATIO", default_value_t = 0.0, value_parser = ratio)]
     read_ratio: f64,
-    /// Measured time per round, in seconds
+    /// How long to measure in each round, in seconds
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=3600))]
     seconds: u16,
-    /// Time before the measurement of each round, in seconds
+    /// How long to warm up before measuring each round, in seconds
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(0..=3600))]
     #[arg(hide_short_help = true)]
     warm_up: u16,
-    /// Process ids of servers on this machine, to show their CPU time per request
+    /// Report CPU time per request for the local servers with these process ids
     #[arg(long, value_name = "PID,PID", value_delimiter = ',', hide_short_help = true)]
     pids: Vec<u32>,
     /// Print one JSON object per round

@@ -175,65 +175,66 @@ pub const NAMES: [&str; 31] = [
 /// Output of `help all`.
 pub const HELP: &str = "\
 get <key>                   print the value of a key
-  --at <revision>           as it was at this revision; each change of the store has the next revision
-  --details                 with its revisions, version and expiry
+  --at <revision>           read the value as of this revision (every change to the store gets the next revision)
+  --details                 also print the key's revisions, version and expiry time
 put <key> <value>           set the value of a key
-  --ttl <time>              delete the key after this time, such as 30s or 5min
+  --ttl <time>              delete the key after this long, such as 30s or 5min
   --lease <id>              delete the key when this lease ends
 del <key>                   delete a key
-  --prefix                  and all keys that begin with it
-  --end <key>               and all later keys before this one
-cas <key> <expected> <new>  set the value to <new> if it is <expected>
+  --prefix                  also delete all keys that start with it
+  --end <key>               also delete all later keys up to, but not including, this one
+cas <key> <expected> <new>  set the value to <new> if it's currently <expected>
 scan [prefix] [limit]       list keys and values in order, up to the limit
-  --start <key> --end <key> only keys from the start on, and before the end
-  --sort <field> --reverse  ordered by key, value, version, created or modified; the greatest first
+  --start <key> --end <key> list only the keys from the start key up to, but not including, the end key
+  --sort <field> --reverse  sort by key, value, version, created or modified; --reverse puts the largest first
   --count                   print only the number of keys
-  --at <revision> --details as for get
+  --at <revision> --details same as for get
 txn if <conditions> then <commands> [else <commands>]
-                            atomically: txn if 'a' == 1 and missing 'b' then put 'b' 2; del 'a' else get 'a'
-                            conditions: <key> == <value>, exists <key>, missing <key>, lease <key> == <id>,
-                            version|created|modified <key> == <number>; also with !=, and for numbers < and >
-txn <commands>              run several of get, put and del atomically: txn put 'a' 1; put 'b' 2
-                            in a txn, put <key> encoded <bytes> stores a value that no literal describes exactly
-watch [key]                 print each change of a key, or of all keys, until Ctrl-C
-  --prefix, --end <key>     of a range, as for del
-  --from <revision>         beginning with this revision, which may be in the past
-  --limit <number>          end after this number of changes
-history <key>               list the earlier values of a key, with their revisions
-history                     show the oldest and the newest revision, and the size of the history
-compact <revision>          remove the history before this revision
-lease grant <time>          create a lease, which deletes its keys unless it is renewed in this time
+                            check conditions and run commands in one atomic step, for example:
+                            txn if 'a' == 1 and missing 'b' then put 'b' 2; del 'a' else get 'a'
+                            A condition is <key> == <value>, exists <key>, missing <key>, lease <key> == <id>, or
+                            version|created|modified <key> == <number>. You can also use !=, and < or > for numbers
+txn <commands>              run several get, put and del commands atomically: txn put 'a' 1; put 'b' 2
+                            In a txn, put <key> encoded <bytes> stores a value that no literal can express exactly
+watch [key]                 print every change to a key, or to all keys, until you press Ctrl-C
+  --prefix, --end <key>     watch a range of keys, specified as for del
+  --from <revision>         start at this revision, which may be in the past
+  --limit <number>          stop after this many changes
+history <key>               list a key's earlier values and their revisions
+history                     show the history's size and its oldest and newest revisions
+compact <revision>          discard the history before this revision
+lease grant <time>          create a lease; its keys are deleted unless you renew it within this time
 lease renew|revoke|show <id>, lease list
-lock <name> -- <command>    wait for a lock, run a program, and release the lock. The program finds a fencing
-                            token in $RAFT_LOCK_TOKEN, and is stopped before the lock can be lost
-  --ttl <time>              before the --: the lock of a failed client is free after this time (default: 10s)
-status [--details]          show each server, and whether all is well; the details are terms, indexes and hashes
-init                        create the cluster, once all its servers run with --join; safe to repeat
-members                     list the members of the cluster
+lock <name> -- <command>    wait for a lock, run a program, then release the lock. The program gets a fencing
+                            token in $RAFT_LOCK_TOKEN and is stopped before the lock can be lost
+  --ttl <time>              if the client fails, free its lock after this long (default: 10s); goes before the --
+status [--details]          show each server and the cluster's health; --details adds terms, indexes and hashes
+init                        create the cluster once all its servers are running with --join; safe to run again
+members                     list the cluster's members
 add <id> <host:port>        add a server to the cluster; start it first with `raftkv server <id> --join`
-                            with the word learner at the end, it receives all data but does not vote
-promote <id>                make a learner a voter
-remove <id>                 remove a server from the cluster; it stops by itself
+                            Append the word `learner` to add a server that receives all data but doesn't vote
+promote <id>                promote a learner to a voter
+remove <id>                 remove a server from the cluster; the server then shuts itself down
 transfer <id>               make a server the leader
-stoppable <id>              check that the cluster continues if this server is stopped now
-activate <version>          finish an upgrade of all servers; status shows the version
-skip <step>                 continue without a command that has panicked; status shows the step
-resume                      let timers fire again after skip has suspended them
-snapshot                    take a snapshot on every server, which shortens the logs
-scrub                       let every server check its files and repair damage; status --details shows the result
-hash                        show the revision, the number of keys and their hash, on each server
-backup <file>               save all data in a new file; `raftkv server <id> --restore <file>` reads it
-                            with - as the file, write to standard output: raftkv client backup - | gzip > backup.gz
-user add <name> [password]  create a user; without a password, it needs a certificate with this name
+stoppable <id>              check whether the cluster would keep working if you stopped this server now
+activate <version>          finish upgrading all the servers; status shows the version to use
+skip <step>                 skip a command that panicked and carry on; status shows the step to use
+resume                      resume the timers that skip suspended
+snapshot                    take a snapshot on every server, which shortens their logs
+scrub                       have every server check its files and repair any damage; see status --details for results
+hash                        show each server's revision, number of keys and hash of those keys
+backup <file>               save all data to a new file; restore it with `raftkv server <id> --restore <file>`
+                            Use - as the file to write to standard output: raftkv client backup - | gzip > backup.gz
+user add <name> [password]  create a user; a user without a password needs a certificate with the same name
 user password <name> <password>, user grant|revoke <name> <role>, user show|delete <name>, user list
 role add|show|delete <role>, role list
 role grant <role> read|write|readwrite <keys>, role revoke <role> <keys>
-                            <keys> is a key, with --prefix or --end <key> as for del, or the words: all keys.
-                            The keys of Redis and etcd clients are bytes: b'jobs/' --prefix
-auth enable|disable|status  check the permissions of all requests; this needs a user root with the role root
+                            <keys> is a key, optionally with --prefix or --end <key> as for del, or the words `all keys`
+                            Redis and etcd clients use bytes as keys, so write, for example, b'jobs/' --prefix
+auth enable|disable|status  control permission checks on all requests; to enable, user root must have the role root
 auth login <name> <password>
-                            send the next commands as this user, like the option --user
-help [command|all]          show the first commands to learn, one command, or all
+                            run the following commands as this user, like the --user option
+help [command|all]          show help for the basic commands, one command, or all commands
 exit                        leave this prompt; also: quit
 Keys and values are Python literals: 1  'text'  [1, (2, 3), None]  {'a': 1.5}";
 

@@ -12,8 +12,8 @@ use crate::common::options::CLIENT_MAX;
 /// Adds examples and exit codes to the help. `program` is `client` or `raftkv client`.
 pub(crate) fn with_examples(client: Command, program: &str) -> Command {
     let examples = format!(
-        "Keys and values are Python literals. Keep their quotes: {program} \"put 'key' [1, 2]\"\n\
-         `{program} help` lists the commands, such as get, put, del, scan, watch and status."
+        "Keys and values are Python literals, so quote the command: {program} \"put 'key' [1, 2]\"\n\
+         Run `{program} help` to list the commands, such as get, put, del, scan, watch and status."
     );
     client.after_long_help(format!("{examples}\n\n{DETAILS}")).after_help(examples)
 }
@@ -177,9 +177,11 @@ fn is_id(word: &str) -> bool {
 const SHELL_SYNTAX: [char; 5] = ['"', '$', '`', '\\', '!'];
 
 const DETAILS: &str = "\
-The options for the cluster and for security can also be set in the environment: RAFT_PEERS is --peers.
+You can also set the cluster and security options in the environment. For example, RAFT_PEERS sets --peers.
 
-Exit codes: 0 success, 1 the command failed, 2 invalid usage, 3 no leader could be reached, 4 timed out with an unknown
-  outcome: the command may have been executed. lock exits with the code of its program, or with 4 if it has stopped it.
-  status exits with 0 if the cluster is healthy, 5 if it is degraded, and 3 if it is unavailable.
-  With --raw, get and del exit with 6 if the key is missing";
+The exit code is 0 on success, 1 if the command failed, 2 for invalid usage, 3 if no leader could be reached, and 4 if
+the command timed out with an unknown outcome, which means that it may have been executed.
+
+`lock` exits with its program's exit code, or with 4 if it had to stop the program. `status` exits with 0 if the cluster
+is healthy, 5 if it's degraded, and 3 if it's unavailable. With --raw, `get` and `del` exit with 6 if the key doesn't
+exist.";

@@ -14,21 +14,26 @@ use raft_net_tcp::{Client, ClientOptions, Tls};
 /// Options that servers, clients and the demo share.
 #[derive(Clone, Debug, clap::Args)]
 pub struct SharedArgs {
-    /// Servers on several machines: 1=db1:8001,2=db2:8001
+    /// Addresses of servers on multiple machines: 1=db1:8001,2=db2:8001
     ///
-    /// Replaces --servers and --base-port. Empty servers create a cluster of these members. Afterwards the list only gives addresses: edit
-    /// it when a server moves. A client needs only one address, and no id: that of any server, or of a load balancer. The option is also called --endpoints
+    /// Use this instead of --servers and --base-port. Servers that start without any data create a cluster with these
+    /// members. After that, the list is only used to look up addresses, so update it when a server moves.
+    ///
+    /// A client needs only one address, which can belong to any server or to a load balancer, and can leave out the id.
+    /// --endpoints is an alias for this option.
     #[arg(long, alias = "endpoints", value_name = "ID=HOST:PORT", value_delimiter = ',', value_parser = peer)]
     #[arg(help_heading = "Cluster")]
     pub peers: Vec<(NodeId, String)>,
-    /// Number of servers when the cluster was created
+    /// Initial number of servers in the cluster
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=99))]
     #[arg(help_heading = "Cluster")]
     pub servers: u16,
     /// Server N listens on 127.0.0.1, port PORT + N
     #[arg(long, value_name = "PORT", default_value_t = 8000, help_heading = "Cluster")]
     pub base_port: u16,
-    /// Name of the cluster. Servers refuse connections from servers and clients of another cluster
+    /// Cluster name
+    ///
+    /// Servers refuse connections from servers and clients that belong to a different cluster.
     #[arg(long, value_name = "NAME", default_value = "example", help_heading = "Cluster", hide_short_help = true)]
     pub cluster: String,
 }
@@ -36,14 +41,16 @@ pub struct SharedArgs {
 /// The certificate of a program.
 #[derive(Clone, Debug, clap::Args)]
 pub struct TlsArgs {
-    /// Encrypt and authenticate all connections with the certificate in FILE. `raftkv server certs DIR` creates all files.
-    /// They are read again when they change
+    /// Encrypt and authenticate all connections with this certificate
+    ///
+    /// Run `raftkv server certs DIR` to create all the files you need. The files are reloaded when they change.
+    /// A server's --http port never uses TLS.
     #[arg(long, value_name = "FILE", help_heading = "Security", hide_short_help = true)]
     pub tls: Option<PathBuf>,
-    /// The private key of the certificate [default: the file of --tls, with the extension .key]
+    /// Private key for the certificate [default: the --tls path with the extension .key]
     #[arg(long, value_name = "FILE", help_heading = "Security", hide_short_help = true)]
     pub tls_key: Option<PathBuf>,
-    /// The authority, or several of them [default: ca.pem in the directory of --tls]
+    /// File with one or more CA certificates [default: ca.pem in the same directory as the --tls file]
     #[arg(long, value_name = "FILE", help_heading = "Security", hide_short_help = true)]
     pub tls_ca: Option<PathBuf>,
 }
@@ -51,7 +58,9 @@ pub struct TlsArgs {
 /// The user of a client.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct UserArgs {
-    /// Log in as this user, if users are on. Prefer the environment, because other users of this machine can see arguments
+    /// Log in as this user if authentication is enabled
+    ///
+    /// Other users of this machine can see command-line arguments, so prefer the `RAFT_USER` environment variable.
     #[arg(long, value_name = "NAME:PASSWORD", value_parser = name_and_password)]
     #[arg(help_heading = "Security", hide_short_help = true)]
     user: Option<(String, String)>,

@@ -14,29 +14,30 @@ use crate::common::options::{CLIENT_MAX, SharedArgs};
 use crate::common::system;
 use crate::common::terminal::{print_error, print_line};
 
-/// Create an authority, and certificates for the servers, an operator and the clients
+/// Create a CA and issue server, operator and client certificates
 ///
-/// Existing files stay as they are: run this again to add servers or clients.
+/// Existing files are left unchanged, so you can run this command again to add servers or clients.
 #[derive(Clone, Debug, clap::Parser)]
 #[command(name = "certs", version, args_override_self = true, after_help = AFTER_HELP)]
 pub struct CertsArgs {
-    /// The directory for the files. It is created if it does not exist
+    /// Directory to write the files to (created if it doesn't exist)
     dir: PathBuf,
     #[command(flatten)]
     shared: SharedArgs,
     /// Create certificates for clients 1 to N
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(0..=i64::from(CLIENT_MAX)))]
     clients: u16,
-    /// Further names or IP addresses of all servers, as of a load balancer
+    /// Extra hostnames or IP addresses for all servers, such as a load balancer's
     ///
-    /// Only Redis and etcd clients check them. To add one to an existing certificate, delete its .pem file first
+    /// Only Redis and etcd clients check these names. To add one to an existing certificate, delete the certificate's
+    /// .pem file first.
     #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = parse_host)]
     hosts: Vec<String>,
 }
 
 const AFTER_HELP: &str = "\
-Copy to each machine only ca.pem, and the certificate and key of its server. Keep ca.key secret:
-it can create more certificates. The certificates do not expire.";
+Give each machine only ca.pem and its own server's certificate and key. Keep ca.key secret,
+because it can be used to issue more certificates. The certificates never expire.";
 
 /// Creates the files.
 pub fn run(args: &CertsArgs) -> Result<(), String> {

@@ -8,25 +8,29 @@ use raft_net_tcp::port::{PortSecurity, PortTls};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ClientPortArgs {
-    /// Open the Redis and etcd ports on this address, for example 0.0.0.0 [default: that of --listen]
+    /// IP address for the Redis and etcd ports to listen on, such as 0.0.0.0 [default: the same as for --listen]
     #[arg(long, value_name = "IP", help_heading = "Redis and etcd", hide_short_help = true)]
     pub(super) client_listen: Option<IpAddr>,
-    /// A separate certificate for the Redis and etcd ports. It is read again when it changes [default: the certificate and the
-    /// authority of --tls]
+    /// Use a separate certificate for the Redis and etcd ports [default: the certificate and CA used for --tls]
+    ///
+    /// The certificate is reloaded when it changes.
     #[arg(long, value_name = "FILE", help_heading = "Redis and etcd", hide_short_help = true)]
     client_tls: Option<PathBuf>,
-    /// Its private key [default: the file of --client-tls, with the extension .key]
+    /// Private key for --client-tls [default: the --client-tls path with the extension .key]
     #[arg(long, value_name = "FILE", help_heading = "Redis and etcd", hide_short_help = true)]
     client_tls_key: Option<PathBuf>,
-    /// Redis and etcd clients need a certificate of this authority. With only --client-tls, they need a password instead, unless the
-    /// ports have a loopback address
+    /// Require Redis and etcd clients to present a certificate from this CA
+    ///
+    /// This option requires --client-tls. If you use --client-tls on its own, clients need a password instead, unless
+    /// the ports listen on a loopback address.
     #[arg(long, value_name = "FILE", help_heading = "Redis and etcd", hide_short_help = true)]
     client_tls_ca: Option<PathBuf>,
-    /// Use no TLS on the Redis and etcd ports, in spite of --tls
+    /// Disable TLS on the Redis and etcd ports, even if --tls is set
     #[arg(long, help_heading = "Redis and etcd", hide_short_help = true)]
     client_plain: bool,
-    /// etcd clients reach this server at these URLs, which `member list` shows [default: the host of --client-listen or of this
-    /// server, and --etcd-port]
+    /// URLs that etcd clients use to reach this server, as shown by `member list`
+    ///
+    /// By default, the URL combines the --client-listen address or this server's own host with --etcd-port.
     #[arg(long, value_name = "URL", value_delimiter = ',', value_parser = url)]
     #[arg(help_heading = "Redis and etcd", hide_short_help = true)]
     pub(super) etcd_advertise: Vec<String>,

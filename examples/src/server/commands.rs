@@ -22,20 +22,20 @@ mod blockchain;
 type Output = Result<String, Box<dyn Error>>;
 
 const HELP: &str = "\
-get <key>                type this in a client: print the value of a key
-put <key> <value>        type this in a client: set the value of a key
+get <key>                print a key's value (type this in a client)
+put <key> <value>        set a key's value (type this in a client)
 failProcess              kill this server (SIGKILL)
-failLink <port>          cut the link to the server or client with this port
+failLink <port>          cut the link to the server or client on this port
 fixLink <port>           restore a link that this server has cut
-print blockchain | bc    all blocks: height, term, requests, hashes
-print kvstore | kv       all keys and values
-print depth              height of the last block
-print requestQueue | rq  requests that are not yet applied
-print brokenLinks | bl   links that this server has cut
-print serverList | sl    members and their addresses
-status                   role, term, log and followers of this server
+print blockchain | bc    show each block's height, term, requests and hashes
+print kvstore | kv       show all keys and values
+print depth              show the height of the last block
+print requestQueue | rq  show the requests that haven't been applied yet
+print brokenLinks | bl   show the links that this server has cut
+print serverList | sl    show the members and their addresses
+status                   show this server's role, term, log and followers
 help                     show this help
-exit                     transfer the leadership, and stop this server";
+exit                     hand over the leadership and stop this server";
 
 const PRINT_USAGE: &str =
     "usage: print blockchain|bc, kvstore|kv, depth, requestQueue|rq, brokenLinks|bl, serverList|sl";

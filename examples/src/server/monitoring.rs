@@ -44,7 +44,7 @@ pub(crate) fn record_metrics() -> Result<RecordedMetrics, String> {
 fn memory_gauge() -> String {
     const NAME: &str = "process_resident_memory_bytes";
     let Some(bytes) = resident_bytes() else { return String::new() };
-    format!("# HELP {NAME} The physical memory of this process.\n# TYPE {NAME} gauge\n{NAME} {bytes}\n")
+    format!("# HELP {NAME} The physical memory that this process uses.\n# TYPE {NAME} gauge\n{NAME} {bytes}\n")
 }
 
 /// Serves the state on this address, from a thread of its own. The page reaches the other servers as a client with these options.

@@ -16,7 +16,7 @@ mod keys;
 mod leases;
 mod log;
 mod maintenance;
-mod monitoring;
+pub(crate) mod monitoring;
 mod pressure;
 mod programs;
 mod real_etcd;

@@ -41,6 +41,7 @@ mod redis_differential;
 mod redis_keys;
 mod redis_tools;
 mod redis_users;
+mod reference;
 mod releases;
 mod resources;
 mod revisions;

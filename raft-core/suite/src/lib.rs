@@ -1,17 +1,19 @@
-//! Conformance suites for implementations of [`Storage`](raft_core::Storage),
-//! [`Transport`](raft_core::Transport) and [`Database`](raft_typed::Database).
+//! Conformance test suites for implementations of [`Storage`](raft_core::Storage), [`Transport`](raft_core::Transport)
+//! and [`Database`](raft_typed::Database).
 //!
-//! Add this crate to your `[dev-dependencies]`, and pass a function that creates an empty storage:
+//! To test a storage implementation, add this crate to your `[dev-dependencies]` and pass the suite a function that
+//! creates an empty storage:
 //!
 //! ```
 //! raft_suite::storage(raft_core::MemStorage::new);
 //! ```
 //!
-//! To check crashes, slow disks and failing disks as well, implement [`StorageHarness`]: each of its methods enables
-//! further checks. [`TransportHarness`] connects several transports. [`DatabaseHarness`] opens a database.
+//! To also test how your storage handles crashes, slow disks and failing disks, implement [`StorageHarness`]. Each
+//! method that you implement enables more checks. The other two suites have their own harnesses: [`TransportHarness`]
+//! connects several transports to each other, and [`DatabaseHarness`] opens a database.
 //!
-//! The first broken [rule](Clause) is reported as a [`Violation`]. All tests are deterministic if the implementation
-//! is.
+//! A suite reports the first [rule](Clause) that your implementation breaks as a [`Violation`]. All the tests are
+//! deterministic as long as your implementation is.
 
 use std::fmt::Display;
 

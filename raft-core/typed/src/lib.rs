@@ -1,9 +1,9 @@
-//! Replicates a Rust type. Its commands and replies are Rust types too.
+//! Replicates a Rust type, using ordinary Rust types for its commands and replies too.
 //!
-//! Raft applies bytes to a [`StateMachine`]. With this crate, you implement [`Application`] instead, and [`Typed`]
-//! turns it into a state machine: it decodes the commands, encodes the replies, writes the snapshots, and hashes the
-//! state so that the servers can compare it. A state that does not fit into memory implements [`Database`]. The module
-//! [`session`] applies the retried writes of remote clients only once.
+//! Raft's [`StateMachine`] works with raw bytes. With this crate, you implement [`Application`] instead, and [`Typed`]
+//! turns your type into a state machine. It decodes commands, encodes replies, writes snapshots and hashes the state so
+//! that the servers can compare their copies. If your state doesn't fit in memory, implement [`Database`]. The
+//! [`session`] module makes sure that a remote client's write is applied only once, even if the client retries it.
 //!
 //! ```
 //! use raft_core::{LogIndex, StateMachine, Term};
@@ -38,57 +38,67 @@
 //!
 //! # Changing the types
 //!
-//! A *release* is a build of your program. The *active version* is the one under which the cluster applies commands. An
-//! operator activates a new version after all servers run a release that supports it.
+//! This section explains how to change your types when you upgrade your program. A *release* is a build of your
+//! program, and the *active version* is the version under which the cluster applies commands. An operator activates a
+//! new version once every server is running a release that supports it.
 //!
-//! Everything is encoded with the names of fields and variants. So a new version of a program reads the
-//! log and the snapshots of the old one:
+//! Because the encoding always includes the names of fields and variants, a new version of your program can read the
+//! old version's log and snapshots. Follow these rules when you make a change:
 //!
-//! * You may add variants, and fields that have `#[serde(default)]`. To remove a field, make it an `Option` with
-//!   `default` and `skip_serializing_if`, and clear it in [`Application::migrate`]. Until then, the old release still
-//!   needs it.
-//! * Raise [`Application::VERSION`], and name the commands that need the new version in [`Application::version_of`].
-//!   The cluster refuses them until all servers are upgraded and that version is activated.
-//! * A new field of an old command or query is an `Option`. An old server ignores it while it is `None`. With another
-//!   value, the command needs the new version. Only `version_of` can tell `None` from a value with the same encoding:
-//!   `()`, or a `Some(None)` that a `deserialize_with` reads from JSON's `null`.
-//! * Within a type with `tag`, `untagged` or `flatten`, serde shows that `None` to the old type. A tuple or a struct
-//!   with `deny_unknown_fields` then refuses it, and a flattened map collects it. In these places, give the new field
-//!   `#[serde(default, skip_serializing_if = "Option::is_none")]`.
+//! * You can add variants, and you can add fields as long as they have `#[serde(default)]`. To remove a field, turn it
+//!   into an `Option` with `default` and `skip_serializing_if`, and clear it in [`Application::migrate`]. The old
+//!   release still needs the field until that migration runs.
+//! * Increase [`Application::VERSION`], and use [`Application::version_of`] to specify which commands need the new
+//!   version. The cluster refuses those commands until every server has been upgraded and the new version has been
+//!   activated.
+//! * If you add a field to an existing command or query, make it an `Option`. An old server ignores the field as long
+//!   as it's `None`, but with any other value, the command needs the new version. Two values have the same encoding as
+//!   `None`, so only `version_of` can tell them apart from it: `()`, and a `Some(None)` that a `deserialize_with`
+//!   function reads from JSON's `null`.
+//! * Inside a type that uses `tag`, `untagged` or `flatten`, serde passes the new field's `None` on to the old type. A
+//!   tuple or a struct with `deny_unknown_fields` then rejects it, and a flattened map collects it. In these places,
+//!   mark the new field with `#[serde(default, skip_serializing_if = "Option::is_none")]`.
 //!
-//! A server never skips a command, a variant or a value that it cannot decode. It stops, names the entry, and keeps its
-//! files. There are these exceptions:
+//! If a server can't decode a command, a variant or a value, it doesn't skip it. Instead, the server stops, reports
+//! which entry it couldn't decode and keeps its files. There are three exceptions:
 //!
-//! * An old release drops unknown fields from a state that a release with a higher version has written. This allows a
-//!   rollback, so leave a new field unused until its version is active.
-//! * Serde itself drops unknown fields in types with `tag`, `untagged` or `flatten`, unless they have
-//!   `deny_unknown_fields`. It also accepts unknown variants for `#[serde(other)]`. In a state, nothing notices that.
-//! * A command is searched for all that its type drops, but the search is bounded. Many values that arrive under an
-//!   `alias` can hide something from it. Then only `version_of` keeps the command from an old server.
+//! * An old release drops unknown fields from a state that was written by a release with a higher version. This is what
+//!   makes a rollback possible, so don't use a new field until its version is active.
+//! * Serde itself drops unknown fields in types that use `tag`, `untagged` or `flatten`, unless they also have
+//!   `deny_unknown_fields`. It also accepts unknown variants if you use `#[serde(other)]`. When this happens in a
+//!   state, it goes undetected.
+//! * The server searches each command for any data that the command's type has dropped, but this search is bounded. If
+//!   many values arrive under an `alias`, the search can miss something. In that case, only `version_of` keeps the
+//!   command from reaching an old server.
 //!
 //! # Supported types
 //!
-//! Types that work with JSON work here. So do NaN, `Some(None)`, and maps with any keys. A command is refused before
-//! the log if it would be decoded to another value, and such a state gets no snapshot. That check sees only what
-//! `Serialize` writes: it cannot see a field with `skip` or `skip_serializing`, or distinguish variants of a nested
-//! untagged enum that have the same content. A state is decoded from a stream, so its types cannot borrow a `&str` from
-//! the input.
+//! Any type that works with JSON works here, and so do NaN, `Some(None)` and maps with any type of key. Because the
+//! state is decoded from a stream, its types can't borrow a `&str` from the input.
+//!
+//! The crate checks that values come back unchanged when they're decoded. A command that would decode to a different
+//! value is refused before it reaches the log, and a state with the same problem doesn't get a snapshot. However, this
+//! check only sees what `Serialize` writes. It can't see a field marked `skip` or `skip_serializing`, and it can't
+//! distinguish between variants of a nested untagged enum that have the same content.
 //!
 //! # Comparison of the servers' states
 //!
-//! The [digest](StateMachine::digest) covers all commands with their replies, and everything that `Serialize` writes of
-//! the state. Only releases with the same [`Application::VERSION`] compare the state, so raise it when you change the
-//! types in the state.
+//! To detect whether their states have diverged, the servers compare a [digest](StateMachine::digest). It covers every
+//! command and its reply, as well as everything that `Serialize` writes for the state. The state itself is only
+//! compared between releases with the same [`Application::VERSION`], so increase the version whenever you change the
+//! types in your state.
 //!
-//! Serde writes a `HashSet` like a `Vec`, so the order within sequences and maps is not compared, in a state or in a
-//! reply. To compare the order of a list, define [`Application::checksum`]. Keys stay bound to their values, and texts
-//! and bytes keep their order. So if you serialize a set as one text or as a `Vec<u8>`, sort it first.
+//! Because serde writes a `HashSet` the same way as a `Vec`, the comparison ignores the order of items in sequences and
+//! maps, both in the state and in replies. If you want the order of a list to be compared, define
+//! [`Application::checksum`]. The comparison does check which key goes with which value, as well as the order within
+//! strings and byte sequences, so if you serialize a set as a single string or as a `Vec<u8>`, sort it first.
 //!
-//! A field of the state that is zero, `false`, `None` or empty counts as absent. The bits of a NaN are not compared.
+//! A field in the state counts as absent if it's zero, `false`, `None` or empty. The bit pattern of a NaN isn't
+//! compared.
 //!
-//! Until its version is active, a new release must give the same replies as the old one. Otherwise it has another
-//! digest, and halts. A new field of a reply is therefore an `Option`, which is `None` until then: fields that are
-//! `None` are not compared.
+//! Until its version is active, a new release must return the same replies as the old one. Otherwise, it computes a
+//! different digest and halts. If you add a field to a reply, make it an `Option` and leave it as `None` until the new
+//! version is active. This is safe because fields that are `None` aren't compared.
 
 use std::sync::OnceLock;
 use std::time::Duration;

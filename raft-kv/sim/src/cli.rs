@@ -18,9 +18,9 @@ mod workers;
 
 use engine::SimEngine;
 
-/// Runs Raft servers on a simulated network, disk and clock, injects faults, and checks that no invariant breaks
+/// Run Raft servers with a simulated network, disk and clock, inject faults, and check invariants
 ///
-/// A run depends only on its seed. A failed run can therefore be repeated and inspected.
+/// A run is determined entirely by its seed, so you can reproduce and inspect any failure.
 #[derive(Debug, clap::Parser)]
 #[command(name = "raft-sim", version, after_help = EXAMPLES)]
 struct SimulatorArgs {
@@ -57,7 +57,7 @@ const EXAMPLES: &str = "Examples:
   raft-sim run --seeds 0.. --minutes 5      run as many seeds as possible in five minutes
   raft-sim run --seeds 17 --minimize        shrink a failing plan and save it
   raft-sim replay --seed 17                 print the events of a run
-  raft-sim replay --seed 17 --html out.html draw them as a page for a browser
+  raft-sim replay --seed 17 --html out.html draw those events on a web page
   raft-sim hunt                             check that the simulator finds deliberate bugs";
 
 #[cfg(test)]

@@ -1,16 +1,16 @@
-//! The front ends of the replicated key-value store, [`raft_kv::KvMachine`]. A front end translates one client protocol
-//! into the operations and queries of the store: our own protocol (`native/`), that of Redis (`resp/`), or that of etcd
-//! (`etcd/`). On a server, all three share the code in `local/`.
+//! Front ends for the replicated key-value store, [`raft_kv::KvMachine`]. Each front end translates one client protocol
+//! into the store's operations and queries. There is one for our own protocol (`native/`), one for the Redis protocol
+//! (`resp/`) and one for the etcd protocol (`etcd/`). On the server, all three share the code in `local/`.
 //!
-//! * [`spawn`] starts a server with all of them.
-//! * [`KvClient`] reads, writes and [watches](KeyWatch) keys, and holds [locks](Lock).
-//! * [`FrontEnds::redis_port`] (feature `redis`) is a port for Redis clients. It records the gauge
-//!   `raft_network_redis_connections` with `metrics`.
-//! * [`FrontEnds::etcd_port`] (feature `etcd`) is a port for etcd clients. Its gauge is
-//!   `raft_network_etcd_connections`.
+//! * [`spawn`] starts a server with all the front ends.
+//! * [`KvClient`] reads, writes and [watches](KeyWatch) keys, and can hold [locks](Lock).
+//! * [`FrontEnds::redis_port`] is a port for Redis clients and requires the `redis` feature. It records the
+//!   `raft_network_redis_connections` gauge through the `metrics` crate.
+//! * [`FrontEnds::etcd_port`] is a port for etcd clients and requires the `etcd` feature. It records the
+//!   `raft_network_etcd_connections` gauge.
 //!
-//! Comments cite known faults of consensus systems by an id, such as "fault N7". `docs/FAULTS.md` in the repository
-//! explains each id.
+//! Some comments refer to known faults in consensus systems by an id such as "fault N7". You can look these ids up in
+//! `docs/FAULTS.md` in the repository.
 
 #![cfg_attr(not(feature = "internals"), allow(unreachable_pub, reason = "that feature exports the wire formats"))]
 

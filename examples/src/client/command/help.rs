@@ -51,13 +51,13 @@ put <key> <value>           set the value of a key: put 'greeting' 'hello'
 
 del <key>                   delete a key
 scan                        list all keys and values
-watch [key]                 print each change, until Ctrl-C
-status                      show each server, and whether all is well
-help <command>, help all    show the options of one command, or of all
+watch [key]                 print changes as they happen, until Ctrl-C
+status                      show each server and the cluster's health
+help <command>, help all    show the options for one command or all of them
 exit                        leave this prompt
 
 Keys and values are Python literals: 1  'text'  [1, (2, 3), None]  {{'a': 1.5}}
-Ctrl-C ends a command that waits."
+Press Ctrl-C to interrupt a command that's waiting."
     )
 }
 

@@ -7,7 +7,7 @@ use super::*;
 use crate::support::{Process, wait_until};
 
 /// Returns the status and the body. HTTP/1.0 has no chunks.
-pub(super) fn get(port: u16, path: &str) -> String {
+pub(crate) fn get(port: u16, path: &str) -> String {
     let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)) else { return String::new() };
     write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
     let response = read_to_string(stream).unwrap();
@@ -82,25 +82,6 @@ async fn the_probes_and_the_metrics_of_etcd_follow_the_cluster_on_both_ports() {
     })
     .await;
     assert!(!get(ports[0], "/metrics").contains("Invented"));
-}
-
-#[test]
-fn every_metric_has_a_help_text() {
-    // Some metrics need TLS, a leader, or a connection to one of the ports.
-    let mut cluster = EtcdCluster::new(2);
-    cluster.servers.create_certificates(0);
-    cluster.servers.redis = true;
-    cluster.servers.options = vec!["--client-plain"];
-    let leader = cluster.servers.start_all();
-    let _redis = TcpStream::connect(("127.0.0.1", cluster.servers.redis_port(leader))).unwrap();
-    cluster.servers.client(1, &["put", "1", "1"]).ok();
-    wait_until("a ping", || get(cluster.port(leader), "/metrics").contains("clock_offset_seconds"));
-
-    let metrics = get(cluster.port(leader), "/metrics");
-    let names = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
-    for name in names {
-        assert_eq!(metrics.matches(&format!("# HELP {name} ")).count(), 1, "{name}");
-    }
 }
 
 #[test]

@@ -19,27 +19,31 @@ use bugs::{SEEDED_BUGS, SeededBug};
 use scratch::ScratchCopy;
 use search::{BugFound, Search};
 
-/// Checks that the simulator finds deliberate bugs
+/// Check that the simulator finds deliberate bugs
 ///
-/// Builds a copy of the sources with a switch for each bug. It turns on one bug at a time, and runs seeds until one fails; then it
-/// prints how many seeds and seconds that took, and the broken rule. The first seeds must pass without a bug.
-/// To see a failed seed afterwards: `RAFT_SEEDED_BUG=NAME target/seeded-bugs/target/release/raft-sim replay --seed X`.
-/// Exit codes: 0 all bugs were caught, 1 a bug was not caught, or the hunt could not start.
+/// This builds a copy of the source code with a switch for each bug, and checks that the first seeds pass with all bugs
+/// disabled. It then enables one bug at a time and runs seeds until one fails. For each bug, it prints how many seeds
+/// and seconds that took, and which rule was broken.
+///
+/// To inspect a failing seed afterwards, run
+/// `RAFT_SEEDED_BUG=NAME target/seeded-bugs/target/release/raft-sim replay --seed X`.
+///
+/// The exit code is 0 if every bug was caught, and 1 if a bug was missed or the hunt couldn't start.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct HuntArgs {
-    /// Hunt only this bug; may be repeated [default: all]
+    /// Hunt only for this bug (can be repeated) [default: all]
     #[arg(long = "bug", value_name = "NAME")]
     pub(crate) bugs: Vec<String>,
-    /// Run at most N seeds for a bug
+    /// Run at most N seeds per bug
     #[arg(long, value_name = "N", default_value_t = 2_000)]
     pub(crate) seeds_max: u64,
-    /// Number of seeds that run in parallel
+    /// Number of seeds to run in parallel
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) threads: u16,
-    /// First seed for each bug
+    /// Seed to start from for each bug
     #[arg(long, value_name = "X", default_value_t = 0)]
     pub(crate) first_seed: u64,
-    /// Number of seeds that must pass without a bug before the hunt
+    /// Number of seeds that must pass with all bugs disabled before the hunt starts
     #[arg(long, value_name = "N", default_value_t = 20)]
     pub(crate) baseline: u64,
 }

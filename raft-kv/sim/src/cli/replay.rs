@@ -10,35 +10,36 @@ use raft_kv_sim::{Report, Time};
 use super::engine::SimEngine;
 use super::{parse, run};
 
-/// Runs one seed or plan again and prints its events
+/// Replay a seed or plan and print its events
 ///
-/// Prints one line per event and one column per server. Frequent events are summed up. Exit codes: 0 no rule was broken,
-/// 1 a rule was broken, or a file cannot be read or written.
+/// The output has one line per event and one column per server. Frequent events are summarized.
+///
+/// The exit code is 0 if no rule was broken, and 1 if a rule was broken or a file couldn't be read or written.
 #[derive(Clone, Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("what").required(true))]
 pub(crate) struct ReplayArgs {
-    /// Run this seed
+    /// Replay this seed
     #[arg(long, value_name = "X", group = "what")]
     pub(crate) seed: Option<u64>,
-    /// Run the plan in this file, written by `run --minimize` or --save
+    /// Replay a plan file written by `run --minimize` or --save
     #[arg(long, value_name = "FILE", group = "what")]
     pub(crate) plan: Option<PathBuf>,
-    /// Start at second S [default: the beginning; with --html, 5 s before the end]
+    /// Show events from S seconds into the run [default: the start, or 5 seconds before the end with --html]
     #[arg(long, value_name = "S", value_parser = parse::seconds)]
     pub(crate) from: Option<Time>,
-    /// Stop at second S
+    /// Show events up to S seconds into the run
     #[arg(long, value_name = "S", value_parser = parse::seconds)]
     pub(crate) until: Option<Time>,
     /// Print a line for each message and each commit
     #[arg(long)]
     pub(crate) messages: bool,
-    /// Print a line for each step of a client
+    /// Print a line for each step that a client takes
     #[arg(long)]
     pub(crate) clients: bool,
-    /// Write the events as an HTML page instead
+    /// Write the events to an HTML page instead of printing them
     #[arg(long, value_name = "FILE")]
     pub(crate) html: Option<PathBuf>,
-    /// Write the plan of the run to a file, for example to edit it
+    /// Save the run's plan to a file, for example so that you can edit it
     #[arg(long, value_name = "FILE")]
     pub(crate) save: Option<PathBuf>,
 }

@@ -17,31 +17,36 @@ use super::parse;
 use super::tables::RunTotals;
 use super::workers::{SeedRange, work};
 
-/// Runs many seeds, each with its own cluster and faults
+/// Run many seeds, each with its own cluster and faults
 ///
-/// Prints a table of the injected faults and a summary line. For each seed that breaks a rule it prints the command that
-/// replays it. After Ctrl-C it prints the results so far. Exit codes: 0 no rule was broken, 1 a rule was broken.
+/// This prints a table of the injected faults and a summary line. For each seed that breaks a rule, it also prints a
+/// command to replay that seed. If you press Ctrl-C, it prints the results so far.
+///
+/// The exit code is 0 if no rule was broken, and 1 if one was.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RunArgs {
-    /// The seeds: A..B runs the seeds from A to B-1, A.. runs until --minutes have passed or Ctrl-C, A runs one seed
+    /// Seeds to run: A..B, A.. or A
+    ///
+    /// A..B runs seeds A through B-1, and A runs a single seed. A.. starts at A and keeps going until the --minutes
+    /// limit is reached or you press Ctrl-C.
     #[arg(long, value_name = "A..B", value_parser = parse::seeds)]
     pub(crate) seeds: Range<u64>,
-    /// Start no more seeds after M minutes
+    /// Stop starting new seeds after M minutes
     #[arg(long, value_name = "M", value_parser = parse::minutes)]
     pub(crate) minutes: Option<Duration>,
-    /// Number of seeds that run in parallel [default: one per core]
+    /// Number of seeds to run in parallel [default: one per core]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) threads: Option<u16>,
-    /// Shrink the first failure of each rule to a short plan, and save it for `replay --plan`
+    /// Shrink each rule's first failure to a short plan and save it for `replay --plan`
     #[arg(long)]
     pub(crate) minimize: bool,
-    /// Fail if a coverage mark was hit fewer than N times. Requires a build with the feature `marks`
+    /// Fail if any coverage mark is hit fewer than N times. Requires a build with the `marks` feature
     #[arg(long, value_name = "N")]
     pub(crate) marks_min: Option<u64>,
-    /// Maximal number of runs to shrink a failure
+    /// Maximum number of runs to spend on shrinking a failure
     #[arg(long, value_name = "RUNS", default_value_t = 1000, requires = "minimize")]
     pub(crate) budget: usize,
-    /// Folder for short plans [default: tests/regressions of this package]
+    /// Directory to save the shrunken plans in [default: this package's tests/regressions]
     #[arg(long, value_name = "DIR", default_value = REGRESSIONS, hide_default_value = true, requires = "minimize")]
     pub(crate) save: PathBuf,
 }

@@ -41,10 +41,10 @@ pub(crate) fn count(route: usize, code: Code, duration: Duration) {
 /// Returns the counters of the methods that were called so far, in the text format of Prometheus.
 pub(super) fn text() -> String {
     let methods: Vec<_> = METHODS.iter().filter(|method| values(&method.by_code).any(|count| count > 0)).collect();
-    let mut text = String::from("# HELP grpc_server_handled_total Completed calls of etcd clients.\n");
+    let mut text = String::from("# HELP grpc_server_handled_total Completed calls on the etcd port.\n");
     text += "# TYPE grpc_server_handled_total counter\n";
     methods.iter().for_each(|method| method.write_codes(&mut text));
-    text += "# HELP grpc_server_handling_seconds The duration of the calls of etcd clients.\n";
+    text += "# HELP grpc_server_handling_seconds How long calls on the etcd port take.\n";
     text += "# TYPE grpc_server_handling_seconds histogram\n";
     methods.iter().for_each(|method| method.write_durations(&mut text));
     text

@@ -20,26 +20,26 @@ pub(super) fn of_status(status: &ServerStatus, store: Option<(StoreStatus, usize
     let one = |value: u64| vec![(String::new(), value)];
 
     let release = status.details.iter().map(|details| (format!("{{release=\"{}\"}}", details.release), 1));
-    add("raft_server_info", "gauge", "Always 1. Its label names the release of this server.", release.collect());
+    add("raft_server_info", "gauge", "Always 1. The label shows this server's release.", release.collect());
     let commands = one(status.applied_commands);
-    add("raft_server_commands_applied_total", "counter", "Applied commands since the start.", commands);
+    add("raft_server_commands_applied_total", "counter", "The number of commands applied.", commands);
 
     if let Some((StoreStatus { revision, keys, history_bytes, revisions_lost_early, .. }, leases)) = store {
         add("raft_store_keys", "gauge", "The number of keys.", one(keys));
         add("raft_store_leases", "gauge", "The number of leases.", one(leases as u64));
         add("raft_store_revision", "counter", "The revision of the last change.", one(revision));
-        add("raft_store_history_bytes", "gauge", "The memory of the history.", one(history_bytes));
+        add("raft_store_history_bytes", "gauge", "The memory used by the history.", one(history_bytes));
         let lost = one(revisions_lost_early);
-        add("raft_store_history_lost_early_total", "counter", "Revisions that were removed for lack of space.", lost);
+        add("raft_store_history_lost_early_total", "counter", "Revisions dropped early for lack of space.", lost);
     }
 
     let label = |id: &NodeId| format!("{{peer=\"{id}\"}}");
     let peers = status.members.iter().filter(|member| member.id != status.id);
     let active = peers.map(|member| (label(&member.id), status.connected.contains(&member.id).into()));
-    add("raft_network_active_peers", "gauge", "1 if the member is connected.", active.collect());
+    add("raft_network_active_peers", "gauge", "1 if the peer is connected.", active.collect());
     let sent =
         status.sent.iter().map(|((id, kind), count)| (format!("{{peer=\"{id}\",kind=\"{}\"}}", kind.name()), *count));
-    add("raft_network_peer_sent_messages_total", "counter", "Messages sent to a server.", sent.collect());
+    add("raft_network_peer_sent_messages_total", "counter", "Messages sent to the peer.", sent.collect());
     text
 }
 
@@ -47,7 +47,7 @@ pub(super) fn of_status(status: &ServerStatus, store: Option<(StoreStatus, usize
 pub(super) fn describe_recorded_metrics() {
     describe_gauge!("raft_network_etcd_connections", "Open connections to the etcd port.");
     describe_gauge!("raft_network_redis_connections", "Open connections to the Redis port.");
-    describe_gauge!("raft_store_watches", "The open watches on this server, including those of waiting locks.");
+    describe_gauge!("raft_store_watches", "Open watches on this server, including those used to wait for locks.");
     // A recorder would omit it until the first watch.
     gauge!("raft_store_watches").increment(0);
 }

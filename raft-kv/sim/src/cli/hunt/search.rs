@@ -9,7 +9,7 @@ use crate::cli::interrupt::Interrupt;
 use crate::cli::parse;
 use crate::cli::workers::{SeedRange, work};
 
-/// Runs seeds until one fails, and prints the result for `hunt`
+/// Run seeds until one fails, then print the result for `hunt`
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct SearchArgs {
     #[arg(long, value_parser = parse::seeds)]

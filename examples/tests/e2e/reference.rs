@@ -1,0 +1,160 @@
+//! Generates the tables of options and metrics in `docs/REFERENCE.md`. With `UPDATE=1`, the test rewrites the page.
+
+use std::collections::BTreeSet;
+use std::io::Write as _;
+use std::net::TcpStream;
+
+use clap::{Arg, Command};
+use raftkv::cli::Program;
+
+use crate::etcd::monitoring::get;
+use crate::support::{Cluster, free_ports, wait_until};
+
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/REFERENCE.md");
+
+#[test]
+fn the_reference_lists_the_current_options_and_metrics() {
+    let committed = std::fs::read_to_string(PAGE).unwrap();
+    let mut page = with_table(&committed, "metrics", &metric_table(&scrape()));
+    for (name, command) in commands("raftkv", &Program::Raftkv.command()) {
+        page = with_table(&page, &name, &option_tables(&command));
+    }
+
+    if std::env::var_os("UPDATE").is_some() {
+        std::fs::write(PAGE, &page).unwrap();
+    } else {
+        assert!(
+            page == committed,
+            "docs/REFERENCE.md is out of date: run `UPDATE=1 cargo test-all --test e2e reference`"
+        );
+    }
+    // The scrape misses any metric that only an embedded server records.
+    let described = include_str!("../../../raft-net-tcp/src/monitor/help.rs").split('"');
+    for name in described.filter(|text| text.starts_with("raft_")) {
+        assert!(page.contains(&format!("`{name}`")), "add {name} to docs/REFERENCE.md");
+    }
+}
+
+/// Replaces the lines between `<!-- generated: NAME -->` and `<!-- end -->`.
+fn with_table(page: &str, name: &str, table: &str) -> String {
+    let start = format!("<!-- generated: {name} -->\n");
+    let (before, rest) = page.split_once(&start).unwrap_or_else(|| panic!("add this to docs/REFERENCE.md: {start}"));
+    let (_, after) = rest.split_once("<!-- end -->").unwrap();
+    format!("{before}{start}{table}\n<!-- end -->{after}")
+}
+
+/// Returns this command and its subcommands under their full names, except those that have no arguments.
+fn commands(name: &str, command: &Command) -> Vec<(String, Command)> {
+    let mut found = Vec::new();
+    if command.get_arguments().next().is_some() {
+        found.push((name.to_owned(), command.clone()));
+    }
+    for subcommand in command.get_subcommands() {
+        found.extend(commands(&format!("{name} {}", subcommand.get_name()), subcommand));
+    }
+    found
+}
+
+/// Returns a table of the command's options. The server has so many that it gets one table per heading in `--help`.
+fn option_tables(command: &Command) -> String {
+    let mut command = command.clone().disable_help_flag(true).disable_version_flag(true);
+    command.build();
+    let options: Vec<&Arg> = command.get_arguments().filter(|option| !option.is_hide_set()).collect();
+    if command.get_name() != "server" {
+        return option_table(&options);
+    }
+
+    let mut groups: Vec<(&str, Vec<&Arg>)> = Vec::new();
+    for option in options {
+        let heading = option.get_help_heading().unwrap_or("General");
+        match groups.iter_mut().find(|(name, _)| *name == heading) {
+            Some((_, group)) => group.push(option),
+            None => groups.push((heading, vec![option])),
+        }
+    }
+    groups.iter().map(|(heading, group)| format!("\n### {heading}\n{}", option_table(group))).collect()
+}
+
+fn option_table(options: &[&Arg]) -> String {
+    let has_variables = options.iter().any(|option| option.get_env().is_some());
+    let heading = if has_variables { "option and environment variable" } else { "option" };
+    let mut table = format!("\n| {heading} | description |\n|---|---|\n");
+    for option in options {
+        let short = option.get_short().map(|short| format!("`-{short}`, ")).unwrap_or_default();
+        let variable = option.get_env().map(|name| format!(" <br> `{}`", name.display())).unwrap_or_default();
+        table += &format!("| {short}`{option}`{variable} | {} |\n", description(option));
+    }
+    table
+}
+
+/// Returns the option's help as a table cell, followed by its possible values and its default.
+fn description(option: &Arg) -> String {
+    let mut help = option.get_long_help().or(option.get_help()).unwrap().to_string();
+    let mut default = None;
+    // A default that clap can't compute is part of the help text.
+    if let Some((before, rest)) = help.split_once("[default: ") {
+        let (text, after) = rest.split_once(']').unwrap();
+        default = Some(text.to_owned());
+        help = format!("{before}{after}");
+    }
+    let mut sentences: Vec<String> = help.split("\n\n").map(str::to_owned).collect();
+
+    if option.get_action().takes_values() {
+        let values: Vec<_> = option.get_possible_values().iter().map(|it| format!("`{}`", it.get_name())).collect();
+        if !values.is_empty() {
+            sentences.push(format!("Possible values: {}", values.join(", ")));
+        }
+        if let ([value], false) = (option.get_default_values(), option.is_hide_default_value_set()) {
+            default = Some(format!("`{}`", value.display()));
+        }
+    }
+    sentences.extend(default.map(|default| format!("Default: {default}")));
+
+    let sentences: Vec<_> = sentences.iter().map(|sentence| sentence.trim().trim_end_matches('.')).collect();
+    format!("{}.", sentences.join(". ").replace('\n', " ").replace('|', r"\|"))
+}
+
+/// Returns `/metrics` from a leader that has TLS and a connection on each port, because some metrics depend on those.
+fn scrape() -> String {
+    let mut cluster = Cluster::new(2);
+    let base_port = free_ports(2);
+    cluster.create_certificates(0);
+    cluster.redis = true;
+    cluster.options = vec!["--client-plain"];
+    cluster.own_options = (1..=2).map(|id| (id, vec![format!("--etcd-port={}", base_port + id)])).collect();
+    let leader = cluster.start_all();
+    let _redis = TcpStream::connect(("127.0.0.1", cluster.redis_port(leader))).unwrap();
+    let mut etcd = TcpStream::connect(("127.0.0.1", base_port + leader)).unwrap();
+    etcd.write_all(b"POST /v3/maintenance/status HTTP/1.0\r\nContent-Length: 2\r\n\r\n{}").unwrap();
+    cluster.client(1, &["put", "1", "1"]).ok();
+
+    // These metrics only appear after a ping, a periodic update, a connection or a call.
+    let late = ["offset_seconds{", "time_seconds_sum{", "follower_lag{", "redis_connections 1", "handled_total{"];
+    let mut metrics = String::new();
+    wait_until("all metrics", || {
+        metrics = get(base_port + leader, "/metrics").replacen("200 ", "", 1);
+        late.iter().all(|name| metrics.contains(name))
+    });
+    metrics
+}
+
+/// Converts Prometheus's text format into a table.
+fn metric_table(metrics: &str) -> String {
+    let mut rows = BTreeSet::new();
+    for (name, kind) in metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')) {
+        let helps: Vec<_> = metrics.lines().filter_map(|line| line.strip_prefix(&format!("# HELP {name} "))).collect();
+        let [help] = helps[..] else { panic!("{name} needs exactly one help text") };
+        let labels = labels(metrics, name);
+        let labels = if labels.is_empty() { String::new() } else { format!(" Labels: `{}`.", labels.join("`, `")) };
+        rows.insert(format!("| `{name}` | {kind} | {help}{labels} |\n"));
+    }
+    format!("\n| metric | type | description |\n|---|---|---|\n{}", String::from_iter(rows))
+}
+
+/// Returns the names of a metric's labels. For a histogram it uses the sum, which lacks the bucket's label.
+fn labels<'a>(metrics: &'a str, name: &str) -> Vec<&'a str> {
+    let samples = metrics.lines().filter_map(|line| line.strip_prefix(name));
+    let lists = samples.filter_map(|rest| rest.trim_start_matches("_sum").strip_prefix('{'));
+    let names = lists.flat_map(|list| list.split("\",")).filter_map(|label| Some(label.split_once('=')?.0));
+    BTreeSet::from_iter(names).into_iter().collect()
+}
