@@ -1,4 +1,4 @@
-# Publishes the playground and the API documentation. In the settings of the repository, the source of Pages must be "GitHub Actions".
+# Publishes the documentation site. In the repository's settings, the source for Pages must be "GitHub Actions".
 name: Pages
 
 on:

@@ -10,9 +10,11 @@ const PHONE = { width: 375, height: 740 };
 /** Several elections at the longest delay fit into this time. */
 const DEADLINE_MS = 60_000;
 
+const launch = () => chromium.launch({ executablePath: execSync('command -v chromium').toString().trim() });
+
 /** Opens a page with these options of Playwright, and passes it to a test. */
 async function inChromium(url, options, test) {
-  const browser = await chromium.launch({ executablePath: execSync('command -v chromium').toString().trim() });
+  const browser = await launch();
   const page = await browser.newPage({ viewport: DESKTOP, ...options });
   try {
     page.setDefaultTimeout(DEADLINE_MS);
@@ -69,4 +71,4 @@ function faintTexts() {
   return [...document.querySelectorAll('svg text, #logs > *')].filter(isFaint).map(element => element.outerHTML);
 }
 
-module.exports = { DESKTOP, PHONE, checkLayout, inChromium };
+module.exports = { DESKTOP, PHONE, checkLayout, inChromium, launch };
