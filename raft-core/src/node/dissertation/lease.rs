@@ -69,7 +69,9 @@ impl<S: Storage> Node<S> {
     /// Being the only voter doesn't rule that out, because a leader that removes itself keeps its lease until the
     /// removal is committed. It then starts a transfer, which ends the lease (rule 3).
     pub(in crate::node) fn may_have_other_leader(&self) -> bool {
-        let needs_others = |held: &Configuration| !held.is_quorum(|id| id == self.config.id);
+        // A server that has joined begins with an empty configuration, which can't have a leader.
+        let needs_others =
+            |held: &Configuration| !held.voters().is_empty() && !held.is_quorum(|id| id == self.config.id);
         !self.is_only_voter() || self.configurations.may_campaign(needs_others, self.log.commit_index())
     }
 }

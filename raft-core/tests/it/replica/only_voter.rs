@@ -4,7 +4,7 @@ use raft_core::config::LeaderLease;
 use raft_core::replica::ClusterRequest;
 use raft_core::status::RoleName;
 use raft_core::storage::Incarnation;
-use raft_core::{Configuration, MemStorage, NodeId};
+use raft_core::{Config, Configuration, LogIndex, MemStorage, NodeId, Storage as _};
 
 use crate::support::cluster::storage;
 use crate::support::servers::{Servers, address};
@@ -26,6 +26,25 @@ fn the_only_voter_leads_right_after_an_init() {
     let disk = MemStorage::new(Configuration::new([]), Incarnation(1));
     servers.start(1, Some(disk), |config| config.addresses.retain(|id, _| *id == NodeId(1)));
     servers[1].init(Vec::new()).unwrap();
+    servers.settle();
+    assert_eq!(servers[1].node().role(), RoleName::Leader);
+}
+
+/// Without a stored commit index, the empty configuration from before the `init` still counts as restorable.
+#[test]
+fn a_lease_does_not_delay_the_only_voter_of_an_initialized_cluster() {
+    let mut servers = Servers::stopped(|_| Sum::default());
+    let options = |config: &mut Config| {
+        config.addresses.retain(|id, _| *id == NodeId(1));
+        config.lease = Some(LEASE);
+    };
+    servers.start(1, Some(MemStorage::new(Configuration::new([]), Incarnation(1))), options);
+    servers[1].init(Vec::new()).unwrap();
+    servers.converge();
+
+    let disk = servers.stop(1);
+    assert_eq!(disk.commit_index(), LogIndex(0));
+    servers.start(1, Some(disk), options);
     servers.settle();
     assert_eq!(servers[1].node().role(), RoleName::Leader);
 }
