@@ -59,7 +59,8 @@ impl<A> Raft<A> {
     /// server becomes the leader, as it normally does, the call also waits until every server has the first entries.
     ///
     /// Returns `false` and changes nothing if one of the listed servers already has a log, so it's safe to retry.
-    /// Concurrent calls on several servers create the same cluster, and more than one of them may return `true`.
+    /// If an earlier call on this server is still waiting for the first election, a retry waits for it too. Concurrent
+    /// calls on several servers create the same cluster, and more than one of them may return `true`.
     ///
     /// **Leave this call to an operator, and don't make it automatically at startup.** It only asks the listed servers,
     /// so if all of those have lost their disks, it creates a second cluster next to any members that were added later.
@@ -101,7 +102,11 @@ impl<A> Raft<A> {
         F: Future<Output = Result<InitReport, Cause>>,
     {
         match self.inbox.begin_init(fetch_report).await {
-            Err(InitError::Refused(InitRefusal::NotEmpty(_))) => return Ok(false),
+            Err(InitError::Refused(InitRefusal::NotEmpty(_))) => {
+                if !self.inbox.has_unfinished_init().await? {
+                    return Ok(false);
+                }
+            }
             begun => begun?,
         }
         // The first entries are already written, so an error must not claim that nothing was done.
@@ -142,6 +147,12 @@ impl Inbox {
             others.push(report.state?);
         }
         Ok(self.inspect(move |server| server.init(others)).await??)
+    }
+
+    /// Whether an earlier `init` has written its two entries here, but no leader has followed yet.
+    async fn has_unfinished_init(&self) -> Result<bool, Error> {
+        let status = self.inspect(|server| server.status()).await?;
+        Ok(matches!(status.last_index.0, 1 | 2) && status.leader.is_none())
     }
 
     /// Builds the report of server `id` in this cluster and group. Our TCP protocol only sends `state`, because its

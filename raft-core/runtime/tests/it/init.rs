@@ -65,6 +65,19 @@ async fn an_init_that_misses_a_server_has_an_unknown_outcome() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_repeated_init_waits_for_the_unfinished_one() {
+    let network = Network::default();
+    let [one, _two, _three] = network.start_three(|_| ()).await;
+    *network.isolated.lock().unwrap() = Some(NodeId(1));
+    for _ in 0..2 {
+        assert!(matches!(network.init(&one).await, Err(InitError::Request(Error::OutcomeUnknown))));
+    }
+    *network.isolated.lock().unwrap() = None;
+    network.init(&one).await.unwrap();
+    assert!(status(&one).commit_index.0 > 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn m12_an_init_refuses_reports_from_another_server_cluster_or_group() {
     let changes: [fn(&mut RaftOptions); 3] =
         [|options| options.id = NodeId(2), |options| options.cluster = "other".into(), |options| options.group.0 = 5];
