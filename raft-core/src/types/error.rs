@@ -332,10 +332,7 @@ pub enum Obstacle {
 pub enum RejoinDelay {
     /// No leader responds to the request.
     #[default]
-    #[error(
-        "no leader responds: a majority of the members must run with their disks. If the leader runs release 0.1, \
-         upgrade it, or remove this server and add it again"
-    )]
+    #[error("no leader responds: a majority of the members must run with their disks")]
     NoResponse,
     /// The recorded disk still responds to the leader.
     #[error("another process responds as this member: stop one of the two")]

@@ -11,7 +11,7 @@ use raft_core::replica::ClusterRequest;
 use super::leader_search::LeaderSearch;
 use super::routes::Need;
 use super::{Client, ClientError, Token};
-use crate::wire::handshake::{HandshakeError, HandshakeRefusal, PROTOCOL_OF_RELEASE_0_1, PROTOCOL_OF_RELEASE_0_3_0};
+use crate::wire::handshake::{HandshakeError, HandshakeRefusal};
 use crate::wire::protocol::{RequestBody, ResponseBody};
 
 /// Why an attempt has no response.
@@ -50,7 +50,7 @@ impl Client {
         let deadline = if let RequestBody::Change { request, timeout } = &mut body {
             // Only the server can tell why a change of the cluster is not complete. So the server gives up at the
             // deadline, and the client waits a little longer for the response with that reason.
-            *timeout = deadline.saturating_duration_since(now).min(wait_max(request, connection.info.version));
+            *timeout = deadline.saturating_duration_since(now).min(wait_max(request));
             response_deadline = deadline.checked_add(self.options.attempt_max / 2).unwrap_or(*deadline);
             &mut response_deadline
         } else {
@@ -58,9 +58,6 @@ impl Client {
         };
 
         let reached = connection.info.server;
-        if connection.info.version == PROTOCOL_OF_RELEASE_0_1 && body.needs_release_0_2() {
-            return Ok((reached, ResponseBody::Denied(format!("server {reached} runs release 0.1: upgrade it first"))));
-        }
         let response = connection.request(body, now, timeout, deadline).await;
         // The connection is broken or hangs, so the next attempt opens a new one.
         if response.is_none() {
@@ -164,17 +161,11 @@ impl AttemptError {
     }
 }
 
-/// Returns the time for which a server with this protocol `version` may wait with a change.
-const fn wait_max(request: &ClusterRequest, version: u32) -> Duration {
-    match request {
-        // Such a server limits the wait for the reports by itself.
-        ClusterRequest::Activate { .. } if version > PROTOCOL_OF_RELEASE_0_3_0 => Duration::MAX,
-        ClusterRequest::Activate { .. } | ClusterRequest::Skip(_) => OLD_REPORT_TIME_MAX,
-        _ => Duration::MAX,
-    }
+/// Returns how long a server may wait before it responds to a change, even if the client's deadline is later.
+const fn wait_max(request: &ClusterRequest) -> Duration {
+    if matches!(request, ClusterRequest::Skip(_)) { SKIP_TIME_MAX } else { Duration::MAX }
 }
 
-/// How long the leader may wait for new reports of the members before it refuses an activation or a skip. It asks for
-/// their versions once per election timeout, so a report may be from just before an upgrade.
-/// [`Raft::activate`](crate::Raft::activate) waits equally long.
-const OLD_REPORT_TIME_MAX: Duration = Duration::from_secs(3);
+/// How long the leader may wait for new reports from the members before it refuses a skip. It asks for them once per
+/// election timeout, so the ones that it has may be out of date.
+const SKIP_TIME_MAX: Duration = Duration::from_secs(3);

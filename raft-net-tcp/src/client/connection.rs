@@ -42,8 +42,6 @@ pub struct ClientConnection {
 pub(super) struct ConnectionInfo {
     /// The id that the server has given in the handshake.
     pub(super) server: NodeId,
-    /// The protocol version of the connection.
-    pub(super) version: u32,
     /// Measured once, during the handshake.
     pub(super) round_trip: Duration,
     /// Whether the connection leads through another server.
@@ -126,32 +124,20 @@ impl ClientConnection {
     ) -> Result<Self, HandshakeError> {
         let tls = identity.tls.as_ref();
         let hello = Hello { role: Role::Tunnel(server), ..identity.hello(gateway) };
-        let mut inner = identity.hello(Some(server));
-        loop {
-            let tunnel = handshake::connect(address, gateway, tls, hello).await?;
-            inner.process = tunnel.server.0.into();
-            on_tunnel();
-            let error = match handshake::establish(tunnel.socket, address, Some(server), tls, inner).await {
-                Ok(connection) => return Ok(Self::new(connection, true)),
-                Err(error) => error,
-            };
-
-            // A server with an older protocol version is dialed again with that version. Its refusal has ended the
-            // connection, so that needs a new tunnel.
-            let is_downgraded = inner.downgrade(&error);
-            if !is_downgraded {
-                return Err(error);
-            }
-        }
+        let tunnel = handshake::connect(address, gateway, tls, hello).await?;
+        on_tunnel();
+        let inner = Hello { process: tunnel.server.0.into(), ..identity.hello(Some(server)) };
+        let connection = handshake::establish(tunnel.socket, address, Some(server), tls, inner).await?;
+        Ok(Self::new(connection, true))
     }
 
     fn new(connection: ServerConnection, is_tunnel: bool) -> Self {
-        let ServerConnection { socket, mut frames, server, version, round_trip, .. } = connection;
+        let ServerConnection { socket, mut frames, server, round_trip, .. } = connection;
         // The handshake has allowed only small frames.
         frames.set_length_max(CLIENT_FRAME_BYTES_MAX);
         let now = Instant::now();
         let activity = Mutex::new(Activity { last_sign: now, last_transfer: now });
-        let info = Arc::new(ConnectionInfo { server, version, round_trip, is_tunnel, activity });
+        let info = Arc::new(ConnectionInfo { server, round_trip, is_tunnel, activity });
         Self { socket, frames, requests: RequestBuffer::default(), sent: 0, info }
     }
 

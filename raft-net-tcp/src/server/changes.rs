@@ -1,7 +1,7 @@
 //! Executes an operator's request to change the members, the leader or the version.
 //!
 //! A change can take long, and outlast a leader. So its response also tells the client whether to wait, to repeat the
-//! request, or to continue with another server, in a form that the client's release can decode.
+//! request, or to continue with another server.
 
 use std::time::{Duration, Instant};
 
@@ -10,24 +10,18 @@ use raft_core::replica::ClusterRequest;
 use raft_runtime::{Error, Rejection};
 
 use super::GroupEndpoint;
-use crate::wire::handshake::{ClientIdentity, PROTOCOL_OF_RELEASE_0_1, PROTOCOL_OF_RELEASE_0_3_0};
 use crate::wire::protocol::ResponseBody;
 
 impl GroupEndpoint {
     /// Changes the members, the leader or the version, and waits for at most `timeout` until that is complete.
-    pub(super) async fn change(
-        self,
-        request: ClusterRequest,
-        timeout: Duration,
-        client: ClientIdentity,
-    ) -> Result<ResponseBody, Error> {
+    pub(super) async fn change(self, request: ClusterRequest, timeout: Duration) -> Result<ResponseBody, Error> {
         let start = Instant::now();
         let this = self.policy.this;
         let is_about_this_server =
             matches!(request, ClusterRequest::Remove { id } | ClusterRequest::Promote { id } if id == this);
 
         let result = tokio::select! {
-            result = self.perform_change(request, timeout, client) => result,
+            result = self.perform_change(request, timeout) => result,
             // A change keeps waiting during elections, and `timeout` may be long. This server may be cut off from a
             // majority that has a leader, so let the client try another one.
             () = self.leader_lost() => return Ok(ResponseBody::Unknown),
@@ -41,15 +35,9 @@ impl GroupEndpoint {
             },
             Err(Error::OutcomeUnknown) => Ok(self.explain_unfinished_change(start, timeout).await),
             Err(Error::NotApplied(Rejection::DryRun { version, reason })) => {
-                Ok(self.report_obstacle(Obstacle::DryRun { version, reason }, client).await)
+                Ok(ResponseBody::Blocked(Obstacle::DryRun { version, reason }.into()))
             }
-            Err(Error::Blocked(obstacle)) => Ok(self.report_obstacle(*obstacle, client).await),
-            // The client could not decode the refusal, but it can show a text.
-            Err(Error::NotApplied(Rejection::Refused(refusal)))
-                if client.version == PROTOCOL_OF_RELEASE_0_1 && refusal.needs_release_0_2() =>
-            {
-                Ok(ResponseBody::Denied(refusal.to_string()))
-            }
+            Err(Error::Blocked(obstacle)) => Ok(ResponseBody::Blocked(obstacle)),
             // This server was removed while the request waited, so the client continues with another one. If the
             // request is about this server, "not a member" is its real result.
             Err(Error::NotApplied(Rejection::Refused(Refusal::NoMember { id })))
@@ -62,46 +50,21 @@ impl GroupEndpoint {
     }
 
     /// Passes a change to the inbox. An activation begins with its dry run.
-    async fn perform_change(
-        &self,
-        request: ClusterRequest,
-        timeout: Duration,
-        client: ClientIdentity,
-    ) -> Result<(), Error> {
+    async fn perform_change(&self, request: ClusterRequest, timeout: Duration) -> Result<(), Error> {
         let ClusterRequest::Activate { version } = request else { return self.inbox.change(request, timeout).await };
-        let remaining = if client.version > PROTOCOL_OF_RELEASE_0_3_0 {
-            let start = Instant::now();
-            self.inbox.dry_run(version, timeout).await?;
-            timeout.saturating_sub(start.elapsed())
-        } else {
-            // An older client does not send its deadline, but the 3 s for the reports of the members.
-            self.inbox.dry_run(version, Duration::MAX).await?;
-            timeout
-        };
+        let start = Instant::now();
+        self.inbox.dry_run(version, timeout).await?;
+        let remaining = timeout.saturating_sub(start.elapsed());
         // After these refusals, the client would send the request again, and so cause another dry run.
         self.inbox.activate(version, remaining, Refusal::is_retryable).await
-    }
-
-    /// Returns the response for an obstacle, in a form that the client can decode.
-    async fn report_obstacle(&self, obstacle: Obstacle, client: ClientIdentity) -> ResponseBody {
-        let is_older = client.version <= PROTOCOL_OF_RELEASE_0_3_0;
-        match obstacle {
-            // After a timeout, the client repeats its request.
-            Obstacle::Migrating { .. } if is_older => {
-                self.explain_unfinished_change(Instant::now(), Duration::ZERO).await
-            }
-            // It shows this text as it is.
-            Obstacle::DryRun { .. } | Obstacle::Halted { .. } if is_older => ResponseBody::Denied(obstacle.to_string()),
-            obstacle => ResponseBody::Blocked(obstacle.into()),
-        }
     }
 
     /// Returns the response to a change that may have begun, but is not complete. The inbox reports only that the
     /// outcome is unknown, so the cause is derived from the time and the status.
     async fn explain_unfinished_change(&self, start: Instant, timeout: Duration) -> ResponseBody {
         match self.tcp.status(&self.inbox).await {
-            // The status shows the client what the change still waits for. The oldest form is enough for that.
-            Ok(status) if start.elapsed() >= timeout => ResponseBody::ChangeTimedOut(status.for_release_0_2().into()),
+            // The status shows the client what the change still waits for.
+            Ok(status) if start.elapsed() >= timeout => ResponseBody::ChangeTimedOut(status.into()),
             // It has ended early on a healthy server: another change or an election has interrupted it.
             Ok(status) if status.fault.is_none() => ResponseBody::ChangeInterrupted,
             // This server has halted or stopped, so the client continues with another one.

@@ -197,7 +197,7 @@ impl Endpoint {
     /// Starts to use a dialed or accepted connection after its handshake: gives its sending half to `Peers`, and spawns
     /// a task that reads from it. Returns that task.
     pub(super) fn serve_peer(&self, lane: Lane, connection: ServerConnection) -> JoinHandle<()> {
-        let ServerConnection { socket, mut frames, server, process, version, .. } = connection;
+        let ServerConnection { socket, mut frames, server, process, .. } = connection;
         let peer = ProcessId { server, number: process };
         frames.set_length_max(PEER_FRAME_BYTES_MAX);
         let (reading, writing) = split(socket);
@@ -207,7 +207,6 @@ impl Endpoint {
         let sending = PeerConnection {
             open: OpenConnection::new(writing, queue, Instant::now()),
             backlog: Backlog::new(2 * PEER_QUEUE_BYTES_MAX),
-            version,
             reader: Some(reader.abort_handle()),
         };
         lock(&self.tcp.peers).connect(peer, lane, sending);

@@ -124,9 +124,7 @@ impl GroupEndpoint {
                 from.service = self.service(from.client, &from.description, Some(token));
                 immediate(number, ResponseBody::Done)
             }
-            RequestBody::Status => {
-                pending(number, report_status(self.tcp.clone(), self.inbox.clone(), from.client.version))
-            }
+            RequestBody::Status => pending(number, report_status(self.tcp.clone(), self.inbox.clone())),
             RequestBody::Extension(request) => {
                 let reply = from.service.respond(request, from.connection, from.ip);
                 pending(number, async move {
@@ -152,7 +150,7 @@ impl GroupEndpoint {
             RequestBody::Scrub => pending(number, scrub(self.inbox.clone())),
             RequestBody::Change { request, timeout } => match self.redirection(OnFollower::Redirect) {
                 Some(refusal) => immediate(number, ResponseBody::Refused(refusal)),
-                None => pending(number, self.clone().change(*request, timeout, from.client)),
+                None => pending(number, self.clone().change(*request, timeout)),
             },
             RequestBody::CheckAddress { id, address } => pending(number, self.check_address(id, address.into())),
             RequestBody::CheckStoppable { id } => pending(number, self.clone().check_stoppable(id)),
@@ -318,9 +316,9 @@ async fn answer_query(inbox: Inbox, query: Vec<u8>) -> Result<ResponseBody, Erro
     Ok(ResponseBody::Answered { index, hash, reply })
 }
 
-async fn report_status(tcp: Arc<TcpState>, inbox: Inbox, version: u32) -> Result<ResponseBody, Error> {
+async fn report_status(tcp: Arc<TcpState>, inbox: Inbox) -> Result<ResponseBody, Error> {
     let status = tcp.status(&inbox).await?;
-    Ok(ResponseBody::of_status(status, version))
+    Ok(ResponseBody::of_status(status))
 }
 
 /// Begins a check of this server's files, without waiting for its result.

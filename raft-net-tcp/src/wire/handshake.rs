@@ -30,25 +30,15 @@ use crate::tls::{self, PeerCertificate, Socket, Stream, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
+///
+/// A release has to work with the previous one. Releases 0.3.1 and 0.4.0 share this version, so it's the only one that
+/// we accept. A release that raises it must also speak this one, and dial again with it after a refusal.
 pub const PROTOCOL_VERSION: u32 = 28;
-
-/// The oldest version that this program speaks too, so that a cluster can be upgraded server by server. A connection
-/// has the version of its dialer, which dials again with that of an older acceptor.
-pub const OLDEST_PROTOCOL_VERSION: u32 = PROTOCOL_OF_RELEASE_0_1;
-
-/// This version lacks the obstacles of an activation, and the sync time in a status.
-pub(crate) const PROTOCOL_OF_RELEASE_0_3_0: u32 = 27;
-
-/// This version also lacks the details of a status, and three reasons for a server to be not ready.
-pub(crate) const PROTOCOL_OF_RELEASE_0_2: u32 = 26;
-
-/// This version also lacks some messages and refusals. All others have the same bytes.
-pub(crate) const PROTOCOL_OF_RELEASE_0_1: u32 = 25;
 
 /// The first frame in each direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The version of this connection: at most the sender's [`PROTOCOL_VERSION`].
+    /// The sender's [`PROTOCOL_VERSION`].
     pub version: u32,
     /// The cluster of the sender.
     pub cluster: [u8; 16],
@@ -90,7 +80,7 @@ pub enum Role {
 #[non_exhaustive]
 pub enum HandshakeRefusal {
     /// The protocol versions differ.
-    #[error("this does not work between protocol versions {ours} and {yours}: upgrade the older side")]
+    #[error("this does not work between protocol versions {ours} and {yours}: {}", upgrade_advice(*.ours, *.yours))]
     WrongVersion {
         /// The version of the refusing side.
         ours: u32,
@@ -150,6 +140,15 @@ pub enum HandshakeRefusal {
         /// The group.
         group: GroupId,
     },
+}
+
+/// Returns the end of the text of [`HandshakeRefusal::WrongVersion`], whichever side has refused.
+fn upgrade_advice(ours: u32, yours: u32) -> &'static str {
+    if ours.min(yours) < PROTOCOL_VERSION {
+        "the other side is too old and has to upgrade through release 0.3.1"
+    } else {
+        "upgrade the older side"
+    }
 }
 
 /// Reasons why a handshake failed.
@@ -228,8 +227,6 @@ pub(crate) enum Lane {
 pub(crate) struct ClientIdentity {
     pub(crate) id: u64,
     pub(crate) is_admin: bool,
-    /// The protocol version of its connection.
-    pub(crate) version: u32,
     /// The link over which its bytes arrive: its own, or that of the server whose tunnel it uses.
     pub(crate) link: Link,
     /// The owner of its certificate. `None` without TLS.
@@ -265,7 +262,6 @@ impl HandshakePolicy {
         }
         match hello.role {
             Role::Client | Role::Admin | Role::Tunnel(_) => Ok(PeerIdentity::Client(ClientIdentity {
-                version: hello.version,
                 id: hello.sender,
                 is_admin: hello.role == Role::Admin,
                 link: match u32::try_from(hello.process) {
@@ -307,19 +303,6 @@ impl Hello {
         Self { sender: u64::from(this.0), receiver: Some(self.sender), role: Role::Server, process, ..*self }
     }
 
-    /// Takes the version of an older acceptor from its refusal. Returns whether to dial again.
-    pub(crate) fn downgrade(&mut self, error: &HandshakeError) -> bool {
-        match *error {
-            HandshakeError::Refused(HandshakeRefusal::WrongVersion { ours: older, .. })
-                if (OLDEST_PROTOCOL_VERSION..self.version).contains(&older) =>
-            {
-                self.version = older;
-                true
-            }
-            _ => false,
-        }
-    }
-
     /// Checks that the response to this hello comes from the intended server, and is meant for this dialer.
     fn check(&self, response: &Self) -> Result<(), HandshakeRefusal> {
         if response.cluster != self.cluster {
@@ -347,8 +330,6 @@ pub(crate) struct ServerConnection {
     pub(crate) server: NodeId,
     /// The process in that hello.
     pub(crate) process: u64,
-    /// The protocol version of the connection.
-    pub(crate) version: u32,
     /// The time between the two hellos. Only the dialer measures it.
     pub(crate) round_trip: Duration,
 }
@@ -359,7 +340,7 @@ pub(crate) async fn connect(
     address: &str,
     server: Option<NodeId>,
     tls: Option<&Tls>,
-    mut hello: Hello,
+    hello: Hello,
 ) -> Result<ServerConnection, HandshakeError> {
     let mut failed = Vec::new();
     let mut first_error = None;
@@ -369,17 +350,11 @@ pub(crate) async fn connect(
             // No address is left that accepts a connection. An earlier handshake has the more specific error.
             Err(error) => return Err(first_error.unwrap_or(error.into())),
         };
-        let error = match establish(socket, address, server, tls, hello).await {
+        match establish(socket, address, server, tls, hello).await {
             Ok(connection) => return Ok(connection),
-            Err(error) => error,
-        };
-
-        // An acceptor with an older version is dialed again with that version, so its address has not failed.
-        let is_downgraded = hello.downgrade(&error);
-        if !is_downgraded {
-            first_error = first_error.or(Some(error));
-            failed.push(reached);
+            Err(error) => first_error = first_error.or(Some(error)),
         }
+        failed.push(reached);
     }
 }
 
@@ -403,14 +378,7 @@ pub(crate) async fn establish(
         (response, _) => response?,
     };
     let server = u32::try_from(id).map_err(|_| HandshakeError::Refusing(HandshakeRefusal::UnknownServer { id }))?;
-    Ok(ServerConnection {
-        socket,
-        frames,
-        server: NodeId(server),
-        process,
-        version: hello.version,
-        round_trip: sent.elapsed(),
-    })
+    Ok(ServerConnection { socket, frames, server: NodeId(server), process, round_trip: sent.elapsed() })
 }
 
 /// Exchanges the hellos as the dialer. Returns the acceptor's hello, or refuses it if it is not the expected one.
@@ -480,7 +448,7 @@ const TLS_HANDSHAKE: &[u8] = &[22, 3];
 /// Decodes a hello. The version is checked first, because other versions may have other fields after it.
 fn parse(body: &[u8]) -> Result<Hello, HandshakeRefusal> {
     match codec::decode_next::<u32>(&mut &*body) {
-        Ok(OLDEST_PROTOCOL_VERSION..=PROTOCOL_VERSION) => codec::decode(body).map_err(|_| HandshakeRefusal::NoHello),
+        Ok(PROTOCOL_VERSION) => codec::decode(body).map_err(|_| HandshakeRefusal::NoHello),
         Ok(yours) => Err(HandshakeRefusal::WrongVersion { ours: PROTOCOL_VERSION, yours }),
         Err(_) => Err(HandshakeRefusal::NoHello),
     }
@@ -512,7 +480,6 @@ mod tests {
             PeerIdentity::Client(ClientIdentity {
                 id,
                 is_admin,
-                version: PROTOCOL_VERSION,
                 link: Link::Client(id),
                 owner: None,
                 fingerprint: None,
@@ -536,14 +503,13 @@ mod tests {
     }
 
     #[test]
-    fn a_dialer_continues_with_an_older_version_only_if_it_supports_it() {
-        let mut hello = Hello { version: PROTOCOL_VERSION + 1, ..hello(Role::Server) };
-        let yours = hello.version;
-        let refusal = |ours| HandshakeError::Refused(HandshakeRefusal::WrongVersion { ours, yours });
-        assert!(!hello.downgrade(&refusal(OLDEST_PROTOCOL_VERSION - 1)));
-        assert!(!hello.downgrade(&refusal(yours + 1)));
-        assert!(hello.downgrade(&refusal(OLDEST_PROTOCOL_VERSION)));
-        assert_eq!(hello.version, OLDEST_PROTOCOL_VERSION);
+    fn an_older_version_is_told_to_upgrade_through_release_0_3_1() {
+        let refusal = parse(&codec::encode(&Hello { version: 27, ..hello(Role::Server) })).unwrap_err();
+        assert_eq!(refusal, HandshakeRefusal::WrongVersion { ours: 28, yours: 27 });
+        for refusal in [refusal, HandshakeRefusal::WrongVersion { ours: 27, yours: 28 }] {
+            assert!(refusal.to_string().ends_with("has to upgrade through release 0.3.1"), "{refusal}");
+        }
+        assert!(HandshakeRefusal::WrongVersion { ours: 28, yours: 29 }.to_string().ends_with("upgrade the older side"));
     }
 
     #[tokio::test]

@@ -14,7 +14,6 @@ use raft_core::storage::SnapshotChunk;
 use raft_core::{Digest, Entry, LogIndex, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
-use super::handshake::{PROTOCOL_OF_RELEASE_0_2, PROTOCOL_OF_RELEASE_0_3_0};
 use super::status::{ServerDetails, ServerStatus};
 
 /// A client's request.
@@ -86,11 +85,6 @@ pub enum RequestBody<'a> {
 }
 
 impl RequestBody<'_> {
-    /// Returns whether a server of release 0.1 cannot decode this request.
-    pub(crate) const fn needs_release_0_2(&self) -> bool {
-        matches!(self, Self::Init | Self::ReportEmpty)
-    }
-
     /// Returns whether this request is allowed without [`Role::Admin`](crate::wire::handshake::Role::Admin).
     pub(crate) const fn is_for_clients(&self) -> bool {
         matches!(
@@ -153,9 +147,8 @@ pub enum ResponseBody {
     Refused(Refusal),
     /// The command may have been applied, or may be applied later.
     Unknown,
-    /// The current status, if the server or the client has release 0.2.0 or an older one.
-    #[serde(serialize_with = "rare")]
-    Status(Box<ServerStatus>),
+    /// Never sent. A variant is encoded as its position, so this keeps the later ones in place.
+    Reserved4,
     /// The hash of the entry before the first requested one, and as many of the entries as the server has and can send.
     Blocks(Option<Digest>, #[serde(serialize_with = "rare")] Vec<Entry>),
     /// A snapshot has replaced the entries before this one.
@@ -187,42 +180,27 @@ pub enum ResponseBody {
     /// The server has no data, and waits to join a cluster.
     #[serde(serialize_with = "rare")]
     Empty(Box<EmptyServer>),
-    /// The current status and its details, if the server or the client has release 0.3.0.
-    #[serde(serialize_with = "rare")]
-    DetailedStatus(Box<(ServerStatus, Option<ServerDetails>)>),
+    /// Never sent, like [`Reserved4`](Self::Reserved4).
+    Reserved18,
     /// The current status, its details, and their [sync time](ServerDetails::sync_time).
     #[serde(serialize_with = "rare")]
-    TimedStatus(Box<(ServerStatus, Option<ServerDetails>, Option<Duration>)>),
+    Status(Box<(ServerStatus, Option<ServerDetails>, Option<Duration>)>),
 }
 
 impl ResponseBody {
-    /// Returns the response to [`RequestBody::Status`] on a connection with this protocol version.
-    pub(crate) fn of_status(mut status: ServerStatus, version: u32) -> Self {
-        if version <= PROTOCOL_OF_RELEASE_0_2 {
-            return Self::Status(status.for_release_0_2().into());
-        }
+    /// Returns the response to [`RequestBody::Status`].
+    #[must_use]
+    pub fn of_status(mut status: ServerStatus) -> Self {
         let details = status.details.take();
-        if version == PROTOCOL_OF_RELEASE_0_3_0 {
-            return Self::DetailedStatus((status, details).into());
-        }
         let sync_time = details.as_ref().and_then(|details| details.sync_time);
-        Self::TimedStatus((status, details, sync_time).into())
+        Self::Status((status, details, sync_time).into())
     }
 
     /// Returns the status in a response to [`RequestBody::Status`], or `None` for any other response.
     pub(crate) fn into_status(self) -> Option<ServerStatus> {
-        match self {
-            Self::Status(status) => Some(*status),
-            Self::DetailedStatus(parts) => {
-                let (status, details) = *parts;
-                Some(ServerStatus { details, ..status })
-            }
-            Self::TimedStatus(parts) => {
-                let (status, details, sync_time) = *parts;
-                Some(ServerStatus { details: details.map(|details| ServerDetails { sync_time, ..details }), ..status })
-            }
-            _ => None,
-        }
+        let Self::Status(parts) = self else { return None };
+        let (status, details, sync_time) = *parts;
+        Some(ServerStatus { details: details.map(|details| ServerDetails { sync_time, ..details }), ..status })
     }
 }
 

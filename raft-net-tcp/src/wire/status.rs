@@ -89,17 +89,17 @@ pub struct ServerStatus {
     /// The number of messages sent since the start, by receiver and kind. It includes those that were lost.
     #[doc(hidden)]
     pub sent: BTreeMap<(NodeId, MessageKind), u64>,
-    /// `None` if the server runs release 0.2.0 or an older one. It is not serialized with the other fields, because the
-    /// clients of those releases must be able to decode them.
+    /// Further details, which every server reports. Serializing a status leaves them out, because the network protocol
+    /// sends them separately.
     #[serde(skip)]
     pub details: Option<ServerDetails>,
 }
 
-/// The part of a status that servers report since release 0.3.0.
+/// The part of a status that describes a server's release, size and disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ServerDetails {
-    /// The release of this library that the server runs, such as `0.3.0`.
+    /// The release of this library that the server runs, such as `0.4.0`.
     pub release: String,
     /// Its address, according to its own options.
     pub address: Option<String>,
@@ -112,8 +112,7 @@ pub struct ServerDetails {
     /// The disk of each member, as its configuration records it.
     pub recorded_disks: BTreeMap<NodeId, Incarnation>,
     /// The median time that its disk has needed for the last writes of the log, each with its sync. `None` before the
-    /// first one, for another storage than the block log, and if the server runs release 0.3.0. It is not serialized
-    /// with the other fields, because the clients of that release must be able to decode them.
+    /// first one, and for another storage than the block log. The network protocol sends this field separately too.
     #[serde(skip)]
     pub sync_time: Option<Duration>,
 }
@@ -123,14 +122,5 @@ impl ServerStatus {
     #[must_use]
     pub fn member_role(&self, id: NodeId) -> Option<MemberRole> {
         self.members.iter().find(|member| member.id == id).map(|member| member.role)
-    }
-
-    /// Returns this status in the terms of release 0.2.0. A newer reason to be not ready becomes a remark.
-    pub(crate) fn for_release_0_2(mut self) -> Self {
-        if matches!(self.readiness, Readiness::Rejoining | Readiness::DiskStalled | Readiness::CommitStalled) {
-            self.remarks.push(self.readiness.to_string());
-            self.readiness = Readiness::CatchingUp;
-        }
-        Self { details: None, ..self }
     }
 }

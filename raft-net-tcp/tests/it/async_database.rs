@@ -150,7 +150,7 @@ async fn v5_a_remote_activation_makes_one_dry_run_and_reports_its_failure() -> R
     assert!(!error.is_unknown() && error.to_string().contains("unlucky"), "{error}");
     assert_eq!(balance(&raft).await?, UNLUCKY);
 
-    // A silent member blocks the activation for longer than the 3 s after which a client of 0.3.0 repeats its request.
+    // A silent member blocks the activation. If the client repeated its request, that would cause another dry run.
     raft.write(1).await?;
     raft.add_learner(2, "127.0.0.1:1").await?;
     operator(Duration::from_secs(4)).activate(2).await.unwrap_err();

@@ -83,7 +83,7 @@ pub(super) fn unavailability(servers: &[(NodeId, Result<ServerStatus, ClientErro
     }
     let statuses: Vec<&ServerStatus> = servers.iter().flat_map(|(_, status)| status).collect();
     // The list of this client may be wrong or outdated, so the members come from a server.
-    let rank = |status: &ServerStatus| (status.configuration_index, status.members.len(), status.details.is_some());
+    let rank = |status: &ServerStatus| (status.configuration_index, status.members.len());
     let Some(newest) = statuses.iter().max_by_key(|status| rank(status)) else {
         let reason = unreachable(errors.first()?);
         return Some(format!("no server responds ({reason}). Start or resume the servers, or check --peers and --tls"));

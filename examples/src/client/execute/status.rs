@@ -107,7 +107,7 @@ fn findings(status: &ServerStatus) -> Vec<String> {
 }
 
 fn release(status: &ServerStatus) -> &str {
-    status.details.as_ref().map_or("0.2.0 or older", |details| &details.release)
+    status.details.as_ref().map_or("unknown", |details| &details.release)
 }
 
 fn sync_ms(status: &ServerStatus) -> Option<f64> {

@@ -49,12 +49,7 @@ impl<S: Storage> Node<S> {
 
     /// Whether reads wait, and could begin a request beside those in flight.
     pub(in crate::node) fn may_request_read_index(&self) -> bool {
-        let requests = self.forwarded_reads.requests();
-        // A leader of release 0.3.0 keeps only the newest request of a follower, and restarts its wait for a round with
-        // each. It responds only once the requests pause.
-        let pause_after = PAUSE_AFTER_HEARTBEATS * u64::from(self.config.heartbeat_ticks);
-        let is_paused = requests.front().is_some_and(|oldest| self.now - oldest.since >= pause_after);
-        self.forwarded_reads.has_waiting() && requests.len() < IN_FLIGHT_MAX && !is_paused
+        self.forwarded_reads.has_waiting() && self.forwarded_reads.requests().len() < IN_FLIGHT_MAX
     }
 
     /// Starts a request for all waiting reads, also if there are none.
@@ -156,7 +151,3 @@ impl<S: Storage> Node<S> {
 /// The election timeouts after which a request fails. It needs up to three round trips, each of which may be slow on a
 /// narrow link: its own, and two heartbeat rounds of the leader.
 const REQUEST_TIMEOUTS: u64 = 3;
-
-/// The heartbeat intervals for which the oldest request may wait before no further one begins. With fewer, the requests
-/// would also pause during ordinary round trips between regions.
-const PAUSE_AFTER_HEARTBEATS: u64 = 2;

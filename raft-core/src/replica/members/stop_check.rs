@@ -9,9 +9,7 @@
 //! lost report or a missing leader can only make it fail.
 //!
 //! The voters of that quorum must also reach each other, because they may have to elect a leader. So each member is
-//! asked for its *links*: the members that have responded to its own questions within an election timeout. Release 0.1
-//! responds to those, but reports no links. If neither end of a link has reported any by the deadline, the check assumes
-//! that the link works.
+//! asked for its *links*: the members that have responded to its own questions within an election timeout.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -77,7 +75,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Ends the checks whose deadline has passed, and asks all peers for their health while any check is open.
     pub(super) fn tick_stop_checks(&mut self) {
         let now = self.node.now();
-        self.end_stop_checks(|check| if now >= check.deadline { Some(check.result(now)) } else { None });
+        self.end_stop_checks(|check| if now >= check.deadline { Some(check.result()) } else { None });
         if self.members.stop_checks.is_empty() {
             return;
         }
@@ -85,7 +83,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // One round of questions serves all open checks. This server's own report needs no message.
         let token = self.members.next_token();
         for to in self.peer_ids() {
-            // The links go first, so that a report just before the deadline is not taken for one of release 0.1.
+            // The links go first, because the check is decided when the health report arrives.
             self.send_cluster_message(to, None, Content::AskLinks(token));
             self.send_cluster_message(to, None, Content::AskHealth(token));
         }
@@ -139,7 +137,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             check.record(from, health);
         }
         // A check only fails at its deadline, because further reports may still complete the quorum.
-        self.end_stop_checks(|check| if check.result(now).is_ok() { Some(Ok(())) } else { None });
+        self.end_stop_checks(|check| if check.result().is_ok() { Some(Ok(())) } else { None });
     }
 
     /// Returns the members that have reported their health to this server within the last election timeout.
@@ -199,7 +197,7 @@ impl StopCheck {
     }
 
     /// Decides by the reports so far whether the server may be stopped.
-    fn result(&self, now: u64) -> Result<(), Refusal> {
+    fn result(&self) -> Result<(), Refusal> {
         let (commit_index, members) = self.committed.as_ref().ok_or(Refusal::HealthUnknown)?;
         // An unhealthy server reports `None`, which compares as less than any index.
         let has_caught_up = |id| self.applied.get(&id).is_some_and(|applied| *applied >= Some(*commit_index));
@@ -216,7 +214,7 @@ impl StopCheck {
         for first in &healthy {
             let mut linked = BTreeSet::from([*first]);
             for id in healthy.iter().filter(|id| *id != first) {
-                if linked.iter().all(|other| self.are_linked(*id, *other, now)) {
+                if linked.iter().all(|other| self.are_linked(*id, *other)) {
                     linked.insert(*id);
                 } else {
                     unlinked = unlinked.or(Some(*id));
@@ -232,13 +230,8 @@ impl StopCheck {
     }
 
     /// Whether one of two healthy servers has reached the other one.
-    fn are_linked(&self, first: NodeId, second: NodeId, now: u64) -> bool {
-        let has_reached = |from: NodeId, to: NodeId| self.links.get(&from).map(|reached| reached.contains(&to));
-        match (has_reached(first, second), has_reached(second, first)) {
-            (Some(true), _) | (_, Some(true)) => true,
-            // Both may run release 0.1, and a refusal would block a rolling upgrade or a rollback for ever.
-            (None, None) => now >= self.deadline,
-            _ => false,
-        }
+    fn are_linked(&self, first: NodeId, second: NodeId) -> bool {
+        let has_reached = |from: NodeId, to: NodeId| self.links.get(&from).is_some_and(|reached| reached.contains(&to));
+        has_reached(first, second) || has_reached(second, first)
     }
 }

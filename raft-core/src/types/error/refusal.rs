@@ -214,10 +214,7 @@ pub enum Refusal {
         id: NodeId,
     },
     /// An activation waits until the leader has compared the states of all members.
-    #[error(
-        "server {id} has not reported the digest of its state yet: retry with more time. It must have caught up, and \
-         run release 0.2 of the library or a later one"
-    )]
+    #[error("server {id} has not reported the digest of its state yet: retry with more time. It must have caught up")]
     UnknownState {
         /// The first such member.
         id: NodeId,
@@ -288,13 +285,6 @@ impl Refusal {
             | Self::UnsupportedVersion { .. }
             | Self::UpgradeDiffers { .. } => false,
         }
-    }
-
-    /// Whether release 0.1 of this library cannot decode this refusal.
-    #[must_use]
-    #[doc(hidden)]
-    pub const fn needs_release_0_2(self) -> bool {
-        matches!(self, Self::UnknownState { .. } | Self::UpgradeDiffers { .. })
     }
 }
 

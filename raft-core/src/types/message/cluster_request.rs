@@ -221,20 +221,6 @@ pub(crate) enum Verdict {
     Refused(Refusal),
 }
 
-impl ClusterMessage {
-    /// Whether release 0.1 of this library cannot decode this message. A transport that would then lose its connection
-    /// should drop the message instead.
-    #[must_use]
-    pub const fn needs_release_0_2(&self) -> bool {
-        match &self.content {
-            Content::AskWholeDigest(_) | Content::WholeDigest(..) | Content::AskLinks(_) | Content::Links(..) => true,
-            Content::ReplaceDisk(_) | Content::ReplaceDiskResponse(..) => true,
-            Content::Response(Response { verdict: Verdict::Refused(refusal), .. }) => refusal.needs_release_0_2(),
-            _ => false,
-        }
-    }
-}
-
 impl ClusterRequest {
     /// The server whose membership changes, if the request names only one.
     pub(crate) const fn member(&self) -> Option<NodeId> {

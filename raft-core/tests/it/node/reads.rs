@@ -483,20 +483,6 @@ fn only_the_newest_request_is_repeated() {
     assert_eq!(sent, [send(2, 1, 1, read_index(1, 2))]);
 }
 
-/// A leader of release 0.3.0 needs that pause.
-#[test]
-fn no_further_request_begins_while_the_oldest_has_waited_for_two_heartbeat_intervals() {
-    let mut cluster = idle();
-    cluster.step(2, read(1));
-    cluster.tick(2, 2 * HEARTBEAT_INTERVAL - 1);
-    assert_eq!(pipeline(&mut cluster, 2, 2).len(), 1);
-    cluster.tick(2, 1);
-    assert_eq!(pipeline(&mut cluster, 2, 3), []);
-    assert_eq!(cluster.step(2, Event::RequestReadIndex), [], "nor one for a check of the lag");
-    cluster.step(2, message(1, 2, 1, read_index_response(1, 1, 1)));
-    assert_eq!(cluster.step(2, Event::PipelineReads), [send(2, 1, 1, read_index(1, 3))]);
-}
-
 #[test]
 fn each_request_times_out_at_its_own_time() {
     let mut cluster = idle();

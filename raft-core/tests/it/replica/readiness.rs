@@ -246,20 +246,6 @@ fn p7_a_server_may_be_stopped_only_if_the_others_reach_each_other() {
 }
 
 #[test]
-fn p7_the_check_assumes_a_link_only_between_two_servers_of_release_0_1() {
-    fn is_new(message: &Message) -> bool {
-        matches!(&message.body, Body::Cluster(body) if body.needs_release_0_2())
-    }
-    let mut servers = ready_servers();
-    servers.is_lost = is_new;
-    assert_eq!(check(&mut servers, 1, 1), Outcome::Done);
-
-    // Server 2 is upgraded, and cannot reach server 3.
-    servers.is_lost = |message| is_from_2_to_3(message) || (is_new(message) && message.to == NodeId(3));
-    assert_eq!(check(&mut servers, 1, 1), needs(3));
-}
-
-#[test]
 fn p7_learners_do_not_count_and_the_check_waits_for_a_membership_change() {
     let mut servers = ready_servers();
     servers.join(4);

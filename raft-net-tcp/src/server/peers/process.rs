@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::task::Context;
 use std::time::Instant;
 
-use raft_core::message::Body;
 use raft_core::{GroupId, Message};
 use tokio::task::AbortHandle;
 
@@ -17,7 +16,7 @@ use super::round_trips::RoundTrips;
 use super::{Loss, sent_failures};
 use crate::server::backlog::{Backlog, QUANTUM_BYTES};
 use crate::server::connection::{AfterFlush, OpenConnection};
-use crate::wire::handshake::{Lane, PROTOCOL_OF_RELEASE_0_1};
+use crate::wire::handshake::Lane;
 
 /// The connections to one process. The control connection exists only beside a main one.
 #[derive(Debug)]
@@ -36,8 +35,6 @@ pub(super) struct Process {
 pub(in crate::server) struct PeerConnection {
     pub(in crate::server) open: OpenConnection,
     pub(in crate::server) backlog: Backlog,
-    /// The protocol version from the handshake.
-    pub(in crate::server) version: u32,
     /// The task that reads from it. It is aborted with the connection, unless it has closed it itself.
     pub(in crate::server) reader: Option<AbortHandle>,
 }
@@ -49,14 +46,6 @@ impl Process {
 
     /// Chooses the lane for a message, and queues it there. Returns `false` if the message is lost.
     pub(super) fn send(&mut self, group: GroupId, message: Message) -> bool {
-        // The peer would close the connection. No loss is reported, because the peer is reachable, and the request
-        // that needs this message waits for its upgrade.
-        if self.main.version == PROTOCOL_OF_RELEASE_0_1
-            && matches!(&message.body, Body::Cluster(body) if body.needs_release_0_2())
-        {
-            return true;
-        }
-
         let carries_data = message.carries_data();
         // Data must keep its order, so only the other messages may overtake a backlog.
         let should_overtake = self.busy_checks > 0 && !carries_data;

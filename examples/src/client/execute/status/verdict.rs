@@ -110,7 +110,7 @@ fn may_fail(leader: &ServerStatus, voters: &[NodeId], statuses: &[&ServerStatus]
     let quorum = voters.len() / 2 + 1;
     let mut working = statuses.to_vec();
     working.retain(|it| voters.contains(&it.id) && failure(leader, it).is_none() && are_linked(leader, it));
-    // The leader's report also covers causes that no follower reports, such as a hung disk under an older release.
+    // The leader's report also covers causes that no follower reports.
     if working.len() < quorum || leader.readiness == Readiness::CommitStalled {
         return None;
     }
