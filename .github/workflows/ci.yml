@@ -28,6 +28,20 @@ jobs:
           cache-key: ${{ matrix.parts }}
       - run: .ci/run ${{ matrix.parts }}
 
+  semver:
+    runs-on: ubuntu-latest
+    container: rust:1.95-bookworm
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The check builds the last release.
+          fetch-depth: 0
+      - uses: ./.github/actions/setup
+        with:
+          cache-key: semver
+      - run: .ci/full semver
+
   windows:
     runs-on: windows-latest
     timeout-minutes: 45
@@ -57,7 +71,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        parts: [browser pages etcd_3_5 kubernetes kubernetes_storage deployment containers namespaces upgrade, features semver packaging benchmarks sends instructions fuzzing, random_cases marks seeded_bugs, windows macos]
+        parts: [browser pages etcd_3_5 kubernetes kubernetes_storage deployment containers namespaces upgrade, features packaging benchmarks sends instructions fuzzing, random_cases marks seeded_bugs, windows macos]
     runs-on: ubuntu-latest
     container:
       image: rust:1.95-bookworm
@@ -67,7 +81,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The parts `upgrade` and `semver` build the last release.
+          # The part `upgrade` builds the last release.
           fetch-depth: 0
       - uses: ./.github/actions/setup
         with:
