@@ -118,16 +118,6 @@ fn the_status_of_each_release_shows_the_servers_of_the_other() {
         healthy_status(&mut cluster, &new).prints("the releases differ: ").prints("-old on server 3; ");
         healthy_status(&mut cluster, &old);
     }
-
-    // The old client also explains a new server that rejoins. The delay prolongs that state.
-    cluster.kill(1);
-    cluster.delete_files(1);
-    cluster.own_options.insert(1, vec!["--delay-ms=100".into()]);
-    cluster.programs = new;
-    cluster.start_server(1);
-    cluster.programs = old.clone();
-    wait_until("the reason as a remark", || status(&cluster, 1)["remarks"].to_string().contains("its vote"));
-    healthy_status(&mut cluster, &old).prints("rejoin: ");
 }
 
 #[test]

@@ -119,7 +119,7 @@ impl Cluster {
     pub fn server_command(&self, id: u16) -> Command {
         let mut command = self.command((self.server_prefix)(id), "server", id);
         command.arg("--data-dir").arg(self.data_dir()).args(&self.options);
-        // The default depends on the machine. An earlier release ignores this variable, but would refuse the option.
+        // The default depends on the machine.
         command.env("RAFT_CLIENT_THREADS", "4");
         command.args(self.own_options.get(&id).into_iter().flatten());
         if (self.initial_members + 1..=self.count).contains(&id) {
