@@ -111,7 +111,22 @@ fn description(option: &Arg) -> String {
     sentences.extend(default.map(|default| format!("Default: {default}")));
 
     let sentences: Vec<_> = sentences.iter().map(|sentence| sentence.trim().trim_end_matches('.')).collect();
-    format!("{}.", sentences.join(". ").replace('\n', " ").replace('|', r"\|"))
+    format!("{}.", with_options_as_code(&sentences.join(". ")).replace('\n', " ").replace('|', r"\|"))
+}
+
+/// Puts backticks around each `--option` that isn't inside backticks yet.
+fn with_options_as_code(mut rest: &str) -> String {
+    let mut text = String::new();
+    while let Some(start) = rest.find("--") {
+        let (before, from_option) = rest.split_at(start);
+        let length = from_option.find(|c: char| c != '-' && !c.is_ascii_alphanumeric()).unwrap_or(from_option.len());
+        let (option, after) = from_option.split_at(length);
+        text += before;
+        let quote = if text.matches('`').count().is_multiple_of(2) { "`" } else { "" };
+        text += &format!("{quote}{option}{quote}");
+        rest = after;
+    }
+    text + rest
 }
 
 /// Returns `/metrics` from a leader that has TLS and a connection on each port, because some metrics depend on those.

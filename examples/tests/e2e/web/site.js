@@ -19,7 +19,7 @@ const SEARCHES = {
   'lost quorum': 'OPERATIONS#quorum-loss-a-majority-of-the-disks-is-lost',
   'custom storage': 'GUIDE#write-a-custom-storage',
   'OutcomeUnknown': 'GUIDE#handle-a-failed-write',
-  'failLink': 'STORE#make-servers-fail',
+  'failLink': 'STORE#make-servers-fail-with-failprocess-faillink-and-fixlink',
   'how many servers': 'FAQ#how-many-servers-should-i-run',
   'firewall ports': 'REFERENCE#ports',
   'list of metrics': 'REFERENCE#list-of-metrics',
