@@ -55,7 +55,7 @@ fn commands(name: &str, command: &Command) -> Vec<(String, Command)> {
     found
 }
 
-/// Returns a table of the command's options. The server has so many that it gets one table per heading in `--help`.
+/// Returns a table of the command's options. For `server`, it returns one table per `--help` heading.
 fn option_tables(command: &Command) -> String {
     let mut command = command.clone().disable_help_flag(true).disable_version_flag(true);
     command.build();

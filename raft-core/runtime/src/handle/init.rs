@@ -103,6 +103,7 @@ impl<A> Raft<A> {
     {
         match self.inbox.begin_init(fetch_report).await {
             Err(InitError::Refused(InitRefusal::NotEmpty(_))) => {
+                // A retry mustn't report an existing cluster while the first call is still creating it.
                 if !self.inbox.has_unfinished_init().await? {
                     return Ok(false);
                 }
@@ -152,6 +153,7 @@ impl Inbox {
     /// Whether an earlier `init` has written its two entries here, but no leader has followed yet.
     async fn has_unfinished_init(&self) -> Result<bool, Error> {
         let status = self.inspect(|server| server.status()).await?;
+        // A leader's first entry makes the log longer than that.
         Ok(matches!(status.last_index.0, 1 | 2) && status.leader.is_none())
     }
 
