@@ -2,13 +2,10 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::pin::pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use pollster::block_on;
 use raft_net_tcp::{Application, Cause, Error, Leadership, LogTime, Options, Raft, TestCluster};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
@@ -204,25 +201,6 @@ fn book_without_tokio(options: Options) -> Result<bool, Cause> {
     let is_booked = block_on(book(&raft, 7, "Ada"))?;
     block_on(raft.shutdown())?;
     Ok(is_booked)
-}
-
-/// A minimal executor with no timers and no I/O, like the crate `pollster`.
-fn block_on<T>(future: impl Future<Output = T>) -> T {
-    struct Unpark(Thread);
-    impl Wake for Unpark {
-        fn wake(self: Arc<Self>) {
-            self.0.unpark();
-        }
-    }
-
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    let mut future = pin!(future);
-    loop {
-        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            Poll::Ready(output) => return output,
-            Poll::Pending => thread::park(),
-        }
-    }
 }
 
 #[tokio::test(start_paused = true)]

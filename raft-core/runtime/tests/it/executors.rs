@@ -1,10 +1,6 @@
 //! The builder, the handle and the host work without a Tokio runtime.
 
-use std::pin::pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
-
+use pollster::block_on;
 use raft_core::Message;
 use raft_runtime::{Raft, RaftOptions};
 
@@ -55,20 +51,4 @@ fn a_group_is_created_deleted_and_restored_without_tokio() {
 
 fn options() -> RaftOptions {
     RaftOptions::new(1, [(1, 1)])
-}
-
-/// Runs a future on the calling thread, with no timers and no I/O.
-fn block_on(future: impl Future<Output = ()>) {
-    struct Unpark(Thread);
-    impl Wake for Unpark {
-        fn wake(self: Arc<Self>) {
-            self.0.unpark();
-        }
-    }
-
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    let mut future = pin!(future);
-    while future.as_mut().poll(&mut Context::from_waker(&waker)) == Poll::Pending {
-        thread::park();
-    }
 }
