@@ -31,7 +31,7 @@
 //!
 //! | part | what is simulated |
 //! |---|---|
-//! | cluster | 1 to 7 initial voters, servers that join later, and learners (non-voting members). Every kind of limit is tried with both small and large values. |
+//! | cluster | 1 to 7 initial voters, servers that join later, and learners (non-voting members). Most limits are tried with both small and large values. |
 //! | groups | Up to 4 Raft groups on the same hosts, sharing links, disks, crashes, budgets and permits. Groups can be moved, deleted and given preferred leaders. |
 //! | links | Latency, limited capacity and congestion. Messages that are lost, duplicated, reordered or delayed by seconds. Partitions, and links that are cut in one or both directions. |
 //! | processes | Crashes and quick restarts, including before and after a disk write. Pauses (SIGSTOP). |

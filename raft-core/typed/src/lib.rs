@@ -52,9 +52,9 @@
 //!   version. The cluster refuses those commands until every server has been upgraded and the new version has been
 //!   activated.
 //! * If you add a field to an existing command or query, make it an `Option`. An old server ignores the field as long
-//!   as it's `None`, but with any other value, the command needs the new version. Two values have the same encoding as
-//!   `None`, so only `version_of` can tell them apart from it: `()`, and a `Some(None)` that a `deserialize_with`
-//!   function reads from JSON's `null`.
+//!   as it's `None`, but with any other value, the command needs the new version. A few values have the same encoding
+//!   as `None`, so only `version_of` can tell them apart from it: `()`, a unit struct, and a `Some(None)` that a
+//!   `deserialize_with` function reads from JSON's `null`.
 //! * Inside a type that uses `tag`, `untagged` or `flatten`, serde passes the new field's `None` on to the old type. A
 //!   tuple or a struct with `deny_unknown_fields` then rejects it, and a flattened map collects it. In these places,
 //!   mark the new field with `#[serde(default, skip_serializing_if = "Option::is_none")]`.
