@@ -131,11 +131,14 @@ fn n13_servers_and_clients_connect_over_a_long_round_trip() {
     servers.iter().for_each(|server| server.wait_for_log("is connected"));
     let status = cluster.client(1, &[&first, &second, "status"]).lines().remove(0);
     assert!(status["result"].as_array().unwrap().iter().all(|server| server["role"].is_string()), "{status}");
-    assert_eq!(servers[0].log_line_count("is disconnected"), 0);
 
     // At this distance, the default election timeout is too short to keep a leader.
     wait_until("the round trip among the problems", || {
         let problems = cluster.client(1, &["status"]).lines()[0]["problems"].to_string();
         problems.contains("the round trip to server") && problems.contains("--election-timeout-ms")
     });
+
+    // Two handshakes that cross at just the wrong moment cost one reconnection. Any more would mean a loop.
+    let disconnections = servers[0].log_line_count("is disconnected");
+    assert!(disconnections <= 1, "server 1 lost its connection {disconnections} times");
 }

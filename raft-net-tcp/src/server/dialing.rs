@@ -133,6 +133,9 @@ impl Endpoint {
     /// On a slow link, both servers may be in a handshake at once. A new connection replaces the old one, so if both
     /// completed, each server could keep the connection that the other one closes (fault N13). Therefore the server
     /// with the lower id gives up. On the other server, this function never completes.
+    ///
+    /// It can still give up too late, if the two attempts start almost exactly half a round trip apart. Both
+    /// connections then close, and the servers dial again.
     async fn wait_until_superseded(&self, target: &Target, role: Role) {
         let never_gives_up = target.peer < self.policy.this;
         while never_gives_up || self.needed_role(target) == Some(role) {
