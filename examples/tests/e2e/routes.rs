@@ -123,7 +123,9 @@ fn n12_transfers_that_outlast_the_timeout_of_a_client_complete_and_are_not_repea
 fn n13_servers_and_clients_connect_over_a_long_round_trip() {
     let mut cluster = Cluster::new(2);
     cluster.create_certificates(0);
-    let link = Proxy::with_round_trip(Duration::from_millis(800));
+    // Both handshakes start at once, so one server has to give up its own. Left to chance, they could start half a
+    // round trip apart, which costs a reconnection (see `wait_until_superseded`).
+    let link = Proxy::with_round_trip(Duration::from_millis(800)).starting_together(2);
     let [first, second] = [1, 2].map(|id| format!("--peers={id}={}", link.forward(ports(&cluster, [id]))));
     let own = |id| format!("--peers={id}=127.0.0.1:{}", cluster.base_port + id);
     let start = |(id, other)| Process::start(cluster.server_command(id).arg(own(id)).arg(other));
@@ -131,14 +133,11 @@ fn n13_servers_and_clients_connect_over_a_long_round_trip() {
     servers.iter().for_each(|server| server.wait_for_log("is connected"));
     let status = cluster.client(1, &[&first, &second, "status"]).lines().remove(0);
     assert!(status["result"].as_array().unwrap().iter().all(|server| server["role"].is_string()), "{status}");
+    assert_eq!(servers[0].log_line_count("is disconnected"), 0);
 
     // At this distance, the default election timeout is too short to keep a leader.
     wait_until("the round trip among the problems", || {
         let problems = cluster.client(1, &["status"]).lines()[0]["problems"].to_string();
         problems.contains("the round trip to server") && problems.contains("--election-timeout-ms")
     });
-
-    // Two handshakes that cross at just the wrong moment cost one reconnection. Any more would mean a loop.
-    let disconnections = servers[0].log_line_count("is disconnected");
-    assert!(disconnections <= 1, "server 1 lost its connection {disconnections} times");
 }

@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Barrier, mpsc};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 #[derive(Clone, Default)]
 pub struct Proxy {
     round_trip: Duration,
+    start: Option<Arc<Barrier>>,
     kbit_per_second: Arc<AtomicUsize>,
     bytes: Arc<AtomicUsize>,
 }
@@ -20,14 +21,22 @@ impl Proxy {
         Self { round_trip, ..Self::default() }
     }
 
+    /// Forwards nothing until this many of its addresses have a connection, so that those all start at the same time.
+    pub fn starting_together(self, addresses: usize) -> Self {
+        Self { start: Some(Arc::new(Barrier::new(addresses))), ..self }
+    }
+
     /// Forwards each new connection to the next of these ports. Returns its own address, whose host is in no certificate.
     pub fn forward(&self, ports: impl IntoIterator<Item = u16>) -> String {
         let listener = TcpListener::bind("127.0.0.2:0").unwrap();
         let ports = Vec::from_iter(ports);
         let address = listener.local_addr().unwrap().to_string();
-        let proxy = self.clone();
+        let mut proxy = self.clone();
         spawn(move || {
             for (near, port) in listener.incoming().flatten().zip(ports.iter().cycle()) {
+                if let Some(start) = proxy.start.take() {
+                    start.wait();
+                }
                 let Ok(far) = TcpStream::connect(("127.0.0.1", *port)) else { continue };
                 proxy.copy(near.try_clone().unwrap(), far.try_clone().unwrap());
                 proxy.copy(far, near);
