@@ -17,12 +17,15 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        parts: [lints documentation licences, tests, simulation]
+        parts: [lints scripts documentation licences, tests, simulation]
     runs-on: ubuntu-latest
     container: rust:1.95-bookworm
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
+        with:
+          # The part `scripts` compares with an earlier commit to find the new files.
+          fetch-depth: 0
       - uses: ./.github/actions/setup
         with:
           cache-key: ${{ matrix.parts }}
